@@ -7,12 +7,14 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
-use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
+use ed25519_dalek::SigningKey;
 use nix::unistd::{getegid, geteuid};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use sha2::{Digest, Sha256};
 
+use super::primitives::FastKey;
+use super::signatures::key_of;
 use crate::proto::config::Network;
 use crate::proto::hex::{self, Hex};
 use crate::proto::message::{Addr, Identity};
@@ -139,7 +141,7 @@ impl NetworkKeys {
 /// key. That is the same point in Montgomery form, so one key file and one identity are enough for
 /// both (as in libsodium's `crypto_sign_ed25519_pk_to_curve25519`).
 #[derive(Clone)]
-pub struct Secret(SigningKey);
+pub struct Secret(SigningKey, FastKey);
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -153,6 +155,12 @@ impl fmt::Debug for Secret {
 pub struct SecretError;
 
 impl Secret {
+    fn from_seed(seed: &[u8; 32]) -> Self {
+        let key = SigningKey::from_bytes(seed);
+        let fast = FastKey::new(&key);
+        Self(key, fast)
+    }
+
     /// A fresh secret from the system's randomness.
     ///
     /// # Errors
@@ -161,7 +169,7 @@ impl Secret {
     pub fn fresh() -> Result<Self, rand::rngs::SysError> {
         let mut seed = [0; 32];
         SysRng.try_fill_bytes(&mut seed)?;
-        Ok(Self(SigningKey::from_bytes(&seed)))
+        Ok(Self::from_seed(&seed))
     }
 
     /// Reads a secret as [`Secret::line`] writes it.
@@ -171,7 +179,7 @@ impl Secret {
     /// If the text is anything else.
     pub fn parse(text: &str) -> Result<Self, SecretError> {
         let bytes = hex::parse(text.trim()).and_then(|bytes| bytes.try_into().ok());
-        bytes.map(|seed| Self(SigningKey::from_bytes(&seed))).ok_or(SecretError)
+        bytes.map(|seed| Self::from_seed(&seed)).ok_or(SecretError)
     }
 
     /// The secret in 64 hexadecimal digits, for a file that nobody else can read.
@@ -187,7 +195,7 @@ impl Secret {
     /// Signs a statement. Ed25519 uses no randomness, so the same statement gets the same
     /// signature.
     pub(super) fn sign(&self, statement: &Statement) -> Signature {
-        Signature::from_bytes(&self.0.sign(&statement.0).to_bytes())
+        Signature::from_bytes(&self.1.sign(&statement.0))
     }
 
     /// The private key for Noise.
@@ -196,19 +204,9 @@ impl Secret {
     }
 }
 
-/// Whether this is the signature of that process under the statement. The strict check accepts only
-/// one signature of a signer for each statement. It refuses identities whose secret is public.
-pub(super) fn has_signed(who: &Identity, statement: &Statement, signature: &Signature) -> bool {
-    let signature = ed25519_dalek::Signature::from_bytes(&signature.to_bytes());
-    let key = VerifyingKey::from_bytes(&who.0);
-    key.is_ok_and(|key| key.verify_strict(&statement.0, &signature).is_ok())
-}
-
-/// The public key for Noise that belongs to an identity. None if the identity is not a point of the
-/// curve, or one of the few whose secret is public.
+/// The public key for Noise that belongs to an identity. None if the identity is not a valid key.
 pub(super) fn dh_key_of(identity: &Identity) -> Option<[u8; 32]> {
-    let key = VerifyingKey::from_bytes(&identity.0).ok().filter(|key| !key.is_weak())?;
-    Some(key.to_montgomery().to_bytes())
+    Some(key_of(identity)?.to_montgomery().to_bytes())
 }
 
 /// The identity of a seed could not be written to disk.
@@ -339,6 +337,7 @@ pub fn exposes_given(file: &Metadata) -> bool {
 mod tests {
     use std::sync::Arc;
 
+    use super::super::signatures::has_signed;
     use super::*;
 
     #[test]
@@ -384,6 +383,8 @@ mod tests {
         let (one, other) = (Secret::fresh().unwrap(), Secret::fresh().unwrap());
         let (this, that) = (Statement([1; 32]), Statement([2; 32]));
         let signature = one.sign(&this);
+        let portable = FastKey::Portable(one.0.clone().into()).sign(&this.0);
+        assert_eq!(signature.to_bytes(), portable, "the same on every processor");
         assert_eq!(signature, one.sign(&this));
         let mut spoilt = signature.to_bytes();
         spoilt[9] ^= 1;

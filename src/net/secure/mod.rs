@@ -10,6 +10,7 @@ mod keys;
 mod noise;
 mod primitives;
 mod short_probe;
+mod signatures;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -97,10 +98,10 @@ impl Signer for Security {
 
     fn has_signed(&self, who: &Identity, statement: &Statement, signature: &Signature) -> bool {
         if *who == self.identity() {
-            // This process checks its own signature by signing again. That takes half as long as a
+            // This process checks its own signature by signing again. That is faster than a
             // check, and the same statement always gets the same signature.
             return self.sign(statement) == *signature;
         }
-        keys::has_signed(who, statement, signature)
+        signatures::has_signed(who, statement, signature)
     }
 }

@@ -13,9 +13,10 @@ use snow::params::NoiseParams;
 use snow::{Builder, HandshakeState, StatelessTransportState};
 
 use super::Security;
-use super::keys::{HINT, NetworkKey, dh_key_of, has_signed};
+use super::keys::{HINT, NetworkKey, dh_key_of};
 use super::primitives::{TAG, resolver};
 use super::short_probe::ShortProbe;
+use super::signatures::has_signed;
 use crate::proto::message::Identity;
 
 /// The name of the protocol in Noise. Processors have AES and SHA-256 in hardware. With

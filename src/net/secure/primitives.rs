@@ -1,10 +1,12 @@
-//! The cipher and the key agreement of encrypted links.
+//! The cipher, the key agreement and the signatures of encrypted links.
 //!
-//! `snow` has both. But it sets up the key of its cipher anew for each record, and its X25519 takes
-//! three times as long as that of graviola, which is formally verified assembler. So graviola is
-//! used on the processors that it supports, and `snow` on all others. The bytes that are sent are
-//! the same.
+//! `snow` and ed25519-dalek have all three. But graviola, which is formally verified assembler, is
+//! faster: its X25519 takes a third of the time. So graviola is used on the processors that it
+//! supports, and the other two on all others. The bytes that are sent are the same.
 
+use std::sync::Arc;
+
+use ed25519_dalek::{Signer, SigningKey};
 use snow::resolvers::{BoxedCryptoResolver, DefaultResolver};
 
 /// Bytes of an authentication tag.
@@ -19,6 +21,34 @@ pub(super) fn resolver() -> BoxedCryptoResolver {
     Box::new(DefaultResolver)
 }
 
+/// A key that signs, in the form that is fastest on this processor.
+#[derive(Clone)]
+pub(super) enum FastKey {
+    #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+    Graviola(Arc<graviola::signing::eddsa::Ed25519SigningKey>),
+    Portable(Arc<SigningKey>),
+}
+
+impl FastKey {
+    pub fn new(key: &SigningKey) -> Self {
+        #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+        if graviola::util::is_cpu_supported()
+            && let Ok(key) = graviola::signing::eddsa::Ed25519SigningKey::from_bytes(key.as_bytes())
+        {
+            return Self::Graviola(Arc::new(key));
+        }
+        Self::Portable(Arc::new(key.clone()))
+    }
+
+    pub fn sign(&self, message: &[u8]) -> [u8; 64] {
+        match self {
+            #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+            Self::Graviola(key) => key.sign(message),
+            Self::Portable(key) => key.sign(message).to_bytes(),
+        }
+    }
+}
+
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 mod fast {
     use std::sync::OnceLock;
@@ -29,6 +59,7 @@ mod fast {
     use snow::params::{CipherChoice, DHChoice, HashChoice};
     use snow::resolvers::{CryptoResolver, DefaultResolver};
     use snow::types::{Cipher, Dh, Hash, Random};
+    use zeroize::Zeroizing;
 
     use super::TAG;
 
@@ -53,11 +84,19 @@ mod fast {
         }
     }
 
-    struct Aes256Gcm(AesGcm);
+    struct Aes256Gcm {
+        key: Zeroizing<[u8; 32]>,
+        /// Computed at the first use, because a handshake sets many keys that it never uses.
+        expanded: OnceLock<Box<AesGcm>>,
+    }
 
     impl Aes256Gcm {
         fn new(key: &[u8; 32]) -> Self {
-            Self(AesGcm::new(key))
+            Self { key: Zeroizing::new(*key), expanded: OnceLock::new() }
+        }
+
+        fn expanded(&self) -> &AesGcm {
+            self.expanded.get_or_init(|| Box::new(AesGcm::new(&*self.key)))
         }
     }
 
@@ -81,7 +120,7 @@ mod fast {
             let mut tag = [0; TAG];
             let (text, rest) = out.split_at_mut(plain.len());
             text.copy_from_slice(plain);
-            self.0.encrypt(&nonce(number), with, text, &mut tag);
+            self.expanded().encrypt(&nonce(number), with, text, &mut tag);
             rest[..TAG].copy_from_slice(&tag);
             plain.len() + TAG
         }
@@ -96,7 +135,7 @@ mod fast {
             let (text, tag) = sealed.split_last_chunk::<TAG>().ok_or(Error::Decrypt)?;
             let out = out.get_mut(..text.len()).ok_or(Error::Decrypt)?;
             out.copy_from_slice(text);
-            let opened = self.0.decrypt(&nonce(number), with, out, tag);
+            let opened = self.expanded().decrypt(&nonce(number), with, out, tag);
             opened.map(|()| text.len()).map_err(|_| Error::Decrypt)
         }
     }

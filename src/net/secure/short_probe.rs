@@ -142,7 +142,8 @@ impl ShortProbe {
 
 #[cfg(test)]
 mod tests {
-    use super::super::keys::{Secret, has_signed};
+    use super::super::keys::Secret;
+    use super::super::signatures::has_signed;
     use super::*;
 
     #[test]

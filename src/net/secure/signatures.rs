@@ -1,0 +1,233 @@
+//! Checks Ed25519 signatures, with a table for each key that signs often.
+//!
+//! A signature has a point R and a number s. Key A has made it if `R = s B - k A`. B is the base
+//! point, and k a hash over R, A and the statement (RFC 8032, section 5.1.7). The two products are
+//! most of the cost. Precomputed multiples of A and B replace most of their steps.
+//!
+//! With or without a table, exactly the signatures pass that pass `verify_strict` of ed25519-dalek.
+//! So no signer can make two processes disagree about a message. All inputs are public, so the time
+//! of a check reveals no secret.
+
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+
+use curve25519_dalek::constants::ED25519_BASEPOINT_POINT;
+use curve25519_dalek::{EdwardsPoint, Scalar};
+use ed25519_dalek::VerifyingKey;
+use sha2::{Digest, Sha512};
+
+use crate::proto::message::Identity;
+use crate::proto::signature::{Signature, Statement};
+
+/// Maximum number of keys with a table for checking signatures, at 80 KiB each. Checks of further
+/// keys take longer.
+const MAX_TABLES: usize = 64;
+/// Number of checks after which they are counted anew, and unused tables are dropped.
+const PERIOD: u32 = 4_096;
+/// Number of checks in one period from which a key gets a table. Building it costs about three checks.
+const FREQUENT: u32 = 16;
+
+/// The tables depend on public keys alone, so all nodes of a process share them.
+static TABLES: LazyLock<Mutex<KeyTables>> = LazyLock::new(Mutex::default);
+static BASE: LazyLock<Multiples> = LazyLock::new(|| Multiples::of(ED25519_BASEPOINT_POINT));
+
+/// Whether this is the signature of that process under the statement. Identities whose secret is
+/// public are refused.
+pub(super) fn has_signed(who: &Identity, statement: &Statement, signature: &Signature) -> bool {
+    let signature = ed25519_dalek::Signature::from_bytes(&signature.to_bytes());
+    let table = TABLES.lock().unwrap_or_else(PoisonError::into_inner).count_check(who);
+    match table {
+        Some(table) => check_with(&table, who, statement, &signature),
+        None => key_of(who).is_some_and(|key| key.verify_strict(&statement.0, &signature).is_ok()),
+    }
+}
+
+/// The public key of an identity. None if that is not a point of the curve, or one of the few whose
+/// secret is public.
+pub(super) fn key_of(identity: &Identity) -> Option<VerifyingKey> {
+    VerifyingKey::from_bytes(&identity.0).ok().filter(|key| !key.is_weak())
+}
+
+/// The table of an identity: the multiples of its negated key.
+fn table_of(who: &Identity) -> Option<Multiples> {
+    Some(Multiples::of(-key_of(who)?.to_edwards()))
+}
+
+fn check_with(
+    table: &Multiples,
+    who: &Identity,
+    statement: &Statement,
+    signature: &ed25519_dalek::Signature,
+) -> bool {
+    let Some(s) = Scalar::from_canonical_bytes(*signature.s_bytes()).into_option() else {
+        return false;
+    };
+    let k = challenge(signature.r_bytes(), who, statement);
+    let r = sum_of_products([(&s, &BASE), (&k, table)]);
+    r.compress().as_bytes() == signature.r_bytes() && !r.is_small_order()
+}
+
+/// The number k of a signature with the point `r`.
+fn challenge(r: &[u8; 32], who: &Identity, statement: &Statement) -> Scalar {
+    let hash = Sha512::new().chain_update(r).chain_update(who.0).chain_update(statement.0);
+    Scalar::from_bytes_mod_order_wide(&hash.finalize().into())
+}
+
+/// Multiples of a point P, for the comb method (Lim and Lee, CRYPTO 1994).
+///
+/// A factor is read as sixteen words of sixteen bits. Word `i` counts multiples of `2^(16 i) P`. For
+/// each half of the words, the table has all 256 sums of their eight points. So one addition handles
+/// one bit of eight words. Larger tables save additions, but lose that time in cache misses.
+struct Multiples([Vec<EdwardsPoint>; 2]);
+
+impl Multiples {
+    fn of(mut point: EdwardsPoint) -> Self {
+        Self(std::array::from_fn(|_| {
+            let mut sums = Vec::with_capacity(256);
+            sums.push(EdwardsPoint::default());
+            for _ in 0..u8::BITS {
+                for without in 0..sums.len() {
+                    sums.push(sums[without] + point);
+                }
+                point = (0..u16::BITS).fold(point, |point, _| point + point);
+            }
+            sums
+        }))
+    }
+
+    /// The point to add for this bit of the words in one half of a factor.
+    fn term(&self, factor: &Scalar, half: usize, bit: u32) -> &EdwardsPoint {
+        let words = &factor.as_bytes().as_chunks().0[8 * half..][..8];
+        let bits = words.iter().map(|word| usize::from(u16::from_le_bytes(*word) >> bit & 1));
+        &self.0[half][bits.rfold(0, |index, bit| index << 1 | bit)]
+    }
+}
+
+/// Multiplies two points by their factors, and adds the products.
+fn sum_of_products([(s, p), (k, q)]: [(&Scalar, &Multiples); 2]) -> EdwardsPoint {
+    // All terms are copied before the first addition, so that the waits for memory overlap.
+    let mut terms: Vec<EdwardsPoint> = Vec::with_capacity(64);
+    for bit in (0..u16::BITS).rev() {
+        terms.extend([p.term(s, 0, bit), p.term(s, 1, bit), q.term(k, 0, bit), q.term(k, 1, bit)]);
+    }
+    let of_bits = terms.as_chunks().0.iter().map(|[a, b, c, d]| (a + b) + (c + d));
+    of_bits.reduce(|higher, lower| higher + higher + lower).unwrap_or_default()
+}
+
+/// The keys that were checked in this period, and the tables of the frequent ones.
+#[derive(Default)]
+struct KeyTables {
+    keys: HashMap<Identity, KeyUsage>,
+    checks: u32,
+    tables: usize,
+}
+
+#[derive(Default)]
+struct KeyUsage {
+    checks: u32,
+    table: Option<Arc<Multiples>>,
+}
+
+impl KeyTables {
+    /// Counts one check of a key, and returns its table if it has one.
+    fn count_check(&mut self, who: &Identity) -> Option<Arc<Multiples>> {
+        if self.checks == PERIOD {
+            self.keys.retain(|_, key| {
+                std::mem::take(&mut key.checks) >= FREQUENT && key.table.is_some()
+            });
+            (self.checks, self.tables) = (0, self.keys.len());
+        }
+        self.checks += 1;
+        let key = self.keys.entry(*who).or_default();
+        key.checks += 1;
+        if key.checks == FREQUENT && key.table.is_none() && self.tables < MAX_TABLES {
+            key.table = Some(Arc::new(table_of(who)?));
+            self.tables += 1;
+        }
+        key.table.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use curve25519_dalek::constants::EIGHT_TORSION;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn identity(secret: u64) -> Identity {
+        Identity(EdwardsPoint::mul_base(&secret.into()).compress().0)
+    }
+
+    /// Signs as a dishonest signer could, with these points of small order added to its key and to R.
+    fn sign(
+        (secret, nonce): (Scalar, Scalar),
+        (in_key, in_r): (EdwardsPoint, EdwardsPoint),
+        statement: &Statement,
+    ) -> (Identity, [u8; 64]) {
+        let who = Identity((EdwardsPoint::mul_base(&secret) + in_key).compress().0);
+        let r = (EdwardsPoint::mul_base(&nonce) + in_r).compress().0;
+        let s = nonce + challenge(&r, &who, statement) * secret;
+        (who, ed25519_dalek::Signature::from_components(r, s.to_bytes()).to_bytes())
+    }
+
+    /// The result of a check with a table, which has to be that of the library.
+    fn passes(who: &Identity, statement: &Statement, signature: &[u8; 64]) -> bool {
+        let signature = ed25519_dalek::Signature::from_bytes(signature);
+        let strict = VerifyingKey::from_bytes(&who.0)
+            .is_ok_and(|key| key.verify_strict(&statement.0, &signature).is_ok());
+        let ours = table_of(who).is_some_and(|it| check_with(&it, who, statement, &signature));
+        assert_eq!(ours, strict, "{who} {signature}");
+        ours
+    }
+
+    proptest! {
+        #[test]
+        fn a_signature_passes_with_a_table_and_a_changed_one_does_not(
+            secret: [u8; 32], nonce: [u8; 32], said: [u8; 32], bit in 0..512_usize,
+        ) {
+            let numbers = [secret, nonce].map(Scalar::from_bytes_mod_order).into();
+            let (who, mut signature) = sign(numbers, Default::default(), &Statement(said));
+            prop_assert!(passes(&who, &Statement(said), &signature));
+            prop_assert!(!passes(&who, &Statement(said.map(|byte| !byte)), &signature));
+            signature[bit / 8] ^= 1 << (bit % 8);
+            prop_assert!(!passes(&who, &Statement(said), &signature));
+        }
+    }
+
+    #[test]
+    fn points_of_small_order_are_judged_as_the_library_judges_them() {
+        let statement = Statement([7; 32]);
+        for (secret, nonce) in [(5_u8, 9_u8), (5, 0), (0, 9), (0, 0)] {
+            let pairs = EIGHT_TORSION.iter().flat_map(|a| EIGHT_TORSION.map(|r| (*a, r)));
+            let signed = pairs.map(|pair| sign((secret.into(), nonce.into()), pair, &statement));
+            let passed = signed.filter(|(who, signature)| passes(who, &statement, signature));
+            assert_eq!(passed.count() > 1, secret != 0 && nonce != 0, "{secret} {nonce}");
+        }
+    }
+
+    #[test]
+    fn a_second_form_of_the_same_number_is_refused() {
+        let statement = Statement([7; 32]);
+        let (who, mut signature) = sign((5_u8.into(), 9_u8.into()), Default::default(), &statement);
+        // This adds the order of the group to s.
+        let mut carry = 1;
+        for (byte, order) in signature[32..].iter_mut().zip((-Scalar::ONE).to_bytes()) {
+            [*byte, carry] = (u16::from(*byte) + u16::from(order) + u16::from(carry)).to_le_bytes();
+        }
+        assert!(!passes(&who, &statement, &signature));
+    }
+
+    #[test]
+    fn only_frequent_keys_have_tables_and_unused_ones_make_room() {
+        let mut tables = KeyTables::default();
+        let mut with_table = |secret, checks| {
+            let who = identity(secret);
+            (0..checks).filter(|_| tables.count_check(&who).is_some()).count()
+        };
+        let made: usize = (1..=100).map(|secret| with_table(secret, FREQUENT)).sum();
+        assert_eq!(made, MAX_TABLES);
+        assert!(with_table(101, 2 * PERIOD) > 0);
+        assert_eq!((tables.tables, tables.keys.len()), (1, 1));
+    }
+}
