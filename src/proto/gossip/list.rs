@@ -225,11 +225,15 @@ impl MessageList {
         if let Some(origin) = self.origins.get_mut(index) {
             origin.identity = origin.identity.or(identity);
             origin.seen.insert(gossip.number);
-            let order = order_by_number(&self.log, &self.index, (gossip.number, &id));
-            let last = origin.held.back().map(&order);
-            let at = match last {
-                None | Some(Ordering::Less) => origin.held.len(),
-                Some(_) => origin.held.partition_point(|held| order(held) == Ordering::Less),
+            let (number, next) = (gossip.number, origin.in_order.end);
+            let at = if number < next {
+                origin.in_order.start = origin.in_order.start.max(number + 1);
+                let order = order_by_number(&self.log, &self.index, (number, &id));
+                origin.held.partition_point(|held| order(held) == Ordering::Less)
+            } else {
+                let start = if number == next { origin.in_order.start } else { number };
+                origin.in_order = start..number + 1;
+                origin.held.len()
             };
             origin.held.insert(at, MessageLog::short_place(place));
             origin.observe_clock(now, gossip);
@@ -249,7 +253,10 @@ impl MessageList {
             // it could not be forwarded.
             messages > MAX_MESSAGES_OF_PEER || (bytes > MAX_BYTES_OF_PEER && messages > 1)
         };
-        while is_over(self.origins.held_of_peer(index)) {
+        // One peer cannot have more than all together, which are faster to check.
+        while is_over((self.held, self.bytes + self.held * OVERHEAD))
+            && is_over(self.origins.held_of_peer(index))
+        {
             let Some(oldest) = self.origins.oldest_of_peer(index) else { break };
             self.dropped += 1;
             self.drop(self.log.full_place(oldest));
@@ -327,6 +334,7 @@ impl MessageList {
             let order = order_by_number(&self.log, &self.index, (number, self.index.id(id)));
             if let Ok(at) = origin.held.binary_search_by(order) {
                 origin.held.remove(at);
+                origin.in_order.start = origin.in_order.start.max(number + 1);
             }
         }
         self.origins.count_dropped(origin.into(), OVERHEAD + length);
@@ -377,19 +385,22 @@ impl MessageList {
 
     /// Places of an origin's messages whose numbers are in a run, as far as they are held.
     pub fn places_in(&self, index: usize, first: u64, many: u64) -> impl Iterator<Item = u64> {
-        let end = first.saturating_add(many);
-        let place = |held: &u32| self.log.full_place(*held);
-        let number =
-            move |held: &u32| self.log.get(place(held)).map_or(0, |arrival| arrival.header.number);
-        let held = self.origin(index).map(|origin| &origin.held);
-        let held = held.into_iter().flat_map(move |held| {
-            // Requested numbers are usually newer than all held ones.
-            let is_new = held.back().is_none_or(|last| number(last) < first);
-            let start =
-                if is_new { held.len() } else { held.partition_point(|h| number(h) < first) };
-            held.range(start..)
+        let held = self.origin(index).into_iter().flat_map(move |origin| {
+            let end = first.saturating_add(many);
+            origin.held.range(self.held_below(origin, first)..self.held_below(origin, end))
         });
-        held.take_while(move |held| number(held) < end).map(place)
+        held.map(|held| self.log.full_place(*held))
+    }
+
+    /// Counts the held messages of an origin whose numbers are lower than this one.
+    fn held_below(&self, origin: &OriginState, number: u64) -> usize {
+        if number >= origin.in_order.start {
+            let later = usize::try_from(origin.in_order.end.saturating_sub(number));
+            return origin.held.len().saturating_sub(later.unwrap_or(usize::MAX));
+        }
+        origin.held.partition_point(|held| {
+            self.log.get(self.log.full_place(*held)).is_none_or(|it| it.header.number < number)
+        })
     }
 
     /// First place whose message may still be held.

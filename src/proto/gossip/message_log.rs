@@ -121,7 +121,14 @@ impl Segment {
         }
     }
 
-    /// Frees unused capacity once the segment takes no more messages.
+    /// Ends this segment and returns the next one. That has room for as much, so it rarely has to grow.
+    fn close(&mut self) -> Self {
+        self.trim();
+        let headers = Vec::with_capacity(self.headers.len());
+        Self { headers, shared: Vec::with_capacity(self.shared.len()), long: Vec::new() }
+    }
+
+    /// Frees unused capacity.
     fn trim(&mut self) {
         self.headers.shrink_to_fit();
         self.shared.shrink_to_fit();
@@ -185,8 +192,8 @@ impl MessageLog {
             self.start = place - place % SEGMENT;
         }
         if self.segments.is_empty() || place.is_multiple_of(SEGMENT) {
-            self.segments.back_mut().into_iter().for_each(Segment::trim);
-            self.segments.push_back(Segment::default());
+            let next = self.segments.back_mut().map(Segment::close);
+            self.segments.push_back(next.unwrap_or_default());
         }
         if let Some(segment) = self.segments.back_mut() {
             segment.push(Header { place: place_in_segment(place), ..header }, gossip);

@@ -5,6 +5,7 @@
 //! this file also limits the rate of its messages, and estimates its clock.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use super::runs::RunSet;
@@ -78,6 +79,9 @@ pub struct OriginState {
     /// origin uses each number once. But a forger may use a number before the origin does, or use
     /// it many times. So all messages with one number are held, in order of identity.
     pub(super) held: VecDeque<u32>,
+    /// Numbers of the last entries of `held`, as far as they arrived in order and without gaps. All
+    /// other held messages have lower numbers. So recent messages are found without a search.
+    pub(super) in_order: Range<u64>,
     newest: Time,
     clock: ClockEstimate,
     /// Whether the peer had [`MAX_LIVES`] other incarnations when this one was added.
@@ -344,6 +348,7 @@ impl OriginTable {
             identity: None,
             seen: RunSet::default(),
             held: VecDeque::new(),
+            in_order: 0..0,
             newest: Time::default(),
             clock: ClockEstimate { ahead, outliers: 0 },
             is_excess_life: surplus,

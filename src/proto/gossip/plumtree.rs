@@ -580,7 +580,7 @@ impl Plumtree {
     ) -> Vec<Conn> {
         let (now, is_own) = (turn.now, from.is_none());
         let place = announcement.place;
-        let mut push = Vec::with_capacity(self.links.len());
+        let (mut push, links) = (Vec::new(), self.links.len());
         let mut announced = false;
         let is_said = self.is_full_mesh && from.is_some();
         for (conn, link) in self.links.iter_mut().filter(|_| !is_said) {
@@ -605,6 +605,8 @@ impl Plumtree {
                 self.timers.set_if_unset(PlumtreeTimer::Push, now + self.gather);
             } else {
                 link.mark_sent(place);
+                // Most peers are leaves of the tree, and need no memory here.
+                push.reserve_exact(links - push.len());
                 push.push(*conn);
             }
         }

@@ -381,3 +381,27 @@ fn nonsense_is_refused() {
     assert_eq!(list.offer(START, &long, anybody), Offer::Refused(Rejection::Long));
     assert!(list.is_empty());
 }
+
+proptest::proptest! {
+    #[test]
+    fn messages_are_found_by_number_after_gaps_doubles_and_drops(
+        steps in proptest::collection::vec((0..6_u8, 1..30_u64), 1..60),
+    ) {
+        let (mut list, mut last) = (MessageList::default(), 0);
+        for (text, (kind, number)) in steps.into_iter().enumerate() {
+            if kind == 0 {
+                list.drop(number - 1);
+            } else {
+                last = if kind == 1 { number } else { last + 1 };
+                list.offer(START, &gossip(last, &text.to_string()), anybody);
+            }
+            for first in 0..40 {
+                let is_wanted = |held: &HeldMessage<'_>| (first..first + 3).contains(&held.outgoing(START).number);
+                let expected: Vec<u64> = list.iter().filter(|(_, held)| is_wanted(held)).map(|(place, _)| place).collect();
+                let mut found: Vec<u64> = list.places_in(0, first, 3).collect();
+                found.sort_unstable();
+                proptest::prop_assert_eq!(found, expected);
+            }
+        }
+    }
+}
