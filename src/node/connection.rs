@@ -21,7 +21,7 @@ use crate::net::codec::{self, Frame, ProtocolVersion};
 use crate::net::handshake::Opened;
 use crate::net::secure::Opener;
 use crate::proto::machine::Conn;
-use crate::proto::message::{Addr, Message};
+use crate::proto::message::Addr;
 
 /// Queued bytes above which the connection is congested. Gossip is then announced over it instead
 /// of pushed.
@@ -316,7 +316,8 @@ impl ByteSource {
 
 /// Makes room for the next read.
 fn make_room(buffer: &mut BytesMut) {
-    if buffer.capacity() - buffer.len() < READ_SIZE / 4 {
+    // An empty buffer starts again at its beginning, which is still in the processor's cache.
+    if buffer.is_empty() || buffer.capacity() - buffer.len() < READ_SIZE / 4 {
         buffer.reserve(READ_SIZE);
     }
 }
@@ -351,7 +352,7 @@ async fn read_messages<M: Hosted>(
     let mut frames = codec::frames();
     let turns = Arc::new(Semaphore::new(BATCHES));
     loop {
-        let mut messages: Vec<Message> = Vec::new();
+        let mut messages = Vec::with_capacity(codec::count_frames(buffer, BATCH));
         let mut wrong = None;
         loop {
             match codec::next_frame(&mut frames, buffer) {

@@ -9,6 +9,8 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
@@ -140,6 +142,7 @@ impl<M: Hosted> Host<M> {
         let sleep = sleep_until(Instant::now().into());
         tokio::pin!(sleep);
         let mut alarm = Time::default();
+        let mut was_busy = false;
         while self.ended.is_none() {
             let wake = self.machine.wake_at();
             if let Some(at) = wake
@@ -158,6 +161,10 @@ impl<M: Hosted> Host<M> {
                 _ = self.inbox.recv_many(&mut batch, MAX_TURN_BATCHES) => {}
                 () = &mut sleep, if wake.is_some() => {}
             }
+            if was_busy || has_several_inputs(&batch) {
+                self.gather(&mut batch).await;
+            }
+            was_busy = has_several_inputs(&batch);
             now = self.clock.now();
             self.follow_clock(now);
             self.turn(now, &mut batch);
@@ -165,6 +172,24 @@ impl<M: Hosted> Host<M> {
             self.conns.forget_farewells();
         }
         self.end().await
+    }
+
+    /// Lets the other tasks run once, and adds their inputs to the batch. tokio runs the host right after
+    /// the first reader that wakes it. Without this pause, each write would carry only that reader's
+    /// messages.
+    async fn gather(&mut self, batch: &mut Vec<Inbound<M>>) {
+        // `yield_now` would also wait for tasks that wake up later, and poll the sockets.
+        let mut has_yielded = false;
+        poll_fn(|task| {
+            if std::mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(());
+            }
+            task.waker().wake_by_ref();
+            Poll::Pending
+        })
+        .await;
+        let room = MAX_TURN_BATCHES - batch.len();
+        batch.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()).take(room));
     }
 
     /// Notifies the machine if the wall clock was set.
@@ -384,6 +409,11 @@ impl<M: Hosted> Host<M> {
     }
 }
 
+/// Whether inputs arrive faster than the host handles them. A single one is handled without a pause.
+fn has_several_inputs<M: Hosted>(batch: &[Inbound<M>]) -> bool {
+    batch.len() > 1 || matches!(batch, [Inbound::Messages { messages, .. }] if messages.len() > 1)
+}
+
 impl<M: Hosted> Drop for Host<M> {
     /// Stops listening. Dropping a running host has to end all of it, including its socket.
     fn drop(&mut self) {
@@ -402,7 +432,7 @@ struct Conns<M: Hosted> {
     security: Option<Security>,
     /// Number of open connections above which only probes are accepted.
     most: usize,
-    open: HashMap<Conn, Connection<M>>,
+    open: BTreeMap<Conn, Box<Connection<M>>>,
     /// Incoming connections that the machine has not answered yet.
     arriving: HashMap<Conn, (Opened, Addr, ConnectionSlots)>,
     dialling: HashMap<Conn, AbortHandle>,
@@ -421,7 +451,7 @@ impl<M: Hosted> Conns<M> {
             inbox,
             security,
             most,
-            open: HashMap::new(),
+            open: BTreeMap::new(),
             arriving: HashMap::new(),
             dialling: HashMap::new(),
             // Incoming connections get odd numbers. The machine numbers those that it opens itself.
@@ -483,7 +513,7 @@ impl<M: Hosted> Conns<M> {
                 let mut connection =
                     Connection::new(conn, opened, self.inbox.clone(), ConnectionSlots::default());
                 connection.peer = Some(welcome.from);
-                self.open.insert(conn, connection);
+                self.open.insert(conn, Box::new(connection));
                 Input::Opened { conn, welcome }
             }
             Err(error) => Input::OpenFailed { conn, error },
@@ -521,7 +551,7 @@ impl<M: Hosted> Conns<M> {
         connection.queue_answer(&bytes, matches!(answer, Answer::Welcome(_)));
         match answer {
             Answer::Welcome(_) => {
-                self.open.insert(conn, connection);
+                self.open.insert(conn, Box::new(connection));
                 self.mark(conn);
             }
             Answer::Refused(_) => self.close_after_queue(log, connection),
@@ -604,7 +634,7 @@ impl<M: Hosted> Conns<M> {
             task.abort();
         }
         if let Some(connection) = self.open.remove(&conn) {
-            self.close_after_queue(log, connection);
+            self.close_after_queue(log, *connection);
         }
     }
 
@@ -637,7 +667,7 @@ impl<M: Hosted> Conns<M> {
     pub fn close_all(&mut self, log: &mut HostLog) {
         self.abort_dials();
         for connection in std::mem::take(&mut self.open).into_values() {
-            self.close_after_queue(log, connection);
+            self.close_after_queue(log, *connection);
         }
     }
 

@@ -172,12 +172,11 @@ impl Hosted for PeerMachine {
                 if !waiting.subscribers.is_empty() {
                     log.flush();
                 }
-                let whole = delivery.gossip.payload.clone();
-                let Some((topic, payload)) = topic_of(&whole) else {
+                let Some((topic, payload)) = topic_of(&delivery.gossip.payload) else {
                     waiting.subscribers.retain_mut(|it| it.topic.is_some() || it.offer(&delivery));
                     return;
                 };
-                let mut delivery = delivery;
+                let mut delivery = delivery.clone();
                 delivery.gossip.payload = payload;
                 let wants = |it: &Subscriber| it.topic.as_deref() == Some(topic);
                 waiting.subscribers.retain_mut(|it| !wants(it) || it.offer(&delivery));
