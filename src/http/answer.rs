@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, Bytes, to_bytes};
 use axum::extract::rejection::PathRejection;
-use axum::extract::{MatchedPath, Path, Query, Request, State};
+use axum::extract::{MatchedPath, Path, Query, Request};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -45,10 +45,13 @@ pub fn over_limits_of<M: Hosted>(node: &Handle<M>) -> OverLimit {
 
 /// Returns a JSON answer. A client may soon repeat what this node cannot do now.
 pub fn json_of(status: StatusCode, body: &Value) -> Response {
+    // Writing a JSON value to memory cannot fail.
+    let mut text = serde_json::to_vec(body).unwrap_or_default();
     // At a terminal, the prompt then begins on a line of its own.
-    let text = format!("{body}\n");
+    text.push(b'\n');
+    let kind = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
     let again = (status == StatusCode::SERVICE_UNAVAILABLE).then_some([(header::RETRY_AFTER, "1")]);
-    (status, [(header::CONTENT_TYPE, "application/json")], again, text).into_response()
+    (status, kind, again, Body::from(text)).into_response()
 }
 
 /// Returns a JSON answer with status 200.
@@ -164,12 +167,11 @@ pub fn is_import(request: &Request) -> bool {
 /// Reads the whole body before anything else, except that of an import. A body that is too long or
 /// too slow ends the request here.
 pub async fn with_whole_body(
-    State(over_limit): State<OverLimit>,
+    over_limit: &OverLimit,
     request: Request,
-    next: Next,
-) -> Response {
+) -> Result<Request, ApiError> {
     if is_import(&request) {
-        return next.run(request).await;
+        return Ok(request);
     }
     let (parts, body) = request.into_parts();
     let too_long = || {
@@ -179,7 +181,7 @@ pub async fn with_whole_body(
     let declared = parts.headers.get(header::CONTENT_LENGTH);
     let declared = declared.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     if declared.is_some_and(|length| length > (MAX_BODY + MAX_DRAINED) as u64) {
-        return too_long().into_response();
+        return Err(too_long());
     }
     let mut body = body.into_data_stream();
     let read = async {
@@ -194,16 +196,14 @@ pub async fn with_whole_body(
     };
     match timeout(BODY_PATIENCE, read).await {
         Ok(Ok(bytes)) if bytes.len() <= MAX_BODY => {
-            next.run(Request::from_parts(parts, Body::from(bytes))).await
+            Ok(Request::from_parts(parts, Body::from(bytes)))
         }
         Ok(Ok(_)) => {
             discard(&mut body).await;
-            too_long().into_response()
+            Err(too_long())
         }
-        Ok(Err(_)) => bad("the body ends too early").into_response(),
-        Err(_) => {
-            ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not come").into_response()
-        }
+        Ok(Err(_)) => Err(bad("the body ends too early")),
+        Err(_) => Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not come")),
     }
 }
 
@@ -252,6 +252,9 @@ pub fn is_of_key(path: &str) -> bool {
 ///
 /// 400 if the query is malformed or has a name twice.
 pub fn parameters_of(uri: &Uri) -> Result<BTreeMap<String, String>, ApiError> {
+    if uri.query().is_none() {
+        return Ok(BTreeMap::new());
+    }
     let Ok(Query(all)) = Query::<Vec<(String, String)>>::try_from_uri(uri) else {
         return Err(bad("that is no query"));
     };
@@ -280,10 +283,7 @@ pub fn flag_of(parameters: &mut BTreeMap<String, String>, name: &str) -> Result<
 
 async fn without_unknown(request: Request) -> Result<Request, ApiError> {
     let route = request.extensions().get::<MatchedPath>();
-    let takes = route.and_then(|route| {
-        // A key may contain slashes. The description has no notation for that.
-        openapi::takes(request.method(), &route.as_str().replace("{*", "{"))
-    });
+    let takes = route.and_then(|route| openapi::takes(request.method(), route.as_str()));
     let parameters = parameters_of(request.uri())?;
     let is_known = |name: &String| takes.is_some_and(|takes| takes.query.contains(name));
     if let Some(name) = parameters.keys().find(|name| !is_known(name)) {

@@ -8,14 +8,12 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -242,11 +240,15 @@ fn check_kind(headers: &HeaderMap, body: &Body) -> Result<(), ApiError> {
 }
 
 /// Passes a request on, or refuses it.
-pub async fn guarded(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
+pub async fn guarded<F: Future<Output = Response>>(
+    gate: &Gate,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     let allowed = gate.origins.allow(request.headers());
     let mut response = match gate.check(&request) {
         Ok(()) if allowed.is_some() && is_preflight(&request) => preflight(),
-        Ok(()) => next.run(request).await,
+        Ok(()) => next(request).await,
         Err(failure) => refuse(request, failure).await,
     };
     gate.origins.mark(&mut response, allowed);

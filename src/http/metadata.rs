@@ -10,7 +10,6 @@ use std::fmt::Write;
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
@@ -112,8 +111,9 @@ pub fn answer(status: StatusCode, body: &Value) -> Response {
 
 /// Formats metadata for a header. `None` if it is too long.
 fn header_of(metadata: &Value) -> Option<HeaderValue> {
-    let mut text = String::new();
-    for c in metadata.to_string().chars() {
+    let json = serde_json::to_string(metadata).ok()?;
+    let mut text = String::with_capacity(json.len());
+    for c in json.chars() {
         match c {
             ' '..='~' => text.push(c),
             // A header is ASCII, but other implementations may use any name for a replica. So other
@@ -236,7 +236,10 @@ pub fn shown(versions: &[Version], seen: &Seen) -> Map<String, Value> {
 
 /// Adds `causal-metadata` to each answer as a header, and to each error as a field. An answer
 /// without newer metadata gets the client's own, because clients send what they received last.
-pub async fn with_metadata(request: Request, next: Next) -> Response {
+pub async fn with_metadata<F: Future<Output = Response>>(
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     // A backup has no metadata of its own.
     let split = match is_import(&request) {
         true => Ok((request, Bytes::new())),
@@ -248,7 +251,7 @@ pub async fn with_metadata(request: Request, next: Next) -> Response {
     };
     let (parts, rest) = request.into_parts();
     let elsewhere = RequestMetadata::read(&parts).ok().and_then(|brought| brought.0);
-    let mut response = next.run(Request::from_parts(parts, rest)).await;
+    let mut response = next(Request::from_parts(parts, rest)).await;
     let brought = || {
         let body: Option<Value> = serde_json::from_slice(without_mark(&body)).ok();
         let brought = body.and_then(|mut body| Some(body.get_mut(METADATA)?.take()));

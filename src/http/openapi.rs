@@ -54,34 +54,40 @@ pub struct OperationInput {
 }
 
 /// The input of each operation, by path and method.
-static OPERATIONS: LazyLock<BTreeMap<(String, String), OperationInput>> = LazyLock::new(|| {
-    let document = document();
-    let paths = document["paths"].as_object().into_iter().flatten();
-    let all = paths.flat_map(|(path, operations)| {
-        let operations = operations.as_object().into_iter().flatten();
-        operations.map(|(method, operation)| {
-            let parameters = operation["parameters"].as_array().into_iter().flatten();
-            let parameters = parameters.map(|parameter| match parameter["$ref"].as_str() {
-                Some(name) => document.pointer(name.trim_start_matches('#')).unwrap_or(parameter),
-                None => parameter,
+static OPERATIONS: LazyLock<BTreeMap<String, BTreeMap<String, OperationInput>>> =
+    LazyLock::new(|| {
+        let document = document();
+        let paths = document["paths"].as_object().into_iter().flatten();
+        let all = paths.map(|(path, operations)| {
+            let operations = operations.as_object().into_iter().flatten();
+            let inputs = operations.map(|(method, operation)| {
+                let parameters = operation["parameters"].as_array().into_iter().flatten();
+                let parameters = parameters.map(|parameter| match parameter["$ref"].as_str() {
+                    Some(name) => {
+                        document.pointer(name.trim_start_matches('#')).unwrap_or(parameter)
+                    }
+                    None => parameter,
+                });
+                let query = parameters.filter(|parameter| parameter["in"] == "query");
+                let query =
+                    query.filter_map(|parameter| Some(parameter["name"].as_str()?.to_owned()));
+                let takes = OperationInput {
+                    query: query.collect(),
+                    body: operation.get("requestBody").is_some(),
+                };
+                (method.to_uppercase(), takes)
             });
-            let query = parameters.filter(|parameter| parameter["in"] == "query");
-            let query = query.filter_map(|parameter| Some(parameter["name"].as_str()?.to_owned()));
-            let takes = OperationInput {
-                query: query.collect(),
-                body: operation.get("requestBody").is_some(),
-            };
-            ((path.clone(), method.to_uppercase()), takes)
-        })
+            // A key may contain slashes. The description has no notation for that.
+            (path.replace("{key}", "{*key}"), inputs.collect())
+        });
+        all.collect()
     });
-    all.collect()
-});
 
 /// Returns the input of an operation. The path has the form of the routes.
 pub fn takes(method: &Method, path: &str) -> Option<&'static OperationInput> {
     // HEAD is GET without a body.
     let method = if *method == Method::HEAD { &Method::GET } else { method };
-    OPERATIONS.get(&(path.to_owned(), method.to_string()))
+    OPERATIONS.get(path)?.get(method.as_str())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! unread answers, and the time to stop.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
@@ -12,11 +13,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
-use axum::extract::DefaultBodyLimit;
-use axum::{Router, middleware};
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
 use bytes::Buf;
-use hyper::body::{Frame, SizeHint};
+use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -84,14 +86,35 @@ impl Source {
     }
 }
 
-/// Adds the limits and the answers for unknown paths.
-fn bounded(routes: Router, over_limit: OverLimit) -> Router {
-    routes
-        .fallback(no_such_path)
-        .method_not_allowed_fallback(wrong_method)
-        // `with_whole_body` has its own limit, which is higher than axum's.
-        .layer(DefaultBodyLimit::disable())
-        .layer(middleware::from_fn_with_state(over_limit, with_whole_body))
+/// The routes, and the checks that every request passes first. These are calls and not layers of axum,
+/// because each layer copies all inner ones for each request.
+struct Api {
+    routes: TowerToHyperService<Router>,
+    /// None for requests from this process.
+    gate: Option<Gate>,
+    over_limit: OverLimit,
+}
+
+impl Api {
+    fn new(routes: Router, gate: Option<Gate>, over_limit: OverLimit) -> Arc<Self> {
+        let routes = routes.fallback(no_such_path).method_not_allowed_fallback(wrong_method);
+        Arc::new(Self { routes: TowerToHyperService::new(routes), gate, over_limit })
+    }
+
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response, Infallible> {
+        let request = request.map(Body::new);
+        Ok(match &self.gate {
+            Some(gate) => guarded(gate, request, |request| self.route(request)).await,
+            None => self.route(request).await,
+        })
+    }
+
+    async fn route(&self, request: Request) -> Response {
+        match with_whole_body(&self.over_limit, request).await {
+            Ok(request) => self.routes.call(request).await.into_response(),
+            Err(failure) => failure.into_response(),
+        }
+    }
 }
 
 /// Lets this process use the routes over connections of its own, without a check. Each call opens
@@ -100,10 +123,11 @@ pub fn within(
     routes: Router,
     over_limit: OverLimit,
 ) -> impl Fn() -> DuplexStream + Send + Sync + 'static {
-    let (routes, runtime) = (bounded(routes, over_limit), Handle::current());
+    let (api, runtime) = (Api::new(routes, None, over_limit), Handle::current());
     move || {
         let (client, server) = tokio::io::duplex(PIPE);
-        let routes = TowerToHyperService::new(routes.clone().into_service());
+        let api = Arc::clone(&api);
+        let routes = service_fn(move |request| Arc::clone(&api).answer(request));
         let connection = http1::Builder::new().serve_connection(TokioIo::new(server), routes);
         // The task ends when the client drops its side.
         runtime.spawn(async { _ = connection.await });
@@ -120,9 +144,7 @@ pub async fn serve(
     over_limit: OverLimit,
     stop: impl Future<Output = ()>,
 ) {
-    let routes = bounded(routes, Arc::clone(&over_limit))
-        // Requests pass the last layer first.
-        .layer(middleware::from_fn_with_state(Arc::new(gate), guarded));
+    let api = Api::new(routes, Some(gate), Arc::clone(&over_limit));
     let crowd = ConnectionLimits::default();
     let stopping = CancellationToken::new();
     let connections = TaskTracker::new();
@@ -135,7 +157,7 @@ pub async fn serve(
                 over_limit(Limit::HttpConnections);
                 continue;
             };
-            connections.spawn(serve_one(stream, place, routes.clone(), stopping.clone()));
+            connections.spawn(serve_one(stream, place, Arc::clone(&api), stopping.clone()));
         }
     };
     tokio::select! {
@@ -150,14 +172,13 @@ pub async fn serve(
 async fn serve_one(
     stream: TcpStream,
     place: ConnectionSlot,
-    routes: Router,
+    api: Arc<Api>,
     stopping: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
-    let routes = TowerToHyperService::new(routes.into_service());
     let asked = place.clone();
     let service = service_fn(move |request| {
-        let (asking, answer) = (asked.request(), routes.call(request));
+        let (asking, answer) = (asked.request(), Arc::clone(&api).answer(request));
         async move {
             answer.await.map(|answer| answer.map(|body| CountedBody { body, _asking: asking }))
         }

@@ -41,14 +41,11 @@ const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, he
 
 pub fn routes(followers: Followers) -> Router<PeerHandle> {
     Router::new()
-        .route("/kvs", get(keys::read).post(keys::write))
+        .route("/kvs", get(keys::read).layer(Extension(followers)).post(keys::write))
         .route("/kvs/sync", get(whole).put(reserved).delete(delete_reserved))
         .route("/kvs/{*key}", put(write).get(read).delete(delete).post(import))
         .route("/replica/kvs/{*key}", put(relayed_write).delete(relayed_delete))
-        .route_layer(from_fn(as_documented))
-        .route_layer(from_fn(unconditional))
-        .route_layer(from_fn(with_metadata))
-        .layer(Extension(followers))
+        .route_layer(from_fn(|request, next| with_metadata(request, |it| unconditional(it, next))))
 }
 
 /// Refuses unsupported conditions. If they were ignored, a write could happen that the client
@@ -61,7 +58,7 @@ async fn unconditional(request: Request, next: Next) -> Response {
             return ApiError::new(StatusCode::NOT_IMPLEMENTED, what).into_response();
         }
     }
-    next.run(request).await
+    as_documented(request, next).await
 }
 
 fn value_of(body: &Value) -> Result<value::Value, ApiError> {

@@ -1,6 +1,6 @@
 //! Bytes as hexadecimal digits.
 
-use std::fmt;
+use std::fmt::{self, Write};
 
 /// Shows bytes as lower-case hexadecimal digits, two for each.
 #[derive(Clone, Copy, Debug)]
@@ -8,7 +8,10 @@ pub struct Hex<'a>(pub &'a [u8]);
 
 impl fmt::Display for Hex<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        let nibbles = self.0.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        nibbles
+            .filter_map(|nibble| char::from_digit(nibble.into(), 16))
+            .try_for_each(|digit| f.write_char(digit))
     }
 }
 
