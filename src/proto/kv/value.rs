@@ -52,10 +52,19 @@ pub struct Value {
 /// of the protocol has none.
 #[derive(Serialize, Deserialize)]
 struct ValueOnDisk {
+    #[serde(serialize_with = "as_string")]
     text: Bytes,
     cid: Cid,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ttl: Option<NonZeroU64>,
+}
+
+/// Writes text as a string. A list of numbers, which is read as well, is four times as long.
+fn as_string<S: Serializer>(text: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+    match str::from_utf8(text) {
+        Ok(text) => serializer.serialize_str(text),
+        Err(_) => serializer.serialize_bytes(text),
+    }
 }
 
 impl Serialize for Value {
@@ -276,6 +285,16 @@ impl<'de> Visitor<'de> for AnyJson {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_value_is_stored_as_a_string_and_also_read_from_a_list_of_bytes() {
+        let value = Value::new(&serde_json::json!({ "ä\"": "\\\n\u{0}😀" })).unwrap();
+        let mut stored = serde_json::to_value(&value).unwrap();
+        assert!(stored["text"].is_string());
+        assert_eq!(serde_json::from_str::<Value>(&stored.to_string()).unwrap(), value);
+        stored["text"] = value.text().to_vec().into();
+        assert_eq!(serde_json::from_str::<Value>(&stored.to_string()).unwrap(), value);
+    }
 
     #[test]
     fn equal_values_have_equal_cids_however_they_are_written() {
