@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -51,6 +52,24 @@ impl Client {
         }
     }
 
+    /// Writes a value in the protocol of `server`: `etcd`, `Redis`, or otherwise rumormill.
+    async fn write(&mut self, server: &str, key: &str, value: &str) {
+        let (method, path, body) = match server {
+            "Redis" => {
+                self.stream.write_all(format!("SET {key} {value}\r\n").as_bytes()).await.unwrap();
+                let mut answer = [0; 64];
+                let length = self.stream.read(&mut answer).await.unwrap();
+                return assert_eq!(&answer[..length], b"+OK\r\n");
+            }
+            "etcd" => {
+                let [key, value] = [key, value].map(|text| BASE64_STANDARD.encode(text));
+                ("POST", "/v3/kv/put".into(), format!(r#"{{"key":"{key}","value":"{value}"}}"#))
+            }
+            _ => ("PUT", format!("/kvs/{key}"), format!(r#"{{"value":"{value}"}}"#)),
+        };
+        assert!(matches!(self.ask(method, &path, &body).await.0, 200 | 201));
+    }
+
     /// Writes a value with the metadata of `seen`. Returns the new metadata.
     pub async fn put(&mut self, key: &str, value: &str, seen: &Value) -> Value {
         let body = format!("{{\"value\":\"{value}\",\"causal-metadata\":{seen}}}");
@@ -68,17 +87,19 @@ pub fn value(bytes: usize) -> String {
 
 /// Writes over `connections` connections for `time`. Each sends its next write after the answer to
 /// the last one. Returns writes a second.
-pub async fn load(addr: SocketAddr, connections: usize, time: Duration) -> f64 {
+pub async fn load(
+    server: &'static str,
+    addr: SocketAddr,
+    connections: usize,
+    time: Duration,
+) -> f64 {
     let end = Instant::now() + time;
     let start = Instant::now();
     let writers = (0..connections).map(|writer| async move {
         let mut client = Client::connect(addr).await;
         let (value, mut written) = (value(100), 0_u64);
-        let body = format!("{{\"value\":\"{value}\"}}");
         while Instant::now() < end {
-            let path = format!("/kvs/{writer}-{}", written % 100);
-            let (status, _) = client.ask("PUT", &path, &body).await;
-            assert!(matches!(status, 200 | 201));
+            client.write(server, &format!("{writer}-{}", written % 100), &value).await;
             written += 1;
         }
         written

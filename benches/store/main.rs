@@ -5,11 +5,15 @@
 //! rate of requests to `/health` of the same process in the same run, which is the cost of HTTP
 //! alone. The client is a process of its own. If allowed, everything runs in its own network
 //! namespace, so that no other traffic is counted.
+//!
+//! `-- rates` measures only writes a second. etcd and Redis take turns with the replica, if they are
+//! installed.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
 mod client;
 mod replicas;
+mod rivals;
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -20,6 +24,7 @@ use tokio::runtime::Runtime;
 
 use self::client::{Client, value};
 use self::replicas::Replicas;
+use self::rivals::Rival;
 
 /// Keys of a full store.
 const KEYS: usize = 100_000;
@@ -40,15 +45,17 @@ fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words.as_slice() {
-        ["load", addr, connections, seconds] => {
+        ["load", server, addr, connections, seconds] => {
             let (addr, connections) = (addr.parse().unwrap(), connections.parse().unwrap());
             let time = Duration::from_secs(seconds.parse().unwrap());
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            println!("{}", runtime.unwrap().block_on(client::load(addr, connections, time)));
+            let load = client::load(server.to_string().leak(), addr, connections, time);
+            println!("{}", runtime.unwrap().block_on(load));
         }
+        ["rates"] => Runtime::new().unwrap().block_on(rates()),
         [] => all(),
         // `cargo test --benches` and name filters end up here. There is nothing to do.
-        _ => println!("usage: cargo bench --bench store"),
+        _ => println!("usage: cargo bench --bench store [-- rates]"),
     }
 }
 
@@ -109,20 +116,31 @@ async fn latency() {
 }
 
 /// Runs this program as a client in a process of its own. Returns writes a second.
-fn load(addr: SocketAddr, connections: usize, seconds: u64) -> f64 {
+fn load(server: &str, addr: SocketAddr, connections: usize, seconds: u64) -> f64 {
     let me = std::env::current_exe().unwrap();
-    let args = ["load", &addr.to_string(), &connections.to_string(), &seconds.to_string()];
+    let args = ["load", server, &addr.to_string(), &connections.to_string(), &seconds.to_string()];
     let output = Command::new(me).args(args).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap().trim().parse().unwrap()
 }
 
+/// Measures writes a second at one replica, in turns with the other stores.
 async fn rates() {
-    for (durable, name) in [(true, "durable"), (false, "--ephemeral")] {
-        let replicas = Replicas::start(1, durable).await;
-        load(replicas.addrs[0], 16, 1);
-        let rates = (0..5).map(|_| load(replicas.addrs[0], 16, 2)).collect();
+    let (durable, ephemeral) = (Replicas::start(1, true).await, Replicas::start(1, false).await);
+    let rivals = Rival::start_all();
+    let mut servers = vec![("durable", durable.addrs[0]), ("--ephemeral", ephemeral.addrs[0])];
+    servers.extend(rivals.iter().map(|rival| (rival.name, rival.addr)));
+    let round = || servers.iter().map(|(name, addr)| load(name, *addr, 16, 2)).collect::<Vec<_>>();
+    // The first round is the warm-up.
+    round();
+    let rounds = [(); 5].map(|()| round());
+    for (place, (name, _)) in servers.iter().enumerate() {
+        let rates = rounds.iter().map(|rates| rates[place]).collect();
         show(&format!("PUTs a second, one replica, 16 clients, {name}"), "/s", rates);
+        if place > 0 {
+            let ratios = rounds.iter().map(|rates| rates[0] / rates[place]).collect();
+            show(&format!("durable against {name}"), "times", ratios);
+        }
     }
 }
 
