@@ -88,14 +88,14 @@ impl Source {
 
 /// The routes, and the checks that every request passes first. These are calls and not layers of axum,
 /// because each layer copies all inner ones for each request.
-struct Api {
+struct CheckedRoutes {
     routes: TowerToHyperService<Router>,
     /// None for requests from this process.
     gate: Option<Gate>,
     over_limit: OverLimit,
 }
 
-impl Api {
+impl CheckedRoutes {
     fn new(routes: Router, gate: Option<Gate>, over_limit: OverLimit) -> Arc<Self> {
         let routes = routes.fallback(no_such_path).method_not_allowed_fallback(wrong_method);
         Arc::new(Self { routes: TowerToHyperService::new(routes), gate, over_limit })
@@ -123,7 +123,7 @@ pub fn within(
     routes: Router,
     over_limit: OverLimit,
 ) -> impl Fn() -> DuplexStream + Send + Sync + 'static {
-    let (api, runtime) = (Api::new(routes, None, over_limit), Handle::current());
+    let (api, runtime) = (CheckedRoutes::new(routes, None, over_limit), Handle::current());
     move || {
         let (client, server) = tokio::io::duplex(PIPE);
         let api = Arc::clone(&api);
@@ -144,7 +144,7 @@ pub async fn serve(
     over_limit: OverLimit,
     stop: impl Future<Output = ()>,
 ) {
-    let api = Api::new(routes, Some(gate), Arc::clone(&over_limit));
+    let api = CheckedRoutes::new(routes, Some(gate), Arc::clone(&over_limit));
     let crowd = ConnectionLimits::default();
     let stopping = CancellationToken::new();
     let connections = TaskTracker::new();
@@ -172,7 +172,7 @@ pub async fn serve(
 async fn serve_one(
     stream: TcpStream,
     place: ConnectionSlot,
-    api: Arc<Api>,
+    api: Arc<CheckedRoutes>,
     stopping: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);

@@ -13,6 +13,8 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::maelstrom::{DEFAULT_BATCH, Node, Options, Out};
 use rumormill::proto::time::Time;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 pub const fn ms(millis: u64) -> Duration {
@@ -50,7 +52,7 @@ pub struct Network {
     /// latest of them got it.
     spread: BTreeMap<u64, (Time, usize, Time)>,
     seen: Vec<Vec<u64>>,
-    replies: Vec<Value>,
+    replies: Vec<String>,
 }
 
 impl Network {
@@ -93,7 +95,11 @@ impl Network {
     }
 
     /// A client's request, which arrives without delay.
-    pub fn ask(&mut self, place: usize, mut body: Value) -> Value {
+    pub fn ask(&mut self, place: usize, body: Value) -> Value {
+        serde_json::from_str::<Line<Value>>(&self.reply_to(place, body)).unwrap().body
+    }
+
+    fn reply_to(&mut self, place: usize, mut body: Value) -> String {
         body["msg_id"] = json!(1);
         let line = json!({"src": "c1", "dest": format!("n{place}"), "body": body}).to_string();
         let is_read = body["type"] == "read";
@@ -102,8 +108,7 @@ impl Network {
         } else {
             self.feed(place, Some(&line))
         }
-        let reply = self.replies.pop().expect("a client is answered at once");
-        reply["body"].clone()
+        self.replies.pop().expect("a client is answered at once")
     }
 
     fn feed(&mut self, place: usize, line: Option<&str>) {
@@ -131,25 +136,27 @@ impl Network {
 
     /// Records the new values at a node.
     fn look(&mut self, place: usize) {
-        let reply = self.ask(place, json!({"type": "read"}));
-        let all: Vec<u64> = of_reply(&reply).iter().map(|v| v.as_u64().unwrap()).collect();
+        let reply = self.reply_to(place, json!({"type": "read"}));
+        let Read { messages, value } = serde_json::from_str::<Line<_>>(&reply).unwrap().body;
+        let all = messages.or(value).expect("a list");
         assert!(all.is_sorted());
+        let mut seen = self.seen[place].iter().peekable();
         for value in &all {
-            if self.seen[place].binary_search(value).is_err()
+            if seen.next_if_eq(&value).is_none()
                 && let Some((_, count, last)) = self.spread.get_mut(value)
             {
                 *count += 1;
                 *last = self.now;
             }
         }
+        assert_eq!(seen.next(), None, "n{place} has lost a value");
         self.seen[place] = all;
     }
 
     fn route(&mut self, from: usize, message: &str) {
-        let parsed: Value = serde_json::from_str(message).unwrap();
-        let to = parsed["dest"].as_str().unwrap();
+        let to = serde_json::from_str::<Line<IgnoredAny>>(message).unwrap().dest;
         let Some(to) = to.strip_prefix('n').map(|place| place.parse::<usize>().unwrap()) else {
-            self.replies.push(parsed);
+            self.replies.push(message.to_owned());
             return;
         };
         assert!(
@@ -212,7 +219,7 @@ impl Network {
                 self.broadcast();
             } else {
                 let place = self.rng.random_range(0..self.nodes.len());
-                self.ask(place, json!({"type": "read"}));
+                self.reply_to(place, json!({"type": "read"}));
             }
             operations += 1;
             self.run_for(ms(10));
@@ -240,10 +247,18 @@ fn are_apart(ring: &[usize], one: usize, other: usize) -> bool {
     between.min(ring.len() - between) > ring.len() / 4
 }
 
-/// The values in the reply to a read.
-fn of_reply(reply: &Value) -> &[Value] {
-    let shown = reply["messages"].as_array().or_else(|| reply["value"].as_array());
-    shown.map(Vec::as_slice).expect("a list")
+/// A line of a node. Building a `Value` of each one would take longer than the nodes' own work.
+#[derive(Deserialize)]
+struct Line<B> {
+    dest: String,
+    body: B,
+}
+
+/// The reply to a read. The workload decides which field it has.
+#[derive(Deserialize)]
+struct Read {
+    messages: Option<Vec<u64>>,
+    value: Option<Vec<u64>>,
 }
 
 /// Messages between servers per operation, and latencies, counted as in Maelstrom: all messages
