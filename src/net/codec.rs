@@ -116,15 +116,6 @@ pub fn next_frame(
     codec.decode(buffer).map_err(|_| DecodeError::TooLong)
 }
 
-/// Counts the whole frames in a buffer, up to `most`.
-pub(crate) fn count_frames(buffer: &[u8], most: usize) -> usize {
-    let rests = std::iter::successors(Some(buffer), |rest| {
-        let (length, rest) = rest.split_first_chunk::<HEADER>()?;
-        rest.get(u32::from_be_bytes(*length) as usize..)
-    });
-    rests.skip(1).take(most).count()
-}
-
 #[doc(hidden)]
 pub fn said_in(_: ProtocolVersion, message: &Message) -> Option<Cow<'_, Message>> {
     Some(Cow::Borrowed(message))

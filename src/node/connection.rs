@@ -352,12 +352,19 @@ async fn read_messages<M: Hosted>(
     let mut frames = codec::frames();
     let turns = Arc::new(Semaphore::new(BATCHES));
     loop {
-        let mut messages = Vec::with_capacity(codec::count_frames(buffer, BATCH));
+        let mut messages = Vec::new();
         let mut wrong = None;
         loop {
             match codec::next_frame(&mut frames, buffer) {
                 Ok(Some(frame)) => match codec::decode(&frame, source.version) {
-                    Ok(message) => messages.push(message),
+                    Ok(message) => {
+                        if messages.is_empty() {
+                            // The frames that follow are probably as long as the first one.
+                            let more = buffer.len().div_ceil(codec::HEADER + frame.len());
+                            messages.reserve_exact(BATCH.min(1 + more));
+                        }
+                        messages.push(message);
+                    }
                     Err(error) => wrong = Some(error.to_string()),
                 },
                 Ok(None) => break,
