@@ -374,7 +374,7 @@ pub struct PeerArgs {
     )]
     pub gossip_count: u64,
 
-    /// With --key-file: do not sign messages, nor check signatures. This saves some 40 µs a message
+    /// With --key-file: do not sign messages, nor check signatures. This saves 25 to 70 µs a message
     /// at each peer, and lets any member publish in another's name. Set it at all peers of a
     /// network or at none
     #[arg(long, env = "RUMORMILL_UNSIGNED_GOSSIP")]

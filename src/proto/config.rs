@@ -271,7 +271,7 @@ pub struct BroadcastConfig {
     pub gather: Duration,
     /// Whether origins sign their messages and peers check the signatures, over encrypted links. By
     /// default they do. Otherwise any member could publish in the name of another. It takes each
-    /// peer some 40 µs a message. All peers of a network need the same setting.
+    /// peer 25 to 70 µs a message. All peers of a network need the same setting.
     pub signed: bool,
 }
 

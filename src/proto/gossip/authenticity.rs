@@ -184,7 +184,7 @@ const MAX_REFUSED: usize = MAX_MESSAGES_OF_PEER;
 /// Maximum number of messages that comparisons count as held although they are not.
 pub(super) const MAX_PLACEHOLDERS: usize = MAX_WAITING + MAX_REFUSED;
 /// Time budget that one refused message uses. `REFUSAL_BURST` is the budget that may be used at
-/// once. Checking a signature takes some 40 µs.
+/// once. Checking a signature takes 25 to 70 µs.
 const REFUSAL_COST: Duration = Duration::from_millis(1);
 const REFUSAL_BURST: Duration = Duration::from_secs(17);
 /// Maximum time for which a message waits for its origin. Seeds report a new member within a

@@ -28,7 +28,7 @@ const MAX_LIVES: usize = 128;
 /// apply this limit, so that a flood does not use up their processors, links and logs.
 const MESSAGE_COST: Duration = Duration::from_micros(200);
 /// Time budget that one signed message of a peer uses, so that 1,000 are accepted in a second. It
-/// is higher, because a signature takes some 40 µs to check.
+/// is higher, because a signature takes 25 to 70 µs to check.
 const SIGNED_MESSAGE_COST: Duration = Duration::from_millis(1);
 /// Burst limit: the time budget that a peer may use ahead of time. It allows 5,000 messages at
 /// once, or 1,000 signed ones.
