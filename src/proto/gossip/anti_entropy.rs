@@ -1,14 +1,14 @@
 //! Anti-entropy over a link: two peers compare the messages that they hold, and so find those that
 //! gossip lost.
 //!
-//! A round starts with a digest, and equal digests end it. Otherwise both sides take the steps of
-//! `reconcile` in turn, and each one sends the messages that the other lacks. They compare stored
-//! messages, so no message can count as seen without being held.
+//! A round starts with a digest, and equal digests end it. Otherwise the peers take turns narrowing
+//! down the difference (`reconcile`), and each sends the messages that the other lacks. They
+//! compare stored messages, so no message can count as seen without being held.
 //!
-//! A link delivers in order. So when a question is answered, everything that was sent before the
-//! question has arrived or was lost. If the answer shows that such a message is missing, it is sent
-//! again. Messages sent after the question are left alone. A step that answers no open question is
-//! ignored.
+//! A *question* is a digest or step that expects an answer. A link delivers in order. So when a
+//! question is answered, everything that was sent before the question has arrived or was lost. If
+//! the answer shows that such a message is missing, it is sent again. Messages sent after the
+//! question are left alone. A step that answers no open question is ignored.
 
 use std::time::Duration;
 
@@ -25,24 +25,24 @@ use crate::proto::message::{AntiEntropy, Breach, Parts, Print, Ranges};
 use crate::proto::time::Time;
 use crate::proto::turn::PeerTurn;
 
-/// Age up to which a message is left to gossip. Sending it in a comparison would usually duplicate
-/// it. This is longer than the age up to which peers leave fresh messages out of their comparisons.
+/// Anti-entropy does not send messages younger than this, because gossip is probably still
+/// delivering them. It exceeds `FRESH_AGE`, below which messages are not even compared.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// Time after which another digest follows, if a question got no answer or messages were sent. So a
-/// round ends only when the digests match, or when another digest would not help. The time covers
-/// some round trips, and the answer of a busy peer.
+/// Delay before a follow-up digest, after an unanswered question or after sending messages.
+/// Follow-ups continue until the digests match or a retry would not help. The delay allows for a
+/// few round trips and a busy peer.
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
-/// Maximum number of digests that follow one round. It stops the comparisons with a peer that
-/// refuses the messages that it lacks.
+/// Maximum number of follow-up digests per round. Without it, a peer that keeps rejecting the
+/// messages it lacks would be retried forever.
 const MAX_CONFIRMATIONS: u8 = 6;
-/// Maximum number of rounds without a pause. They are enough to send a whole list. More would be
+/// Maximum number of back-to-back rounds, enough to transfer a full message list. More would be
 /// useless if the other side refuses the messages.
 const MAX_CONSECUTIVE_ROUNDS: u8 = 64;
 /// Bytes of a digest on the wire, and of the answer if it matches.
 const DIGEST_BYTES: u64 = 40;
 /// Bytes of a step without its parts: numbers, salt, floor and three lengths.
 const STEP_BYTES: u64 = 16;
-/// Bytes of one identity in a full list.
+/// Bytes per message ID. Used to compute the saving over sending a list of all IDs.
 const ID_BYTES: u64 = 32;
 
 impl Plumtree {
@@ -204,8 +204,8 @@ impl Plumtree {
         Ok(())
     }
 
-    /// Selects the messages that may be sent, from those that the other side lacks, in order of
-    /// arrival. The other side accepts only messages younger than `oldest`.
+    /// Filters `lacking` down to the messages that may be sent now, in arrival order. The other
+    /// side accepts only messages younger than `oldest`.
     fn sendable(
         &mut self,
         now: Time,
@@ -224,8 +224,8 @@ impl Plumtree {
             if is_old || MessageList::is_near_age_limit(now, &entry) {
                 false
             } else if link.sent.get(*place) {
-                // The message has to be settled at the time of the question, because the answer may
-                // have waited in this peer's queue for long.
+                // Already sent once. Judge its age at the time of the question, not now, because
+                // the answer may have been queued here for a long time.
                 let lost = settled(question.asked) && question.accounts_for(*place);
                 resent += u64::from(lost);
                 lost

@@ -26,8 +26,8 @@ pub(crate) trait KnownMembers {
     /// Whether the peer is or was a member in this incarnation or a later one.
     fn is_member(&self, peer: &Addr, life: Incarnation) -> bool;
 
-    /// Returns the identities that may have had this address in this incarnation: its latest owner,
-    /// and earlier owners from this incarnation on.
+    /// Returns the identities that may have owned this address in incarnation `life`: the latest
+    /// owner, and any previous owner from `life` onwards.
     fn identities(&self, peer: &Addr, life: Incarnation) -> Vec<Identity>;
 
     /// Whether this incarnation may be so new that no seed has reported it to this peer yet.
@@ -62,8 +62,7 @@ pub(super) struct Author {
     me: Addr,
     life: Incarnation,
     last_number: u64,
-    /// Places of its messages in the list, ascending. The first one is the oldest that may still be
-    /// held.
+    /// Places of this peer's own messages in the list, oldest first.
     pub places: VecDeque<u64>,
     network: Network,
     /// Whether messages are signed where that is possible.
@@ -115,8 +114,8 @@ impl Author {
         self.last_number
     }
 
-    /// Builds and signs the next message of this peer. It counts as published once it has a place
-    /// in the list.
+    /// Builds and signs the next message of this peer. It counts as published only after
+    /// `record_published`.
     pub fn next_message(&self, now: Time, payload: Bytes) -> Gossip {
         let millis = |millis| i64::try_from(millis).unwrap_or(i64::MAX);
         let mut gossip = Gossip {
@@ -141,9 +140,9 @@ impl Author {
         self.places.push_back(place);
     }
 
-    /// Checks that the origin of a message has signed it. `origin` is the identity that an earlier
-    /// message of the same incarnation has proven. Returns the identity of the origin, or none if
-    /// signatures are off.
+    /// Checks that the origin of a message has signed it. `origin` is the signer's identity, if
+    /// already known from an earlier message of the same incarnation. Returns the identity of the
+    /// origin, or none if signatures are off.
     pub fn check(
         &self,
         gossip: &Gossip,
@@ -164,34 +163,34 @@ impl Author {
             None if origin.is_none() && census.may_be_new_life(peer, life) => {
                 Err(Rejection::Unknown)
             }
-            // The message may be genuine: a peer that joined later never received the earlier
-            // identity.
+            // Possibly genuine: this peer may have joined too late to learn the old identity.
             None if origin.is_none() && census.is_former_life(peer, life) => Err(Rejection::Former),
             None => Err(Rejection::Forged),
         }
     }
 }
 
-/// Maximum number of messages that wait for their origin. A new member publishes little before all
-/// peers have its record.
+/// Maximum number of messages that wait for their origin's member record. A new member publishes
+/// little before all peers have its record.
 const MAX_WAITING: usize = 256;
 /// Maximum payload bytes of waiting messages.
 const MAX_BYTES: usize = 4 << 20;
-/// Maximum number of refused messages that are remembered, at some 150 bytes each. They are
-/// messages that members published before they lost their disks. The limit equals the messages held
-/// of one peer: with less, comparisons would bring the rest again and again.
+/// Maximum number of refused message IDs remembered, at about 150 bytes each. Such messages come
+/// from members that later lost their disks, and so their keys. With less than
+/// `MAX_MESSAGES_OF_PEER`, anti-entropy would keep fetching the forgotten ones.
 const MAX_REFUSED: usize = MAX_MESSAGES_OF_PEER;
-/// Maximum number of messages that comparisons count as held although they are not.
+/// Maximum number of placeholders: IDs in the anti-entropy index whose messages are not in the
+/// list.
 pub(super) const MAX_PLACEHOLDERS: usize = MAX_WAITING + MAX_REFUSED;
-/// Time budget that one refused message uses. `REFUSAL_BURST` is the budget that may be used at
-/// once. Checking a signature takes 25 to 70 µs.
+/// Leaky-bucket cost of one refused message, which allows 1,000 a second. `REFUSAL_BURST` is the
+/// bucket size. Checking a signature takes 25 to 70 µs.
 const REFUSAL_COST: Duration = Duration::from_millis(1);
 const REFUSAL_BURST: Duration = Duration::from_secs(17);
-/// Maximum time for which a message waits for its origin. Seeds report a new member within a
-/// fraction of a second. If they are down, they do so once they are back.
+/// Maximum time for which a message waits for its origin's member record. Seeds report a new member
+/// within a fraction of a second. If they are down, they do so once they are back.
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Time of arrival, identity, the link and neighbour that brought it, and the message.
+/// Arrival time, message ID, the link and neighbour it came from, and the message.
 type UnverifiedMessage = (Time, MessageId, (Conn, Addr), Gossip);
 
 /// Messages whose origin cannot be verified, in order of arrival.
@@ -207,9 +206,9 @@ type UnverifiedMessage = (Time, MessageId, (Conn, Addr), Gossip);
 pub(super) struct UnverifiedMessages {
     waiting: VecDeque<UnverifiedMessage>,
     bytes: usize,
-    /// Time of publication and identity of each.
+    /// Publication time and ID of each refused message.
     refused: VecDeque<(Time, MessageId)>,
-    /// Time up to which the budget for refused messages is used (a leaky bucket).
+    /// Time at which the leaky bucket for refused messages will be empty.
     paid_until: Time,
 }
 
@@ -230,8 +229,8 @@ impl UnverifiedMessages {
         }
     }
 
-    /// Drops the oldest messages until the rest are within the limits. Returns the identities of
-    /// the dropped ones.
+    /// Drops the oldest messages until the rest are within the limits. Returns the IDs of the
+    /// dropped ones.
     pub fn drop_surplus(&mut self, now: Time) -> Vec<MessageId> {
         let is_over = |(at, ..): &UnverifiedMessage| now.since(*at) > ORIGIN_TIMEOUT;
         let mut dropped = Vec::new();
@@ -251,7 +250,7 @@ impl UnverifiedMessages {
         self.paid_until = now.max(self.paid_until) + REFUSAL_COST;
     }
 
-    /// Whether the budget is used up, so that no more such messages should be checked now.
+    /// Whether refusals exceed their rate limit, so that likely refusals should go unverified.
     pub fn is_over_budget(&self, now: Time) -> bool {
         self.paid_until.since(now) > REFUSAL_BURST
     }

@@ -7,8 +7,8 @@
 //! costs only the changes since the last one (Meyer, "Range-Based Set Reconciliation", SRDS 2023;
 //! docs/design/gossip.md).
 //!
-//! The identities are stored in a slab, and the trie refers to them by slot. The message list
-//! stores more identities than it compares, and needs each of them only once.
+//! The identities are stored in a slab, and the trie refers to them by slot. The message list also
+//! uses the slab for IDs that are not being compared, so no ID is stored twice.
 
 use sha2::{Digest, Sha256};
 
@@ -24,7 +24,7 @@ const GROWTH: usize = 4;
 /// Hash of an empty range.
 const EMPTY: [u8; 32] = [0; 32];
 
-/// Stands for a slot that does not exist.
+/// Fallback value for a lookup of a slot that does not exist.
 const NO_ITEM: Item = (MessageId([0; 32]), 0);
 
 type Item = (MessageId, u64);
@@ -104,7 +104,7 @@ enum RangeContent<'a> {
     Part(&'a [IdSlot]),
 }
 
-/// Number of an identity that counts as held although its message is not.
+/// The number stored with a placeholder: an ID that is indexed although its message is not held.
 pub(super) const PLACEHOLDER: u64 = u64::MAX;
 
 impl IdIndex {
@@ -333,8 +333,8 @@ impl TrieNode {
             TrieBody::Leaf(items) => leaf_hash(kept, items),
             TrieBody::Inner(_, parts) => {
                 let mut hash = Sha256::new();
-                // This byte separates the hash from that of any leaf, which hashes a multiple of 32
-                // bytes.
+                // Domain separation: a leaf hashes a multiple of 32 bytes, so this extra byte keeps
+                // the two kinds of input distinct.
                 hash.update([1]);
                 for part in parts.iter_mut() {
                     hash.update(part.hash(kept));
@@ -363,7 +363,7 @@ fn items_under<'a>(kept: &IdSlab, items: &'a [IdSlot], prefix: Prefix) -> &'a [I
     items.get(..end).unwrap_or(&[])
 }
 
-/// The first nibbles of an identity as a number: as many as the prefix has.
+/// The first `prefix.depth()` nibbles of `id`, as a number.
 fn first_nibbles(id: &MessageId, prefix: Prefix) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = id.0;
     let first = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
@@ -391,9 +391,9 @@ fn range_print(salt: Salt, hash: [u8; 32]) -> Print {
     if hash == EMPTY { Print::default() } else { print(salt, &hash) }
 }
 
-/// Short name of an identity, or fingerprint of a range, in one exchange: the first bytes of a
-/// salted hash. The salt is random, so nobody can prepare two identities with the same name. If two
-/// names match by chance, they differ in the next round.
+/// Fingerprint of a message ID or a range: the first bytes of a salted hash. Each exchange has a
+/// random salt, so collisions cannot be precomputed. A chance collision disappears in the next
+/// round.
 pub fn print(salt: Salt, of: &[u8; 32]) -> Print {
     let mut hash = Sha256::new();
     hash.update(salt);

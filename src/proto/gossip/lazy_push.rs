@@ -25,15 +25,14 @@ const GRAFT_BOUNDS: (Duration, Duration) = (Duration::from_millis(5), Duration::
 const FIRST_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// Maximum number of missing messages that are remembered. Anti-entropy finds the rest.
 const MAX_MISSING: usize = 16_384;
-/// Maximum number of missing messages that one link announced first. So a neighbour that announces
-/// invented messages leaves room for other neighbours.
+/// Maximum number of missing messages charged to one link, their first announcer. A neighbour that
+/// announces fake messages therefore cannot fill the whole table.
 const MAX_MISSING_OF_LINK: usize = MAX_MISSING / 4;
 /// Maximum number of messages in one request, so that it fits a frame. The rest are requested a
 /// moment later.
 const REQUEST_BATCH: usize = 4_096;
-/// Maximum number of messages that one frame may mark as held by the other side, and of gaps
-/// examined in one run. The work for a frame has to match its size, but twenty bytes can name a run
-/// of a thousand numbers.
+/// Maximum number of messages that one frame may mark as known to its sender, and of gaps examined
+/// per run. This bounds the work per frame, since twenty bytes can name a thousand messages.
 const MAX_MARKED: usize = 256;
 /// Maximum number of announcers remembered for one missing message. If none of them sends it,
 /// anti-entropy does.
@@ -46,11 +45,10 @@ const MAX_ANSWER_BYTES: usize = 2 << 20;
 const MAX_SCANNED: usize = 4_096;
 /// Maximum number of message numbers that one frame may announce or request.
 const MAX_NUMBERS: u64 = 1 << 16;
-/// Time without a push after which the parent counts as silent, if neighbours announce missing
-/// messages meanwhile. The link to an announcer then becomes eager for a while. This is a few times
-/// the interval of announcements.
+/// Time without a push after which the parent counts as silent. Requesting a missing message then
+/// also makes the announcer's link eager for a while. This is a few times `ANNOUNCE_INTERVAL`.
 const PARENT_SILENCE: Duration = Duration::from_millis(400);
-/// Time for which the link to such an announcer stays eager.
+/// How long a link stays eager when it stands in for a silent parent.
 const GRAFTED_FOR: Duration = Duration::from_secs(10);
 
 impl Plumtree {
@@ -169,7 +167,7 @@ impl Plumtree {
         let conn = missing.announcers.get(missing.requests).copied();
         if conn.is_some() {
             missing.requests += 1;
-            // Each wait is longer than the last, because an announcer may be slow under load.
+            // Back off exponentially, because an announcer may be slow under load.
             let wait = delay.saturating_mul(1 << missing.requests.min(6));
             self.timers.set(PlumtreeTimer::Request(name.0, name.1), now + wait);
         } else {

@@ -2,11 +2,13 @@
 //!
 //! The list is bounded by age, count and bytes, in total and for each peer. A peer that floods the
 //! network evicts only its own messages. A message is held once, and a dropped message is never
-//! accepted again, even if clocks are wrong. For this, a message's age is the time that its holders
-//! have measured, and the list estimates by how much each origin's clock is ahead.
+//! accepted again, even if clocks are wrong. To avoid relying on wall clocks, a message's age is
+//! the sum of the times that peers have held it. The list also estimates each origin's clock
+//! offset.
 //!
-//! Messages are kept in order of arrival. A link remembers which messages crossed it by their
-//! *place* in that order. This takes one bit for each message instead of an entry in a hash set.
+//! Messages are kept in order of arrival. A message's *place* is its sequence number in that order.
+//! Each link tracks the messages that crossed it in a bitmap indexed by place. This takes one bit
+//! for each message instead of an entry in a hash set.
 //!
 //! Anti-entropy compares an index of these messages, without those that are too fresh or too old
 //! ([`MessageList::settle`]). The index is updated only when a comparison needs it, so that
@@ -29,34 +31,33 @@ use crate::proto::time::Time;
 
 /// Maximum number of messages held: an hour at 18 messages a second.
 pub const MAX_MESSAGES: usize = 65_536;
-/// Maximum payload bytes held: the memory that a peer gives to gossip.
+/// Maximum total payload bytes stored. This is a peer's memory budget for gossip.
 const MAX_BYTES: usize = 64 << 20;
-/// Maximum number of messages held of one peer. It is a quarter of all, so that a flood evicts only
-/// the messages of the peer that causes it. The messages with the greatest numbers of its last
-/// incarnation stay, so all peers keep the same ones.
+/// Maximum number of messages stored per publisher. It is a quarter of the total, so a flooding
+/// publisher evicts only its own messages. Eviction goes by lowest incarnation and number, so all
+/// peers keep the same messages.
 pub(super) const MAX_MESSAGES_OF_PEER: usize = MAX_MESSAGES / 4;
-/// Maximum number of bytes held of one peer, overhead included. It is a quarter of all, so that a
-/// flood makes a peer grow by less than 20 MB.
+/// Maximum bytes stored per publisher, overhead included. One flooding publisher costs each
+/// receiver under 20 MB.
 const MAX_BYTES_OF_PEER: usize = MAX_BYTES / 4;
 /// Approximate bytes that a message takes in addition to its payload.
 const OVERHEAD: usize = 512;
-/// Maximum distance between the oldest place and the newest. As long as an older message is held, a
-/// dropped one still takes a word in this list and a few bits for each link.
+/// Maximum distance between the oldest place and the newest. Each dropped message within that span
+/// still costs a little memory here and a few bits per link.
 const MAX_PLACES: u64 = 4 * MAX_MESSAGES as u64;
 /// Age up to which a message is not compared, because gossip is still spreading it. Comparing it
-/// would find a difference in every busy network. All peers round this limit to the same step of
-/// the clock. Two peers that compare at the same time then mostly compare the same messages.
+/// would find a difference in every busy network. All peers round the cutoff down to a whole
+/// second. Two peers that compare at the same time then mostly compare the same messages.
 const FRESH_AGE: Duration = Duration::from_secs(1);
-/// Time after its arrival from which on a message is compared in any case, even if it seems fresh
-/// by its origin's clock.
+/// A message held this long is always compared, even if its origin's clock makes it look fresh.
 const MAX_FRESH_HERE: Duration = Duration::from_secs(2);
-/// Age from which on a message is no longer compared. Another peer may already refuse it as too
-/// old.
+/// Age at which a message is no longer compared. Another peer may already refuse it as too old.
 pub(super) const MAX_COMPARED_AGE: Duration = MAX_AGE.saturating_sub(AGE_ERROR);
-/// Step of the clock at which old messages leave the comparisons of all peers at the same time.
+/// Granularity of the age cutoff. Rounding to it makes all peers stop comparing an old message at
+/// the same time.
 const AGE_STEP: Duration = Duration::from_secs(60);
-/// Maximum time between the moments at which two peers take this step. They differ because each
-/// peer estimates the origin's clock.
+/// How far apart two peers may cross an `AGE_STEP` boundary. Each has its own estimate of the
+/// origin's clock.
 const STEP_SKEW: Duration = Duration::from_secs(2);
 
 /// A message in the list.
@@ -116,7 +117,7 @@ pub enum Rejection {
     Old,
     /// Longer than [`MAX_PAYLOAD`].
     Long,
-    /// Its number is 0 or the greatest number, which no message can have.
+    /// Its number is 0 or `u64::MAX`, which no message can have.
     Nonsense,
     /// It was held before and has been dropped.
     Dropped,
@@ -152,10 +153,10 @@ pub struct MessageList {
     log: MessageLog,
     held: usize,
     bytes: usize,
-    /// The messages that anti-entropy compares: those before the place `indexed`, without the
-    /// `fresh` ones and without those published before their origin's `compared_from`.
+    /// IDs that anti-entropy compares. Covers the places before `indexed`, except those in `fresh`
+    /// and messages published before their origin's `compared_from`.
     index: IdIndex,
-    /// Identities that the index has although the list does not hold their messages.
+    /// IDs that are in `index` although their messages are not stored.
     placeholders: BTreeSet<MessageId>,
     indexed: u64,
     fresh: Vec<u64>,
@@ -180,7 +181,7 @@ impl MessageList {
     }
 
     /// Like [`MessageList::offer`], but `check` has to verify the origin of the message. It is
-    /// called last, with the message's identity and the known identity of its origin.
+    /// called last, with the message ID and the known identity of its origin.
     pub(super) fn offer_checked(
         &mut self,
         now: Time,
@@ -219,7 +220,7 @@ impl MessageList {
     ) -> u64 {
         self.remove_placeholder(&id);
         let key = self.index.hold(id, self.log.next_place());
-        // The number of origins is limited far below that.
+        // Always fits: `MAX_ORIGINS` is far below `u16::MAX`.
         let of = u16::try_from(index).unwrap_or(u16::MAX);
         let place = self.log.push(Header::new(gossip, now, of, key), gossip);
         if let Some(origin) = self.origins.get_mut(index) {
@@ -245,15 +246,15 @@ impl MessageList {
         place
     }
 
-    /// Drops messages until all limits hold. If the peer of the new message is over its own limit,
-    /// its messages are dropped first.
+    /// Evicts messages until all limits hold. If the new message's publisher is over its quota, its
+    /// messages go first.
     fn evict(&mut self, now: Time, index: usize) {
         let is_over = |(messages, bytes)| {
-            // One message of a peer is kept even if it exceeds the peer's limit of bytes. Otherwise
-            // it could not be forwarded.
+            // Always keep one message per publisher, even over the byte quota. Otherwise that
+            // message could not be forwarded.
             messages > MAX_MESSAGES_OF_PEER || (bytes > MAX_BYTES_OF_PEER && messages > 1)
         };
-        // One peer cannot have more than all together, which are faster to check.
+        // Cheap check first: no publisher is over its quota while the whole list is under it.
         while is_over((self.held, self.bytes + self.held * OVERHEAD))
             && is_over(self.origins.held_of_peer(index))
         {
@@ -267,8 +268,8 @@ impl MessageList {
         }
     }
 
-    /// Checks the number of a message. Returns a result if the origin has used that number before,
-    /// or if there is no room for it. None if the message may be new.
+    /// Looks a message up by its number. Returns a verdict for a duplicate, an already dropped
+    /// message, or a number that would add too many gaps. None if the message may be new.
     fn check_number(&self, index: usize, gossip: &Gossip) -> Option<Offer> {
         let origin = self.origin(index)?;
         let mut places = self.places_in(index, gossip.number, 1);
@@ -307,8 +308,8 @@ impl MessageList {
         if Duration::from_millis(gossip.age) > MAX_AGE {
             return Some(Rejection::Old);
         }
-        // By its origin's clock the message may be too old. It is accepted all the same, because
-        // that clock is only estimated, from the ages that neighbours report.
+        // Do not also check the age against the origin's clock. That clock is only an estimate,
+        // based on the ages that neighbours report.
         self.origins.is_over_rate(now, gossip, origin).then_some(Rejection::Flood)
     }
 
@@ -383,7 +384,7 @@ impl MessageList {
         self.log.iter().filter_map(|(place, arrival)| Some((place, self.entry_of(arrival)?)))
     }
 
-    /// Places of an origin's messages whose numbers are in a run, as far as they are held.
+    /// Places of an origin's stored messages with numbers in `first..first + many`.
     pub fn places_in(&self, index: usize, first: u64, many: u64) -> impl Iterator<Item = u64> {
         let held = self.origin(index).into_iter().flat_map(move |origin| {
             let end = first.saturating_add(many);
@@ -423,7 +424,7 @@ impl MessageList {
         index.and_then(|index| self.origin(index)).map_or(0, OriginState::ahead)
     }
 
-    /// Index of the origin with this short name.
+    /// Index of the origin with this tag.
     pub fn by_tag(&self, tag: &Tag) -> Option<usize> {
         self.origins.by_tag(tag)
     }
@@ -451,8 +452,7 @@ impl MessageList {
             };
             let Some(origin) = self.origins.get(origin.into()) else { continue };
             let published = published(origin.life, offset);
-            // A message that arrives late makes its origin's clock seem behind. So the time used is
-            // never earlier than this peer's own.
+            // A delayed message makes its origin's clock look slow, so use at least the local time.
             let clock = origin.clock(now).max(now);
             let step = step_before(clock, FRESH_AGE, FRESH_AGE);
             let is_fresh = published >= step && now.since(received) < MAX_FRESH_HERE;
@@ -497,20 +497,20 @@ impl MessageList {
         }
     }
 
-    /// Whether other peers may have stopped comparing this message, or are about to. A peer that
-    /// seems to lack it may only have dropped it from the comparison.
+    /// Whether other peers may have stopped comparing this message, or are about to. Such a peer
+    /// would appear to lack the message even though it has it.
     pub(super) fn is_near_age_limit(now: Time, entry: &HeldMessage<'_>) -> bool {
         let published = published(entry.origin.life, entry.arrival.header.offset);
         published < oldest_compared(entry.origin, now + STEP_SKEW)
     }
 
-    /// Makes comparisons count a message as held although it is not in the list. Returns false if
-    /// they already do.
+    /// Indexes `id` without storing its message, so anti-entropy does not fetch it again. Returns
+    /// false if `id` is already indexed.
     pub(super) fn add_placeholder(&mut self, id: MessageId) -> bool {
         self.index.insert(id, PLACEHOLDER) && self.placeholders.insert(id)
     }
 
-    /// Stops counting a message as held, because it is now added to the list or given up.
+    /// Removes a placeholder, when its message is accepted or discarded.
     pub(super) fn remove_placeholder(&mut self, id: &MessageId) {
         if self.placeholders.remove(id) {
             self.index.remove(id);
@@ -522,8 +522,7 @@ impl MessageList {
         self.fresh.first().copied().unwrap_or(self.indexed)
     }
 
-    /// Whether this peer has published as much as other peers accept for now. `me` is its address
-    /// and incarnation.
+    /// Whether this peer has reached its publish rate limit. `me` is its address and incarnation.
     pub fn is_over_publish_rate(&self, now: Time, me: &(Addr, Incarnation)) -> bool {
         self.origins.is_over_publish_rate(now, me)
     }
@@ -551,19 +550,19 @@ impl MessageList {
     }
 }
 
-/// When an origin published the oldest messages that are still compared at `now`, by its own clock.
+/// The oldest publication time that is still compared at `now`, by the origin's clock.
 fn oldest_compared(origin: &OriginState, now: Time) -> Time {
     step_before(origin.clock(now), MAX_COMPARED_AGE, AGE_STEP)
 }
 
-/// The last whole `step` of the clock that is at least `by` before `now`.
+/// `now - by`, rounded down to a multiple of `step`.
 fn step_before(now: Time, by: Duration, step: Duration) -> Time {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let at = now.millis().saturating_sub(millis(by));
     Time::from_millis(at - at % millis(step).max(1))
 }
 
-/// Orders a held message relative to the one with this number and identity.
+/// A binary-search comparator: compares a stored message with `(number, id)`.
 fn order_by_number<'a>(
     arrivals: &'a MessageLog,
     index: &'a IdIndex,

@@ -121,7 +121,7 @@ impl Segment {
         }
     }
 
-    /// Ends this segment and returns the next one. That has room for as much, so it rarely has to grow.
+    /// Trims this segment and returns the next, preallocated to the same size so it rarely grows.
     fn close(&mut self) -> Self {
         self.trim();
         let headers = Vec::with_capacity(self.headers.len());

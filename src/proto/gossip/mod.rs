@@ -50,13 +50,13 @@ pub const MAX_PAYLOAD: usize = 1 << 20;
 /// that was cut off for a while, and short enough to bound memory. Each holder measures its part of
 /// the age with its own monotonic clock.
 pub const MAX_AGE: Duration = Duration::from_secs(3_600);
-/// Maximum difference between the ages that two peers measure for one message. Ages leave out the
-/// time on the network. A link that is silent for this long has been closed long before.
+/// Maximum difference between the ages that two peers measure for one message. Ages exclude time in
+/// transit, but a link would be closed long before it delayed a message this much.
 pub const AGE_ERROR: Duration = Duration::from_secs(300);
 
 /// The identity of a message: SHA-256 over its origin's address and incarnation, its number, its
 /// time and its payload. The payload alone would not be enough: two peers on one host may publish
-/// equal ones.
+/// identical payloads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MessageId(pub [u8; 32]);
 
@@ -88,7 +88,7 @@ pub fn statement(network: &str, id: &MessageId) -> Statement {
     Statement::new("message", network, |hash| hash.update(id.0))
 }
 
-/// The short name of an origin in one incarnation.
+/// The tag of an origin: a short hash of its address and incarnation.
 pub fn tag(origin: &Addr, life: Incarnation) -> Tag {
     let mut hash = Sha256::new();
     hash_addr(&mut hash, origin);
@@ -114,9 +114,9 @@ pub struct Counters {
     pub duplicates: u64,
     /// Payloads pushed or sent on request.
     pub payloads_sent: u64,
-    /// Neighbours that were requested to stop pushing.
+    /// `Prune` messages sent, which stop a neighbour's pushes.
     pub prunes: u64,
-    /// Neighbours that were requested to push again.
+    /// `Graft` messages sent, which resume a neighbour's pushes.
     pub grafts: u64,
     /// Messages requested.
     pub wants: u64,
@@ -143,8 +143,7 @@ pub struct SyncCounters {
     pub sent: u64,
     /// Bytes of digests, fingerprints and lists, sent and received, without the frames around them.
     pub bytes: u64,
-    /// Bytes saved in comparison with a list of the SHA-256 of every message held. Counted when a
-    /// comparison ends.
+    /// Bytes saved compared with sending every message ID in full. Counted when a comparison ends.
     pub saved: u64,
 }
 

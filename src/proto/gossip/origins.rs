@@ -1,8 +1,8 @@
 //! The origins of the messages in the list. An origin is a peer in one incarnation. It is found by
-//! address and incarnation, or by its short name.
+//! address and incarnation, or by its `Tag`.
 //!
-//! The number of origins is bounded, and invented origins cannot keep members out. For each peer
-//! this file also limits the rate of its messages, and estimates its clock.
+//! The number of origins is bounded, and fake origins cannot crowd out members. For each peer this
+//! file also limits the rate of its messages, and estimates its clock.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
@@ -16,44 +16,43 @@ use crate::proto::time::Time;
 /// Maximum number of known origins. Messages of further ones are refused.
 const MAX_ORIGINS: usize = 16_384;
 /// Maximum number of known origins that are not in this peer's member list. A message may arrive
-/// before the seeds report that its origin has registered. This leaves room for such origins, and
-/// little for invented ones.
+/// before the seeds report that its origin has registered. The limit allows for that, but leaves
+/// little room for fake origins.
 pub(super) const MAX_NON_MEMBERS: usize = 256;
-/// Maximum number of incarnations of one member that count as its own. Further ones share the room
-/// for origins that are not members. A peer that crashes every minute stays below this. A peer that
-/// invents incarnations of a member takes no room from others.
+/// Maximum number of incarnations per member. Further ones count against `MAX_NON_MEMBERS`, so
+/// faking incarnations cannot crowd out other members. Even a peer that crashes every minute stays
+/// below this limit.
 const MAX_LIVES: usize = 128;
 
-/// Time budget that one message of a peer uses, so that 5,000 are accepted in a second. All peers
-/// apply this limit, so that a flood does not use up their processors, links and logs.
+/// Leaky-bucket cost of one message, which limits each publisher to 5,000 a second. Every receiver
+/// enforces it, so a flood cannot exhaust CPU, links or logs.
 const MESSAGE_COST: Duration = Duration::from_micros(200);
-/// Time budget that one signed message of a peer uses, so that 1,000 are accepted in a second. It
-/// is higher, because a signature takes 25 to 70 µs to check.
+/// Leaky-bucket cost of one signed message, which limits each publisher to 1,000 a second. The cost
+/// is higher because a signature takes 25 to 70 µs to check.
 const SIGNED_MESSAGE_COST: Duration = Duration::from_millis(1);
-/// Burst limit: the time budget that a peer may use ahead of time. It allows 5,000 messages at
-/// once, or 1,000 signed ones.
+/// Burst limit: the size of a publisher's leaky bucket. It allows 5,000 messages at once, or 1,000
+/// signed ones.
 const BURST: Duration = Duration::from_secs(1);
 /// Burst limit for this peer's own messages. It is half of `BURST`, because delays on the way can
 /// bunch them up.
 const OWN_BURST: Duration = Duration::from_millis(500);
-/// Burst limit for messages that are older than `LATE_AGE` when they arrive. A comparison brings
-/// them all at once to a peer that was away. The limit allows as many signed messages as are held
-/// of one peer.
+/// Burst limit for messages that are older than `LATE_AGE` when they arrive. Anti-entropy delivers
+/// them in bulk to a peer that was offline. The limit fits `MAX_MESSAGES_OF_PEER` signed messages.
 const LATE_BURST: Duration = Duration::from_secs(17);
 const LATE_AGE: Duration = Duration::from_secs(5);
 
-/// Difference between two clocks, in microseconds, up to which they count as equal. Ages show no
-/// smaller difference.
+/// Clock offsets below this many microseconds count as zero. Message ages are too imprecise to
+/// measure them.
 const CLOCK_TOLERANCE: i64 = 1_000_000;
-/// Greatest step of the estimated clock, in microseconds, that one message can cause. Without it,
-/// one forged message or one wrong age could set any time, and the origin's own messages would seem
-/// too old. Honest ages are off by less.
+/// Largest change, in microseconds, that one message can make to a clock estimate. Without it, one
+/// forged message or one wrong age could set any time, and the origin's own messages would seem too
+/// old. Honest ages are off by less.
 const MAX_CLOCK_STEP: i64 = AGE_ERROR.as_micros() as i64;
-/// Number of consecutive messages after which the estimate of a clock is replaced, if each differs
-/// from it by more than [`MAX_CLOCK_STEP`]. So many of them show that the first message was forged,
-/// or that the clock was set.
+/// Number of consecutive outliers that resets a clock estimate. An outlier is a message that is off
+/// by more than [`MAX_CLOCK_STEP`]. Several in a row mean that the first message was forged, or
+/// that the clock was changed.
 const OUTLIERS_BELIEVED: u8 = 3;
-/// Two monotonic clocks drift apart by less than the elapsed time divided by this: 200 ppm.
+/// Bound on the drift between two monotonic clocks: 1 part in 5,000, or 200 ppm.
 const DRIFT_DIVISOR: i64 = 5_000;
 
 /// The estimated clock of an origin.
@@ -75,18 +74,18 @@ pub struct OriginState {
     pub(super) identity: Option<Identity>,
     /// Numbers of all messages that were ever accepted.
     pub seen: RunSet,
-    /// Short places of the messages held (see `message_log`), in order of their numbers. An honest
-    /// origin uses each number once. But a forger may use a number before the origin does, or use
-    /// it many times. So all messages with one number are held, in order of identity.
+    /// Places of the stored messages (low 32 bits), sorted by message number. An honest origin uses
+    /// each number once. But a forger may use a number before the origin does, or use it many
+    /// times. So messages that share a number are all kept, sorted by ID.
     pub(super) held: VecDeque<u32>,
-    /// Numbers of the last entries of `held`, as far as they arrived in order and without gaps. All
-    /// other held messages have lower numbers. So recent messages are found without a search.
+    /// The range of consecutive message numbers at the end of `held`. All other held messages have
+    /// lower numbers. So recent messages are found without a search.
     pub(super) in_order: Range<u64>,
     newest: Time,
     clock: ClockEstimate,
     /// Whether the peer had [`MAX_LIVES`] other incarnations when this one was added.
     is_excess_life: bool,
-    /// Time before which the origin's messages are no longer compared, by the origin's clock.
+    /// Anti-entropy skips messages published before this time, by the origin's clock.
     pub(super) compared_from: Time,
 }
 
@@ -146,8 +145,8 @@ pub(super) fn clock_ahead(now: Time, gossip: &Gossip) -> i64 {
     whole(theirs).saturating_sub(whole(now.micros()))
 }
 
-/// The usage of all incarnations of one peer together. With a limit for each of them, a peer could
-/// invent incarnations and publish without limit.
+/// Quota usage of one publisher, summed over its incarnations. A peer could bypass a
+/// per-incarnation quota by making up incarnations.
 #[derive(Clone, Debug, Default)]
 struct PeerUsage {
     /// Indexes of its incarnations.
@@ -159,9 +158,8 @@ struct PeerUsage {
 }
 
 impl PeerUsage {
-    /// The budget for messages of this incarnation. The latest one has a budget of its own.
-    /// Otherwise an earlier owner of the address, or old messages of the peer itself, could use it
-    /// up.
+    /// The rate limit buckets for incarnation `life`. The latest incarnation has its own, so that
+    /// old messages or a previous owner of the address cannot exhaust them.
     fn paid_until(&self, life: Incarnation) -> PaidUntil {
         let [last, former] = self.paid_until;
         if life >= self.latest_life { last } else { former }
@@ -173,10 +171,10 @@ impl PeerUsage {
     }
 }
 
-/// Time up to which the budget of a peer is used (a leaky bucket).
+/// A publisher's two leaky buckets, each stored as the time at which it will be empty.
 #[derive(Clone, Copy, Debug, Default)]
 struct PaidUntil {
-    /// Budget for messages that arrived soon after they were published.
+    /// Bucket for messages that arrived soon after they were published.
     prompt: Time,
     late: Time,
 }
@@ -211,7 +209,7 @@ impl OriginTable {
         self.by_name.get(&name).copied()
     }
 
-    /// Index of the origin with this short name.
+    /// Index of the origin with this tag.
     pub fn by_tag(&self, tag: &Tag) -> Option<usize> {
         self.by_tag.get(tag).copied()
     }
@@ -261,7 +259,7 @@ impl OriginTable {
         }
     }
 
-    /// Whether this peer has published as much as other peers accept for now.
+    /// Whether this peer has reached its own publish rate limit (`OWN_BURST`).
     pub fn is_over_publish_rate(&self, now: Time, (me, life): &(Addr, Incarnation)) -> bool {
         self.peers.get(me).is_some_and(|peer| peer.paid_until(*life).prompt.since(now) > OWN_BURST)
     }
@@ -287,15 +285,15 @@ impl OriginTable {
         }
     }
 
-    /// Number and bytes of the messages held of the peer with this incarnation, over all of its
-    /// incarnations.
+    /// Count and bytes of a publisher's stored messages, over all its incarnations. `life` is the
+    /// origin index of any of them.
     pub fn held_of_peer(&self, life: usize) -> (usize, usize) {
         let peer = self.get(life).and_then(|origin| self.peers.get(&origin.addr));
         peer.map_or((0, 0), |peer| peer.held)
     }
 
-    /// The oldest message of the peer with this incarnation. It has the lowest number in the peer's
-    /// first incarnation of which a message is held.
+    /// Short place of a publisher's oldest stored message, by incarnation and then number. `life`
+    /// is the origin index of any of its incarnations.
     pub fn oldest_of_peer(&self, life: usize) -> Option<u32> {
         let peer = self.peers.get(&self.get(life)?.addr)?;
         let lives = peer.lives.iter().filter_map(|life| self.get(*life));

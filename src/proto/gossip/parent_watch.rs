@@ -1,25 +1,25 @@
-//! Notices within a few messages that the parent in the tree hangs.
+//! Detects quickly that the parent in the broadcast tree has stalled.
 //!
-//! Most messages reach a peer over its parent. While they arrive often, a short silence is unusual.
-//! This peer then pings the parent. If it gets no answer either, it chooses another parent. That
-//! changes only the path of messages. Whether the silent peer stays a member is for the failure
-//! detector, which waits much longer.
+//! Most messages reach a peer through its parent. While they arrive often, a short silence is
+//! unusual. This peer then pings the parent. If it gets no answer either, it chooses another
+//! parent. That changes only the path of messages. Membership is left to the failure detector,
+//! which waits much longer.
 
 use std::time::Duration;
 
 use crate::proto::time::Time;
 
-/// Number of usual pauses between two messages after which the parent counts as silent, and the
-/// minimum silence. Processes on a busy machine may pause for some milliseconds.
+/// The parent counts as silent after this many average gaps between messages. The timeout is at
+/// least `MIN_SILENCE`, because processes on a busy machine may pause for milliseconds.
 const SILENT_GAPS: u32 = 4;
 const MIN_SILENCE: Duration = Duration::from_millis(30);
-/// Number of round trips in which the parent has to answer the ping, and the minimum time.
+/// Timeout for the ping to the parent, in round trips. It is at least `MIN_ANSWER_TIME`.
 const ANSWER_ROUND_TRIPS: u32 = 4;
 const MIN_ANSWER_TIME: Duration = Duration::from_millis(30);
-/// Longest usual pause with which the parent is watched. With longer ones a silence means little,
-/// and most pings would be wasted.
+/// Longest average gap between messages at which the parent is still watched. With sparser traffic,
+/// silence means little and most pings would be wasted.
 const MAX_WATCHED_GAP: Duration = Duration::from_millis(100);
-/// Pause between messages that is assumed of a new parent. It is also the longest that counts.
+/// Cap on each measured gap between messages. It is also the initial average for a new parent.
 const MAX_GAP: Duration = Duration::from_secs(1);
 
 /// The next step of the watch.
@@ -29,17 +29,17 @@ pub(super) enum WatchStep {
     Wait(Time),
     /// Ping the parent, and check again at this time.
     Ping(Time),
-    /// The parent is alive, and has no messages. The next one starts the watch again.
+    /// The parent is alive but idle. Its next message restarts the watch.
     Rest,
     /// The parent hangs.
     ParentHangs,
 }
 
-/// The messages of the present parent, as far as the watch needs them.
+/// Tracks the timing of pushes from the current parent.
 #[derive(Debug)]
 pub(super) struct ParentWatch {
     last_push: Time,
-    /// The usual pause between two messages.
+    /// Moving average of the time between messages.
     gap: Duration,
     pinged: Option<Time>,
     is_running: bool,

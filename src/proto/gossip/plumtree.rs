@@ -9,8 +9,8 @@
 //! Links to older peers form no cycle, and end at the oldest member.
 //!
 //! So the tree exists before any message, and stays the same however many peers publish. It is
-//! flat, because it runs over the oldest peers, which have the most links. All senders share it, so
-//! messages over the same link can share one write.
+//! shallow, because it runs through the oldest peers, which have the most links. All senders share
+//! it, so messages over the same link can share one write.
 //!
 //! A peer that loses its parent chooses another older neighbour at once. If it has none, all
 //! neighbours push to it until it finds one. All links start eager, so a small or new network
@@ -46,10 +46,10 @@ use crate::proto::time::Time;
 use crate::proto::timers::Timers;
 use crate::proto::turn::PeerTurn;
 
-/// Time for which announcements are gathered. A peer that misses a push waits up to this long for
-/// an announcement. But pushes are usually missed because a link was lost, and grafts repair that
-/// at once. So saving bytes matters more than this wait. At 100 messages a second, ten
-/// announcements share one frame.
+/// Batching interval for announcements. A peer that misses a push waits up to this long for an
+/// announcement. But pushes are usually missed because a link was lost, and grafts repair that at
+/// once. So saving bytes matters more than this wait. At 100 messages a second, ten announcements
+/// share one frame.
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time allowed for each byte of a message to come down the tree. It assumes four links of 100
@@ -61,9 +61,8 @@ pub(super) const PUSH_TIME_PER_BYTE: Duration = Duration::from_nanos(320);
 pub(super) const EXPIRE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Payload bytes of this peer's own messages that are still pushed over a congested link. Messages
-/// of other peers are only announced there, since the neighbour may get them elsewhere. The limit
-/// equals the queue that makes a link congested. So half of the bytes that wait for a slow reader
-/// may be this peer's own.
+/// of other peers are only announced there, since the neighbour may get them elsewhere. The budget
+/// equals the queue's high-water mark, so it can at most double a slow reader's queue.
 const OWN_PUSH_BUDGET: usize = 256 << 10;
 
 /// Time for which a former parent continues to push.
@@ -75,7 +74,7 @@ pub(super) enum PlumtreeTimer {
     Announce,
     /// Request a missing message.
     Request(Tag, u64),
-    /// Make links lazy again that replaced a silent parent.
+    /// Turn temporarily eager links lazy again.
     EndGraft,
     /// Push the gathered messages.
     Push,
@@ -127,8 +126,7 @@ pub(super) struct Backpressure {
     pub own_push_budget: usize,
     /// Places of the messages that were only announced because the link was congested.
     pub withheld: BitWindow,
-    /// Place before which the other side has held all messages, as the last comparison without a
-    /// difference has shown.
+    /// The other side had every message before this place, according to the last matching digest.
     pub synced_before: u64,
 }
 
@@ -163,8 +161,8 @@ impl Link {
 pub(super) struct Edge {
     /// Whether the other side has requested messages to be pushed.
     pub eager: bool,
-    /// Whether this peer has last requested messages to be pushed. Until it sends such a request,
-    /// the other side pushes.
+    /// Whether this peer's last request was `Graft` rather than `Prune`. Initially true, because
+    /// links start eager.
     pub wants_push: bool,
     /// Time until which the other side pushes in place of a silent parent.
     pub grafted_until: Option<Time>,
@@ -179,7 +177,7 @@ pub(super) struct TreePosition {
     pub parent: Option<Conn>,
     pub is_root: bool,
     pub watch: ParentWatch,
-    /// The link to a parent that was found to hang, until the overlay takes it.
+    /// The link to a stalled parent, until `take_hanging_parent` collects it.
     pub hanging: Option<Conn>,
 }
 
@@ -202,7 +200,7 @@ pub(super) struct MissingMessage {
     pub requests: usize,
 }
 
-/// How messages go over a link, for operators.
+/// Gossip status of one link, for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
     /// Time at which the link came up.
@@ -222,16 +220,15 @@ pub struct Flow {
 pub struct Plumtree {
     pub(super) author: Author,
     pub(super) flaw: Flaw,
-    /// Time for which messages are gathered before they are pushed over links other than the
-    /// parent's.
+    /// Batching delay for pushes to neighbours other than the parent.
     pub(super) gather: Duration,
-    /// Time for which announcements are gathered for the next frame.
+    /// Batching delay for the next announcements: `ANNOUNCE_INTERVAL` with jitter.
     pub(super) announce_interval: Duration,
     /// Whether every peer is linked to every other. Then each sends its own messages to all, and
     /// none forwards.
     pub(super) is_full_mesh: bool,
-    /// Whether this peer notices soon when its parent hangs. In overlays in which each message
-    /// counts, the pings would cost too much.
+    /// Whether `ParentWatch` is enabled. Hub and full overlays aim for few messages, so they skip
+    /// its pings.
     watches_parent: bool,
     pub(super) list: MessageList,
     pub(super) unverified: UnverifiedMessages,
@@ -280,7 +277,7 @@ impl Plumtree {
         &self.list
     }
 
-    /// How messages go over a link. None if there is no such link.
+    /// Gossip status of a link. None if there is no such link.
     pub fn flow(&self, conn: Conn) -> Option<Flow> {
         let link = self.links.get(&conn)?;
         Some(Flow {
@@ -342,10 +339,10 @@ impl Plumtree {
     }
 
     /// Sets the link to the parent, if there is one. `root` is set if this peer is the oldest
-    /// member. Neighbours are sent what changes for them.
+    /// member. Sends `Graft` or `Prune` on the affected links.
     pub(crate) fn set_parent(&mut self, turn: &mut PeerTurn<'_>, parent: Option<Conn>, root: bool) {
-        // The former parent continues to push until the new one has received the graft. So messages
-        // arrive that the new parent had already forwarded before that.
+        // The former parent continues to push until the new one has received the graft. The overlap
+        // covers messages that the new parent forwarded before the graft arrived.
         if parent.is_some()
             && let Some(former) = self.tree.parent.filter(|former| Some(*former) != parent)
             && let Some(link) = self.links.get_mut(&former)
@@ -398,7 +395,7 @@ impl Plumtree {
         }
     }
 
-    /// Sends the gathered announcements with the next timers.
+    /// Makes pending announcements due immediately.
     fn announce_now(&mut self, now: Time) {
         if self.links.values().any(|link| !link.announce.is_empty()) {
             self.timers.set(PlumtreeTimer::Announce, now);
@@ -425,7 +422,7 @@ impl Plumtree {
         self.timers.set(PlumtreeTimer::WatchParent, next);
     }
 
-    /// Takes the link to a parent that was found to hang. The overlay then chooses another one.
+    /// Takes the link to a stalled parent, so that the caller can choose a new parent.
     pub(crate) fn take_hanging_parent(&mut self) -> Option<Conn> {
         self.tree.hanging.take()
     }
@@ -463,7 +460,7 @@ impl Plumtree {
     }
 
     /// Reports own messages that the list has dropped before a slow neighbour could request them.
-    /// Perhaps no other peer can send them to that neighbour.
+    /// That neighbour may have no other source for them.
     pub(super) fn report_unfetched(&mut self, turn: &mut PeerTurn<'_>) {
         while let Some(place) = self.author.places.front().copied()
             && self.list.entry(place).is_none()
@@ -491,9 +488,8 @@ impl Plumtree {
 
 /// Number of announcements for one link after which all announcements are sent early.
 const ANNOUNCE_BATCH: usize = 4_096;
-/// Maximum number of messages from one link that their origins did not sign. An honest neighbour
-/// may bring a few, if one of the two peers already has the new owner of an address and the other
-/// has not.
+/// Maximum number of badly signed messages tolerated per link. An honest neighbour may forward a
+/// few when an address changes owner and only one end of the link has the new record.
 const MAX_FORGED: u32 = 64;
 
 /// Counts a message that is refused because of a limit.
@@ -605,7 +601,7 @@ impl Plumtree {
                 self.timers.set_if_unset(PlumtreeTimer::Push, now + self.gather);
             } else {
                 link.mark_sent(place);
-                // Most peers are leaves of the tree, and need no memory here.
+                // Allocate only when needed: most peers are leaves and push to no link.
                 push.reserve_exact(links - push.len());
                 push.push(*conn);
             }
@@ -660,8 +656,8 @@ impl Plumtree {
         let is_member = |peer: &Addr, life| census.is_member(peer, life);
         let offer = self.list.offer_checked(turn.now, &gossip, is_member, |id, origin| {
             let is_former = origin.is_none() && census.is_former_life(&gossip.origin, gossip.life);
-            // Only a neighbour that sent many such messages is ignored. Otherwise one neighbour
-            // could use up the budget of all others.
+            // Rate-limit only links that sent many unverifiable old messages. The budget is shared,
+            // so one neighbour could otherwise get all the others throttled.
             match is_former && former > MAX_FORGED && early.is_over_budget(turn.now) {
                 true => Err(Rejection::Flood),
                 false => author.check(&gossip, id, origin, census),
@@ -712,7 +708,7 @@ impl Plumtree {
             self.record_former(turn.now, conn, gossip);
         }
         count_refused(turn, refusal, Some(gossip.origin));
-        // A line for each message of a flood would be another flood.
+        // Do not log these refusals, or a message flood would flood the log too.
         if !matches!(refusal, Rejection::Dropped | Rejection::Flood) {
             let keys = vec![
                 ("origin", gossip.origin.to_string()),
@@ -766,8 +762,7 @@ impl Plumtree {
         }
         for (id, from, gossip) in self.unverified.take_waiting() {
             self.list.remove_placeholder(&id);
-            // A breach is ignored at this point. The link is closed with the next message that its
-            // origin did not sign.
+            // Ignore a violation here. The next badly signed message will close the link.
             let _ = self.receive(turn, from, gossip, census);
         }
     }
@@ -810,9 +805,8 @@ impl Plumtree {
             match timer {
                 PlumtreeTimer::Announce => {
                     self.send_announcements(turn);
-                    // If two neighbours announced at the same moment, they would send each other
-                    // the same announcements. With random intervals one of them is first, and the
-                    // other need not announce.
+                    // Add jitter. Neighbours that announce simultaneously send each other the same
+                    // announcements. If one goes first, the other can skip those messages.
                     self.announce_interval = ANNOUNCE_INTERVAL.mul_f64(rng.random_range(0.5..1.5));
                 }
                 PlumtreeTimer::Request(tag, number) => self.request_missing(turn, (tag, number)),

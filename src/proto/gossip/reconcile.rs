@@ -1,13 +1,13 @@
 //! Range-based set reconciliation: finds the difference between two sets of identities, step by
 //! step (Meyer, "Range-Based Set Reconciliation", SRDS 2023).
 //!
-//! A step has fingerprints of ranges. The answer has fingerprints of the parts of those ranges that
-//! differ, until a part is small enough to list. So the cost depends on the difference and not on
-//! the size of the sets. A step only reads the index. Its work is proportional to the size of the
-//! received frame, and no frame exceeds the limits below.
+//! One side sends fingerprints of ID ranges. The other splits each differing range and answers with
+//! fingerprints of the subranges. This repeats until a range is small enough to list. So the cost
+//! depends on the difference and not on the size of the sets. A step only reads the index. Its work
+//! is proportional to the size of the received frame, and no frame exceeds the limits below.
 //!
-//! `benches/reconciliation.rs` compares this with the `negentropy` crate. That crate cannot keep
-//! sums of ranges: its storage trait needs a fingerprint type that it does not export.
+//! `benches/reconciliation.rs` compares this with the `negentropy` crate. That crate cannot cache
+//! range fingerprints: its storage trait needs a fingerprint type that it does not export.
 
 use std::time::Duration;
 
@@ -16,15 +16,14 @@ use super::runs::BitWindow;
 use crate::proto::message::{FANOUT, Parts, Prefix, Print, Salt};
 use crate::proto::time::Time;
 
-/// Maximum number of identities in a range that is listed instead of split. Splitting it would cost
-/// as much, with sixteen fingerprints.
+/// Largest range, in IDs, that is listed instead of split. A split also takes sixteen fingerprints.
 const MAX_SHORT_LIST: usize = 16;
-/// Maximum number of identities listed from a range that cannot be split any further. More never
-/// share such a range by chance.
+/// Maximum number of identities listed from a range that cannot be split any further. Only
+/// deliberately crafted IDs could exceed this.
 const MAX_DEEPEST_LIST: usize = 1_024;
 /// Maximum number of ranges split in one frame: 200 kB of fingerprints.
 const MAX_SPLITS: usize = 2_048;
-/// Maximum number of ranges listed, or requested from, in one frame.
+/// Maximum number of ranges in each of `lists` and `wants` of one frame.
 const MAX_LISTS: usize = 4_096;
 /// Maximum number of identities listed, or requested, in one frame: 200 kB.
 const MAX_LISTED: usize = 32_768;
@@ -35,9 +34,9 @@ const MAX_FOUND: usize = 4_096;
 /// The result of one step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// Numbers of the identities that the other side lacks.
+    /// Messages that the other side lacks, as the numbers stored with their IDs in the index.
     pub lacking: Vec<u64>,
-    /// Numbers of the identities that both sides have, as far as this step compared them.
+    /// Messages that this step found on both sides, numbered like `lacking`.
     pub common: Vec<u64>,
     /// Number of identities that the other side listed or requested.
     pub compared: usize,
@@ -76,8 +75,8 @@ pub fn answer(index: &mut IdIndex, salt: Salt, parts: &Parts) -> Findings {
     }
     for (prefix, wanted) in &parts.wants {
         findings.compared += wanted.len();
-        // The other side requests identities that this peer has listed, and a list is short. So in
-        // a range that could have been split, only the first identities are searched.
+        // Cap the scan, so that a request for a huge range stays cheap. An honest peer only
+        // requests from ranges that this peer listed, and those hold few IDs.
         let mut left =
             if prefix.depth() < Prefix::DEEPEST { MAX_SHORT_LIST * 8 } else { MAX_DEEPEST_LIST };
         index.visit(*prefix, |id, number| {
@@ -180,8 +179,7 @@ fn is_ascending(prefixes: impl Iterator<Item = Prefix>) -> bool {
     true
 }
 
-/// Time after which an unanswered question is given up. This is checked when the next question is
-/// opened.
+/// Timeout for an unanswered question. It is checked only when the next question is opened.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of open questions. Each side may open one, and each answer may open another.
 const MAX_OPEN: usize = 8;
@@ -212,7 +210,7 @@ pub(super) struct Comparison {
     open: Vec<PendingQuestion>,
     /// Digests sent after the last round to confirm its result.
     pub confirmations: u8,
-    /// Rounds that followed each other without a pause.
+    /// Number of back-to-back rounds so far.
     pub consecutive_rounds: u8,
     pub compared: u64,
     pub sent: u64,

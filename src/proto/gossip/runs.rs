@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use crate::proto::message::Runs;
 
-/// Maximum number of runs, so that gaps between numbers cannot make the set grow.
+/// Maximum number of runs, so that gaps between numbers cannot grow the set without bound.
 const MAX_RUNS: usize = 1_024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,8 +27,9 @@ impl RunSet {
         after > 0 && number <= self.runs[after - 1].1
     }
 
-    /// Whether a number may be inserted. A new run needs room, but a run that grows needs none. So
-    /// a forger that causes gaps cannot keep an honest origin's next numbers out.
+    /// Whether a number may be inserted. Starting a run is subject to `MAX_RUNS`, but extending one
+    /// is always allowed. So a forger that causes gaps cannot keep an honest origin's next numbers
+    /// out.
     pub fn has_room_for(&self, number: u64) -> bool {
         let touches = |other: Option<u64>| other.is_some_and(|other| self.contains(other));
         self.runs.len() < MAX_RUNS
@@ -120,7 +121,7 @@ pub fn gather(numbers: impl IntoIterator<Item = u64>) -> Runs {
     runs
 }
 
-/// One bit for each place, from a first place on. Earlier bits have been dropped and read as unset.
+/// A sliding bitmap indexed by place. Bits before the window read as unset.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BitWindow {
     /// Place of the first bit of the first word, a multiple of 64.

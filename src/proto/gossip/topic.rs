@@ -1,15 +1,15 @@
 //! Topics of messages. All peers relay all messages, and a program gets those of the topics that it
 //! asks for.
 //!
-//! The topic stands in front of the payload, so peers of earlier releases relay such messages as
-//! well. Programs at these peers get the payload with the topic in front.
+//! The topic is a prefix of the payload, so peers of earlier releases relay such messages as well.
+//! Programs at these peers get the payload with the topic in front.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// Longest topic in bytes.
 pub const MAX_TOPIC: usize = 255;
 
-/// The bytes before a topic. No text begins with them, and hardly any other payload.
+/// Magic bytes that introduce a topic. They are invalid UTF-8 and unlikely in binary payloads.
 const MARK: [u8; 8] = *b"\x00topic\xff\x01";
 
 /// Puts a topic in front of a payload. None if the topic is empty or too long.
