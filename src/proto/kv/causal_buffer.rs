@@ -1,9 +1,8 @@
 //! Writes that arrived before their causal past.
 //!
-//! Each of them waits for one missing write, and is checked again when that one has arrived. A
-//! write may wait for something that was never written. That costs only memory, which is limited.
-//! The write that has waited longest is dropped first, because an honest write waits only while
-//! another one is on its way.
+//! Each buffered write waits for one missing dependency, and is rechecked when that arrives. A
+//! forged dependency may never arrive, so the buffer is bounded. The oldest entry is evicted first,
+//! because an honest write waits only while its dependency is in transit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,7 +60,7 @@ impl CausalBuffer {
         dropped
     }
 
-    /// Removes and returns the writes that wait for this one, or for an earlier one of its replica.
+    /// Removes and returns the writes that wait for `after`, or for an earlier dot of that replica.
     pub fn take_ready(&mut self, after: &Dot) -> Vec<Arc<Write>> {
         let none = |replica: Replica| Dot { replica, count: 0 };
         let first = (none(after.replica.clone()), none("".into()));

@@ -3,7 +3,8 @@
 //! Each replica numbers its writes 1, 2, 3 and so on. A replica and a number make a *dot*, which
 //! identifies a write. A [`VersionVector`] has for each replica the number of its writes that were
 //! seen. One number is enough, because a replica receives the writes of each other replica in
-//! order. A client may also have seen single writes beyond that ([`Seen`]).
+//! order. A client may also have seen *single writes* out of sequence, such as write 7 after writes
+//! 1 to 3 ([`Seen`]).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -69,8 +70,8 @@ impl VersionVector {
         match self.place(replica) {
             Ok(place) => self.0[place].1 = self.0[place].1.max(count),
             Err(place) => {
-                // Each version has a version vector, so memory matters. A vector that grows by
-                // itself would be half empty.
+                // Grow by exactly one entry. Every version holds a version vector, and doubling
+                // would waste up to half of that memory.
                 self.0.reserve_exact(1);
                 self.0.insert(place, (replica.clone(), count));
             }
@@ -86,15 +87,15 @@ impl VersionVector {
         Self(self.0.iter().filter(|(name, _)| **name != *replica).cloned().collect())
     }
 
-    /// Makes a name share the memory of the same name in this version vector, if there is one.
-    /// Every write brings names, and separate copies would take more memory than the values.
+    /// Interns `replica`: reuses this vector's allocation of the same name, if any. Every write
+    /// carries replica names, and separate copies would take more memory than the values.
     pub(super) fn intern(&self, replica: &mut Replica) {
         if let Ok(place) = self.place(replica) {
             *replica = self.0[place].0.clone();
         }
     }
 
-    /// Makes all names of another version vector share the memory of those in this one.
+    /// Interns every replica name in `clock` against this vector.
     pub(super) fn intern_all(&self, clock: &mut VersionVector) {
         clock.0.iter_mut().for_each(|(replica, _)| self.intern(replica));
     }
@@ -119,14 +120,12 @@ impl VersionVector {
         Self(all)
     }
 
-    /// The entries of another version vector: each replica with its count in that vector and in
-    /// this one.
+    /// Yields `(replica, count in other, count in self)` for each entry of `other`.
     pub(super) fn zip_counts<'a>(
         &'a self,
         other: &'a VersionVector,
     ) -> impl Iterator<Item = (&'a Replica, u64, u64)> {
-        // Compared version vectors usually have the same replicas, and share the memory of the
-        // names.
+        // Both vectors usually hold the same interned names, so compare pointers first.
         let mut mine = self.0.iter().peekable();
         other.0.iter().map(move |(replica, count)| {
             let is_before =
@@ -160,7 +159,7 @@ impl VersionVector {
         self.0.is_empty()
     }
 
-    /// Whether a replica can have this version vector. A received one has to be checked.
+    /// Whether this vector is well-formed and within limits. Check every received vector.
     pub fn is_sane(&self) -> bool {
         self.0.windows(2).all(|pair| pair[0].0 < pair[1].0)
             && self
@@ -212,22 +211,22 @@ pub struct Seen {
     pub clock: VersionVector,
     /// Single writes beyond the version vector.
     pub extra: Vec<Dot>,
-    /// Further writes that a replica must have seen to serve this client. A client that has found a
-    /// key deleted must not read from a replica that lacks the delete. But the client was not shown
-    /// the writes in the floor, so its own writes replace none of them.
+    /// Further writes that a replica must have before it may serve this client. For example, a
+    /// client that found a key deleted must not read from a replica that lacks the delete. The
+    /// client was not shown these writes, so its own writes do not replace them.
     #[serde(default)]
     pub floor: VersionVector,
 }
 
-/// Greatest count in metadata. Some JSON readers cannot distinguish greater whole numbers (RFC
-/// 8259, section 6), so their clients could not return them. At a million writes a second this
+/// Greatest count in metadata. Some JSON readers cannot represent larger integers exactly (RFC
+/// 8259, section 6), so their clients could not send them back. At a million writes a second this
 /// lasts for 285 years.
 pub(super) const MAX_COUNT: u64 = (1 << 53) - 1;
-/// Maximum number of single writes that accompany a write, because each replica stores them.
+/// Maximum number of single writes (`Seen::extra`) in a write's past. Every replica stores them.
 pub const MAX_EXTRA: usize = 64;
-/// Maximum number of single writes that a client can have seen beyond a version vector. It can
-/// write as many at once, and one page of keys shows as many. The store drops the rest, because it
-/// has the data to decide which of them still matter.
+/// Maximum number of single writes (`Seen::extra`) in a client's metadata. It fits one batch of
+/// writes or one page of keys. The store trims any excess, since only it can tell which dots still
+/// matter.
 pub const MAX_SHOWN: usize = 1_024;
 /// Longest name of a replica in bytes: an address and an incarnation, with room for the names that
 /// other implementations use.
@@ -236,16 +235,15 @@ const MAX_NAME: usize = 128;
 /// thousand incarnations of replicas that wrote. A version vector has to fit a frame together with
 /// the longest value.
 pub const MAX_CLOCK: usize = 512 << 10;
-/// Maximum size in bytes of the version vector of a replica that makes its first write. That write
-/// adds an entry to every version vector. The rest is for replicas that begin to write on the other
-/// side of a network partition. Afterwards, the entries of both sides have to fit one version
-/// vector.
+/// A replica may make its first write only while its version vector is within this many bytes. That
+/// write adds an entry to every vector. The headroom up to `MAX_CLOCK` is for new writers across a
+/// network partition, since both sides' entries must fit after it heals.
 const MAX_CLOCK_TO_BEGIN: usize = MAX_CLOCK - MAX_CLOCK / 4;
 /// Bytes that an entry of a version vector takes in addition to its name.
 const ENTRY_OVERHEAD: usize = 16;
-/// Separates the name of a replica from the number of a single write.
+/// Separates the replica name from the number of a single write, as in `NAME#7`.
 const SINGLE_SIGN: char = '#';
-/// Separates the first number from the last one in a run of single writes.
+/// Marks a run of single writes, as in `NAME#7-9`.
 const RANGE_SIGN: char = '-';
 /// Follows the name of a replica in [`Seen::floor`].
 const FLOOR_SIGN: char = '^';
@@ -256,33 +254,32 @@ pub enum MetadataError {
     /// It is not a JSON object.
     #[error("causal-metadata has to be a JSON object or null")]
     NoObject,
-    /// A count is not a whole number, is too great, or differs from the number in its name.
+    /// A count is not an integer, is too large, or contradicts its key, as in `"NAME#7": 8`.
     #[error("causal-metadata of {0:?} is no count")]
     NoCount(String),
     /// It has more single writes than any client is given.
     #[error("causal-metadata has more than {MAX_SHOWN} single writes")]
     TooMany,
-    /// One of its names is not that of a replica.
+    /// A key in the object is not a replica name.
     #[error("causal-metadata names an unknown replica {0:?}")]
     UnknownReplica(String),
 }
 
-/// Whether a replica can have this name, even if none of its writes has arrived. Replicas of this
-/// program are named by an address and an incarnation. Those of other programs are often named by
-/// an address alone.
+/// Whether `name` has the form of a replica name, known or not. Replicas of this program are named
+/// by an address and an incarnation. Those of other programs are often named by an address alone.
 pub fn is_name(name: &str) -> bool {
     name::is_usual(name) || name::is_seal_name(name) || name.parse::<SocketAddr>().is_ok()
 }
 
 fn is_sane_name(name: &str) -> bool {
-    // These signs in a name would make the metadata of a client ambiguous. Two searches are much
-    // faster than one for both signs, and each version vector has many names.
+    // These characters are separators in client metadata. Two single-character searches are much
+    // faster than one search for both, and each version vector has many names.
     let is_free_of = |sign: char| !name.contains(sign);
     !name.is_empty() && name.len() <= MAX_NAME && is_free_of(SINGLE_SIGN) && is_free_of(FLOOR_SIGN)
 }
 
 impl Dot {
-    /// Whether this can be the dot of a write. A received dot has to be checked.
+    /// Whether the name and count are valid. Check every received dot.
     pub fn is_sane(&self) -> bool {
         is_sane_name(&self.replica) && (1..=MAX_COUNT).contains(&self.count)
     }
@@ -298,7 +295,7 @@ impl Seen {
         self.clock.contains(dot) || self.extra.contains(dot)
     }
 
-    /// Whether a client can have seen this. Received data has to be checked.
+    /// Whether this metadata is well-formed and within limits. Check all received metadata.
     pub fn is_sane(&self) -> bool {
         self.clock.is_sane()
             && self.floor.is_sane()
@@ -330,15 +327,15 @@ impl Seen {
         self.clock.size() + self.floor.size() + extra.sum::<usize>()
     }
 
-    /// Makes its names share the memory of those in a version vector.
+    /// Interns all replica names against `names`.
     pub(super) fn intern(&mut self, names: &VersionVector) {
         names.intern_all(&mut self.clock);
         names.intern_all(&mut self.floor);
         self.extra.iter_mut().for_each(|single| names.intern(&mut single.replica));
     }
 
-    /// Moves the single writes that directly follow the version vector into it. Then drops the
-    /// entries of the floor that the version vector covers.
+    /// Folds contiguous single writes into `clock`: count 3 plus dot 4 becomes count 4. Then drops
+    /// the entries of the floor that the version vector covers.
     fn normalize(&mut self) {
         self.extra.sort();
         self.extra.dedup();
@@ -359,8 +356,8 @@ impl Seen {
         floor.0.retain(|(replica, count)| clock.get(replica) < *count);
     }
 
-    /// A version vector that covers all of this, and perhaps more: what a replica must have seen to
-    /// serve this client.
+    /// The smallest version vector that covers `clock`, `extra` and `floor`. A replica must have
+    /// seen it to serve this client.
     pub fn bound(&self) -> VersionVector {
         let mut clock = self.clock.clone();
         clock.merge(&self.floor);

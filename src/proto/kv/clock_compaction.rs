@@ -1,9 +1,10 @@
-//! Clock compaction: finds earlier incarnations of replicas that no longer write, and ends them
-//! with seals ([`super::seal`]).
+//! Clock compaction keeps version vectors short. Every run of a replica that writes adds an entry.
+//! This module finds runs that have ended, and replaces their entries with one seal
+//! ([`super::seal`]).
 //!
-//! One replica does this for all. The others wait longer, in case it does not. Seals also shorten
-//! the metadata of clients. That may drop versions that a client was shown, but it never adds one
-//! that the client was not shown.
+//! Normally the oldest replica makes the seal. The others wait longer, as a fallback. Seals also
+//! shorten client metadata. Shortening may forget a version that the client has seen, but never
+//! marks an unseen version as seen.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -46,10 +47,10 @@ impl StoreState {
 
     /// Reduces the single writes in the metadata of a client to at most [`MAX_SHOWN`].
     ///
-    /// From then on, only replicas that have seen as much as this one serve the client. So versions
-    /// that no longer exist at this replica can be left out. Some current versions may have to be
-    /// left out, too, and the client's next write becomes a sibling of them. A version that the
-    /// client was not shown is never added, because the client's next write would remove it.
+    /// The floor is raised to this replica's context, which makes dots of overwritten or deleted
+    /// versions unnecessary. If that is not enough, dots of current versions are dropped too. The
+    /// client's next write then becomes their sibling. A version that the client was not shown is
+    /// never added, because the client's next write would remove it.
     pub(super) fn limit_extra(&self, seen: &mut Seen, was_just_shown: impl Fn(&Dot) -> bool) {
         if seen.extra.len() <= MAX_EXTRA {
             return;
@@ -61,9 +62,9 @@ impl StoreState {
         truncate_extra(MAX_SHOWN, seen, was_just_shown);
     }
 
-    /// The metadata of a client, as its write to this key carries it. It has at most [`MAX_EXTRA`]
-    /// single writes, and those that the write replaces come first. A replica that lacks any of the
-    /// others delays the write until it has them.
+    /// Trims a client's metadata to [`MAX_EXTRA`] single writes, for a write to `key`. Dots of that
+    /// key's versions are kept in preference. The floor covers the dropped dots, so other replicas
+    /// still wait for them before applying the write.
     pub(super) fn seen_for_write<'a>(&self, key: &str, seen: &'a Seen) -> Cow<'a, Seen> {
         let mut seen = Cow::Borrowed(seen);
         if seen.extra.len() > MAX_EXTRA {
@@ -82,10 +83,9 @@ impl StoreState {
         seen
     }
 
-    /// The context of this replica, always with an entry for its own writes. The disk may be an old
-    /// copy, which this replica notices when others report more of its writes than it has. If a
-    /// seal has ended its name, others report these writes only to a replica whose context has that
-    /// name.
+    /// This replica's context, including its own entries even if a seal covers them. Neighbours
+    /// report the count for a sealed name only if the context they receive lists it. This replica
+    /// needs that count to detect that it runs on an old copy of its disk.
     pub(super) fn context_with_own(&self) -> VersionVector {
         let own = [self.me.clone(), seal::seal_name(&self.me)].into_iter();
         let own = own.filter(|name| self.context.get(name) == 0);
@@ -158,8 +158,7 @@ impl StoreState {
     pub(super) fn apply_seal(&mut self, write: &Write) {
         self.seals.insert(write);
         self.seals.compact(&mut self.context);
-        // An incarnation that the seal ends may have made deletes. In `deletes`, the seal replaces
-        // them.
+        // If a sealed incarnation made deletes, the seal takes over its entry in `deletes`.
         if write.replaces.iter().any(|last| self.deletes.get(&last.replica) > 0) {
             self.deletes.add(&write.dot);
             self.seals.compact(&mut self.deletes);
@@ -182,10 +181,10 @@ fn truncate_extra(most: usize, seen: &mut Seen, matters: impl Fn(&Dot) -> bool) 
 /// Time between two checks for ended incarnations. A seal names only those that both checks have
 /// found.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
-/// Delay of the check for each replica that has existed longer. By then, that replica has made and
-/// announced its seal.
+/// Extra delay per older replica, which gives that replica time to make and announce its seal
+/// first.
 const RANK_DELAY: Duration = Duration::from_secs(1);
-/// Maximum number of replicas that delay the check.
+/// Maximum number of older replicas that each add a `RANK_DELAY`.
 const MAX_RANK: u8 = 7;
 
 impl Replication {
@@ -194,8 +193,8 @@ impl Replication {
         if self.store.context().len() >= self.config.seal_from
             && !self.timers.is_set(&ReplicaTimer::CompactClocks)
         {
-            // Two replicas that have not written yet may have the same rank. A delay that depends
-            // on the name keeps them from checking at the same time.
+            // Add jitter derived from the name, since replicas that have not written yet may share
+            // a rank.
             let spread = self
                 .store
                 .name()
@@ -215,9 +214,8 @@ impl Replication {
         older.map(|_| 1).sum()
     }
 
-    /// Makes a seal for the incarnations that both the last check and this one have found, if there
-    /// are enough. The oldest replica does this for all. The others need a greater number before
-    /// they do it, in case the first one does not.
+    /// Seals the incarnations that looked ended in two consecutive checks, if there are enough. The
+    /// threshold grows with `age_rank`, so younger replicas act only if the oldest does not.
     pub(super) fn compact_clocks(
         &mut self,
         turn: &mut PeerTurn<'_>,

@@ -1,7 +1,7 @@
 //! Actions that wait until the changes that they depend on are on disk.
 //!
-//! Actions run in the order in which they were requested. None runs before all changes that were
-//! given to the disk before it are durable.
+//! Actions run in the order in which they were requested. Each waits until all changes submitted
+//! before it are durable.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use crate::proto::message::{Message, StoreSync};
 use crate::proto::operator::OperatorReply;
 use crate::proto::turn::PeerTurn;
 
-/// Bytes that may wait for the disk before writes of other replicas are dropped. A later comparison
-/// brings these again. Clients wait for their answers, which limits their writes.
+/// Maximum bytes queued for the disk. Beyond it, writes from other replicas are dropped and later
+/// recovered by anti-entropy. Clients are throttled anyway, because they wait for their answers.
 const MAX_UNWRITTEN: usize = 64 << 20;
 
 /// The links that a replica may use at the moment.
@@ -35,7 +35,7 @@ pub(super) enum DeferredAction {
     Close(Conn),
     Answer(u64, Reply),
     Operated(u64, OperatorReply),
-    /// Report changes to the program that follows the store, and the number of further changes.
+    /// Report changes to the program that follows the store, with the number of omitted changes.
     NotifyFollower(Vec<KeyChange>, u64),
 }
 
@@ -68,7 +68,7 @@ pub(super) struct DurableQueue {
 }
 
 impl DurableQueue {
-    /// Gives changes to the disk as one batch.
+    /// Submits changes to the disk as one batch.
     pub fn persist(&mut self, turn: &mut PeerTurn<'_>, changes: Vec<StoreChange>) {
         let bytes = changes.iter().map(StoreChange::size).sum();
         self.unwritten.0.push_back(bytes);
@@ -91,7 +91,8 @@ impl DurableQueue {
         }
     }
 
-    /// Whether so much waits for the disk that data which can be sent again should be dropped.
+    /// Whether the disk backlog exceeds `MAX_UNWRITTEN`, so that replicated writes should be
+    /// dropped.
     pub fn is_far_behind(&self) -> bool {
         self.unwritten.1 > MAX_UNWRITTEN
     }

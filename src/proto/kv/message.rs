@@ -23,16 +23,15 @@ pub enum StoreSync {
     /// The writes that the sender has seen.
     Context {
         context: VersionVector,
-        /// Whether a receiver that lacks some of them has to send its own context, even if it has
-        /// just done so.
+        /// Whether a receiver that is behind must reply with its context, even if it just sent it.
         answer: bool,
     },
     /// Writes that the receiver lacks, in an order in which they can be applied.
     Writes(Vec<Arc<Write>>),
-    /// The receiver lacks more than the sender keeps as single writes, and may request a snapshot.
+    /// The receiver is too far behind for the sender's write log, and may request a snapshot.
     SnapshotOffer,
-    /// Requests the writes that a replica lacks if it has seen `seen`. Without `seen`, requests the
-    /// next part of the snapshot.
+    /// With `seen`, starts a snapshot of everything beyond that context. Without, requests the next
+    /// part.
     SnapshotAsk {
         /// The sender's number for this snapshot, the same for all parts.
         round: u64,
@@ -40,8 +39,7 @@ pub enum StoreSync {
     },
     /// A part of the store as it was at one moment.
     SnapshotPart {
-        /// Number of the snapshot. `standing` refers to what the receiver had seen when it
-        /// requested that snapshot.
+        /// The `round` of the request. `standing` is relative to that request's `seen`.
         round: u64,
         /// Number of this part, from 0. None may be missing.
         part: u64,
@@ -51,7 +49,7 @@ pub enum StoreSync {
         lamport: u64,
         /// Seals that the receiver has not seen, each after those that it depends on.
         seals: Vec<Arc<Write>>,
-        /// Writes that the receiver has seen and whose versions are current, by replica.
+        /// Dots that the receiver has seen and that are still live at the sender, by replica.
         standing: Vec<(Replica, Runs)>,
         /// Keys with the versions that the receiver has not seen.
         entries: Vec<(Arc<str>, Vec<Version>)>,
@@ -69,7 +67,7 @@ impl StoreSync {
         only.map(Self::Write).into_iter().chain(many.map(Self::Writes))
     }
 
-    /// The times to live of the values in this message, each with the place of its value.
+    /// The TTLs of the expiring values in this message, each with its value's index.
     pub(crate) fn ttls(&self) -> Vec<ValueTtl> {
         let of = |value: Option<&Value>| value.and_then(Value::ttl);
         let ttls: Vec<Option<Duration>> = match self {
@@ -84,8 +82,8 @@ impl StoreSync {
         (0..).zip(ttls).filter_map(|(place, ttl)| Some((place, ttl?))).collect()
     }
 
-    /// Sets the times to live that were sent behind this message. Returns false if there is no value
-    /// at one of the places.
+    /// Applies the TTLs that follow this message on the wire. Returns false if an index does not
+    /// refer to a value.
     pub(crate) fn set_ttls(&mut self, ttls: Vec<ValueTtl>) -> bool {
         let mut values: Vec<Option<&mut Value>> = match self {
             Self::Write(write) => vec![value_of(write)],
@@ -104,10 +102,12 @@ impl StoreSync {
     }
 }
 
-/// The place of a value in a message, and its time to live.
+/// `(index, time to live)` of an expiring value. The index counts the writes or versions in one
+/// `StoreSync` message, from 0.
 pub(crate) type ValueTtl = (u32, Duration);
 
-/// The value of a write that was just received, and that nobody else has yet.
+/// Mutable access to a freshly decoded write's value. None if it has no value or the `Arc` is
+/// shared.
 fn value_of(write: &mut Arc<Write>) -> Option<&mut Value> {
     Arc::get_mut(write)?.value.as_mut()
 }
@@ -119,7 +119,7 @@ pub enum Inspection {
     Ask(Option<Arc<str>>),
     /// The versions of the requested key, in frames.
     Versions {
-        /// The versions. The first one is the one to show.
+        /// The versions. The default version to display comes first.
         versions: Vec<Version>,
         /// Whether more follow.
         more: bool,

@@ -10,9 +10,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// replicas ever have the same name.
 pub type Replica = Arc<str>;
 
-/// A replica makes seals under its own name followed by this sign. So seals are counted apart from
-/// other writes. Otherwise a client that was shown a write would also count as having seen
-/// everything that earlier seals replace.
+/// Suffix for the name under which a replica makes seals, so seals are numbered separately from its
+/// writes. Otherwise a client that saw a write would count as having seen everything that earlier
+/// seals cover.
 pub(super) const SEAL_SIGN: char = '!';
 
 /// A name on the wire.
@@ -26,8 +26,7 @@ enum WireName {
     Sealer(SocketAddr, u64),
 }
 
-/// The address and the time in a name. None unless both are written exactly as this program writes
-/// them.
+/// Parses `IP:PORT@MILLISECONDS`. None unless the name is exactly as `format_name` would write it.
 pub(super) fn parse(name: &str) -> Option<(SocketAddr, u64)> {
     let (addr, life) = name.rsplit_once('@')?;
     let (_, port) = addr.rsplit_once(':')?;
@@ -41,17 +40,17 @@ pub(super) fn parse(name: &str) -> Option<(SocketAddr, u64)> {
     (matches!(addr, SocketAddr::V4(_)) || is_same()).then_some((addr, life))
 }
 
-/// Whether a number is written as this program writes it.
+/// Whether `number` has only digits and no leading zeros.
 fn is_plain(number: &str) -> bool {
     number.bytes().all(|byte| byte.is_ascii_digit()) && (number == "0" || !number.starts_with('0'))
 }
 
-/// Whether a replica of this program could have this name.
+/// Whether `name` has the form `IP:PORT@MILLISECONDS`.
 pub fn is_usual(name: &str) -> bool {
     parse(name).is_some()
 }
 
-/// Whether a replica of this program could make seals under this name.
+/// Whether `name` has the form `IP:PORT@MILLISECONDS!`.
 pub fn is_seal_name(name: &str) -> bool {
     name.strip_suffix(SEAL_SIGN).is_some_and(is_usual)
 }

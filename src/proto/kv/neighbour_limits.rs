@@ -1,5 +1,4 @@
-//! Limits on what a neighbour can make this replica send and do. For this, the replica remembers
-//! what it has sent to each neighbour, and when.
+//! Per-neighbour rate limits on the work and traffic that a neighbour can cause at this replica.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,26 +8,25 @@ use crate::proto::log_dedup::RateLimit;
 use crate::proto::machine::Conn;
 use crate::proto::time::Time;
 
-/// Minimum time between two requests to one neighbour for missing writes, and between two repairs
-/// for it.
+/// Minimum interval between requests to one neighbour for missing writes. It also spaces repairs,
+/// which send the neighbour the writes that it lacks.
 pub(super) const MIN_ASK_INTERVAL: Duration = Duration::from_millis(50);
-/// Bytes of a repair that delay the next one by a millisecond. Otherwise a neighbour could claim in
-/// a few bytes that it has nothing, and get all writes in the log each time.
+/// Rate limit for repairs to one neighbour, in bytes per millisecond. Without it, a neighbour could
+/// repeatedly send an empty context and get the whole log each time.
 const REPAIR_BYTES_PER_MILLI: u64 = 16 << 10;
 /// Minimum time between two messages to one neighbour about incarnations that this replica's seals
 /// have ended.
 const MIN_ENDED_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time after the context was sent in which a neighbour may offer a snapshot. The answer takes less
-/// over any link.
+/// How long a snapshot offer is accepted after this replica sent its context. This is ample for any
+/// link.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time after the announcement of a context by which neighbours have requested the writes that they
-/// lack.
+/// Time that neighbours need to request missing writes after a context is announced.
 const SETTLED: Duration = Duration::from_secs(1);
 
 /// Maximum number of seals accepted from one neighbour within a minute. One seal ends dozens of
-/// incarnations, and each seal slows down all later ones. Thousands at once from a liar would stop
-/// a replica for minutes.
+/// incarnations, and each seal slows down all later ones. Thousands at once from a malicious peer
+/// would stall a replica for minutes.
 const MAX_SEALS_PER_MINUTE: u32 = 64;
 
 /// The times of the last exchanges with one neighbour.
@@ -38,23 +36,22 @@ struct NeighbourState {
     last_asked: Option<Time>,
     /// Earliest time for the next repair of the neighbour, which sends it missing writes.
     next_repair: Option<Time>,
-    /// The context that the neighbour has sent since the last repair, and the context of this
-    /// replica at that moment.
+    /// A repair delayed by the rate limit: the neighbour's context, and this replica's at that
+    /// time.
     deferred_repair: Option<(VersionVector, VersionVector)>,
-    /// Time at which the neighbour was last sent the last writes of ended incarnations.
+    /// When the neighbour was last sent the final counts of sealed incarnations.
     last_told_of_ended: Option<Time>,
     /// Time at which the neighbour was last sent the context, unless it has offered a snapshot
     /// since.
     context_sent: Option<Time>,
-    /// Limit for seals that arrive as single writes.
+    /// Rate limit for seals that arrive outside a snapshot.
     seals: RateLimit,
 }
 
 /// Limits that apply to all neighbours together.
 #[derive(Debug, Default)]
 pub(super) struct Limits {
-    /// New names that this replica takes because other replicas have seen more of its writes than
-    /// it has itself.
+    /// Rate limit for renaming this replica (`MAX_RENAMES_PER_MINUTE`).
     pub names: RateLimit,
 }
 
@@ -93,7 +90,7 @@ impl NeighbourLimits {
         told.is_some_and(|at| now.since(at) < OFFER_TIMEOUT)
     }
 
-    /// Whether a neighbour's context was requested just now.
+    /// Whether a neighbour's context was requested within `MIN_ASK_INTERVAL`.
     pub fn was_just_asked(&self, now: Time, conn: Conn) -> bool {
         let asked = self.0.get(&conn).and_then(|talk| talk.last_asked);
         asked.is_some_and(|at| now.since(at) < MIN_ASK_INTERVAL)
@@ -126,8 +123,8 @@ impl NeighbourLimits {
         self.0.get_mut(&conn)?.deferred_repair.take()
     }
 
-    /// Whether a neighbour may be sent the last writes of ended incarnations. If so, records that
-    /// this happens now.
+    /// Whether the rate limit allows sending the counts of sealed incarnations. If so, records the
+    /// send.
     pub fn allows_ended_context(&mut self, now: Time, conn: Conn) -> bool {
         let talk = self.of(conn);
         let is_told = talk.last_told_of_ended.is_some_and(|at| now.since(at) < MIN_ENDED_INTERVAL);

@@ -9,9 +9,10 @@
 //! condition is checked in the same turn in which the write is made, so no other write can come
 //! between them.
 //!
-//! A disk may be an old copy. A replica that continued from it would give its next write a dot that
-//! was used before. So a replica takes a new name at each start. It also does so when other
-//! replicas have seen more of its writes than it has itself (docs/design/store.md).
+//! A disk may have been restored from an old backup. A replica that continued from it would give
+//! its next write a dot that was used before. So a replica takes a new name at each start. It also
+//! does so when other replicas have seen more of its writes than it has itself
+//! (docs/design/store.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -45,8 +46,8 @@ use crate::proto::turn::PeerTurn;
 mod clients;
 mod expiry;
 
-/// Time after a write at which all neighbours are sent the context. A neighbour then requests a
-/// write whose push was lost because the tree changed.
+/// Delay between a write and announcing the context to all neighbours. The announcement lets a
+/// neighbour request a write whose push was lost in a tree change.
 pub(super) const ANNOUNCE_DELAY: Duration = Duration::from_millis(100);
 /// Maximum bytes of the latest writes that a replica hands over when it leaves.
 const MAX_HANDED_OVER: usize = 4 << 20;
@@ -58,7 +59,7 @@ const MAX_BLOCKED: usize = 1_024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ReplicaTimer {
-    /// A request has waited long enough.
+    /// A blocked request has timed out.
     RequestTimeout(u64),
     /// The snapshot being fetched makes no progress.
     FetchTimeout,
@@ -78,7 +79,7 @@ struct BlockedRequest {
     seen: Option<Seen>,
 }
 
-/// A replica among others.
+/// The local replica, and the state for synchronising it with its neighbours.
 #[derive(Debug)]
 pub struct Replication {
     pub(super) store: StoreState,
@@ -93,7 +94,7 @@ pub struct Replication {
     pub(super) counters: StoreCounters,
     expiries: expiry::Expiries,
     limits: Limits,
-    /// Whether clients have to wait, because this replica still fetches the data of other replicas.
+    /// Whether client requests are blocked until the initial sync ends.
     is_on_hold: bool,
     /// Time at which the last part of a snapshot arrived.
     last_part: Time,
@@ -145,7 +146,7 @@ impl Replication {
         self.timers.next()
     }
 
-    /// Whether clients have to wait, because this replica still fetches the data of other replicas.
+    /// Whether client requests are blocked until the initial sync ends.
     pub fn is_on_hold(&self) -> bool {
         self.is_on_hold
     }
@@ -167,8 +168,8 @@ impl Replication {
         }
     }
 
-    /// Starts under a new name. The disk may be a restored old copy. Then there are later writes
-    /// under the old name, and the next write would get a dot that one of them already has.
+    /// Starts under a new name. If the disk was restored from a backup, continuing under the old
+    /// name would reuse dots.
     pub(crate) fn start(&mut self, turn: &mut PeerTurn<'_>, fresh_name: Replica) {
         self.store.rename(fresh_name.clone());
         self.durability.persist(turn, vec![StoreChange::Named(fresh_name)]);
@@ -228,8 +229,8 @@ impl Replication {
         }
     }
 
-    /// Whether this replica has everything that a request depends on. That is what the client has
-    /// seen. For a relayed write, it is what its version vector has in addition to the write.
+    /// Whether this replica has a request's causal dependencies: everything that the client has
+    /// seen. For a relayed write, they are its version vector minus the write itself.
     fn is_ready_for(&self, request: &Request, seen: Option<&Seen>) -> bool {
         match request {
             _ if self.is_on_hold => false,
@@ -319,7 +320,7 @@ impl Replication {
                 let received = received.map(Time::micros);
                 vec![Inspection::Arrival { received, now: now.micros() }]
             }
-            // Programs reply by themselves.
+            // The application sends its replies through `PeerCommand::Reply` instead.
             Holding::Reply(_) => Vec::new(),
         };
         for message in messages {
@@ -458,8 +459,8 @@ impl Replication {
                     turn.over_limit(Limit::Held, None);
                     received.has_gap = true;
                 }
-                // An honest replica may have other replicas in its version vector than this one. So
-                // this is no breach, and further writes of the message may still fit.
+                // The local version vector is full, but an honest sender's may not be. So this is
+                // not a protocol violation, and later writes in the message may still fit.
                 Err(WriteError::Replica) => {
                     self.counters.refused += 1;
                     turn.over_limit(Limit::Replicas, None);
@@ -537,8 +538,8 @@ impl Replication {
         }
     }
 
-    /// Sends a neighbour the writes that it lacks. With `had`, sends only those that this replica
-    /// had seen at that context.
+    /// Sends a neighbour the writes that it lacks. If `had` is given, sends only writes within that
+    /// context.
     fn repair_now(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -611,7 +612,8 @@ impl Replication {
                 }
                 ReplicaTimer::FetchTimeout => self.transfers.give_up(),
                 ReplicaTimer::Repair(conn) => {
-                    // Leave out the writes that arrived since then. They were forwarded at once.
+                    // Skip writes that arrived after the repair was deferred. They were already
+                    // forwarded.
                     if let Some((theirs, had)) = self.neighbours.take_deferred_repair(conn)
                         && !self.store.is_as_far(&theirs, &had)
                     {
@@ -639,8 +641,8 @@ impl Replication {
         if !self.neighbours.accepts_offer(turn.now, conn) {
             return;
         }
-        // The request may be sent before the context is on disk, because the other side changes
-        // nothing because of it.
+        // No need to wait until the context is durable: the request does not change the other
+        // side's store.
         if let Some(question) = self.transfers.begin_fetch(turn.now, conn, self.store.context()) {
             self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_PATIENCE);
             turn.send(conn, question);
@@ -682,8 +684,8 @@ impl Replication {
         self.rename_if_behind(turn, &part.context);
         part.seals.iter().for_each(|seal| self.rename_if_ended(turn, seal));
         if self.names_unmade_writes(&part.context) {
-            // If this replica was behind, it has just taken a new name, and has made no writes
-            // under it. So a snapshot with such writes is forged.
+            // A replica that really was behind was renamed just above, and has no writes under its
+            // new name. So a snapshot that still claims unknown writes of this replica is forged.
             return self.refuse_snapshot(turn, "it names writes that this replica has not made");
         }
         match self.transfers.receive_part(&self.store, number, part, more) {
@@ -702,7 +704,7 @@ impl Replication {
         Ok(())
     }
 
-    /// Gives up the snapshot being fetched, because no replica can have sent it.
+    /// Aborts the fetch of an invalid snapshot.
     fn refuse_snapshot(&mut self, turn: &mut PeerTurn<'_>, reason: &str) -> Result<(), Breach> {
         self.transfers.give_up();
         self.timers.cancel(&ReplicaTimer::FetchTimeout);
@@ -724,9 +726,8 @@ impl Replication {
             Err(error) => {
                 let keys = vec![("replicas", replicas), ("reason", error.to_string())];
                 turn.note(Severity::Warn, "snapshot refused", keys);
-                // The replicas of both sides together do not fit one version vector. With such a
-                // vector, other replicas would refuse every message of this one. The other side may
-                // still be honest, so this is no breach.
+                // The merged version vector would be too large, and other replicas would refuse
+                // every message that carried it. The sender may still be honest, so keep the link.
                 return if error == WriteError::Replica { Ok(()) } else { Err(Breach) };
             }
         };
@@ -749,8 +750,9 @@ impl Replication {
 }
 
 /// Maximum number of new names that a replica takes in a minute. Among honest replicas one is
-/// enough, because no other replica has seen writes under a new name yet. But a liar could invent
-/// writes under each new name, and make the replica take, persist and log names without end.
+/// enough, because no other replica has seen writes under a new name yet. But a malicious peer
+/// could fake writes under each new name, and make the replica take, persist and log names without
+/// end.
 const MAX_RENAMES_PER_MINUTE: u32 = 4;
 
 impl Replication {
@@ -762,7 +764,7 @@ impl Replication {
         self.rename_if_known(turn, theirs.get(&mine), theirs.get(&sealer));
     }
 
-    /// Renames this replica if others have seen more writes or seals of it than it has made.
+    /// Renames this replica if `known` exceeds its own write count, or `seals` its own seal count.
     fn rename_if_known(&mut self, turn: &mut PeerTurn<'_>, known: u64, seals: u64) {
         let mine = self.store.name().clone();
         let sealer = seal::seal_name(&mine);
@@ -781,7 +783,7 @@ impl Replication {
         self.durability.persist(turn, vec![StoreChange::Named(name)]);
     }
 
-    /// Whether a version vector has more writes or seals of this replica than it has made.
+    /// Whether `theirs` credits this replica with more writes or seals than it has made.
     fn names_unmade_writes(&self, theirs: &VersionVector) -> bool {
         let mine = self.store.name();
         let names = [mine.clone(), seal::seal_name(mine)];

@@ -20,8 +20,8 @@ pub use super::write::{Edit, Edited};
 use crate::proto::hex;
 use crate::proto::hex::Hex;
 
-/// Maximum number of writes that are made together. They are handled in one turn, and everything
-/// else waits for it.
+/// Maximum number of writes in one batch. A batch runs in a single turn, which blocks all other
+/// work.
 pub const MAX_EDITS: usize = 1_000;
 
 /// A request of a client to the store.
@@ -34,12 +34,11 @@ pub enum Request {
     Edit(Edit, Condition),
     /// Make all of these writes, each to a different key, or none of them.
     All(Vec<Edit>),
-    /// The same, if all conditions hold for this replica's versions of the keys.
+    /// Like `All`, but only if all conditions hold for this replica's versions of the keys.
     AllIf(Vec<(Edit, Condition)>),
     /// List keys.
     List(Listing),
-    /// A write or delete that a replica of another program relays, with the version vector that it
-    /// has there.
+    /// A write or delete relayed by a replica of another implementation, with its version vector.
     Relayed(Arc<str>, Option<Value>, VersionVector),
 }
 
@@ -60,7 +59,7 @@ pub struct Done {
     pub edited: Vec<Edited>,
     /// Keys that were written or deleted, and that still have siblings of other clients.
     pub beside: Vec<Arc<str>>,
-    /// The versions of a key that was read. The first one is the one to show.
+    /// The versions of a key that was read. The default version to display comes first.
     pub versions: Vec<Version>,
     /// The listed keys, in order.
     pub entries: Vec<Entry>,
@@ -88,7 +87,7 @@ pub enum StoreError {
     /// The condition does not hold for this replica's versions of the key.
     #[error("Key has other values than the condition names")]
     Changed {
-        /// The versions of the key. None if there is no such key.
+        /// The versions of the key. Empty if there is no such key.
         versions: Vec<Version>,
         /// The new metadata of the client.
         seen: Seen,
@@ -101,7 +100,7 @@ pub enum StoreError {
         /// Why it cannot be made.
         error: Box<StoreError>,
     },
-    /// More writes than can be made together.
+    /// The batch has more than `MAX_EDITS` writes.
     #[error("at most {MAX_EDITS} writes are done together")]
     TooManyEdits,
     /// Two of the writes are to the same key.
@@ -136,7 +135,7 @@ pub enum StoreError {
     /// The key is empty. Other replicas would treat the write as a seal.
     #[error("Key is empty")]
     NoKey,
-    /// No client could read or delete the key over HTTP.
+    /// The key is `.` or `..`, which HTTP clients normalise out of a URL path.
     #[error(
         "Key cannot be . or ..: no URL reaches it, since clients take both for steps within a path; \
          choose another name"
@@ -162,7 +161,7 @@ pub enum KeyError {
 ///
 /// # Errors
 ///
-/// Why it cannot.
+/// If the key is reserved or too long.
 pub fn check_key(key: &str, most: usize) -> Result<(), KeyError> {
     if key == RESERVED_KEY {
         Err(KeyError::Reserved)
@@ -178,7 +177,7 @@ pub fn check_key(key: &str, most: usize) -> Result<(), KeyError> {
 ///
 /// # Errors
 ///
-/// Why it cannot.
+/// If the key is empty, `.`, `..`, reserved or too long.
 pub fn check_new_key(key: &str, most: usize) -> Result<(), StoreError> {
     match key {
         "" => Err(StoreError::NoKey),
@@ -196,12 +195,11 @@ impl Request {
         Self::Edit(Edit { key: key.into(), value: None }, Condition::default())
     }
 
-    /// Checks whether the write is possible at all, at a peer that allows keys of `max_key`
-    /// characters.
+    /// Validates the request without reading the store. Keys may have up to `max_key` characters.
     ///
     /// # Errors
     ///
-    /// Why it is not.
+    /// If a key or value is invalid, or a batch is too large or repeats a key.
     pub fn check(&self, max_key: usize) -> Result<(), StoreError> {
         match self {
             Request::Edit(Edit { key, value: Some(value) }, _) => check_write(key, value, max_key),
@@ -243,7 +241,7 @@ fn check_edits<'a>(
 }
 
 impl StoreError {
-    /// Wraps this error as the reason why none of several writes was made.
+    /// Wraps this error with the key that made a batch fail.
     pub(super) fn of(self, key: &Arc<str>) -> Self {
         Self::OneOf { key: key.clone(), error: Box::new(self) }
     }
@@ -269,7 +267,7 @@ pub fn seen_of(reply: &Reply) -> Option<&Seen> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyChange {
     pub key: Arc<str>,
-    /// The versions that the key has now. None if it is gone.
+    /// The versions that the key has now. Empty if it was deleted.
     pub versions: Vec<Version>,
     /// The metadata of a client after it was shown these versions.
     pub seen: Seen,
@@ -379,14 +377,14 @@ impl FromStr for ETag {
 /// The versions that a condition names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Tags {
-    /// Any versions, but at least one.
+    /// Matches any existing key, like `*` in HTTP.
     Any,
-    /// The versions of one of these tags.
+    /// Matches if the key's ETag is in this list.
     Of(Vec<ETag>),
 }
 
 impl Tags {
-    /// Whether these are the versions that a key has.
+    /// Whether a key with these versions matches.
     pub fn name(&self, versions: &[Version]) -> bool {
         match self {
             _ if versions.is_empty() => false,
@@ -399,9 +397,9 @@ impl Tags {
 /// A condition on the versions of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Condition {
-    /// The tags of versions that the key has to have.
+    /// The key must match these tags (`If-Match`).
     pub is: Option<Tags>,
-    /// The tags of versions that the key must not have.
+    /// The key must not match these tags (`If-None-Match`).
     pub is_not: Option<Tags>,
 }
 
@@ -412,8 +410,8 @@ impl Condition {
             && !self.is_not.as_ref().is_some_and(|tags| tags.name(versions))
     }
 
-    /// Whether it names exactly the versions that the key has to have. Then the client has been
-    /// shown them.
+    /// Whether the condition requires specific ETags, which implies that the client saw those
+    /// versions.
     pub(super) fn names_versions(&self) -> bool {
         matches!(self.is, Some(Tags::Of(_)))
     }

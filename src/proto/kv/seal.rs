@@ -6,16 +6,16 @@
 //! incarnations. It is made under the name of its replica followed by a `!`. Like any write, a seal
 //! is applied only after its causal past, and the writes that it names belong to that past. So a
 //! replica that has seen the seal has also seen these writes, and a version vector with the seal
-//! need not have entries for them. A seal that depends on other seals also replaces the entries
-//! that they replace.
+//! need not have entries for them. This is transitive: a seal also covers everything that the seals
+//! in its past cover.
 //!
 //! A write that was not seen never counts as seen. If an incarnation seemed to have ended and
 //! writes again, it gets a new entry. A replica that was away receives a seal like any write that
 //! it lacks. So a wrong seal costs only space, and a replica can seal without the consent of
-//! others. One replica makes the seals for all. The others wait longer, in case it does not.
+//! others. Normally one replica makes all seals. The others wait longer, as a fallback.
 //!
-//! Two replicas that have seen the same writes have the same version vectors. A replica keeps the
-//! seals that it has seen, each after those that it depends on.
+//! Two replicas that have seen the same writes have the same version vectors. A replica stores its
+//! seals in dependency order.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ pub(super) fn seal_name(replica: &str) -> Replica {
     format!("{replica}{SEAL_SIGN}").into()
 }
 
-/// A seal, without the incarnations that it ends.
+/// A seal's metadata. The incarnations that it ends are stored in `Seals::ended`.
 #[derive(Clone, Debug)]
 struct SealRecord {
     dot: Dot,
@@ -45,10 +45,10 @@ struct SealRecord {
     /// Number of incarnations that it ends.
     ended_lives: usize,
     /// One more than the depth of the deepest seal that it depends on. Sorting by depth puts causes
-    /// first, and gives the same order at all replicas. The Lamport time could not do this, because
-    /// the replica that seals can choose it.
+    /// first, and gives the same order at all replicas. Lamport times would not work, because the
+    /// sealing replica can pick any value.
     depth: u32,
-    /// Earlier seals whose entries it does not replace.
+    /// Indexes of earlier records that are not in this seal's causal past.
     not_covered: Vec<u32>,
 }
 
@@ -69,7 +69,7 @@ pub struct Seals {
     ended: BTreeMap<SocketAddr, Vec<EndedLife>>,
 }
 
-/// A version vector, with all writes that its seals replace.
+/// A view of a version vector that also includes the writes covered by its seals.
 pub(super) struct ClockView<'a> {
     seals: &'a Seals,
     clock: &'a VersionVector,
@@ -86,13 +86,13 @@ impl ClockView<'_> {
         self.has(&dot.replica, dot.count)
     }
 
-    /// Whether everything was seen that another version vector names.
+    /// Whether this view includes every write in `other`.
     pub fn covers(&self, other: &VersionVector) -> bool {
         let mut counts = self.clock.zip_counts(other);
         counts.all(|(replica, count, here)| here >= count || self.is_implied(replica, count))
     }
 
-    /// Whether everything was seen that a client has seen.
+    /// Whether this view includes every write that a client has seen.
     pub fn includes(&self, seen: &Seen) -> bool {
         self.covers(&seen.clock)
             && self.covers(&seen.floor)
@@ -157,7 +157,7 @@ impl Seals {
         ended.fold(self.records.len() as u64, u64::saturating_add)
     }
 
-    /// Number of writes of a replica that the seals replace together.
+    /// The highest write count of `replica` that any seal covers.
     pub(super) fn count(&self, replica: &str) -> u64 {
         if self.records.is_empty() {
             return 0;
@@ -165,8 +165,7 @@ impl Seals {
         self.counts_of(replica).map(|(count, _)| count).max().unwrap_or(0)
     }
 
-    /// For each seal that names a replica, the number of the replica's writes and the number of the
-    /// seal.
+    /// Yields `(write count, seal index)` for each seal that names `replica`.
     fn counts_of(&self, replica: &str) -> impl Iterator<Item = (u64, u32)> + '_ {
         let seals = self.by_sealer.get(replica).into_iter().flatten();
         let itself = seals.zip(1_u64..).map(|(seal, count)| (count, *seal));
@@ -197,9 +196,9 @@ impl Seals {
         newest.collect()
     }
 
-    /// The newest seals that a seal depends on. They replace everything that the older ones do.
-    /// None if this replica lacks some of them. The Lamport time of the seal is ignored. Otherwise
-    /// one seal with the greatest time would be the last one that any replica could make.
+    /// The direct dependencies of the seal `write`, which cover all its older ones. None if any is
+    /// missing here. Lamport times are not checked, or one seal with the maximum time would block
+    /// all later seals.
     fn newest_before(&self, write: &Write) -> Option<Vec<u32>> {
         let Write { dot, past, .. } = write;
         let of = self.by_sealer.get(&dot.replica).map_or(&[][..], Vec::as_slice);
@@ -254,8 +253,8 @@ impl Seals {
         true
     }
 
-    /// Numbers of the seals that a version vector has not seen, each after those that it depends
-    /// on. The order is the same at all replicas.
+    /// Indexes of the seals that `clock` has not seen, in dependency order. The order is the same
+    /// at all replicas.
     pub(super) fn unseen_by(&self, clock: &VersionVector) -> Vec<u32> {
         let view = self.view(clock);
         let lacking =
@@ -270,7 +269,7 @@ impl Seals {
         self.records.get(seal as usize).map_or(0, |kept| kept.ended_lives * ENDED_BYTES)
     }
 
-    /// Restores seals as they were made, in the order of the given numbers.
+    /// Rebuilds the original writes for these seal indexes, in the given order.
     pub(super) fn writes(&self, seals: &[u32]) -> Vec<Arc<Write>> {
         let mut ends: BTreeMap<u32, Vec<Dot>> = seals.iter().map(|seal| (*seal, vec![])).collect();
         if ends.is_empty() {

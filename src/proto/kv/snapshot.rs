@@ -1,10 +1,10 @@
-//! Snapshots: how a replica gets missing data from another one, if that is more than the log holds.
+//! Snapshots: state transfer to a replica that is too far behind for the write log.
 //!
 //! The two states are merged as optimised OR-sets. If only one side has a version, there are two
 //! cases. Either the other side has never seen it, and the version stays. Or the other side has
 //! seen it, so it was overwritten or deleted there, and is removed. So a replica that requests a
-//! snapshot sends its context. It gets the versions beyond that context. Of all others it only gets
-//! which are still current, as runs of numbers. So only the difference is sent.
+//! snapshot sends its context. It gets the versions beyond that context. For versions that it has
+//! already seen, it gets only the dots that are still live, as runs of numbers.
 //!
 //! A snapshot is the state of one moment, and is merged as a whole, so nothing is ever shown
 //! without its causal past. It is sent part by part, over one link at a time. Parts of two moments
@@ -29,13 +29,13 @@ use crate::proto::time::Time;
 /// The state of a replica at one moment, without the versions that the receiver holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The writes that it had seen.
+    /// The writes that the sender had seen.
     pub context: VersionVector,
-    /// Its Lamport time.
+    /// The sender's Lamport time.
     pub lamport: u64,
     /// Seals that the receiver has not seen, each after those that it depends on.
     pub seals: Vec<Arc<Write>>,
-    /// Writes that the receiver has seen and whose versions are current, by replica.
+    /// Dots that the receiver has seen and that are still live at the sender, by replica.
     pub standing: Vec<(Replica, Runs)>,
     /// Keys in order, each with the versions that the receiver has not seen.
     pub versions: Vec<(Arc<str>, Vec<Version>)>,
@@ -51,7 +51,7 @@ pub struct Merged {
 }
 
 impl Snapshot {
-    /// The version at a position: the index of its key, then its own among the versions of the key.
+    /// The version at position `(key index, version index)`.
     pub(super) fn version(&self, (key, place): (usize, usize)) -> Option<(&Arc<str>, &Version)> {
         let (key, of) = self.versions.get(key)?;
         Some((key, of.get(place)?))
@@ -73,7 +73,7 @@ impl Snapshot {
             && ends.chain(seals.iter().map(|seal| &seal.dot)).all(|dot| seen.contains(dot))
     }
 
-    /// Whether a replica can have this state. A received snapshot has to be checked.
+    /// Whether the snapshot is well-formed and within limits. Check every received snapshot.
     pub fn is_sane(&self) -> bool {
         let Self { context, lamport, seals, standing, versions } = self;
         let is_sane = |version: &Version| {
@@ -139,8 +139,8 @@ impl StoreState {
     ///
     /// # Errors
     ///
-    /// If no replica can have that state, because something that it depends on is missing, or if
-    /// the replicas of both sides do not fit one version vector. Nothing is changed then.
+    /// If the snapshot is inconsistent, or the merged version vector would be too large. The store
+    /// is then unchanged.
     pub fn merge(&mut self, snapshot: Snapshot) -> Result<Merged, WriteError> {
         let mut merged = Merged::default();
         if self.covers(&snapshot.context) {
@@ -210,10 +210,10 @@ impl StoreState {
         unseen.fold(0, u64::saturating_add)
     }
 
-    /// Number of keys that would lose a version by a snapshot. Each of them was overwritten or
-    /// deleted by a write that this replica has not seen, and a write has one key. So there cannot
-    /// be more such keys than such writes. Otherwise a liar could empty a store by claiming that it
-    /// has seen everything and holds nothing.
+    /// Number of keys that would lose a version in the merge. Each such key needs its own overwrite
+    /// or delete that this replica has not seen, so the result must not exceed `unseen`. Without
+    /// that check, a malicious peer could wipe the store by claiming to have seen everything and
+    /// hold nothing.
     fn would_lose(&self, snapshot: &Snapshot, theirs: &ClockView<'_>) -> u64 {
         let standing = by_replica(&snapshot.standing);
         let news: BTreeMap<&str, &[Version]> =
@@ -281,22 +281,22 @@ fn merge_versions(
 
 /// Approximate bytes of a run of numbers in a frame.
 const RUN_BYTES: usize = 8;
-/// Time without a part or a request after which a snapshot is given up.
+/// Idle timeout of a snapshot transfer, on both sides.
 pub(super) const FETCH_PATIENCE: Duration = Duration::from_secs(10);
 /// Minimum time between the beginnings of two snapshots over one link, because making one visits
 /// all keys.
 const MIN_SERVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of snapshots served at the same time. Each one keeps the state of its moment in
-/// memory.
+/// Maximum number of snapshots served at the same time. Each one keeps a point-in-time copy of the
+/// store in memory.
 const MAX_SERVED: usize = 2;
 /// Maximum bytes of one snapshot. A replica holds its whole store in memory, so no store is larger.
 const MAX_FETCHED: u64 = 8 << 30;
-/// Maximum number of parts: the first number, plus the second for each frame of bytes received.
-/// Honest parts need fewer, because two consecutive ones hold more than one frame. Without this
-/// limit, a liar could send tiny or empty parts and keep a replica fetching for ever.
+/// Limit on the parts of a snapshot: 16, plus 4 per `FRAME` bytes received. An honest sender needs
+/// fewer, because any two consecutive parts exceed `FRAME` bytes. Without the limit, tiny or empty
+/// parts could keep a replica fetching forever.
 const PART_ALLOWANCE: (u64, u64) = (16, 4);
-/// Minimum speed of a snapshot: after this time, one with fewer bytes a second may be replaced by
-/// that of another neighbour. A peer that is slow on purpose must not block the others.
+/// Grace period and minimum bytes per second of a snapshot transfer. A slower transfer may be
+/// dropped in favour of another neighbour, so a deliberately slow peer cannot block the others.
 const MIN_PACE: (Duration, u64) = (Duration::from_secs(30), 64 << 10);
 
 #[derive(Debug)]
@@ -321,10 +321,9 @@ struct SnapshotServe {
     parts: u64,
     /// Seals that are still to be sent, by number.
     seals: VecDeque<u32>,
-    /// Runs of current versions that the other side has. Only runs that are still to be sent are
-    /// left.
+    /// The runs of `Snapshot::standing` that are still to be sent.
     standing: VecDeque<(Replica, Runs)>,
-    /// Position of the next version: the index of its key, and its own.
+    /// Position of the next version: `(key index, version index)`.
     next: (usize, usize),
     began: Time,
     /// Time of the last request for a part.
@@ -367,9 +366,8 @@ impl SnapshotTransfers {
         self.fetching = None;
     }
 
-    /// Whether one more snapshot may be served over this link. If a replica has requested no part
-    /// for a while, it has given up and does not count. Two snapshots over one link may not begin
-    /// at once.
+    /// Whether a new snapshot may be served over this link. Timed-out transfers do not count
+    /// towards `MAX_SERVED`. Each link may start one snapshot per `MIN_SERVE_INTERVAL`.
     fn may_serve(&mut self, now: Time, conn: Conn) -> bool {
         self.serving.retain(|_, serving| now.since(serving.asked) < FETCH_PATIENCE);
         self.begun.retain(|_, at| now.since(*at) < MIN_SERVE_INTERVAL);
@@ -387,9 +385,9 @@ pub(super) enum PartOutcome {
     /// Nothing is being fetched.
     Ignored,
     /// The fetch has ended. Either this replica already has everything in the snapshot, or an
-    /// earlier part is missing. In that case the snapshot will be offered again.
+    /// earlier part is missing. After a missing part, the snapshot will be offered again.
     Ended,
-    /// No replica can have sent this part, for this reason.
+    /// The part is invalid, for this reason.
     Invalid(&'static str),
     /// The next part has to be requested with this message.
     More(StoreSync),
@@ -459,7 +457,7 @@ impl SnapshotTransfers {
         Some(message)
     }
 
-    /// Whether a part with this number and from this link belongs to the snapshot being fetched.
+    /// Whether a part with this `round` and from this link belongs to the snapshot being fetched.
     pub fn is_fetching(&self, conn: Conn, round: u64) -> bool {
         let fetching = self.fetching.as_ref();
         fetching.is_some_and(|fetching| (fetching.from, fetching.round) == (conn, round))
@@ -474,9 +472,8 @@ impl SnapshotTransfers {
         more: bool,
     ) -> PartOutcome {
         let Some(fetching) = self.fetching.as_mut() else { return PartOutcome::Ignored };
-        // This replica may have seen everything in the snapshot. The other side may have lacked a
-        // seal and could not compare, or the writes arrived meanwhile. If an earlier part is
-        // missing, the snapshot would be incomplete.
+        // Stop if a part was skipped, or if the snapshot has nothing new. The latter happens if the
+        // writes arrived meanwhile, or the sender lacked a seal needed to compare contexts.
         if store.covers(&part.context) || number != fetching.parts {
             self.fetching = None;
             return PartOutcome::Ended;
@@ -511,7 +508,7 @@ impl SnapshotFetch {
         is_slow(now.since(self.began), self.bytes)
     }
 
-    /// Counts one more part. Returns the reason if no replica can have sent it.
+    /// Counts one more part. Returns the reason if the part is invalid.
     fn check_part(&mut self, part: &Snapshot, limit: u64) -> Option<&'static str> {
         if self.parts == 0 {
             let unseen = |(name, count): (&Replica, u64)| count.saturating_sub(self.seen.get(name));
@@ -548,7 +545,7 @@ fn size(part: &Snapshot) -> u64 {
     all.fold(0, |sum: u64, size: usize| sum.saturating_add(size as u64))
 }
 
-/// Whether a transfer is too slow that moved this number of bytes in this time.
+/// Whether transferring `bytes` in the time `since` falls below `MIN_PACE`.
 fn is_slow(since: Duration, bytes: u64) -> bool {
     let (from, pace) = MIN_PACE;
     since >= from && bytes < since.as_secs().saturating_mul(pace)
@@ -605,7 +602,7 @@ impl SnapshotServe {
     }
 }
 
-/// Adds versions of a key. The last entry may be of the same key.
+/// Appends versions of a key, extending the last entry if it has the same key.
 fn push(
     entries: &mut Vec<(Arc<str>, Vec<Version>)>,
     key: Arc<str>,

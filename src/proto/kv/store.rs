@@ -27,17 +27,16 @@ use crate::proto::time::Time;
 pub const MAX_KEY: usize = 1_024;
 /// Not a valid key: HTTP serves the whole store at this path.
 pub const RESERVED_KEY: &str = "sync";
-/// Maximum number of siblings of the version that a client writes. One answer has all versions of a
-/// key.
+/// Maximum number of versions that a client's write may leave on a key. A read returns them all in
+/// one answer.
 const MAX_SIBLINGS: usize = 256;
 /// Maximum number of writes that are kept for replicas that lack them, and their maximum bytes.
 const MAX_LOG: (usize, usize) = (16_384, 16 << 20);
-/// Greatest step in Lamport time that a received write can cause. It is more than the number of
-/// writes that a replica can lack when the write arrives, so a greater step is a lie. If a replica
-/// followed it up to the greatest time, no later version could be ordered any more.
+/// Largest jump in Lamport time that a received write can cause. An honest write is never this far
+/// ahead. Without the cap, a forged write could push the clock to its maximum, and later versions
+/// could not be ordered.
 const MAX_LAMPORT_STEP: u64 = 1 << 16;
-/// Number of missing writes up to which they are sent one by one, even if few of their versions are
-/// current.
+/// Up to this many missing writes are sent from the log, even if a snapshot would be smaller.
 const MIN_SNAPSHOT_WRITES: usize = 512;
 
 /// The result of receiving a write from another replica.
@@ -50,8 +49,8 @@ pub enum ReceiveResult {
     Held,
     /// It was seen before.
     Known,
-    /// It waits for its causal past, and the write that had waited longest was dropped to make
-    /// room. That one is sent again when contexts are compared.
+    /// The write was buffered, evicting the oldest buffered write. Anti-entropy will resend the
+    /// evicted write.
     Dropped,
 }
 #[doc(hidden)]
@@ -66,7 +65,7 @@ pub enum WriteError {
     /// Its key is too long.
     #[error("the key is longer than {MAX_KEY} characters")]
     Key,
-    /// No replica can have made such metadata.
+    /// Its metadata is malformed or inconsistent.
     #[error("its metadata is invalid")]
     Metadata,
     /// There is no room for one more replica.
@@ -80,8 +79,7 @@ struct WriteLog {
     writes: VecDeque<Arc<Write>>,
     /// Bytes of the logged writes.
     size: usize,
-    /// Version vector after which the log is complete: it has all writes of the context that are
-    /// not in this one.
+    /// The log holds every applied write that this version vector does not cover.
     starts_after: VersionVector,
 }
 
@@ -113,8 +111,7 @@ impl StoreState {
         Self::recovered(me, VersionVector::new(), 0, [], [])
     }
 
-    /// A replica with the content of its disk. Each seal has to come after those that it depends
-    /// on.
+    /// Rebuilds a replica from its disk. `seals` must be in dependency order.
     pub fn recovered(
         me: Replica,
         mut context: VersionVector,
@@ -152,8 +149,7 @@ impl StoreState {
         &self.me
     }
 
-    /// Gives this replica another name for its further writes. Others have seen more of its writes
-    /// than are on its disk, so the next dots of the old name are taken.
+    /// Sets the name for future writes. Used when the old name's next dots may already be taken.
     pub fn rename(&mut self, me: Replica) {
         self.me = me;
     }
@@ -181,12 +177,12 @@ impl StoreState {
         dot.count <= self.count(&dot.replica)
     }
 
-    /// Whether everything was seen that a version vector names.
+    /// Whether this replica has seen every write in `clock`.
     pub fn covers(&self, clock: &VersionVector) -> bool {
         self.missing_of(clock).is_none()
     }
 
-    /// A write that a version vector names and that was not seen.
+    /// A write in `clock` that this replica has not seen, if any.
     fn missing_of(&self, clock: &VersionVector) -> Option<Dot> {
         let mut counts = self.context.zip_counts(clock);
         let lacking = counts
@@ -216,8 +212,8 @@ impl StoreState {
         self.seals.view(context).contains(dot)
     }
 
-    /// The context as it is sent to a replica with context `theirs`. It also has all entries that
-    /// `theirs` has, because that replica may lack the seal that replaces them.
+    /// The context to send to a replica whose context is `theirs`. Sealed entries that `theirs`
+    /// still lists are added back, because that replica may lack the seal.
     pub fn context_for(&self, theirs: &VersionVector) -> VersionVector {
         let named = self.context.zip_counts(theirs).filter(|(_, _, here)| *here == 0);
         let ended = named.map(|(replica, ..)| (replica.clone(), self.seals.count(replica)));
@@ -239,17 +235,16 @@ impl StoreState {
         self.versions.iter().map(|(key, versions)| (key, versions.as_slice()))
     }
 
-    /// The versions of a key. The first one is the one to show: it has the greatest Lamport time,
-    /// then the greatest name.
+    /// The versions of a key, by descending Lamport time, then replica name. The first is the
+    /// default version to display.
     pub fn get(&self, key: &str) -> &[Version] {
         self.versions.get(key).map_or(&[], Vec::as_slice)
     }
 
     /// The metadata of a client after it was shown all versions of a key. The client has now seen
-    /// these versions and all that their writers had seen. It has also seen that all other versions
-    /// are gone. Each of those was deleted, or replaced by a version that is current or was deleted
-    /// itself. So it is enough to raise the floor to the deletes, and no data has to be kept for
-    /// each key.
+    /// these versions and all that their writers had seen. It must also never see a removed version
+    /// again. Every removal traces back to a current version or to a delete. So raising the floor
+    /// to `deletes` is enough, and no per-key tombstones are needed.
     pub fn seen_with(&self, key: &str, before: Option<&Seen>) -> Seen {
         let mut seen = before.cloned().unwrap_or_default();
         self.get(key).iter().for_each(|version| version.add_to_seen(&mut seen));
@@ -259,8 +254,8 @@ impl StoreState {
         seen
     }
 
-    /// The metadata of a client after it was shown all versions of several keys. It may be longer than
-    /// what a client gets, and each write takes from it what its own key needs.
+    /// The metadata of a client after it was shown all versions of several keys. The result is not
+    /// trimmed to `MAX_SHOWN`. Each write later picks the dots for its own key.
     pub fn seen_with_keys<'a>(&self, keys: impl Iterator<Item = &'a str>, before: &Seen) -> Seen {
         let mut seen = before.clone();
         let versions = keys.flat_map(|key| self.get(key));
@@ -368,7 +363,7 @@ impl StoreState {
         Some(write)
     }
 
-    /// The next write of this replica before it is applied, and the metadata of its client.
+    /// Builds this replica's next write without applying it. Also returns the client's metadata.
     pub(super) fn draft(
         &self,
         now: Time,
@@ -397,8 +392,8 @@ impl StoreState {
             dot: Dot { replica: self.me.clone(), count },
             past,
             own,
-            // Other replicas would refuse a greater time. Once it is reached, only the order in
-            // which versions are shown suffers.
+            // Other replicas refuse times above `MAX_COUNT`. Hitting the cap only affects the
+            // display order of siblings.
             lamport: self.lamport.saturating_add(1).min(MAX_COUNT),
             at: now,
             key: key.into(),
@@ -416,8 +411,7 @@ impl StoreState {
         (write, seen)
     }
 
-    /// Adds the last writes of this replica to what a client has seen, because it has just made
-    /// them.
+    /// Adds the writes that a client has just made to its metadata.
     pub(super) fn add_own(&self, seen: &mut Seen, writes: &[Arc<Write>]) {
         let Some(first) = writes.first() else { return };
         // A replica that has a write has also had the versions that the write replaced. So the
@@ -432,8 +426,8 @@ impl StoreState {
     ///
     /// # Errors
     ///
-    /// If no replica can have made it, its value does not match its `cid`, or there is no room for
-    /// its replica.
+    /// If the write is invalid, its value does not match its `cid`, or there is no room for its
+    /// replica.
     pub fn receive(&mut self, mut write: Arc<Write>) -> Result<ReceiveResult, WriteError> {
         if let Some(write) = Arc::get_mut(&mut write) {
             self.context.intern(&mut write.dot.replica);
@@ -449,13 +443,12 @@ impl StoreState {
             return Ok(ReceiveResult::Known);
         }
         let cause = self.missing_cause(&write);
-        // If a write can be applied, it is applied even if another one waits under the same dot.
-        // That other one may be forged.
+        // A write that is ready is applied even if the buffer holds the same dot, because the
+        // buffered write may be forged.
         if cause.is_some() && self.buffer.contains(&write.dot) {
             return Ok(ReceiveResult::Known);
         }
-        // If a seal replaced the entry for this write, the write would count as seen. So it needs
-        // an entry, for which there has to be room.
+        // The write is new, so no seal covers it and its replica needs an entry in the context.
         if !self.context.has_room_for(&write.dot.replica) {
             return Err(WriteError::Replica);
         }
@@ -572,8 +565,7 @@ impl StoreState {
         if let Some(version) = write.version() {
             self.live.add(&version.dot);
             self.bytes += version.size();
-            // Most keys have one version, but a vector that grows by itself begins with room for
-            // four.
+            // Most keys have one version, but `push` alone would allocate room for four.
             versions.reserve_exact(1);
             versions.push(version);
             sort_versions(versions);
@@ -616,8 +608,8 @@ impl StoreState {
         !self.buffer.is_empty()
     }
 
-    /// Clears the log, because the state was changed by something else than single writes. Without
-    /// those changes the log cannot bring other replicas up to date.
+    /// Clears the log after a snapshot merge. The log lacks the merged changes, so replaying it
+    /// could no longer bring another replica up to date.
     pub(super) fn clear_log(&mut self) {
         self.log.writes.clear();
         self.log.size = 0;
@@ -630,13 +622,14 @@ impl StoreState {
         self.deletes = self.context.clone();
     }
 
-    /// Advances the Lamport time by one step, up to the greatest time that other replicas accept.
-    /// Once that is reached, only the order in which versions are shown suffers.
+    /// Increments the Lamport time, up to the `MAX_COUNT` that other replicas accept. Hitting the
+    /// cap only affects the display order of siblings.
     pub(super) fn step_lamport(&mut self) {
         self.lamport = self.lamport.saturating_add(1).min(MAX_COUNT);
     }
 
-    /// Advances to a received Lamport time, by a limited step or up to the number of `writes`.
+    /// Advances towards a received Lamport time. The result is capped at the current time plus
+    /// `MAX_LAMPORT_STEP`, or at `writes` if that is higher.
     fn follow_lamport(&mut self, lamport: u64, writes: u64) {
         let limit = self.lamport.saturating_add(MAX_LAMPORT_STEP).max(writes);
         self.lamport = self.lamport.max(lamport.min(limit)).min(MAX_COUNT);
@@ -654,8 +647,8 @@ fn total(context: &VersionVector, seals: &Seals) -> u64 {
     context.total().saturating_add(seals.total())
 }
 
-/// The dots of all current versions, by replica. If a write is in no current version, clients can
-/// no longer be shown it, and their metadata need not say whether they have seen it.
+/// The dots of all current versions, by replica. Clients can no longer read any other write, so
+/// their metadata need not track it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LiveDots(BTreeMap<Replica, BTreeSet<u64>>);
 
@@ -680,8 +673,7 @@ impl LiveDots {
         self.0.get(&dot.replica).is_some_and(|counts| counts.contains(&dot.count))
     }
 
-    /// Whether a current version has a write number between `after` and that of `before`. Only
-    /// writes by the replica of `before` count.
+    /// Whether `before.replica` has a live dot strictly between `after` and `before.count`.
     pub fn any_between(&self, after: u64, before: &Dot) -> bool {
         after + 1 < before.count
             && self
@@ -733,8 +725,7 @@ impl StoreState {
                 continue;
             }
             let (mut write, seen) = self.draft(now, &key, value, seen);
-            // Each draft takes the next dot of the replica. So the number of earlier drafts is
-            // added.
+            // No draft is applied yet, so all get the same dot. Offset it by the draft's index.
             let before = drafts.len() as u64;
             write.dot.count += before;
             write.lamport = write.lamport.saturating_add(before).min(MAX_COUNT);
@@ -750,8 +741,8 @@ impl StoreState {
         if !self.has_room_for_writes(&drafts, most) {
             return None;
         }
-        // Only a client that writes counts as having seen this replica's state. If there was
-        // nothing to delete, it does not.
+        // `known` is the metadata from the last draft. There is no draft if every edit deleted a
+        // missing key. Then start from the metadata that the client sent, or from nothing.
         let mut seen = known.or_else(|| seen.cloned()).unwrap_or_default();
         let writes: Vec<Arc<Write>> = drafts.into_iter().map(Arc::new).collect();
         writes.iter().for_each(|write| self.apply(write));
@@ -768,7 +759,7 @@ impl StoreState {
 /// Which keys to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Listing {
-    /// Beginning of the keys.
+    /// Only keys that start with this prefix.
     pub prefix: String,
     /// Only keys that come after this one.
     pub after: Option<String>,
@@ -818,7 +809,7 @@ impl StoreState {
 
     /// Whether a client may make these writes, each to a different key, in a store of at most
     /// `most` bytes. Deletes are always allowed, and so are writes whose values take no more bytes
-    /// than those that they replace. Otherwise a client could not reduce a full store. Such a write
+    /// than those that they replace. Otherwise a client could not shrink a full store. Such a write
     /// may still add metadata, which is bounded by the names of the replicas that write.
     pub(super) fn has_room_for_writes(&self, writes: &[Write], most: usize) -> bool {
         let length = |value: &Value| value.text().len();

@@ -16,8 +16,8 @@ use sha2::{Digest, Sha256};
 pub const MAX_DEPTH: usize = 64;
 /// Longest value as text, in bytes. It has to fit an HTTP body and a frame.
 pub const MAX_VALUE: usize = 1 << 20;
-/// Name with a special meaning for serde_json: an object that begins with it is read as the JSON in
-/// its string. A dependency turns this on (serde_json's feature `raw_value`).
+/// A magic key in serde_json: `{RAW: "[1]"}` is parsed as `[1]` if this key comes first. A
+/// dependency turns this on (serde_json's feature `raw_value`).
 const RAW: &str = "$serde_json::private::RawValue";
 
 /// SHA-256 over a value's canonical JSON (RFC 8785).
@@ -48,8 +48,8 @@ pub struct Value {
     ttl: Option<NonZeroU64>,
 }
 
-/// A value on disk, where it is JSON. A message has the times to live at its end, because version 9
-/// of the protocol has none.
+/// The JSON form of a value on disk, with its TTL inline. On the wire, TTLs follow the message
+/// instead, because protocol version 9 has no field for them.
 #[derive(Serialize, Deserialize)]
 struct ValueOnDisk {
     #[serde(serialize_with = "as_string")]
@@ -59,7 +59,8 @@ struct ValueOnDisk {
     ttl: Option<NonZeroU64>,
 }
 
-/// Writes text as a string. A list of numbers, which is read as well, is four times as long.
+/// Serializes the bytes as a string. An array of numbers also deserializes, but is four times as
+/// long.
 fn as_string<S: Serializer>(text: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
     match str::from_utf8(text) {
         Ok(text) => serializer.serialize_str(text),
@@ -126,7 +127,7 @@ impl Value {
             let what = format!("an object has the reserved name {RAW:?}; use another name");
             return Err(ValueError::NotJson(what));
         }
-        // The text is kept for long, so drop the spare capacity of the vector.
+        // The text is long-lived, so drop the vector's spare capacity.
         Ok(Self::from_parts(text.into_boxed_slice().into(), cid))
     }
 
@@ -147,7 +148,7 @@ impl Value {
     }
 
     /// Replaces a value that other replicas refuse with one that they accept. Up to commit c52b766,
-    /// a client could write an object with the name [`RAW`]. Such a write blocked all later ones of
+    /// a client could write an object with the key [`RAW`]. Such a write blocked all later ones of
     /// its replica. The replacement is the JSON that clients of that replica were shown. If that is
     /// not valid JSON, it is the text itself.
     pub(super) fn make_readable(&mut self) {
@@ -180,8 +181,8 @@ impl Value {
         Self { text, cid, ttl: None }
     }
 
-    /// Lets the value expire. Each replica counts the time from when it received the value, so no two
-    /// clocks have to agree. Times are rounded to milliseconds, from 1 ms to [`MAX_TTL`].
+    /// Sets the time to live. Each replica counts the time from when it received the value, so no
+    /// two clocks have to agree. Times are rounded to milliseconds, from 1 ms to [`MAX_TTL`].
     #[must_use]
     pub fn with_ttl(mut self, ttl: Duration) -> Self {
         let millis = u64::try_from(ttl.min(MAX_TTL).as_millis()).unwrap_or(u64::MAX);
@@ -215,7 +216,7 @@ fn depth(json: &serde_json::Value) -> usize {
     }
 }
 
-/// JSON in which no name has a special meaning and no object has a name twice.
+/// JSON parsed literally: `RAW` is an ordinary key, and duplicate keys are an error.
 pub(crate) struct Literal(pub serde_json::Value);
 
 impl<'de> Deserialize<'de> for Literal {

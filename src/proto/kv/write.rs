@@ -22,10 +22,10 @@ pub(super) const MAX_ENDED: usize = 4_096;
 pub struct Version {
     /// The write that created it.
     pub dot: Dot,
-    /// The writes that its writer had seen. For its own replica, this only has single writes, and
-    /// `own` has the rest.
+    /// The writes that the writer had seen. The count for `dot.replica` is in `own` instead, but
+    /// that replica's single writes stay in `past.extra`.
     pub past: Seen,
-    /// How many writes of its own replica, from the first on, its writer had seen.
+    /// The writer had seen writes `1..=own` of `dot.replica`.
     pub own: u64,
     /// Lamport time of the write.
     pub lamport: u64,
@@ -35,7 +35,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// Makes its names share the memory of those in a version vector.
+    /// Interns all replica names against `names`.
     pub(super) fn intern(&mut self, names: &VersionVector) {
         names.intern(&mut self.dot.replica);
         self.past.intern(names);
@@ -83,10 +83,10 @@ pub(super) fn size_of<'a>(
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Write {
     pub dot: Dot,
-    /// The writes that its writer had seen. For its own replica, this only has single writes, and
-    /// `own` has the rest.
+    /// The writes that the writer had seen. The count for `dot.replica` is in `own` instead, but
+    /// that replica's single writes stay in `past.extra`.
     pub past: Seen,
-    /// How many writes of its own replica, from the first on, its writer had seen.
+    /// The writer had seen writes `1..=own` of `dot.replica`.
     pub own: u64,
     /// Lamport time of the write.
     pub lamport: u64,
@@ -129,18 +129,18 @@ impl Write {
         name::is_seal_name(&self.dot.replica)
     }
 
-    /// Whether the writer had seen a write. `in_past` returns this for its version vector, seals
+    /// Whether the writer had seen `dot`. `in_past` tests a dot against `past.clock`, seals
     /// included.
     ///
-    /// A write removes all versions of its key that its writer had seen. These may be more than it
-    /// names. A version may have been deleted at the writer's replica, while the write reaches this
-    /// replica before that delete.
+    /// A write removes all versions of its key that its writer had seen. That can be more than
+    /// `replaces` lists. A version already deleted at the writer's replica may still exist here, if
+    /// the write overtook the delete.
     pub(super) fn had_seen(&self, in_past: impl Fn(&Dot) -> bool, dot: &Dot) -> bool {
         let own = dot.replica == self.dot.replica && dot.count <= self.own;
         own || in_past(dot) || self.past.extra.contains(dot)
     }
 
-    /// Whether a replica can have made this write.
+    /// Whether the write's metadata is well-formed and within limits.
     pub(super) fn is_sane(&self) -> bool {
         let Self { dot, past, own, lamport, .. } = self;
         let is_earlier = |single: &Dot| single.replica != dot.replica || single.count < dot.count;
@@ -155,7 +155,7 @@ impl Write {
     }
 }
 
-/// Whether a replica can have made this seal.
+/// Whether a seal is well-formed and within limits.
 pub(super) fn is_sane_seal(write: &Write) -> bool {
     let Write { dot, past, own, key, replaces, value, .. } = write;
     name::is_seal_name(&dot.replica)
@@ -170,7 +170,7 @@ pub(super) fn is_sane_seal(write: &Write) -> bool {
         && replaces.windows(2).all(|pair| pair[0].replica < pair[1].replica)
 }
 
-/// Sorts versions. The first one is the one to show.
+/// Sorts versions by descending Lamport time, then dot. The first is the default to display.
 pub(super) fn sort_versions(versions: &mut [Version]) {
     versions.sort_by(|one, other| {
         let by_time = other.lamport.cmp(&one.lamport);

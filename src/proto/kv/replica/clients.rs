@@ -45,8 +45,7 @@ impl Replication {
         self.durability.when_durable(turn, DeferredAction::Answer(token, reply), paths);
     }
 
-    /// The versions of a key, and the client's metadata after it was shown these versions, or that
-    /// there are none.
+    /// The versions of a key, possibly none, and the client's metadata after reading them.
     fn versions_and_seen(&self, key: &str, seen: Option<&Seen>) -> (Vec<Version>, Seen) {
         (self.store.get(key).to_vec(), self.store.seen_with(key, seen))
     }
@@ -96,7 +95,7 @@ impl Replication {
         }
     }
 
-    /// Makes several writes, or none, if all conditions hold.
+    /// Makes all the writes if all conditions hold, otherwise none.
     fn edit_all_if(
         &mut self,
         turn: &mut PeerTurn<'_>,

@@ -12,14 +12,13 @@ use std::time::Duration;
 
 use super::{Dot, Edit, Paths, PeerTurn, ReplicaTimer, Replication, Seen, Time, Version};
 
-/// Time that a replica leaves to the writer of an expired value to delete it.
+/// How long other replicas wait for the writer of an expired value to delete it.
 const GRACE: Duration = Duration::from_millis(500);
-/// Maximum additional time. It differs between replicas, so that one of them deletes the value for
-/// all.
+/// Maximum jitter added to `GRACE`, so that usually only one replica makes the delete.
 const SPREAD: Duration = Duration::from_secs(2);
-/// Maximum number of keys that are deleted in one turn. Everything else waits for it.
+/// Maximum number of expired keys deleted in one turn, because a turn blocks all other work.
 const MAX_TOGETHER: usize = 1_000;
-/// Time after which a replica that cannot write now tries again.
+/// Retry interval for expiry while this replica cannot write.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 /// The values that will expire.
@@ -27,12 +26,12 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 pub(super) struct Expiries {
     /// By key: its writes that expire, each with the time at which this replica deletes it.
     keys: BTreeMap<Arc<str>, Vec<(Dot, Time)>>,
-    /// The earliest time of each key.
+    /// Keys ordered by their earliest deadline.
     queue: BTreeSet<(Time, Arc<str>)>,
 }
 
 impl Expiries {
-    /// Notes the versions that a key has now.
+    /// Updates a key's deadlines to match its current versions.
     fn key_changed(&mut self, now: Time, me: &str, key: &Arc<str>, versions: &[Version]) {
         let before = self.keys.remove(key).unwrap_or_default();
         if let Some(first) = first_of(&before) {
@@ -76,7 +75,8 @@ fn first_of(expiring: &[(Dot, Time)]) -> Option<Time> {
     expiring.iter().map(|(_, at)| *at).min()
 }
 
-/// Time that this replica leaves to others to delete an expired value.
+/// Delay between a value's expiry and its deletion here: zero at the writer, else `GRACE` plus
+/// jitter.
 fn head_start(me: &str, dot: &Dot) -> Duration {
     if *dot.replica == *me {
         return Duration::ZERO;
@@ -105,7 +105,7 @@ impl Replication {
         }
     }
 
-    /// Deletes the values whose time is over.
+    /// Deletes expired values.
     pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
         if self.is_on_hold() || !self.store.has_room_to_write() {
             self.timers.set(ReplicaTimer::Expire, turn.now + TRY_AGAIN);
@@ -115,7 +115,7 @@ impl Replication {
         while touched.len() < MAX_TOGETHER
             && let Some((key, expired)) = self.expiries.take_due(turn.now)
         {
-            // A client that has seen just these versions deletes nothing else.
+            // Act as a client that has seen only the expired versions, so their siblings survive.
             let mut seen = Seen::default();
             let versions = self.store.get(&key).iter();
             versions
