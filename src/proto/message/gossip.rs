@@ -39,8 +39,8 @@ pub type Runs = Vec<(u64, u64)>;
 /// Number of parts into which a range of identities splits: one for each value of the next nibble.
 pub const FANOUT: usize = 16;
 
-/// Names an identity, or fingerprints a range, in one exchange: the first bytes of a salted
-/// SHA-256. One pair in 10^14 matches by chance, and differs in the next round.
+/// Fingerprint of a message ID or a range: the first bytes of a salted SHA-256. About one pair in
+/// 10^14 collides, and the next round's new salt resolves that.
 pub type Print = [u8; 6];
 
 /// Salt of all fingerprints in one exchange.
@@ -56,8 +56,8 @@ pub struct Prefix {
 impl Prefix {
     /// All identities.
     pub const ALL: Self = Self { depth: 0, nibbles: 0 };
-    /// Maximum number of nibbles in a prefix. With 60 bits, hardly two of a billion identities
-    /// share a prefix by chance.
+    /// Maximum number of nibbles in a prefix. With 60 bits, chance collisions are rare even among a
+    /// billion IDs.
     pub const DEEPEST: u8 = 15;
 
     /// The range of identities that begin with `depth` nibbles, given as the number `nibbles`. None
@@ -116,7 +116,8 @@ impl Parts {
         self.splits.is_empty() && self.lists.is_empty() && self.wants.is_empty()
     }
 
-    /// Whether the sender expects another step in answer. Messages may answer any step.
+    /// Whether the sender expects another step in reply. `wants` alone is answered only with
+    /// gossip.
     pub fn is_question(&self) -> bool {
         !(self.splits.is_empty() && self.lists.is_empty())
     }
@@ -129,8 +130,8 @@ pub struct Ranges {
     pub to: u64,
     /// The sender's number for this question. The answer repeats it.
     pub round: u64,
-    /// Salt of the fingerprints. The side that receives the first digest draws it, and all steps of
-    /// an exchange use it.
+    /// Salt of the fingerprints. The side that receives the first digest picks it at random, and
+    /// all steps of an exchange use it.
     pub salt: Salt,
     /// Age in milliseconds of the youngest message that the sender dropped for lack of room. The
     /// sender accepts only younger messages. 0 if it dropped none.
@@ -152,7 +153,7 @@ pub enum Broadcast {
     Graft,
     /// Requests messages.
     Want(Vec<(Tag, Runs)>),
-    /// Time from the sender to the root of the tree, in microseconds. None if the sender has no
+    /// Latency from the sender to the root of the tree, in microseconds. None if the sender has no
     /// path to it.
     Distance(Option<u64>),
 }

@@ -27,7 +27,7 @@ pub enum Detection {
     Refute { peer: Addr, incarnation: Incarnation },
 }
 
-/// Messages from the program at one peer to that at another.
+/// Requests and replies between the applications on two peers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Calls {
     Request(Bytes),

@@ -16,7 +16,7 @@ use crate::proto::signature::Signature;
 /// Records by address, shared in memory by all peers to which they are sent.
 pub type Records = Arc<[(Addr, Record)]>;
 
-/// Message from a peer to a seed. `request` is the peer's number for its request.
+/// Message from a peer to a seed. `request` is an ID that the answer echoes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ToSeed {
     /// Requests to be registered. The answer is [`ToPeer::Granted`] or [`ToPeer::Denied`].
@@ -42,19 +42,18 @@ pub enum ToSeed {
     },
     /// Reports the peer's links.
     Links {
-        /// Number of the report. It rises, and a report replaces those with lower numbers.
+        /// Sequence number. A report replaces those with lower numbers.
         number: u64,
         neighbours: Vec<Addr>,
     },
-    /// Requests the updates of the registry after one that the peer has. The answer is these
-    /// updates and [`ToPeer::Unchanged`]. If they are too many or too old, it is a
-    /// [`ToPeer::List`].
+    /// Requests the updates of the registry after number `news`. The answer is these updates and
+    /// [`ToPeer::Unchanged`]. If they are too many or too old, it is a [`ToPeer::List`].
     Since {
         request: u64,
         /// Number of the last [`ToPeer::News`] that arrived over this connection.
         news: u64,
-        /// Sum of the peer's records from this seed
-        /// ([`Registry::sum`](crate::proto::registry::Registry::sum)). If it is wrong although no
+        /// Checksum of the peer's records from this seed
+        /// ([`Registry::sum`](crate::proto::registry::Registry::sum)). If it differs although no
         /// update is missing, the answer is a [`ToPeer::List`].
         sum: u64,
         /// Number of the peer's seed list; 0 if the peer has only its CONFIG.
@@ -84,13 +83,13 @@ pub enum ToPeer {
     Unchanged { request: u64 },
     /// Records that have changed.
     Update(Records),
-    /// The address whose death the peer has reported belongs to no member.
+    /// Answers a death report about an address that is not a member.
     NoMember { peer: Addr },
     /// Seed lists that the peer lacks. The last one is in force.
     SeedLists(Vec<SeedList>),
     /// An update of the registry. All connected peers get the same ones.
     News {
-        /// Number of the update. It rises by one.
+        /// Sequence number of the update, without gaps.
         number: u64,
         /// Records that are new or have changed.
         records: Records,
@@ -124,7 +123,7 @@ pub enum Council {
         reason: String,
         /// The greatest incarnation of the peer that the voter has a record of; 0 if there is none.
         known: Incarnation,
-        /// The voter's signature under an accept; none over plain links.
+        /// The voter's signature if it accepts; none over plain links.
         signature: Option<Signature>,
         /// Number of the seed list in force at the voter. The vote counts under no other.
         list: u64,
@@ -145,11 +144,10 @@ pub enum Council {
         count: u64,
         /// Root of the hash tree.
         digest: [u8; 32],
-        /// How far the registry can be relied on to have all granted changes.
+        /// Whether the sender's registry is known to hold all granted changes.
         standing: Standing,
-        /// Marks of the founding of the registry, one for each seed that took part. Any two quorums
-        /// share a seed, so two seeds of one founding always share a mark. Empty if nothing has
-        /// changed.
+        /// Founder marks: one ID for each seed that founded this registry. Quorums overlap, so
+        /// registries from the same founding always share a mark. Empty if nothing has changed.
         founders: Vec<u64>,
         /// Number of the seed list in force at the sender; 0 if the sender has only its CONFIG.
         list: u64,
@@ -165,17 +163,17 @@ pub enum Council {
         records: Vec<(Addr, Record)>,
         /// Fingerprints by leaf of records that the sender lacks.
         wanted: Vec<(u16, Vec<Fingerprint>)>,
-        /// The sender's standing, if the receiver has now been sent all records that the sender had
-        /// at the beginning of the comparison.
+        /// Set to the sender's standing once the transfer is complete. The receiver has then been
+        /// sent every record that the sender had when the comparison began.
         done: Option<Standing>,
     },
     /// Records of members that left or died long ago. The receiver acknowledges them once they are
     /// on its disk.
     Expire { round: u64, records: Vec<(Addr, Record)> },
-    /// Acknowledges the records of a round, by the other seed's number for it.
+    /// Acknowledges the `Expire` with this `round`.
     Expired { round: u64 },
-    /// Incarnations whose records are to be dropped. All seeds have had them on disk, so none can
-    /// bring these members back.
+    /// Incarnations whose records are to be dropped. Every seed has persisted the death or leave,
+    /// so none can bring these members back.
     Forget(Vec<(Addr, Incarnation)>),
     /// Links that peers have reported.
     LinkReports(Vec<LinkReport>),
@@ -190,8 +188,7 @@ pub struct Round {
     pub by: Addr,
 }
 
-/// The promise and the accept of a seed for one seed list. They are on disk before any answer is
-/// sent.
+/// A seed's Paxos acceptor state for one seed list. It is persisted before any answer is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AcceptorState {
     /// Number of the list.
@@ -212,7 +209,7 @@ pub enum Reconfiguration {
     InForce(Vec<SeedList>),
     /// Requests a promise to accept no list of an earlier round.
     Prepare { list: u64, round: Round },
-    /// The promise.
+    /// Answers `Prepare`: the sender will accept no list of an earlier round.
     Promise {
         list: u64,
         round: Round,
@@ -225,10 +222,10 @@ pub enum Reconfiguration {
     Accepted {
         list: u64,
         round: Round,
-        /// The sender's signature under the list; none over plain links.
+        /// The sender's signature of the list; none over plain links.
         signature: Option<Signature>,
     },
-    /// The sender gives no promise, or does not accept the list.
+    /// Rejects a `Prepare` or an `Accept`.
     Declined {
         list: u64,
         round: Round,
