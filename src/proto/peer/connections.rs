@@ -10,15 +10,15 @@ use crate::proto::machine::Conn;
 use crate::proto::message::{Addr, Identity, Incarnation, Role, Welcome};
 use crate::proto::time::Time;
 
-/// Maximum duration of a session with a single purpose. A suspect notice is answered only after a
-/// probe, which takes most of this time.
+/// Maximum duration of a one-off session, such as a suspect notice or an inspection. A suspect
+/// notice is answered only after a probe, which takes most of this time.
 pub(super) const MAX_SHORT_SESSION: Duration = Duration::from_secs(30);
 
-/// Time that each link adds to the length of a path. It accounts for forwarding and for noise in
-/// the measurement.
+/// Penalty added to a path's latency for each hop. It accounts for forwarding and for noise in the
+/// measurement.
 const HOP: Duration = Duration::from_millis(10);
-/// Number of round trips in one measuring period. The shortest of the present and the previous
-/// period counts.
+/// Number of round-trip samples per window. The estimate is the minimum over the current and
+/// previous windows.
 const SAMPLES: u8 = 4;
 /// Round trip that is assumed until one is measured.
 const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(50);
@@ -30,13 +30,13 @@ pub(in crate::proto) enum Session {
     Seed(Addr),
     /// A link of the overlay.
     Neighbour(Addr),
-    /// This peer sent a suspect notice to `to` and waits for its finding.
+    /// This peer sent a suspect notice to `to` and waits for the result of its probe.
     NoticeSent { to: Addr, suspect: Addr, since: Time },
     /// Another peer opened the connection to send a suspect notice.
     NoticeReceived { from: Addr, since: Time },
     /// One round of anti-entropy with a member that is not a neighbour.
     Sync { peer: Addr, since: Time, opened_here: bool },
-    /// This peer has requested data of `to`.
+    /// This peer has requested data from `to`.
     QuestionSent { to: Addr, token: u64 },
     /// Another peer opened the connection to request this peer's data.
     QuestionReceived { from: Addr, since: Time },
@@ -56,8 +56,8 @@ impl Session {
         }
     }
 
-    /// When the session began, if it has a single purpose. Such a session has a time limit, because
-    /// nothing else is certain to end it.
+    /// Start time of a session that `MAX_SHORT_SESSION` applies to. These sessions need a timeout,
+    /// because nothing else is certain to end them.
     fn since(self) -> Option<Time> {
         match self {
             Session::NoticeSent { since, .. }
@@ -84,7 +84,7 @@ pub(in crate::proto) enum Dial {
     Sync(Addr),
     /// The connection will carry a request for the other peer's data.
     Question { to: Addr, token: u64 },
-    /// The connection will reveal the address of the peer that runs on the host of this name.
+    /// A probe of a host name, to learn the address of the peer that runs there.
     Name(Addr),
 }
 
@@ -181,8 +181,7 @@ impl Connections {
         self.open.iter().filter(|(_, session)| matches(**session)).map(|(conn, _)| *conn).collect()
     }
 
-    /// Returns the connections that have lasted longer than [`MAX_SHORT_SESSION`] allows, and the
-    /// time at which the next one will have.
+    /// Returns the connections that have exceeded [`MAX_SHORT_SESSION`], and the next deadline.
     pub fn overdue(&self, now: Time) -> (Vec<Conn>, Option<Time>) {
         let short = || self.open.iter().filter_map(|(c, session)| Some((*c, session.since()?)));
         let is_over = |since: Time| now.since(since) >= MAX_SHORT_SESSION;
@@ -215,20 +214,20 @@ pub(in crate::proto) struct Neighbour {
     pub unregistered_since: Time,
     /// Whether this peer opened the link.
     pub opened_here: bool,
-    /// Whether it was the parent in the tree, and has answered nothing since it fell silent.
+    /// Whether this neighbour stalled while it was the tree parent, and has sent nothing since.
     pub is_hanging: bool,
     pub distance: RootDistance,
 }
 
-/// The path to the root over one neighbour.
+/// The path to the root through one neighbour.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::proto) struct RootDistance {
     /// The neighbour's own distance, as it last announced it.
     pub reported: Option<Duration>,
-    /// The shortest of the last four to eight round trips. Longer ones include waiting time, and do
-    /// not show the distance.
+    /// The shortest of the last four to eight round trips. Longer samples reflect queueing rather
+    /// than distance.
     pub round_trip: Option<Duration>,
-    /// The shortest round trip of this measuring period.
+    /// The shortest round trip of this window of `SAMPLES`.
     latest: Option<Duration>,
     before: Option<Duration>,
     samples: u8,
@@ -237,7 +236,7 @@ pub(in crate::proto) struct RootDistance {
 }
 
 impl RootDistance {
-    /// Distance to the root over this neighbour.
+    /// Distance to the root through this neighbour.
     pub fn total(&self) -> Option<Duration> {
         let there = self.round_trip.unwrap_or(ASSUMED_ROUND_TRIP) / 2;
         Some(self.reported?.saturating_add(there + HOP))

@@ -31,18 +31,19 @@ use crate::proto::time::Time;
 use crate::proto::timers::Timers;
 use crate::proto::turn::PeerTurn;
 
-/// Part of its interval by which periodic work may run early, so that it coincides with a round of
-/// pings. An idle peer spends most of its processor time on waking up.
+/// Fraction of its interval by which a periodic timer may fire early, to coalesce with a ping
+/// round. An idle peer spends most of its processor time on waking up.
 const EARLY_SHARE: f64 = 0.05;
 /// Number of members above which only a few peers report a death. Otherwise hundreds of peers in a
 /// large network would report the same one.
 const SMALL_NETWORK: usize = 16;
-/// Number of random members that are tried before all members are searched for a match.
+/// Number of random picks that `draw_member` tries before it falls back to a full scan.
 const MEMBER_DRAWS: usize = 8;
 /// Maximum number of log lines in one minute about peers that are not members. Newcomers cause far
 /// fewer.
 const UNKNOWN_PEER_LINES_A_MINUTE: u32 = 600;
-/// Maximum number of previous identities. In a normal network fewer disks are lost within an hour.
+/// Maximum number of previous identities kept. Each stands for a member that lost its disk in the
+/// last hour, so a normal network stays below this.
 const MAX_PREVIOUS_IDENTITIES: usize = 1_024;
 
 /// The timers of a peer. Timers that are due at the same time fire in this order.
@@ -54,7 +55,7 @@ pub(in crate::proto) enum Timer {
     NextSeed,
     /// The deadline of a request to a seed.
     SeedRequest(u64),
-    /// Request news from each seed.
+    /// Request membership updates from each seed.
     Refresh,
     /// Report the links to a seed.
     ReportLinks,
@@ -70,7 +71,7 @@ pub(in crate::proto) enum Timer {
     Silence(Addr),
     /// Follow up a suspicion that is neither confirmed nor refuted.
     Suspicion(Addr),
-    /// Probe a member again that did not answer.
+    /// Retry an unanswered probe.
     ProbeAgain(Addr),
     /// Probe a member whose link was lost.
     ProbeLost(Addr),
@@ -82,12 +83,11 @@ pub(in crate::proto) enum Timer {
     Question(u64),
     /// The deadline for the seeds to grant this peer's leave.
     Leave,
-    /// Repeat requests for names, and end leases.
+    /// Retry pending claims and expire leases.
     Claims,
-    /// End of the time in which a peer without links and data searches for an existing network.
-    /// After that it may found one.
+    /// A peer with no links and no data stops waiting for an existing network, and may found one.
     First,
-    /// Close connections that were opened for one purpose and have lasted too long.
+    /// Close one-off sessions that have exceeded `MAX_SHORT_SESSION`.
     CloseOverdue,
     /// Look for peers that were given by host name.
     FindNames,
@@ -120,10 +120,10 @@ pub(in crate::proto) enum PeerEvent {
     // Links.
     /// A link has been opened, by this peer or by the other side.
     LinkUp { peer: Addr, conn: Conn, opened_here: bool },
-    /// A new link replaces this one.
+    /// A new link to `peer` has replaced the old connection `conn`.
     LinkReplaced { peer: Addr, conn: Conn },
-    /// `unexpected` if the connection broke without a farewell. `since` is when the link came up,
-    /// or when the neighbour ceased to be a member.
+    /// A link has closed. `unexpected` is set if it broke without a `Parting` message. `since` is
+    /// when the link came up, or when the neighbour ceased to be a member.
     LinkDown { peer: Addr, conn: Conn, incarnation: Incarnation, since: Time, unexpected: bool },
     /// A link could not be opened.
     LinkFailed { peer: Addr, error: OpenError },
@@ -149,11 +149,11 @@ pub(in crate::proto) enum PeerEvent {
     ReportDeath { peer: Addr, incarnation: Incarnation, text: String },
     /// This peer and its witnesses have found a member dead, and there are no seeds.
     DeathAgreed { peer: Addr, incarnation: Incarnation, witnesses: usize },
-    /// Another peer's list has a member as dead that is alive in this peer's list.
+    /// Another peer lists a member as dead, while this peer lists it as alive.
     DeathReported { conn: Conn, from: Addr, peer: Addr, incarnation: Incarnation },
     /// This peer got a suspect notice about itself. `by` is the sender, if that is a member.
     Accused { conn: Conn, by: Option<Addr>, incarnation: Incarnation },
-    /// Another peer refuses this one, because its list has this peer as dead or removed.
+    /// `by` refused a connection, because it lists this peer as dead or removed.
     TakenForDead { by: Addr },
     /// A peer has answered that it is leaving.
     Departing(Addr),
@@ -169,7 +169,7 @@ pub(in crate::proto) enum PeerEvent {
     MembersChanged,
     /// A record of this peer itself.
     OwnRecord(Record),
-    /// This peer needs an incarnation above this one.
+    /// This peer must raise its incarnation above the given value.
     Exceed(Incarnation),
     /// An operator has removed this peer.
     Removed,
@@ -179,9 +179,10 @@ pub(in crate::proto) enum PeerEvent {
     // Seeds.
     /// A seed has sent records, or compared its list with that of this peer.
     SeedReported { seed: Addr, report: SeedReport },
-    /// A seed has sent its whole list before. `is_missing` if this peer is not in it.
+    /// Follows the `SeedReported` for a seed's full list. `is_missing` is set if the list lacks
+    /// this peer.
     ListReceived { seed: Addr, is_missing: bool },
-    /// Other seeds are in force.
+    /// The set of seeds has changed.
     SeedsReplaced,
     /// A message about a claim has to go to this seed.
     ClaimMessage { seed: Addr, message: Claims },
@@ -193,9 +194,9 @@ pub(in crate::proto) enum PeerEvent {
     CheckInitialSync,
     /// The replica of a peer without seeds may have caught up.
     CheckCaughtUp,
-    /// A replica should be requested to list the writes that it has.
+    /// Request the context of the replica at `peer`.
     AskReplica { peer: Addr, number: u64 },
-    /// A replica has listed the writes that it has, or has failed to answer.
+    /// A replica has sent its context, or has failed to answer (`None`).
     ReplicaAnswered { peer: Addr, context: Option<VersionVector> },
     /// A neighbour has data that this replica lacks.
     SyncStore(Conn),
@@ -209,9 +210,9 @@ pub(in crate::proto) enum PeerEvent {
 /// The reply to a neighbour that has sent its records.
 #[derive(Clone, Debug)]
 pub(in crate::proto) enum AwaitedReply {
-    /// None.
+    /// No reply is needed.
     Nothing,
-    /// The whole list.
+    /// Reply with the full member list.
     SendList,
     /// The neighbour sent the context of its store, which may have data to fetch.
     Fetch { context: VersionVector, caught_up: bool },
@@ -318,7 +319,7 @@ impl Context {
     }
 
     /// Whether links are chosen at random, as they are by default. The other overlays are for
-    /// measurements in which each message counts.
+    /// benchmarks that minimise the number of messages.
     pub fn is_scale_free(&self) -> bool {
         self.config.topology.overlay == Overlay::ScaleFree
     }
@@ -421,14 +422,14 @@ impl Context {
         self.timers.set_if_unset(Timer::CloseOverdue, self.now + MAX_SHORT_SESSION);
     }
 
-    /// Varies a duration at random by up to a quarter, so that peers that started together do not
-    /// act at the same moment.
+    /// Adds ±25% jitter, so that peers that started together do not act in lockstep.
     pub fn jitter(&mut self, around: Duration) -> Duration {
         around.mul_f64(self.rng.random_range(0.75..1.25))
     }
 
-    /// Lengthens the interval of periodic work slightly, so that it can run early with a round of
-    /// pings. Overlays without such rounds only get a random variation.
+    /// The delay until periodic work runs next. Adds up to `EARLY_SHARE` of jitter, which
+    /// `fire_with_pings` may take off again. Hub and full overlays do not coalesce timers, and use
+    /// plain `jitter`.
     pub fn pause(&mut self, interval: Duration) -> Duration {
         if !self.is_scale_free() {
             return self.jitter(interval);
@@ -453,8 +454,7 @@ impl Context {
         self.timers.set(Timer::Ping, self.now + first);
     }
 
-    /// Returns a random other member for which `fits` holds. All such members have the same
-    /// probability.
+    /// Picks another member uniformly at random, among those for which `fits` holds.
     pub fn draw_member(&mut self, fits: impl Fn(&Self, &Addr) -> bool) -> Option<Addr> {
         let me = self.me();
         let fits = |cx: &Self, peer: &Addr| *peer != me && fits(cx, peer);
@@ -471,8 +471,8 @@ impl Context {
         fitting.choose(&mut self.rng).copied()
     }
 
-    /// Whether a log line about this peer is above the debug level. Lines about peers that are not
-    /// members are limited, because such peers may connect any number of times.
+    /// Whether a line about `peer` may be logged above debug level. Lines about non-members are
+    /// rate-limited, because those peers can connect any number of times.
     pub fn is_logged(&mut self, peer: &Addr) -> bool {
         self.members.get(peer).is_some()
             || self.unknown_peer_lines.allows(self.now, UNKNOWN_PEER_LINES_A_MINUTE)
@@ -503,12 +503,13 @@ impl Context {
     }
 }
 
-/// A peer's place in the order of joining. A peer that is not a member counts as the youngest.
+/// Sort key for join order: a smaller key means an older peer. A peer that is not a member counts
+/// as the youngest.
 pub(super) fn seniority(members: &Registry, peer: &Addr) -> (u64, Addr) {
     (members.alive(peer).map_or(u64::MAX, |record| record.at), *peer)
 }
 
-/// Counts the members that are older than a peer, up to `most`. That needs no sorted list.
+/// Counts the members that joined before `me`, up to `most`, without sorting the list.
 pub(super) fn older(members: &Registry, me: &Addr, most: usize) -> usize {
     let mine = seniority(members, me);
     members.members().filter(|(peer, record)| (record.at, **peer) < mine).take(most).count()
@@ -519,8 +520,8 @@ pub(super) fn is_believable(incarnation: Incarnation, now: Time) -> bool {
     incarnation < now.millis().saturating_add(MAX_AHEAD_MILLIS)
 }
 
-/// Whether this peer may raise its incarnation above a reported one. If that lies far in the
-/// future, other peers would refuse the new incarnation from then on.
+/// Whether this peer may raise its incarnation above a reported one. If the reported incarnation is
+/// far in the future, other peers would refuse the new incarnation from then on.
 pub(super) fn may_exceed(incarnation: Incarnation, now: Time) -> bool {
     incarnation < now.millis().saturating_add(MAX_RISE_MILLIS)
 }

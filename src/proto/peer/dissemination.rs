@@ -1,10 +1,10 @@
 //! Gossip at this peer: its place in the tree along which messages are pushed, its own messages,
 //! and when it compares its message list with those of others. `gossip` spreads the messages.
 //!
-//! Each peer announces to its younger neighbours how long a message takes from it to the root. Its
-//! parent is the older neighbour with the shortest path. These are distance vectors, as in RIP (RFC
-//! 2453, section 3.4). On a local network the path with the fewest links wins. Around the world it
-//! is the one that crosses the fewest oceans.
+//! Each peer announces its latency to the root to its younger neighbours, which are those that
+//! joined later. Its parent is the older neighbour with the shortest path. These are distance
+//! vectors, as in RIP (RFC 2453, section 3.4). On a local network the path with the fewest links
+//! wins. Around the world it is the one that crosses the fewest oceans.
 //!
 //! A parent is always older than its child. So parents never form a cycle, whatever neighbours
 //! announce and however late it arrives. All paths end at the oldest member, the root, and a
@@ -35,29 +35,30 @@ use crate::proto::registry::{Registry, Status};
 use crate::proto::time::{Time, backoff};
 use crate::proto::turn::PeerTurn;
 
-/// Share of the rounds in which one partner is a random member, in a small and in a large network.
-/// With the usual interval a peer connects to one every 40 s, or every 80 s.
+/// Probability that an anti-entropy round includes a random member, in a small and in a large
+/// network. At the default interval, that is once every 40 s or 80 s.
 const RANDOM_PARTNER: (f64, f64) = (0.25, 0.125);
-/// Pause before a peer without links searches again for a partner to compare with.
+/// Retry delay after a peer without links fails to reach an anti-entropy partner.
 const AGAIN: Duration = Duration::from_secs(1);
 /// Maximum number of connections that other peers may open for a comparison. A refused peer chooses
 /// another partner in the next round.
 const MAX_VISITORS: usize = 16;
-/// Maximum number of times that the pause between rounds doubles while there is nothing new. It is
-/// low, because a lost message is only found in the next round.
+/// Maximum number of times that the anti-entropy interval doubles while idle. It is low, because a
+/// lost message stays missing until the next round.
 const MAX_DOUBLINGS: u32 = 1;
 
-/// Minimum gain for which the parent is changed. Each change causes a few duplicates.
+/// Minimum latency improvement that justifies switching parents. Each change causes a few
+/// duplicates.
 const MIN_GAIN: Duration = Duration::from_millis(5);
-/// A gain or a change is ignored if it is less than the whole path divided by this.
+/// Relative threshold: the path latency divided by this is added to `MIN_GAIN` and `MIN_CHANGE`.
 const MIN_PART: u32 = 8;
-/// Maximum number of changes of the parent in one minute. Otherwise a neighbour whose announcements
-/// go up and down would cause duplicates all the time.
+/// Maximum number of changes of the parent in one minute. Otherwise a neighbour with a flapping
+/// distance would cause duplicates all the time.
 const PARENT_CHANGES_A_MINUTE: u32 = 12;
-/// First and longest delay before a changed distance is announced. Changes within the delay share
-/// one announcement.
+/// Initial and maximum backoff before a changed distance is announced. Changes within the delay
+/// share one announcement.
 const ANNOUNCE_DELAY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
-/// Time without an announcement after which the delay is the shortest one again.
+/// Time without an announcement after which the backoff resets.
 const ANNOUNCE_RESET: Duration = Duration::from_secs(120);
 /// Distance that a peer announces if it has no older neighbour and is not the oldest member.
 const NO_PARENT: Duration = Duration::from_secs(1);
@@ -69,11 +70,11 @@ const MIN_CHANGE: Duration = Duration::from_micros(2_500);
 pub(super) struct Dissemination {
     pub plumtree: Plumtree,
     tree: Tree,
-    /// Number of messages that this peer has published by itself.
+    /// Number of generated messages published so far (see `gossip_count`).
     published: u64,
     /// The next free place in the message list when the last round started.
     last_place: u64,
-    /// Number of rounds in succession that started without anything new.
+    /// Number of consecutive idle rounds, up to `MAX_DOUBLINGS`.
     idle_rounds: u32,
 }
 
@@ -90,8 +91,8 @@ impl Dissemination {
 
     // The tree.
 
-    /// Chooses this peer's parent in the gossip tree, and announces the distance to the root. `all`
-    /// includes neighbours that have an earlier announcement.
+    /// Chooses this peer's parent in the gossip tree, and announces the distance to the root. With
+    /// `all`, changed distances are announced now instead of after a delay.
     pub fn choose_place(&mut self, cx: &mut Context, all: bool) {
         let place = match cx.config.topology.overlay {
             // There is no tree: each peer sends its own messages to all others.
@@ -112,16 +113,16 @@ impl Dissemination {
         self.announce_distance(cx, place.distance, all);
     }
 
-    /// Whether the path to the root stays the same after these members have changed. It does if it
-    /// leads over an older neighbour, and that neighbour is not among them.
+    /// Whether the parent choice can be skipped after these members changed. It can if this peer
+    /// has a parent, and neither this peer nor any neighbour changed.
     pub fn keeps_place(&self, cx: &Context, mut changed: impl Iterator<Item = Addr>) -> bool {
         self.tree.parent.is_some()
             && changed.all(|peer| peer != cx.me() && !cx.neighbours.contains_key(&peer))
     }
 
-    /// Announces the distance to the root to younger neighbours. A neighbour without any
-    /// announcement gets one at once. The others get a changed distance later (`all`), together
-    /// with further changes.
+    /// Announces the distance to the root to younger neighbours. A neighbour's first announcement
+    /// is sent immediately. Later changes are batched until `Timer::Distance` fires and passes
+    /// `all`.
     fn announce_distance(&mut self, cx: &mut Context, distance: Option<Duration>, all: bool) {
         let (members, mine) = (&cx.members, seniority(&cx.members, &cx.me()));
         let (mut conns, mut is_later) = (Vec::new(), false);
@@ -232,8 +233,8 @@ impl Dissemination {
         let (origin, incarnation) = (gossip.origin, gossip.life);
         let (mut turn, census) = cx.census();
         self.plumtree.on_gossip(&mut turn, conn, gossip, &census)?;
-        // Only a clock that is ahead is noted. If a clock seems to be behind, the message may
-        // merely have been on its way for long. Handshakes reveal such clocks.
+        // Record only clocks that are ahead. A clock that seems behind may just be a delayed
+        // message. Handshakes detect slow clocks instead.
         let ahead = self.plumtree.list().ahead(&origin, incarnation);
         if ahead > 0 && cx.members.alive(&origin).is_some() {
             let ahead = ahead.saturating_sub(cx.ahead) / 1_000;
@@ -267,7 +268,7 @@ impl Dissemination {
     }
 
     /// Starts a round of anti-entropy for the messages, and for the store over the same links.
-    /// Returns the links, and the number of all partners.
+    /// Returns the chosen links, and the number of partners including any random member.
     pub fn start_round(
         &mut self,
         cx: &mut Context,
@@ -284,8 +285,7 @@ impl Dissemination {
         }
         let links: Vec<Conn> = cx.links();
         let mut wanted = cx.config.sync.fanout;
-        // If all peers are linked with the same peer, or with each other, a random partner adds
-        // nothing, except when there are suspects.
+        // In a hub or full overlay, a random partner helps only while there are suspects.
         let is_useful = cx.is_scale_free() || detector.has_suspects();
         let share = if cx.is_large() { RANDOM_PARTNER.1 } else { RANDOM_PARTNER.0 };
         let calls = links.is_empty() || (is_useful && cx.rng.random_bool(share));
@@ -304,8 +304,8 @@ impl Dissemination {
     }
 
     /// Whether another round would find nothing: no message has arrived since the last one, there
-    /// are no suspects, and all requests were answered. A longer pause pays only in overlays in
-    /// which each message counts.
+    /// are no suspects, and all requests were answered. Always false in a scale-free overlay: only
+    /// hub and full overlays back off to save messages.
     fn is_idle(&mut self, cx: &Context, detector: &FailureDetector) -> bool {
         let next = self.plumtree.list().next_place();
         let is_same = std::mem::replace(&mut self.last_place, next) == next;
@@ -313,7 +313,7 @@ impl Dissemination {
         is_same && is_answered && !cx.is_scale_free() && !detector.has_suspects()
     }
 
-    /// Handles the answer of a random member to a connection for a comparison.
+    /// Handles the result of dialling a random member for anti-entropy.
     pub fn dial_ended(&mut self, cx: &mut Context, (conn, peer): (Conn, Addr), result: OpenResult) {
         match result {
             Ok(welcome) if cx.leaving || welcome.leaving => cx.turn().close(conn),
@@ -327,11 +327,11 @@ impl Dissemination {
                 if let OpenError::Refused(refusal) = error
                     && refusal.reason == Refused::NotMember
                 {
-                    // The member's list has this incarnation as dead.
+                    // The member lists this peer's incarnation as dead.
                     cx.report(PeerEvent::TakenForDead { by: peer });
                 }
                 if cx.neighbours.is_empty() {
-                    // This peer has not compared with any other.
+                    // This round had no other partner, so retry soon.
                     let soon = cx.jitter(AGAIN);
                     cx.timers.set(Timer::Sync, cx.now + soon);
                 }
@@ -356,8 +356,8 @@ impl Dissemination {
     }
 }
 
-/// Reports that the path over a neighbour has changed. A path over a younger neighbour is never
-/// used, so it is not reported: the choice of a place may need a search through all members.
+/// Reports that the path through a neighbour has changed. Younger neighbours are skipped: they
+/// cannot be the parent, and choosing a parent may scan all members.
 fn path_changed(cx: &mut Context, peer: &Addr) {
     if seniority(&cx.members, peer) < seniority(&cx.members, &cx.me()) {
         cx.report(PeerEvent::PlaceChanged);
@@ -394,9 +394,9 @@ pub(super) fn objection_to_sync(cx: &Context, hello: &Hello) -> Option<Refused> 
     }
 }
 
-/// Returns the latest time up to `now` that is reserved for a port: in each 65.536 ms every port
-/// has one microsecond. The text of a generated message has the time, but no port. So peers on one
-/// host never publish equal texts at the same time.
+/// Rounds `now` down so that its microseconds, modulo 65,536, equal `port`. A generated message
+/// contains the time and IP, but no port. The rounding keeps peers on one host from generating
+/// identical texts.
 fn moment_of(port: u16, now: Time) -> Time {
     let since = now.micros().wrapping_sub(port.into()) % (1 << u16::BITS);
     Time::from_micros(now.micros().saturating_sub(since))
@@ -417,14 +417,14 @@ pub(super) struct Place {
 pub(super) struct Tree {
     pub parent: Option<Addr>,
     changes: RateLimit,
-    /// Number of announcements in succession, and the time of the last one.
+    /// Number of consecutive announcements, and the time of the last one.
     announced: (u32, Time),
 }
 
 impl Tree {
     /// Chooses the older neighbour with the shortest path to the root, or the oldest neighbour if
-    /// no path is known. The present parent stays unless another one is clearly better. `hanging` is
-    /// the number of older neighbours that hang, and are not in the list.
+    /// no path is known. The present parent stays unless another one is clearly better. `hanging`
+    /// is the number of older neighbours left out of `neighbours` because they have stalled.
     pub fn choose<'a>(
         &mut self,
         (me, now): (Addr, Time),
@@ -459,14 +459,14 @@ impl Tree {
             None if older(members, &me, hanging + 1) <= hanging => {
                 Place { parent: None, is_root: true, distance: Some(Duration::ZERO) }
             }
-            // Younger neighbours should choose another parent if they have one.
+            // Announce a large distance, so that younger neighbours prefer another parent.
             None => Place { parent: None, is_root: false, distance: Some(NO_PARENT) },
         }
     }
 
     /// Delay before a changed distance is announced. All peers below this one may have to announce
-    /// theirs in turn, and round trips vary all the time on busy processors. So the delay doubles
-    /// with each announcement in succession.
+    /// theirs in turn, and round trips vary all the time on busy processors. So consecutive
+    /// announcements back off exponentially.
     pub fn announce_delay(&self, now: Time) -> Duration {
         backoff(ANNOUNCE_DELAY, self.times_announced(now))
     }

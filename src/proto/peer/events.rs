@@ -1,4 +1,4 @@
-//! The consequences of each event that a part of a peer reports.
+//! Dispatches the events that a peer's parts report to each other.
 
 use std::collections::BTreeSet;
 
@@ -14,13 +14,13 @@ use crate::proto::machine::Conn;
 use crate::proto::message::{Addr, Detection, Incarnation, Members};
 use crate::proto::registry::{Record, Status};
 
-/// Maximum number of changed members that are handled one by one. If there are more, only those are
-/// handled about which some part keeps data.
+/// Up to this many member changes are all applied one by one. In a larger batch, only members that
+/// some part tracks are handled (see `relevant`).
 const FEW_CHANGES: usize = 64;
 
 impl PeerMachine {
-    /// Passes reported events to the parts. The consequences of one event are handled before the
-    /// next one.
+    /// Dispatches pending events depth-first: any events that a handler reports run before the next
+    /// one.
     pub(super) fn carry(&mut self) {
         for event in self.cx.take_events() {
             self.handle_event(event);
@@ -245,8 +245,8 @@ impl PeerMachine {
         }
     }
 
-    /// The changes that matter to some part, and those of this peer itself. Even when ten thousand
-    /// members vanish, they are few.
+    /// Selects the changes about this peer, or about members that some part tracks. These are few,
+    /// even when ten thousand members vanish.
     fn relevant<'a>(&self, changes: &'a [MemberChange]) -> Vec<&'a MemberChange> {
         let mut known: BTreeSet<Addr> = self.detector.known_peers().copied().collect();
         known.extend(self.overlay.avoided().chain(self.cx.neighbours.keys()));
@@ -287,15 +287,14 @@ impl PeerMachine {
                     "rejoining",
                     vec![("registry", "absent".to_owned())],
                 );
-                // A higher incarnation is needed, because seeds do not accept one again that they
-                // have dropped.
+                // Seeds do not readmit an incarnation that they dropped, so raise it.
                 self.exceed(self.cx.incarnation);
             }
             return;
         }
         self.detector.member_forgotten(&mut self.cx, &peer);
         if let Some(neighbour) = self.cx.neighbours.get_mut(&peer) {
-            // The member may be registering again, so its link stays as long as a newcomer's.
+            // The member may be registering again, so give its link a newcomer's grace period.
             neighbour.unregistered_since = self.cx.now;
         }
         if record.status == Status::Alive {
@@ -380,8 +379,8 @@ impl PeerMachine {
         if self.cx.authority() != Authority::Peers {
             self.defend(by);
         } else if !self.is_removed() && !self.overlay.is_avoided(self.cx.now, &by) {
-            // A new link shows whether the other peer has this one as dead or removed. A peer that
-            // has just refused a link is not dialled, because it would refuse again.
+            // Open a link to learn whether `by` lists this peer as dead or as removed. Skip it if
+            // `by` has just refused a link, because it would refuse again.
             self.cx.call(by);
         }
     }

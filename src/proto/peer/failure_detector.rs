@@ -35,13 +35,13 @@ use crate::proto::message::{Addr, Detection, Incarnation, Message, Purpose};
 use crate::proto::registry::{Record, Registry, Status};
 use crate::proto::time::{Time, backoff};
 
-/// Maximum number of suspicions. A peer could not follow up more of them anyway.
+/// Maximum number of open suspicions. A peer could not keep probing more suspects anyway.
 const MAX_SUSPICIONS: usize = 4_096;
-/// First and longest pause before an unsettled suspicion is followed up again.
+/// Initial and maximum backoff between follow-ups of an unresolved suspicion.
 const FOLLOW_UP: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
-/// Pause before a peer follows up a suspicion for which it only answered a notice. It does so
-/// because the sender of the notice may have died. The pause is long, so that the peers that got
-/// notices do not add to the load while the seeds are busy.
+/// Delay before the first follow-up of a suspicion that began with another peer's notice. The
+/// follow-up is a fallback in case that peer has died. The delay is long, to avoid adding load
+/// while the seeds are busy.
 const FOLLOW_UP_FOR_OTHERS: Duration = Duration::from_secs(30);
 /// Number of neighbours that get a suspect notice in a large network. One witness is enough, and a
 /// hub has up to 64 neighbours.
@@ -50,21 +50,21 @@ const NOTICED_NEIGHBOURS: usize = 3;
 /// Neighbours of a suspect are rarely neighbours of each other. So without random members most
 /// deaths in a small network would have no witness.
 const NOTICED_MEMBERS: (usize, usize) = (3, 1);
-/// Number of members from which the random ones are drawn.
+/// Size of the member sample from which the random recipients of a notice are picked.
 const DRAWN_MEMBERS: usize = 64;
-/// Maximum number of witnesses of one suspicion that are not members. News of a witness's
-/// registration may still be on its way, but more such names are invented.
+/// Maximum number of non-member witnesses per suspicion. A few may have registered so recently that
+/// their records have not arrived. More than this must be fake.
 const MAX_UNREGISTERED_WITNESSES: usize = 64;
 /// Time for which a member that announced its leave is not suspected. With a quorum of seeds the
 /// leave is committed by then.
 const DEPARTURE: Duration = Duration::from_secs(5);
 /// Time for which a member that announced its leave gets no requests.
 const DEPARTURE_KEPT: Duration = Duration::from_secs(60);
-/// Time after the return of a quorum of seeds in which the seeds find the members that left
-/// meanwhile.
+/// Grace period after a seed quorum is reachable again. It gives the seeds time to find members
+/// that left during the outage.
 const SEEDS_SEARCH: Duration = Duration::from_secs(10);
-/// Maximum number of remembered leaves of peers that are not members. A peer can announce any
-/// number of them in invented names.
+/// Maximum number of remembered leaves of peers that are not members. A malicious peer could
+/// announce any number under fake addresses.
 const MAX_DEPARTURES: usize = 4_096;
 /// In a large network a peer pings all its neighbours once in this many rounds, to measure round
 /// trips.
@@ -75,20 +75,20 @@ const SILENT_INTERVALS: f64 = 1.1;
 /// In a large network with seeds a peer probes a random member once in this many rounds of pings.
 /// The seeds probe as well, and a probe costs as much as ten pings.
 const ROUNDS_PER_PROBE: u32 = 24;
-/// Maximum number of log lines in one minute for suspect notices. Many deaths at once in a small
-/// network cause far fewer.
+/// Maximum number of log lines in one minute for suspect notices. Even a mass failure in a small
+/// network causes far fewer.
 const NOTICE_LINES_A_MINUTE: u32 = 1_000;
 
 /// This peer's finding that a member does not answer.
 #[derive(Clone, Debug)]
 struct Suspicion {
     incarnation: Incarnation,
-    /// Whether the process is certain to be unreachable, and not merely silent.
+    /// Whether the probe failed outright, as with a refused connection, rather than timing out.
     hard: bool,
     /// Whether this peer probed only because of a notice.
     asked: bool,
     witnesses: BTreeSet<Addr>,
-    /// The message in the shared log with which this peer reported the death.
+    /// The `Dead Node:` text of the report, once this peer has reported the death.
     reported: Option<String>,
     follow_ups: u32,
     /// When another peer reported a later incarnation, and the suspicion was moved to that one.
@@ -109,7 +109,7 @@ impl Suspicion {
         }
     }
 
-    /// Counts one more follow-up. Returns the pause until the next one.
+    /// Counts one more follow-up. Returns the backoff until the next one.
     fn follow_up(&mut self) -> Duration {
         self.follow_ups += 1;
         backoff(FOLLOW_UP, self.follow_ups)
@@ -121,7 +121,8 @@ impl Suspicion {
 pub(super) enum Defence {
     /// It only answers that it is alive.
     Answer,
-    /// It requests news from the seeds: a single suspicion justifies no more than a check.
+    /// It refreshes its member list from the seeds: a single suspicion justifies no more than a
+    /// check.
     RequestNews,
     /// It raises its incarnation, so that any decision against the present one has no effect.
     Refute,
@@ -136,8 +137,8 @@ pub(super) struct FailureDetector {
     departing: BTreeMap<Addr, (Incarnation, Time)>,
     /// Peers that were found dead before a record of their registration arrived.
     unregistered_dead: BTreeSet<Addr>,
-    /// Peers that the settings name and that have never been seen, each with the time since when.
-    /// They have the suspect timeout to start.
+    /// Configured peers that have never been seen, and when the wait for each began. They get one
+    /// suspect timeout to start up.
     expected: BTreeMap<Addr, Time>,
     last_refutation: Option<Time>,
     /// The last member that suspected this peer, and when.
@@ -180,7 +181,8 @@ impl FailureDetector {
         let all = !cx.is_large() || cx.rng.random_ratio(1, ROUNDS_PER_MEASUREMENT);
         let detection = &cx.config.detection;
         let (interval, timeout) = (detection.ping_interval, detection.suspect_timeout);
-        // If one ping is skipped, a whole interval has to remain for the answer to the next.
+        // Cap the silence, so that after a skipped ping the next one still has a full interval to
+        // be answered before the suspect timeout.
         let silent = interval.mul_f64(SILENT_INTERVALS).min(timeout.saturating_sub(interval * 2));
         let (mine, now) = (seniority(&cx.members, &cx.me()), cx.now);
         let due = cx.neighbours.iter().filter(|(peer, neighbour)| {
@@ -189,8 +191,8 @@ impl FailureDetector {
         Self::ping(cx, due.map(|(_, neighbour)| neighbour.conn).collect());
     }
 
-    /// Pings only neighbours that would become suspects after two more silent intervals. This is
-    /// for overlays in which each message counts. The older of two neighbours waits one interval
+    /// Pings only neighbours that would become suspects after two more silent intervals. Hub and
+    /// full overlays use this to save messages. The older of two neighbours waits one interval
     /// longer, because one ping shows both sides that the other is alive.
     pub fn ping_silent_neighbours(cx: &mut Context) {
         let detection = &cx.config.detection;
@@ -255,9 +257,8 @@ impl FailureDetector {
         }
     }
 
-    /// Probes one random suspect. Each suspicion is also followed up by itself, but ever more
-    /// rarely. After a long network partition, the first suspect that answers reconnects the two
-    /// sides.
+    /// Probes one random suspect. Each suspicion also has its own follow-ups, but those back off.
+    /// After a long network partition, the first suspect that answers reconnects the two sides.
     pub fn probe_random_suspect(&mut self, cx: &mut Context) {
         if cx.leaving || self.suspicions.is_empty() {
             return;
@@ -287,8 +288,7 @@ impl FailureDetector {
         }
     }
 
-    /// Probes a member whose link was lost, after this peer's delay, unless the matter is settled
-    /// by then.
+    /// Runs the delayed probe for a lost link, unless the member is gone or has linked again.
     pub fn probe_lost(&mut self, cx: &mut Context, peer: Addr) {
         let Some(incarnation) = self.probes.take_lost(&peer) else { return };
         let is_gone = cx.members.get(&peer).is_some_and(|record| {
@@ -326,8 +326,8 @@ impl FailureDetector {
         }
     }
 
-    /// Answers the notices that led to a probe with a refutation. Also sends a notice to the
-    /// member, so that the member itself refutes the suspicion to all.
+    /// Handles a successful probe that suspect notices triggered: sends `Refute` to each sender.
+    /// Also notifies the suspect, because only the suspect can clear the suspicion at every peer.
     fn answer_notices_alive(&mut self, cx: &mut Context, probe: &Probe, incarnation: Incarnation) {
         let peer = probe.peer;
         for reason in &probe.reasons {
@@ -340,8 +340,8 @@ impl FailureDetector {
         }
     }
 
-    /// Answers the notices that led to a probe. This peer becomes a witness, and counts the senders
-    /// as witnesses too.
+    /// Handles a failed probe that suspect notices triggered: sends `Witness` to each sender, and
+    /// counts the senders as witnesses too.
     fn answer_notices_dead(&mut self, cx: &mut Context, probe: &Probe) {
         let peer = probe.peer;
         for reason in &probe.reasons {
@@ -360,8 +360,8 @@ impl FailureDetector {
 
     // Suspicions.
 
-    /// Adds a suspicion that rests on this peer's own probe. Returns false if the peer cannot be
-    /// suspected.
+    /// Starts a suspicion based on this peer's own finding. Returns false if `peer` is already
+    /// suspected or cannot be.
     fn suspect(
         &mut self,
         cx: &mut Context,
@@ -371,8 +371,7 @@ impl FailureDetector {
         let Finding { hard, asked, own, reason } = finding;
         if let Some(suspicion) = self.suspicions.get_mut(&peer) {
             if suspicion.asked && own {
-                // The suspicion now rests on this peer's own probe, so this peer follows it up
-                // itself.
+                // This peer now has its own reason for the suspicion, so follow up sooner.
                 suspicion.asked = false;
                 cx.timers.set_earlier(Timer::Suspicion(peer), cx.now + FOLLOW_UP.0);
             }
@@ -383,8 +382,8 @@ impl FailureDetector {
             return false;
         }
         if cx.members.moved_to(&peer).is_some() {
-            // The member has come back at another address, and the seeds are about to end its
-            // membership at this one.
+            // The member has come back at another address, and the seeds are about to retire the
+            // old one.
             cx.report(PeerEvent::Unlink(peer));
             return false;
         }
@@ -419,10 +418,9 @@ impl FailureDetector {
         cx.turn().log(Event::Suspected { peer, reason }.aside_unless(is_near));
         cx.turn().member(MemberEvent::Suspected(peer));
         cx.timers.set(Timer::Suspicion(peer), cx.now + pause);
-        // Suspects cannot be witnesses. So this new suspect may have been the last possible witness
-        // for others, and these have to be checked again. The check is skipped while other possible
-        // witnesses are certainly left. Otherwise it would run thousands of times for thousands of
-        // suspects when many members vanish.
+        // Suspects cannot be witnesses. If the new suspect was the last possible witness, other
+        // suspicions can now be reported without one, so recheck them. Skip that while witnesses
+        // certainly remain, or a mass failure would take quadratic time.
         let cannot_witness = 1 + self.suspicions.len() + self.departing.len();
         if cx.members.size() <= cannot_witness {
             self.check_all(cx);
@@ -447,8 +445,8 @@ impl FailureDetector {
         self.expected.retain(|peer, _| is_expected(peer));
     }
 
-    /// Time until which a peer that has never been seen may still start. Until then it is not
-    /// suspected.
+    /// End of the startup grace period of a peer that has never been seen. None if it has none
+    /// left.
     fn may_start_until(&self, cx: &Context, peer: &Addr, record: &Record) -> Option<Time> {
         let since = self.expected.get(peer).filter(|_| record.incarnation == 0)?;
         Some(*since + cx.config.detection.suspect_timeout).filter(|until| cx.now < *until)
@@ -492,7 +490,7 @@ impl FailureDetector {
             && !self.has_announced_leave(cx, other)
     }
 
-    /// Handles the answer to a connection that was opened to send a suspect notice.
+    /// Handles the result of dialling a peer to send a suspect notice.
     pub fn notice_dial_ended(
         &mut self,
         cx: &mut Context,
@@ -631,9 +629,9 @@ impl FailureDetector {
         let Some(suspicion) = self.suspicions.get_mut(&peer) else { return };
         let pause = suspicion.follow_up();
         let (incarnation, reported) = (suspicion.incarnation, suspicion.reported.clone());
-        // If every receiver of a notice sent notices itself, each peer on one side of a partition
-        // would soon probe each peer on the other. That is not needed: the sender is already a
-        // witness, so the death is reported if this probe fails too.
+        // A peer that only answered a notice sends none in its first follow-up. Otherwise, in a
+        // partition, every peer would soon probe every peer on the other side. The original sender
+        // is already a witness, so one more failed probe is enough to report the death.
         let sends_notices = suspicion.follow_ups > 1 || !is_followed_by_others(cx, suspicion);
         cx.timers.set(Timer::Suspicion(peer), cx.now + pause);
         self.probes.start(cx, (peer, incarnation), Reason::Suspected);
@@ -676,8 +674,8 @@ impl FailureDetector {
                 if is_suspect_itself {
                     self.refuted(cx, (peer, incarnation), from);
                 } else if let Some(suspicion) = self.suspicions.get(&peer) {
-                    // The claim of a third peer only leads to a probe. So a liar can neither make
-                    // this peer suspect a member nor protect one.
+                    // A third party's refutation only triggers a probe. So a lying peer can neither
+                    // cause nor clear a suspicion.
                     let suspect = (peer, suspicion.incarnation);
                     self.probes.start(cx, suspect, Reason::Suspected);
                 }
@@ -738,13 +736,14 @@ impl FailureDetector {
         }
     }
 
-    /// Decides how to react when a member suspects this peer. It raises its incarnation at most
-    /// once in a suspect timeout. Otherwise a liar could keep it busy registering.
+    /// Decides how to react when a member suspects this peer. This peer raises its incarnation at
+    /// most once per suspect timeout. Otherwise false accusations could keep it registering
+    /// forever.
     ///
     /// With seeds, a higher incarnation makes all seeds probe this peer, and the new record goes to
-    /// all peers. So a single suspicion is not reason enough: a death is reported only after two
-    /// peers have found it. Without a quorum of seeds no death can be committed, and this peer
-    /// would lose its membership until they are back.
+    /// all peers. That is costly, so this peer waits for a second accuser, as a death report does.
+    /// It also waits while no seed quorum is reachable. No death can be committed then, and a new
+    /// incarnation could not register.
     pub fn accused(&mut self, cx: &Context, by: Addr) -> Defence {
         let window = cx.config.detection.suspect_timeout;
         let mut defence =
@@ -773,8 +772,8 @@ impl FailureDetector {
 
     // News of members.
 
-    /// Notes that a member announced its leave. If no incarnation is given, the one in the list of
-    /// members counts.
+    /// Notes that a member announced its leave. `given` defaults to the incarnation in the member
+    /// list.
     pub fn departs(&mut self, cx: &Context, peer: Addr, given: Option<Incarnation>) {
         let known = || cx.members.get(&peer).map_or(0, |record| record.incarnation);
         let incarnation = given.unwrap_or_else(known);
@@ -820,7 +819,8 @@ impl FailureDetector {
         }
     }
 
-    /// Handles the removal of a member's record, because no quorum of seeds can have it any more.
+    /// Handles the removal of a member's record, once fewer than a quorum of seeds can still have
+    /// it.
     pub fn member_forgotten(&mut self, cx: &mut Context, peer: &Addr) {
         self.forget(cx, peer);
         self.probes.settle(peer);
@@ -861,8 +861,8 @@ impl FailureDetector {
         renewed.is_some_and(|at| cx.now.since(at) < cx.config.detection.suspect_timeout)
     }
 
-    /// Logs a death that the seeds have committed. The line is at debug level if other peers were
-    /// closer to the dead one.
+    /// Logs a death that the seeds have committed. Uses debug level unless this peer was the dead
+    /// peer's neighbour or helped to detect the death.
     pub fn log_death(&self, cx: &mut Context, (seed, peer, record): (Addr, Addr, &Record)) {
         let suspected = self.suspicions.get(&peer);
         let suspected = suspected.filter(|s| s.incarnation <= record.incarnation);
@@ -907,7 +907,7 @@ fn notify_suspect(cx: &mut Context, (peer, incarnation): (Addr, Incarnation)) {
 /// of members vanish, each of them causes a notice. A search through all members for each notice
 /// would take most of this peer's time.
 fn draw_members(cx: &mut Context) -> Vec<Addr> {
-    // Some records may be of members that are gone.
+    // The registry also holds past members, so sample all records to get every live member.
     let is_small = cx.members.size() <= DRAWN_MEMBERS;
     let many = if is_small { cx.members.len() } else { DRAWN_MEMBERS };
     let drawn = sample(&mut cx.rng, cx.members.len(), many).into_iter();

@@ -1,8 +1,8 @@
-//! The data that the replica of a starting peer has to fetch before it serves clients.
+//! Initial sync: a starting replica catches up with the others before it serves clients.
 //!
-//! Other replicas list the writes that they have. The initial sync is complete once this replica
-//! has all of those. Until then requests to its store wait, or get 503. If no other replica has any
-//! data, or none answers, the peer serves its clients within [`ANSWER_TIMEOUT`].
+//! This peer requests the contexts of other replicas. The sync is complete once it has every write
+//! in them. Until then requests to its store wait, or get 503. If no other replica has any data, or
+//! none answers, the peer serves its clients within [`ANSWER_TIMEOUT`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::proto::kv::store::StoreState;
 use crate::proto::message::Addr;
 use crate::proto::time::Time;
 
-/// Time in which another replica has to answer. It is short, because programs that start several
-/// new peers write to them within a second.
+/// Timeout for other replicas' answers. It is short, because programs that start several new peers
+/// write to them within a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time without an answer after which one more replica gets the request.
+/// Delay before an unanswered request is also sent to another replica.
 const NEXT_AFTER: Duration = Duration::from_millis(300);
 /// Time without progress after which the peer serves the data that it has. A faulty member may list
 /// writes that do not exist. The time is long enough to receive the member list of a large network.
@@ -25,7 +25,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of answers that a registered peer waits for. One member alone may be new itself, or cut
 /// off.
 const WANTED_ANSWERS: usize = 2;
-/// Maximum number of members that get the request.
+/// Maximum number of members whose context is requested.
 const MAX_TRIED: usize = 16;
 
 /// The progress of the initial sync.
@@ -54,7 +54,7 @@ impl InitialSync {
         self.complete
     }
 
-    /// Whether requests still wait.
+    /// Whether the initial sync has begun and is not complete.
     pub fn is_under_way(&self) -> bool {
         !self.complete && self.since > Time::default()
     }
@@ -64,7 +64,7 @@ impl InitialSync {
         !self.asked.is_empty()
     }
 
-    /// Notes that a replica gets the request. Returns the number of replicas that have got it.
+    /// Records a context request to `peer`. Returns the number of replicas tried so far.
     pub fn ask(&mut self, now: Time, peer: Addr) -> u64 {
         if !self.complete {
             if self.tried.is_empty() {
@@ -97,7 +97,7 @@ impl InitialSync {
         !self.complete && recent + self.targets.len() < WANTED_ANSWERS && has_room
     }
 
-    /// Requests the oldest members to list their writes. They are the most likely to have all.
+    /// Requests the contexts of the oldest members, which are the most likely to have every write.
     fn ask_oldest_members(&mut self, cx: &mut Context) {
         let ranking = cx.members.ranking();
         let members = (0..ranking.len()).filter_map(|rank| Some(ranking.get(rank)?.1));
@@ -111,9 +111,9 @@ impl InitialSync {
         }
     }
 
-    /// Checks whether the initial sync is complete, or cannot progress any more. `knows_others`
-    /// once this peer has found the other members, or has found that there are none. `heard` is
-    /// when the last part of a snapshot arrived.
+    /// Checks whether the initial sync is complete, or cannot progress any more. `knows_others` is
+    /// true once this peer has found the other members, or has found that there are none. `heard`
+    /// is when the last part of a snapshot arrived.
     pub fn check(
         &mut self,
         cx: &mut Context,

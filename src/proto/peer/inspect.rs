@@ -21,19 +21,19 @@ use crate::proto::message::{Addr, Breach, Calls, Inspection, Message, Purpose, R
 use crate::proto::operator::{Arrival, Holding, OperatorReply, Topic};
 use crate::proto::time::Time;
 
-/// Maximum number of open requests of this peer, most of which are those of programs. Each has a
-/// connection.
+/// Maximum number of outgoing requests in flight, mostly application calls. Each has a connection.
 const MAX_QUESTIONS: usize = 1_024;
-/// Maximum number of requests from other peers that are open at this one. Each starting peer sends
-/// some, and a program may serve all others.
+/// Maximum number of incoming requests in flight. Every starting peer sends some, and one
+/// application may serve calls from all other members.
 const MAX_INQUIRERS: usize = 1_024;
 /// Maximum number of keys in one answer. The whole answer is kept until it is complete.
 const MAX_KEYS: usize = 1 << 20;
 /// Maximum number of versions in one answer. It is many times what one key may have.
 const MAX_VERSIONS: usize = 4_096;
-/// Time in which a peer has to answer.
+/// Timeout for a request to another peer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first token of this peer's own requests. Those of operators are counted from 1.
+/// First token for the initial sync's requests. Operator tokens count from 1, so they do not
+/// collide.
 const OWN_QUESTIONS: u64 = 1 << 63;
 
 /// The data of another peer, or the reason why it is unknown.
@@ -114,14 +114,14 @@ impl Inspector {
         true
     }
 
-    /// Requests a replica to list its writes. `number` distinguishes this peer's own requests.
+    /// Requests a replica's context for the initial sync. `number` makes the token unique.
     pub fn ask_replica(&mut self, cx: &mut Context, (to, number): (Addr, u64)) {
         if !self.ask(cx, OWN_QUESTIONS + number, (to, Topic::Writes)) {
             cx.report(PeerEvent::ReplicaAnswered { peer: to, context: None });
         }
     }
 
-    /// Handles the answer to the connection that was opened for a request.
+    /// Handles the result of dialling a peer for a request.
     pub fn dial_ended(
         &mut self,
         cx: &mut Context,
@@ -145,7 +145,7 @@ impl Inspector {
         }
     }
 
-    /// Handles a message of the peer that got a request.
+    /// Handles one part of the answer to a request.
     pub fn answer_received(
         &mut self,
         cx: &mut Context,
@@ -214,7 +214,7 @@ pub(super) fn objection(cx: &Context) -> Option<Refused> {
     }
 }
 
-/// The data of this peer.
+/// Reads the local data that `topic` requests.
 pub(super) fn holding(
     now: Time,
     topic: Topic,
@@ -230,7 +230,7 @@ pub(super) fn holding(
             let received = list.find(&id).map(|entry| entry.received());
             Holding::Arrival(Arrival { received, now })
         }
-        // A program's request to itself does not come here.
+        // Not reached: application requests go through `PeerMachine::called`.
         Topic::Program(_) => Holding::Reply(Bytes::new()),
     }
 }

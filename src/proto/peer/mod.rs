@@ -16,10 +16,11 @@
 //! | `dissemination` | the parent in the tree of gossip, own messages, and when to compare with which peers |
 //! | `initial_sync` | the data that a starting replica fetches first |
 //! | `inspect` | requests for the data of other peers, and of programs to each other |
-//! | `tag_table` | what each member is for |
+//! | `tag_table` | the tags of all members |
 //!
-//! Beside them `claims` holds names for this peer alone, `gossip` spreads messages and `kv` keeps
-//! the store. This file passes each input and timer to its part, and `events` handles the events.
+//! Outside this folder, `claims` manages this peer's exclusive names, `gossip` spreads messages and
+//! `kv` keeps the store. This file passes each input and timer to its part, and `events` handles
+//! the events.
 
 mod connections;
 pub(super) mod context;
@@ -85,15 +86,14 @@ const LEAVE_TIMEOUT: Duration = Duration::from_millis(1_300);
 /// Minimum correction of the wall clock, in microseconds, after which neighbours and seeds are sent
 /// the new time. They may have logged a warning about this clock.
 const MIN_CLOCK_CORRECTION: u64 = 1_000_000;
-/// Minimum delay of a timer that shows that the process was asleep: it was stopped, or got no
-/// processor time.
+/// A timer that fires this late means that the process was asleep: suspended or starved of CPU.
 const ASLEEP: Duration = Duration::from_millis(1_000);
 /// Duration of a sleep after which this peer closes its links. The age in buffered messages would
 /// be wrong, and the other sides closed the links long ago.
 const STALE_LINKS: Duration = Duration::from_secs(600);
 
-/// Number of the connection that stands for a program's request to itself, plus the number of its
-/// command. No real connection has such a number.
+/// Base for pseudo connection numbers. An application's request to its own peer uses
+/// `OWN_CALLS - token`. Real connection numbers never get that high.
 const OWN_CALLS: u64 = u64::MAX;
 
 /// Whether a peer is ready for use, and why.
@@ -122,7 +122,7 @@ pub struct PeerMachine {
     inspector: Inspector,
     claims: PeerClaims,
     tags: TagTable,
-    /// Whether the program takes requests of other programs.
+    /// Whether the application accepts requests (`PeerCommand::TakeCalls`).
     takes_calls: bool,
     /// The neighbours before a restart. They may have newer data than this peer's disk.
     earlier_neighbours: Vec<Addr>,
@@ -242,7 +242,7 @@ impl PeerMachine {
         self.seeds.connected()
     }
 
-    /// Maximum time that a request to the store waits for the writes in its metadata.
+    /// How long a store request may wait for this replica to catch up with the client's metadata.
     pub fn causal_wait(&self) -> Duration {
         self.cx.config.store.causal_wait
     }
@@ -252,8 +252,8 @@ impl PeerMachine {
         &self.cx.config.network
     }
 
-    /// Number of the list of seeds that a seed has in force, as it last sent it. `None` if the seed
-    /// is not connected.
+    /// Number of the seed list that `seed` last reported, or of this peer's list if that is higher.
+    /// `None` if the seed is not connected.
     pub fn list_at(&self, seed: &Addr) -> Option<u64> {
         let ours = self.cx.config.network.told_number();
         let last = || self.seeds.last_list_of(seed).unwrap_or_default().max(ours);
@@ -406,8 +406,8 @@ impl PeerMachine {
         self.cx.turn().stopped();
     }
 
-    /// Continues after this process has slept. Messages may have been missed during that time, so
-    /// the silence of every neighbour is counted anew.
+    /// Recovers after this process was suspended. It could not receive meanwhile, so every
+    /// neighbour's suspect timeout restarts.
     fn wake_up(&mut self, late: Duration) {
         let keys = vec![("for", format!("{}ms", late.as_millis()))];
         self.cx.turn().note(Severity::Warn, "was asleep", keys);
@@ -474,7 +474,7 @@ impl PeerMachine {
         }
     }
 
-    /// Hands a request of another program to this one.
+    /// Delivers a request to the local application, or rejects it if the application accepts none.
     fn called(&mut self, (conn, from): (Conn, Addr), payload: Bytes) {
         if self.takes_calls {
             self.cx.turn().reply(PeerReply::Called { conn, from, payload });
@@ -484,8 +484,7 @@ impl PeerMachine {
         }
     }
 
-    /// Sends a reply to the program that has sent a request over this connection. That may be the
-    /// program of this peer.
+    /// Replies to the request that arrived on `conn`, which may be a local request (`OWN_CALLS`).
     fn reply(&mut self, conn: Conn, reply: Calls) {
         if let Some(token) = OWN_CALLS.checked_sub(conn).filter(|token| *token < OWN_CALLS / 2) {
             let answer = match reply {
@@ -544,7 +543,7 @@ impl PeerMachine {
             self.cx.turn().refuse(conn, reason, others);
             return;
         }
-        // A process that only probes has not proven its address.
+        // Ignore the clock in a probe, because the sender's address is not verified.
         if hello.purpose != Purpose::Probe {
             let (mut turn, clocks) = self.cx.clocks();
             clocks.observe(&mut turn, hello.from, hello.clock);
@@ -619,9 +618,9 @@ impl PeerMachine {
         }
     }
 
-    /// Whether a process with this proven identity, or none, can be the member at that address. The
-    /// seeds have bound the address to the identity that registered it. For a neighbour without a
-    /// record, the identity of its link counts.
+    /// Whether a process with this authenticated `identity` may act as `member`. The seeds have
+    /// bound the address to the identity that registered it. For a neighbour without a record, the
+    /// identity of its link counts.
     fn can_be(&self, member: &Addr, identity: Option<Identity>) -> bool {
         let neighbour = self.cx.neighbours.get(member);
         let linked = neighbour.and_then(|neighbour| self.cx.connections.proven(neighbour.conn));
@@ -629,7 +628,7 @@ impl PeerMachine {
             && self.cx.members.alive(member).is_none_or(|record| record.can_be(identity))
     }
 
-    /// Handles the answer to a connection that this peer wanted to open.
+    /// Handles the result of a dial.
     fn dial_ended(&mut self, conn: Conn, result: OpenResult) {
         let Some(dial) = self.cx.connections.end_dial(conn) else {
             if result.is_ok() {
@@ -809,7 +808,7 @@ impl PeerMachine {
         self.carry();
     }
 
-    /// Closes connections that were opened for one purpose and have lasted too long.
+    /// Closes one-off sessions that have exceeded `MAX_SHORT_SESSION`.
     fn close_overdue(&mut self) {
         let (overdue, next) = self.cx.connections.overdue(self.cx.now);
         for conn in overdue {
@@ -897,8 +896,8 @@ impl Machine for PeerMachine {
         self.cx.now = now;
         std::mem::swap(&mut self.cx.effects, effects);
         let has_started = self.cx.incarnation > 0;
-        // After a sleep, neither a message that arrived meanwhile nor a missing one proves
-        // anything. So the sleep is handled before the input.
+        // After a suspension, queued messages are stale and silence proves nothing. So handle the
+        // wake-up before the input.
         if let Some(due) = self.cx.timers.next()
             && now.since(due) > ASLEEP
             && has_started

@@ -26,36 +26,36 @@ use crate::proto::message::{Addr, Hello, Incarnation, Parting, Purpose, Refused}
 use crate::proto::registry::{MAX_RISE_MILLIS, Status};
 use crate::proto::time::Time;
 
-/// Time for which a member is not dialled again after a link to it could not be opened.
+/// Cooldown before a member is dialled again after a failed or broken link.
 const AVOID: Duration = Duration::from_secs(3);
-/// Number of links in succession that may break within [`AVOID`]. After that the member gets no
-/// link for that time. Otherwise a member that accepts links and breaks them would be dialled
-/// without a pause.
+/// Number of consecutive links to a member that may break within [`AVOID`] of opening. The member
+/// then gets no link for that long. Otherwise a member that accepts and drops links would be
+/// redialled in a tight loop.
 const MAX_BRIEF_LINKS: u32 = 2;
-/// Time in which a neighbour has to become a member. It is more than twice the interval at which
-/// peers request news from the seeds.
+/// Grace period for a neighbour to appear in the member list, after which its link is closed. It is
+/// more than twice the interval at which peers request updates from the seeds.
 const REGISTRATION_TIME: Duration = Duration::from_secs(30);
-/// Time for which a neighbour that is not yet a member keeps its place in a full overlay. The
+/// How long an unregistered neighbour is safe from eviction when this peer is at `max_links`. The
 /// record of a registration usually arrives within milliseconds.
 const NEWCOMER_TIME: Duration = Duration::from_secs(5);
 /// Maximum number of ranks drawn for one link. If none fits, any other member is taken. That
 /// happens only if nearly all members are linked already.
 const RANK_DRAWS: usize = 64;
-/// Time after which the link to a member that has left is closed, if the member has not done so. A
-/// leave usually takes less.
+/// Timeout for a member that has left to close its link. A leave usually takes less.
 const FAREWELL: Duration = Duration::from_secs(2);
-/// Pause before missing links are dialled again.
+/// Retry interval for dialling missing links.
 const FILL_AGAIN: Duration = Duration::from_secs(1);
-/// Maximum number of other peers that a peer without a free link suggests when it refuses one.
+/// Maximum number of alternative peers suggested in a `Refused::Full` answer.
 const MAX_ALTERNATIVES: usize = 8;
 
 /// The links of a peer.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
     had_links: bool,
-    /// Members that are not dialled for a while, each with the time until then.
+    /// Members in their dial cooldown, and when each cooldown ends.
     avoided: BTreeMap<Addr, Time>,
-    /// Members whose last links broke early: the number in succession, and until when that counts.
+    /// Members with flapping links: the number of consecutive early breaks, and when that count
+    /// expires.
     brief: BTreeMap<Addr, (u32, Time)>,
 }
 
@@ -67,8 +67,8 @@ impl Overlay {
 
     // Opening and closing links.
 
-    /// Returns why this peer refuses a requested link, and which other peers it suggests. If only a
-    /// free link is missing, a member replaces a neighbour that is not a member.
+    /// Returns why this peer refuses a requested link, and which other peers it suggests. At
+    /// `max_links`, a calling member may evict a neighbour that is not a member.
     pub fn objection(&mut self, cx: &mut Context, hello: &Hello) -> Option<(Refused, Vec<Addr>)> {
         let plain = |reason| Some((reason, Vec::new()));
         if cx.leaving {
@@ -91,9 +91,8 @@ impl Overlay {
             return plain(Refused::AlreadyLinked);
         }
         if let Some(neighbour) = cx.neighbours.get(&hello.from) {
-            // A peer that opens a link has no other link to this one. But any process could send
-            // such a request in its name. So a link over which its real owner has just sent
-            // something is kept.
+            // A second link usually means that the caller lost the first. But the caller could be
+            // an impostor, so keep a recently active link unless the incarnation is higher.
             let is_fresh = cx.now.since(neighbour.heard) < cx.config.detection.ping_interval * 2;
             if is_fresh && hello.incarnation <= neighbour.incarnation {
                 return plain(Refused::AlreadyLinked);
@@ -111,10 +110,9 @@ impl Overlay {
         None
     }
 
-    /// Makes room for a member: closes the link to the neighbour that has been without a membership
-    /// for longest. Returns false if there is none to close. Any process can connect in the name of
-    /// a member. So a newcomer keeps its place for a while, and a request with a past incarnation
-    /// closes nothing.
+    /// Makes room for a member by evicting the neighbour that has been unregistered longest.
+    /// Returns false if none is evicted. The caller could be an impostor, so newcomers are
+    /// protected for `NEWCOMER_TIME`, and an outdated incarnation evicts no one.
     fn make_room(&mut self, cx: &mut Context, hello: &Hello) -> bool {
         let record = cx.members.alive(&hello.from);
         let is_present = record.is_some_and(|record| record.incarnation <= hello.incarnation);
@@ -175,8 +173,8 @@ impl Overlay {
         Some(old)
     }
 
-    /// Handles the end of a link. `unexpected` if the connection broke without a farewell, and the
-    /// peer has not announced its leave.
+    /// Handles the end of a link. `unexpected` is set if the connection broke without a `Parting`
+    /// message, and the peer has not announced its leave.
     pub fn link_down(&mut self, cx: &mut Context, (conn, peer): (Conn, Addr), unexpected: bool) {
         if cx.neighbours.get(&peer).is_none_or(|neighbour| neighbour.conn != conn) {
             return;
@@ -195,8 +193,8 @@ impl Overlay {
         }
     }
 
-    /// Closes the link to a neighbour. Sends a farewell first, so that the neighbour does not
-    /// suspect this peer.
+    /// Closes the link to a neighbour. Sends `Parting::Unlink` first, so that the neighbour does
+    /// not suspect this peer.
     pub fn unlink(&mut self, cx: &mut Context, peer: Addr) {
         if let Some(conn) = cx.neighbours.get(&peer).map(|neighbour| neighbour.conn) {
             cx.turn().send(conn, Parting::Unlink);
@@ -214,7 +212,7 @@ impl Overlay {
     }
 
     /// Closes links to neighbours that are not members although they had enough time to register.
-    /// Otherwise processes that never register could take all places.
+    /// Otherwise processes that never register could use up all `max_links` slots.
     pub fn unlink_unregistered(&mut self, cx: &mut Context) {
         let is_unregistered = |(peer, neighbour): &(&Addr, &Neighbour)| {
             cx.now.since(neighbour.unregistered_since) > REGISTRATION_TIME
@@ -240,8 +238,7 @@ impl Overlay {
     ) {
         let Some(neighbour) = cx.neighbours.get_mut(&peer) else { return };
         if neighbour.incarnation > incarnation {
-            // The neighbour reports a later incarnation. It gets as much time as a newcomer to
-            // register in that one.
+            // The neighbour claims a later incarnation, so give it a newcomer's time to register.
             neighbour.unregistered_since = cx.now;
         } else if status == Status::Left {
             Self::expect_farewell(cx, peer);
@@ -270,8 +267,8 @@ impl Overlay {
     /// link was silent for the whole suspect timeout, the link is broken, and is closed.
     pub fn refuted(&mut self, cx: &mut Context, peer: Addr, incarnation: Incarnation) {
         let Some(neighbour) = cx.neighbours.get_mut(&peer) else { return };
-        // An incarnation far above the last one is a lie. It is compared with the neighbour's own
-        // earlier claim, and not with this peer's clock, which may be wrong.
+        // Ignore an implausibly large jump. Compare with the neighbour's previous incarnation, not
+        // with this peer's clock, which may be wrong.
         if incarnation.saturating_sub(neighbour.incarnation) <= MAX_RISE_MILLIS {
             neighbour.incarnation = neighbour.incarnation.max(incarnation);
         }
@@ -329,8 +326,8 @@ impl Overlay {
     }
 
     /// Number of links to dial, in addition to those that are being opened. A peer opens `--links`
-    /// links to older members. So the overlay grows as the model does, and no peer stays below that
-    /// degree.
+    /// links to older members. This matches the model in the module docs, and gives every peer at
+    /// least that degree.
     fn wanted(&self, cx: &Context) -> usize {
         let members = &cx.members;
         let opened = cx.neighbours.iter().filter(|(_, neighbour)| neighbour.opened_here).count();
@@ -340,8 +337,7 @@ impl Overlay {
         };
         let has_older = cx.neighbours.iter().any(is_older);
         if opened >= cx.config.topology.links && has_older {
-            // After most changes of the list no link is missing, so the members need not be
-            // searched.
+            // Fast path: usually no link is missing, so skip the scan of the members.
             return 0;
         }
         let (links, max_links) = (cx.config.topology.links, cx.config.topology.max_links);
@@ -359,7 +355,7 @@ impl Overlay {
             .saturating_sub(cx.connections.dialled_links())
     }
 
-    /// Draws a member for which `may_link` holds: by rank, or with equal probabilities if
+    /// Picks a member for which `may_link` holds: Zipf-distributed by rank, or uniformly if
     /// `uniform`.
     fn draw(
         &self,
@@ -413,8 +409,8 @@ impl Overlay {
         if wanted == 0 {
             return;
         }
-        // A peer that lost all its links may have had them in one region. One choice with equal
-        // probabilities keeps the overlay connected when hubs die.
+        // A peer that lost all its links may have had them in one region. Picking one link
+        // uniformly at random keeps the overlay connected when hubs die.
         let mut uniform = self.had_links && cx.neighbours.is_empty();
         while wanted > 0 {
             let mut rng = cx.rng.clone();
@@ -432,13 +428,13 @@ impl Overlay {
         }
     }
 
-    /// Keeps the links of an overlay without random choice: to the oldest reachable member, or to
-    /// all members.
+    /// Maintains the links of a hub overlay (to the oldest reachable member) or a full overlay (to
+    /// all).
     fn fill_in_order(&mut self, cx: &mut Context, detector: &FailureDetector) {
         let is_hub = cx.config.topology.overlay == Shape::Hub;
         let may_link = |cx: &Context, peer: &Addr| self.may_link(cx, detector, peer);
         let ranking = cx.members.ranking();
-        // Younger members dial this peer.
+        // Dial only older members. Younger members dial this peer.
         let members = (0..ranking.len()).filter_map(|rank| Some(ranking.get(rank)?.1));
         let mut older: Vec<Addr> = members.take_while(|member| *member != cx.me()).collect();
         // The oldest member is tried first, alone. If it cannot be reached, several are tried at a
@@ -472,7 +468,7 @@ impl Overlay {
         cx.timers.set_if_unset(Timer::FillLinks, cx.now + again);
     }
 
-    /// Handles the answer to a link that this peer wanted to open.
+    /// Handles the result of dialling a link.
     pub fn dial_ended(&mut self, cx: &mut Context, (conn, peer): (Conn, Addr), result: OpenResult) {
         match result {
             Ok(welcome) if cx.leaving || welcome.leaving => {
@@ -482,7 +478,7 @@ impl Overlay {
                 cx.turn().send(conn, Parting::Unlink);
                 cx.turn().close(conn);
             }
-            // Other links came up first and took the last place.
+            // Other links came up first and reached `max_links`.
             Ok(_) if cx.neighbours.len() >= cx.config.topology.max_links => {
                 cx.turn().send(conn, Parting::Unlink);
                 cx.turn().close(conn);
@@ -498,7 +494,7 @@ impl Overlay {
         cx.report(PeerEvent::FillLinks);
     }
 
-    /// Acts on the reason for which a member could not be linked.
+    /// Reacts to a failed attempt to link, depending on the error.
     pub fn dial_failed(
         &mut self,
         cx: &mut Context,
@@ -511,8 +507,8 @@ impl Overlay {
                 log_foreign(cx, peer, refusal.reason);
                 match refusal.reason {
                     Refused::Leaving => cx.report(PeerEvent::Departing(peer)),
-                    // The member has this incarnation as dead. Its record may come from a seed that
-                    // has since lost it. Only a higher incarnation overrides that record
+                    // The member lists this peer's incarnation as dead. Its record may come from a
+                    // seed that has since lost it. Only a higher incarnation overrides that record
                     // everywhere.
                     Refused::NotMember => cx.report(PeerEvent::TakenForDead { by: peer }),
                     _ => {}

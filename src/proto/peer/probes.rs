@@ -4,8 +4,8 @@
 //! accepts connections for a process that hangs, and the host answers pings after the process has
 //! died.
 //!
-//! A probe without an answer proves something only if this process was awake meanwhile. Silence
-//! proves something only after the suspect timeout.
+//! A timeout counts only if this process was not suspended during the probe. Without other
+//! evidence, a member becomes a suspect only after timeouts that span the suspect timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,26 +20,24 @@ use crate::proto::message::{Addr, Incarnation, Purpose, Welcome};
 use crate::proto::registry::Registry;
 use crate::proto::time::Time;
 
-/// Maximum number of probes under way. Beyond it, a suspect notice from another peer starts no
-/// further one.
+/// Maximum number of probes in flight. At the limit, suspect notices start no new probes.
 const MAX_PROBES: usize = 256;
 /// Maximum number of members that have not answered a probe and are not suspected yet. A peer
 /// rarely probes a member, so it only reaches this number when very many have died. Other peers
-/// find those as well.
+/// will detect the rest.
 const MAX_UNANSWERED: usize = 4_096;
 /// Maximum number of peers without a record that are probed because their link was lost.
 const MAX_UNKNOWN: usize = 16;
-/// In a large network the neighbours of a dead peer probe it one after another. Each waits for a
-/// random time of up to this value for each member. So most receive the record of the death before
-/// they probe.
+/// Jitter before probing a lost neighbour in a large network: up to this much times the member
+/// count. It staggers a dead peer's neighbours, so most receive the death record before they probe.
 const TURN_PER_MEMBER: Duration = Duration::from_micros(200);
-/// Maximum delay before such a probe, after one link was lost and after many.
+/// Caps on the jitter before probing a lost neighbour: per pending lost link, and in total.
 const LAST_TURN: (Duration, Duration) = (Duration::from_millis(40), Duration::from_secs(1));
 
 /// Why a member is probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reason {
-    /// Its link broke without a farewell.
+    /// Its link broke without a `Parting` message.
     LinkLost,
     /// A link to it could not be opened.
     NotLinked,
@@ -54,11 +52,11 @@ pub(super) enum Reason {
 /// The result of a probe without an answer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Finding {
-    /// Whether the process is certain to be unreachable, and not merely silent.
+    /// Whether the probe failed outright, as with a refused connection, rather than timing out.
     pub hard: bool,
     /// Whether this peer probed only because another peer sent a notice.
     pub asked: bool,
-    /// Whether there was another reason than an earlier suspicion or a notice.
+    /// Whether this peer had its own reason to probe, other than a notice or an existing suspicion.
     pub own: bool,
     pub reason: &'static str,
 }
@@ -105,11 +103,11 @@ impl Probe {
 /// The result of a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ProbeFailure {
-    /// It proves nothing, and the probe is repeated at once.
+    /// Inconclusive: retry immediately.
     Repeat,
-    /// It proves nothing yet. The member is probed again at this time.
+    /// Inconclusive so far: retry at this time.
     Later(Time),
-    /// It proves nothing, and there is no room to remember the member.
+    /// Inconclusive, and not retried because `MAX_UNANSWERED` is reached.
     NoRoom,
     /// The member is unreachable (`hard`), or has been silent for long enough.
     NotFound { hard: bool },
@@ -129,7 +127,7 @@ pub(super) struct Probes {
     /// Members whose link was lost and that this peer will probe after a delay, with the
     /// incarnation that was linked.
     lost: BTreeMap<Addr, Incarnation>,
-    /// Members that did not answer, each with the start of the first such probe.
+    /// Members whose probes timed out, each with the start time of its first unanswered probe.
     unanswered: BTreeMap<Addr, Time>,
     /// Silence and failures that began before this time prove nothing, because this process slept.
     awake_since: Time,
@@ -197,7 +195,7 @@ impl Probes {
             Err(error) => error,
         };
         if error.proves_nothing() {
-            // The time of an earlier failed probe no longer counts either.
+            // Also reset the member's history of timeouts.
             self.settle(&peer);
             return None;
         }
@@ -265,8 +263,8 @@ impl Probes {
     }
 
     /// Whether a peer without a record may be probed after its link was lost. A newcomer may die
-    /// before its record arrives. But a process may also open and break links in invented names,
-    /// and this peer must not dial any number of addresses for it.
+    /// before its record arrives. But an attacker could open and drop links under fake addresses,
+    /// to make this peer dial them all.
     pub fn has_room_for_unknown(&self, members: &Registry) -> bool {
         let lost = self.under_way.values().filter(|p| p.reasons.contains(&Reason::LinkLost));
         let all = lost.map(|probe| &probe.peer).chain(self.lost.keys());

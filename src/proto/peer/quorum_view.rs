@@ -2,9 +2,9 @@
 //!
 //! One seed's report is not enough: a process that answers at a dead seed's address could invent
 //! members or remove living ones. So this peer accepts a record once a quorum of the configured
-//! seeds has reported it, for joins and deaths alike. It drops a record once no quorum can have it
-//! any more (docs/design/membership.md). As long as the lying seeds are fewer than a quorum, an
-//! honest seed has committed each accepted record.
+//! seeds has reported it, for joins and deaths alike. It drops a record once so many seeds lack it
+//! that the rest are not a quorum (docs/design/membership.md). As long as the lying seeds are fewer
+//! than a quorum, an honest seed has committed each accepted record.
 //!
 //! Only the differences between each seed's list and the accepted list are kept. So this costs
 //! nothing while all agree.
@@ -23,9 +23,9 @@ use crate::proto::registry::{Record, Registry, Status};
 
 /// Maximum number of differences kept for one seed: as many as a list may have records.
 const MAX_DIFFERENCES: usize = 1 << 20;
-/// Maximum number of steps that [`SharedMembers`] remembers. While thousands of peers join, each
-/// list that the seeds send starts a sequence of steps of its own. These sequences lead to the same
-/// state a few steps later.
+/// Maximum number of state transitions cached by [`SharedMembers`]. While thousands of peers join,
+/// each list version from the seeds starts its own chain of transitions. The chains converge a few
+/// steps later.
 const MAX_STEPS: usize = 256;
 
 /// A seed's report about members.
@@ -35,14 +35,14 @@ pub(in crate::proto) enum SeedReport {
     Records(Records),
     /// The complete list of its records, in frames.
     List(Vec<Records>),
-    /// Its list is equal to the one whose digest this peer sent.
+    /// The seed's list matches the digest that this peer sent.
     Same,
     /// It has no records of these peers.
     Absent(Arc<[Addr]>),
 }
 
 impl SeedReport {
-    /// Whether both share the same data in memory. Equal data in two places does not count.
+    /// Compares by pointer, so equal data in separate allocations counts as different.
     fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (SeedReport::Records(one), SeedReport::Records(other)) => Arc::ptr_eq(one, other),
@@ -62,7 +62,7 @@ impl SeedReport {
 pub(super) enum MemberChange {
     /// A quorum of the seeds reports this record.
     Accepted(Addr, Record),
-    /// No quorum can have a record of the member any more. This was the last one.
+    /// Fewer than a quorum of seeds can still have this member. Carries its last accepted record.
     Dropped(Addr, Record),
 }
 
@@ -94,7 +94,7 @@ pub(super) struct Changes {
     pub members: Vec<MemberChange>,
     /// Whether a member's time of joining has changed, which may change the order of joining.
     pub reordered: bool,
-    /// Identities that members had before, up to that incarnation.
+    /// Identities that were replaced, each with the last incarnation that used it.
     pub previous_identities: Vec<(Addr, Incarnation, Identity)>,
     events: IgnoredInEq<OnceLock<Arc<[MemberEvent]>>>,
 }
@@ -114,7 +114,8 @@ impl Changes {
 /// The reports of one seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct SeedReports {
-    /// Whether the seed has sent its whole list. Then it has no other records.
+    /// Whether the seed has sent its whole list. If so, the seed has no record of any member that
+    /// it did not report.
     complete: bool,
     /// For each member whose record at the seed differs from the accepted one: that record, or
     /// `None` if the seed has none. For all other members a complete view agrees with the accepted
@@ -123,8 +124,8 @@ struct SeedReports {
 }
 
 impl SeedReports {
-    /// The seed's report about a member whose accepted record is `accepted`. `None` if there is no
-    /// report.
+    /// The seed's record of `peer`. `None` if the seed has not reported, `Some(None)` if it has no
+    /// record.
     fn of<'a>(&'a self, peer: &Addr, accepted: Option<&'a Record>) -> Option<Option<&'a Record>> {
         match self.differs.get(peer) {
             Some(reported) => Some(reported.as_ref()),
@@ -202,14 +203,13 @@ impl SeedViews {
         if has_room {
             view.differs.insert(peer, record);
         }
-        // While thousands of peers join, the first report of each changes nothing, so this case is
-        // handled quickly.
+        // Fast path for mass joins: a new member needs no verdict until a quorum has reported it.
         let reports = || self.of.values().filter(|view| view.differs.contains_key(&peer)).count();
         has_room && (accepted.is_some() || reports() >= self.quorum)
     }
 
     /// Adds a whole list. Returns the members whose verdict may have changed, and the records that
-    /// have a better time or more voters than the accepted ones.
+    /// win the tie-break against the accepted ones (see `is_better_detail`).
     fn add_list<'a>(
         &mut self,
         accepted: &Registry,
@@ -222,9 +222,8 @@ impl SeedViews {
         let view = self.of.entry(seed).or_default();
         let mut touched: Vec<Addr> = std::mem::take(&mut view.differs).keys().collect();
         view.complete = true;
-        // Lists arrive sorted by address, as the accepted one is, so that one pass compares them.
-        // Without this check, a million records in another order would keep this peer busy for
-        // seconds.
+        // The single-pass comparison below needs both lists sorted by address. Honest seeds send
+        // sorted lists, but a million unsorted records would stall this peer for seconds.
         let mut records: Vec<&(Addr, Record)> = records.collect();
         if !records.is_sorted_by_key(|(peer, _)| *peer) {
             records.sort_by_key(|(peer, _)| *peer);
@@ -265,13 +264,14 @@ impl SeedViews {
         std::mem::take(&mut view.differs).keys().collect()
     }
 
-    /// Updates the differences after accepted records have changed, so that each seed's reported
-    /// list stays the same. Each change has the old and the new record. They are sorted by address.
+    /// Rebases each seed's `differs` on the new accepted list, so it still describes what the seed
+    /// reported. `changes` holds `(address, old record, new record)`, sorted by address.
     fn accepted_changed(&mut self, changes: &[(Addr, Option<Record>, Option<Record>)]) {
         for view in self.of.values_mut().filter(|view| view.complete) {
             let mut differ = Vec::new();
-            // For a newcomer this removes or inserts a whole list. Removing from the end and
-            // inserting in order moves the fewest entries.
+            // On a peer that has just joined, `changes` can cover every member. `differs` is stored
+            // in sorted vectors, so remove back to front and insert front to back to avoid shifting
+            // entries.
             for (peer, before, now) in changes.iter().rev() {
                 let reported = view.differs.remove(peer).unwrap_or_else(|| before.clone());
                 if !is_same_transition(reported.as_ref(), now.as_ref()) {
@@ -306,8 +306,8 @@ impl SeedViews {
         if is_lost { Verdict::Drop } else { Verdict::Keep }
     }
 
-    /// The sum of the records that a seed has ([`Registry::sum`]). `None` if it has not sent its
-    /// whole list.
+    /// The checksum of a seed's records ([`Registry::sum`]). `None` if it has not sent its whole
+    /// list.
     fn sum_of(&self, accepted: &Registry, seed: &Addr) -> Option<u64> {
         let view = self.of.get(seed).filter(|view| view.complete)?;
         let of =
@@ -388,8 +388,9 @@ impl SeedViews {
     }
 }
 
-/// Whether a record is about the same transition as the present one, and has a better time or more
-/// voters. That only affects the order of joining, so the report of one seed is enough.
+/// Whether `record` has the same incarnation and status as `known` but wins the tie-break, for
+/// example with an earlier time. That only affects the order of joining, so the report of one seed
+/// is enough.
 fn is_better_detail(known: Option<&Record>, record: &Record) -> bool {
     known.is_some_and(|known| {
         known.same_transition(record) && record.precedence(known) == Ordering::Greater
@@ -440,8 +441,8 @@ impl QuorumView {
         self.views.of.get(seed)?.of(peer, members.get(peer))
     }
 
-    /// The sum of the records that a seed has ([`Registry::sum`]). `None` if it has not sent its
-    /// whole list.
+    /// The checksum of a seed's records ([`Registry::sum`]). `None` if it has not sent its whole
+    /// list.
     pub fn sum_of(&self, members: &Registry, seed: &Addr) -> Option<u64> {
         self.views.sum_of(members, seed)
     }
@@ -449,7 +450,7 @@ impl QuorumView {
     /// Replaces reported records by equal ones that are already in memory. All seeds send a
     /// newcomer the same list, so a hundred thousand members are kept only once.
     pub fn reuse(&self, members: &Registry, reported: &mut Records) {
-        // Peers that share reports already have them in memory only once.
+        // `get_mut` fails if simulated peers share this report, but then there is no copy to save.
         for (peer, record) in Arc::get_mut(reported).into_iter().flatten() {
             if let Some(known) = self.views.find_equal(members, peer, record) {
                 *record = known.clone();
@@ -486,7 +487,7 @@ struct Step {
     changes: Arc<Changes>,
 }
 
-/// Reports that several peers of one process have evaluated together, for
+/// A cache of evaluated seed reports, shared by the peers in one process, for
 /// [`PeerMachine::sharing`](super::PeerMachine::sharing).
 ///
 /// Two peers in the same state that get the same report end in the same state again. So the first
@@ -521,7 +522,7 @@ impl SharedMembers {
         }
         let before = (members.clone(), Arc::clone(views));
         let changes = Arc::new(Arc::make_mut(views).apply(members, seed, report));
-        // Other peers may have reached the same state by other steps.
+        // Other peers may have reached an equal state by other steps. If so, share its memory.
         let known = || steps.iter().rev().map(|step| &step.after);
         if let Some((known, _)) = known().find(|(known, _)| known == members) {
             *members = known.clone();

@@ -1,5 +1,5 @@
-//! This peer as a client of the seeds: it registers, requests news, reports its links, and
-//! announces its leave.
+//! This peer as a client of the seeds: it registers, polls for membership updates (*news*), reports
+//! its links, and announces its leave.
 //!
 //! The peer is registered once a quorum of seeds has accepted its incarnation. A seed that is down
 //! or hangs costs at most [`NEXT_SEED_AFTER`], after which another one gets the same request.
@@ -25,28 +25,27 @@ use crate::proto::time::{Time, backoff};
 /// Time after which another seed gets the same request. It is a few round trips across an ocean,
 /// and far less than the deadline of the request.
 const NEXT_SEED_AFTER: Duration = Duration::from_millis(300);
-/// Time that a seed has for its answer, in addition to its probe and the vote.
+/// Slack added to a request's timeout, on top of the time for the probe and the vote.
 const REQUEST_MARGIN: Duration = Duration::from_millis(900);
 /// Number of times that the deadline of a request is extended while the seed sends other messages.
 const MAX_EXTENSIONS: u32 = 3;
-/// First and longest pause between two attempts to register.
+/// Initial and maximum backoff between registration attempts.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// Interval of requests for news. Seeds also send news by themselves.
+/// Interval for polling the seeds for updates. Seeds also push updates unprompted.
 const REFRESH: Duration = Duration::from_secs(10);
-/// Time after the registration until all seeds get a request for news. Until then this peer has
-/// reports from a quorum only, and the loss of one seed would leave a gap.
+/// Delay between registration and the first poll of all seeds. Until then this peer has reports
+/// from a quorum only, and the loss of one seed would leave a gap.
 const FIRST_REFRESH: Duration = Duration::from_secs(2);
-/// Time until the next request for news after a connection to a seed was lost. That seed may have
-/// been about to send news. While no quorum is connected, the pause doubles up to the usual
-/// interval.
+/// Delay before the next poll after losing a seed connection, since an update may have been lost
+/// with it. While no quorum is connected, the delay doubles up to `REFRESH`.
 const REFRESH_SOON: Duration = Duration::from_millis(500);
-/// Delay before changed links are reported. A starting peer changes several.
+/// Delay that batches link changes into one report. A starting peer opens several links in a row.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
-/// Time without a quorum of seeds after which this peer follows the remaining ones. An operator may
-/// have removed the others.
+/// Time without a quorum of seeds after which this peer adopts the seed list of the seeds that
+/// still answer. An operator may have removed the others.
 const LOST_AFTER: Duration = Duration::from_secs(600);
 /// Time that a peer keeps running after its leave was granted, so that the record can spread.
-/// Meanwhile it answers every connection with the reason that it is leaving.
+/// Meanwhile it reports to every caller that it is leaving.
 const LEAVE_DELAY: Duration = Duration::from_millis(150);
 /// Maximum number of records in one list.
 const MAX_LIST: usize = 1 << 20;
@@ -69,14 +68,14 @@ pub(super) struct OpenRequest {
     request: SeedRequest,
     started: Time,
     extensions: u32,
-    /// The version of this peer's list, if the request has its digest.
+    /// `QuorumView::version` at the time of sending, if the request carries a digest.
     version: Option<u64>,
     /// The received frames of the list that the seed sends in answer.
     frames: Vec<Records>,
 }
 
 impl OpenRequest {
-    /// Whether that list has a record of this peer.
+    /// Whether the received frames contain a record of `peer`.
     fn names(&self, peer: &Addr) -> bool {
         let mut records = self.frames.iter().flat_map(|frame| frame.iter());
         records.any(|(other, _): &(Addr, Record)| other == peer)
@@ -99,17 +98,16 @@ struct KnownSeed {
     conn: Option<Conn>,
     /// Messages that wait for the connection.
     queue: Vec<Message>,
-    /// Number of connection attempts in succession that it has not answered in time.
+    /// Number of consecutive dial timeouts.
     timeouts: u32,
     /// When its last message arrived.
     heard: Time,
     /// Its reason for refusing this peer.
     refusal: Option<String>,
-    /// The last request that it has answered with its list, or with the result that both lists are
-    /// equal.
+    /// The last request that the seed answered with its full list, or by confirming the digest.
     list_answered: Option<u64>,
-    /// Number of the seed's latest news, if all earlier ones have arrived too. `None` until the
-    /// seed has sent a first number over this connection.
+    /// Highest `News` number received without a gap. `None` until the seed has sent a first number
+    /// over this connection.
     news: Option<u64>,
 }
 
@@ -123,22 +121,23 @@ pub(super) struct SeedClient {
     last_request: u64,
     /// Seeds that have accepted this incarnation.
     accepted: BTreeSet<Addr>,
-    /// Seeds that get the request next in this attempt. The last one is the first to get it.
+    /// Stack of seeds still to try in this attempt.
     next: Vec<Addr>,
     failed_attempts: u32,
-    /// Number of requests for news that have failed since a seed last answered one.
+    /// Number of consecutive failed polls.
     failed_refreshes: u32,
     /// Whether a quorum of the present seeds has ever accepted this peer.
     was_accepted: bool,
     /// Time since which no quorum of the present seeds is connected.
     without_quorum_since: Option<Time>,
-    /// Time since which this peer has neither a seed nor a neighbour, and whether that is too long.
+    /// Since when this peer has had no seed and no neighbour, and whether that exceeds the suspect
+    /// timeout.
     isolated: (Option<Time>, bool),
-    /// Whether the first request for news after the registration is still to be sent.
+    /// Whether the first poll after the registration is still to be sent.
     first_refresh: bool,
-    /// Lists of seeds that individual seeds have sent and that this peer does not follow yet.
+    /// Seed lists received from each seed that this peer has not adopted yet.
     lists: BTreeMap<Addr, Vec<SeedList>>,
-    /// The seeds in CONFIG. Others may be in force.
+    /// The seeds in CONFIG, which may differ from the seeds in force.
     configured: Vec<Addr>,
     /// Whether CONFIG was read again and differs from the seeds in force.
     is_config_new: bool,
@@ -175,7 +174,7 @@ impl SeedClient {
         self.seeds.values().filter(|seed| seed.list_answered.is_some()).count()
     }
 
-    /// Whether this peer has had neither a seed nor a neighbour for too long.
+    /// Whether this peer has had neither a seed nor a neighbour for a whole suspect timeout.
     pub fn is_isolated(&self) -> bool {
         self.isolated.1
     }
@@ -185,7 +184,7 @@ impl SeedClient {
         self.last_request > 0
     }
 
-    /// Number of the latest list of seeds that a seed has sent, if this peer does not follow that
+    /// Number of the latest list of seeds that a seed has sent, if this peer has not adopted that
     /// list.
     pub fn last_list_of(&self, seed: &Addr) -> Option<u64> {
         Some(self.lists.get(seed)?.last()?.number)
@@ -221,8 +220,8 @@ impl SeedClient {
         }
         known.queue.push(message.into());
         if known.dialling.is_none() {
-            // Each attempt that is answered too late doubles the timeout of the next, up to four
-            // times. Otherwise a thousand peers could keep a busy seed from ever answering in time.
+            // Double the dial timeout after each timeout, up to four times its usual value.
+            // Otherwise a thousand peers could keep a busy seed from ever answering in time.
             let usual = cx.config.detection.probe_timeout;
             let within = backoff((usual, usual.saturating_mul(4)), known.timeouts);
             let dial = Dial::Seed(seed);
@@ -230,7 +229,7 @@ impl SeedClient {
         }
     }
 
-    /// Handles the answer to a connection that was opened to a seed.
+    /// Handles the result of dialling a seed.
     pub fn dial_ended(&mut self, cx: &mut Context, (conn, seed): (Conn, Addr), result: OpenResult) {
         match result {
             Ok(welcome) => {
@@ -471,8 +470,8 @@ impl SeedClient {
             }
             self.follow_remaining(cx);
             cx.timers.set(Timer::Register, cx.now + pause.mul_f64(jitter));
-            // A seed that has accepted this peer gets no further registration, but may have a newer
-            // list of seeds.
+            // Poll as well: a seed that already accepted this peer gets no more `Register`
+            // requests, but may have a newer seed list.
             cx.timers.set_earlier(Timer::Refresh, cx.now + REFRESH);
         }
     }
@@ -494,28 +493,27 @@ impl SeedClient {
 
     // News and links.
 
-    /// Requests news from the seeds soon, because some may have been missed.
+    /// Polls the seeds immediately, because updates may have been missed.
     pub fn refresh_now(&mut self, cx: &mut Context) {
         self.failed_refreshes = 0;
         cx.timers.set_earlier(Timer::Refresh, cx.now);
     }
 
-    /// Requests news together with the present round of pings if a request is nearly due.
+    /// Coalesces the next poll with this ping round, if it is nearly due.
     pub fn refresh_with_pings(cx: &mut Context) {
         cx.fire_with_pings(&Timer::Refresh, REFRESH);
     }
 
-    /// Requests news from each seed.
+    /// Polls each seed for membership updates.
     pub fn refresh(&mut self, cx: &mut Context) {
         let pause = cx.pause(REFRESH);
         cx.timers.set(Timer::Refresh, cx.now + pause);
         if cx.leaving {
             return;
         }
-        // While many peers join a large network its list changes all the time. A seed that gets its
-        // first request then has to answer with the whole list. By the next round it can answer
-        // that both lists are equal. So the first round goes only to connected seeds, if these are
-        // a quorum.
+        // In a large network, the first poll skips unconnected seeds if a quorum is connected.
+        // During a mass join the digests rarely match, so each extra seed would send its full list.
+        // By the next poll they probably match.
         let is_first = std::mem::take(&mut self.first_refresh);
         let waits = is_first && cx.is_large() && self.connected() >= cx.quorum();
         for seed in cx.config.network.seeds().to_vec() {
@@ -532,8 +530,7 @@ impl SeedClient {
         cx.timers.set_if_unset(Timer::ReportLinks, cx.now + REPORT_DELAY);
     }
 
-    /// Reports the links to a connected seed. If there is none, the next request for news includes
-    /// the report.
+    /// Reports the links to a connected seed. If there is none, the next poll sends the report.
     pub fn report_links(&mut self, cx: &mut Context) {
         if let Some(seed) = self.first_connected()
             && cx.registered
@@ -621,13 +618,13 @@ impl SeedClient {
         Ok(())
     }
 
-    /// Counts numbered news of a seed. Returns false if they had arrived before.
+    /// Tracks the sequence number of a seed's update. Returns false for a duplicate.
     fn is_news(&mut self, seed: &Addr, number: u64) -> bool {
         let Some(known) = self.seeds.get_mut(seed) else { return true };
         match known.news {
             Some(last) if number <= last => return false,
             Some(last) if number == last + 1 => known.news = Some(number),
-            // Some news are missing. The next request brings them.
+            // There is a gap, which the next poll will fill.
             Some(_) | None => {}
         }
         true
@@ -687,7 +684,7 @@ impl SeedClient {
         }
     }
 
-    /// Handles the answer that a seed's list is equal to the one whose digest this peer sent.
+    /// Handles `Unchanged`: the seed has no further changes for this peer.
     fn unchanged(&mut self, cx: &mut Context, seed: Addr, id: u64) {
         let Some(open) = self.open_request(&seed, id) else { return };
         if open.request != SeedRequest::Refresh {
@@ -759,9 +756,9 @@ impl SeedClient {
 
     // The list of seeds.
 
-    /// Handles the lists of seeds that a seed has in force. Over encrypted links, a list counts if
-    /// a quorum of the list before has signed it. Over plain ones a quorum of seeds has to send it.
-    /// Otherwise a process that answers at a dead seed's address could name seeds of its own.
+    /// Handles a seed's history of seed lists. Over encrypted links, a list is adopted if a quorum
+    /// of the previous list signed it. Over plain links, a quorum of seeds must send it. Otherwise
+    /// a process that answers at a dead seed's address could name seeds of its own.
     fn seed_lists_received(&mut self, cx: &mut Context, seed: Addr, lists: Vec<SeedList>) {
         let network = &cx.config.network;
         if !network.seeds().contains(&seed) {
@@ -778,8 +775,8 @@ impl SeedClient {
         self.follow(cx, accepted);
     }
 
-    /// The lists up to the latest that a quorum of the present seeds has sent. Empty if this peer
-    /// already has that one.
+    /// The history up to the newest list that a quorum of the current seeds has sent. Empty if this
+    /// peer already has that list.
     fn agreed_lists(&self, network: &Network) -> Vec<SeedList> {
         let known = network.told_number();
         let sent = self.lists.values().flatten().filter(|list| list.number > known);
@@ -804,8 +801,8 @@ impl SeedClient {
         sent.take_while(|sent| sent.number <= list.number).cloned().collect()
     }
 
-    /// Follows the seeds that still answer if there is no quorum of the present ones. An old CONFIG
-    /// may list only a few seeds that still exist. Over encrypted links, a peer that was accepted
+    /// Without a quorum, adopts the seed list of the seeds that still answer. An old CONFIG may
+    /// list only a few seeds that still exist. Over encrypted links, a peer that was accepted
     /// before waits for [`LOST_AFTER`]: the other seeds may be back soon, and the remaining one may
     /// lie.
     fn follow_remaining(&mut self, cx: &mut Context) {
@@ -880,7 +877,7 @@ impl SeedClient {
         self.lists.clear();
         self.accepted.retain(|seed| seeds.contains(seed));
         self.next.retain(|seed| seeds.contains(seed));
-        // A leaving peer sends its request to the next seed when one fails.
+        // Keep `Leave` requests, so that their failure triggers a retry at the next seed.
         self.requests
             .retain(|_, open| open.request == SeedRequest::Leave || seeds.contains(&open.seed));
         let old: Vec<Addr> = self.seeds.keys().filter(|s| !seeds.contains(s)).copied().collect();
@@ -910,7 +907,7 @@ fn request_timeout(cx: &Context) -> Duration {
 }
 
 fn log_unreachable(cx: &mut Context, seed: Addr, error: &OpenError) {
-    // A seed that is down or busy is usual. A refusal or an unknown name needs an operator.
+    // A seed that is down or busy is normal. A refusal or an unknown name needs an operator.
     let (severity, what) = match error {
         OpenError::Refused(_) => (Severity::Warn, "seed refused the link"),
         OpenError::Unresolved => (Severity::Warn, "seed not reached"),

@@ -41,14 +41,13 @@ use crate::proto::time::{Time, backoff};
 /// Maximum number of records in a network without seeds, those of past members included. Each peer
 /// keeps all of them.
 const MAX_RECORDS: usize = 4_096;
-/// Maximum number of changes that get a log line each. More at once are the list of a network that
-/// this peer has joined, and get one line together.
+/// Maximum number of changes logged individually. A larger batch, such as the list received on
+/// joining, gets one summary line.
 const MAX_LINES: usize = 16;
-/// Number of times in a minute that a neighbour gets the whole list. A round of anti-entropy
-/// requests it once, and a new link twice.
+/// Rate limit for sending the full member list to one neighbour, per minute. A round of
+/// anti-entropy requests it once, and a new link twice.
 const LISTS_A_MINUTE: u32 = 60;
-/// First and longest pause before this peer looks up host names again at which it has found no
-/// member.
+/// Initial and maximum backoff for retrying host names at which no member was found.
 const FIND_AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 /// How far the replica of this peer has caught up.
@@ -64,8 +63,8 @@ enum Progress {
 /// Membership without seeds.
 #[derive(Debug, Default)]
 pub(super) struct Seedless {
-    /// Peers from the settings, and peers that an operator has admitted at this one. Each is
-    /// dialled while it is not a member.
+    /// Peers from the settings, and peers that an operator has admitted here. Each is dialled while
+    /// it is not a member.
     contacts: BTreeSet<Addr>,
     /// Contacts that have not answered yet. They may have data that this replica lacks.
     untried: BTreeSet<Addr>,
@@ -73,12 +72,12 @@ pub(super) struct Seedless {
     /// By link: the writes that a neighbour had when it reported that it has caught up.
     ahead: BTreeMap<Conn, VersionVector>,
     caught_up: bool,
-    /// Time until which a peer without links and data does not found a network. It may have lost
-    /// its disk, and then other peers dial it.
+    /// Time until which a peer without links and data does not found a network. The peer may have
+    /// lost its disk, in which case its old network will dial it.
     look_until: Time,
     /// Whether an operator has removed this peer from the network.
     removed: bool,
-    /// Past members, each with the time at which this peer received the record of its end.
+    /// Past members, and when this peer learned of each death or leave.
     gone: BTreeMap<Addr, Time>,
     /// Past members whose records were dropped: the last incarnation, and when. Other peers may
     /// still send such a record, and it must not come back.
@@ -96,7 +95,7 @@ impl Seedless {
         self.caught_up
     }
 
-    /// Whether this replica no longer has to wait for peers that the settings name by host.
+    /// Whether the wait for contacts given by host name is over.
     pub fn are_names_tried(&self, now: Time) -> bool {
         self.names.are_tried(now)
     }
@@ -254,8 +253,8 @@ impl Seedless {
             let alive = cx.members.alive(&peer);
             let alive = alive.filter(|known| known.incarnation <= record.incarnation);
             if let (Status::Dead, Some(known)) = (record.status, alive) {
-                // The record shows that this incarnation existed. This peer finds out by its own
-                // probe whether the incarnation is dead.
+                // Accept only that this incarnation existed. Its death must be confirmed by this
+                // peer's own probe.
                 let at = known.at;
                 record = record.with(|facts| (facts.status, facts.at) = (Status::Alive, at));
                 deaths.push((peer, record.incarnation));
@@ -264,7 +263,7 @@ impl Seedless {
             match cx.members.merge(peer, record.clone()) {
                 Merge::Nothing | Merge::Detail => {}
                 Merge::Transition if is_change => news.push((peer, record)),
-                // This peer never had it as a member, so the end of its membership changes nothing.
+                // `peer` was not a live member here, so forward the record without an event.
                 Merge::Transition => history.push((peer, record)),
             }
         }
@@ -340,7 +339,8 @@ impl Seedless {
     }
 
     /// Handles a record of this peer itself. The record may show that an operator has removed this
-    /// peer, or admitted it again.
+    /// peer, or admitted it again. Returns whether the caller should check it against this peer's
+    /// incarnation.
     pub fn own_record(&mut self, cx: &mut Context, record: &Record) -> bool {
         if record.status == Status::Left && record.incarnation >= cx.incarnation {
             self.withdraw(cx, record.clone());
@@ -385,8 +385,8 @@ impl Seedless {
         }
     }
 
-    /// Announces this peer's own leave, with its incarnation. The message may arrive late, when the
-    /// receiver already has a later incarnation.
+    /// Announces this peer's own leave, with its incarnation. That keeps a delayed message from
+    /// removing a later incarnation.
     pub fn announce_leave(cx: &mut Context, links: Vec<Conn>) {
         let record = record_now(cx, cx.incarnation, Status::Left);
         let me = cx.me();
@@ -451,10 +451,10 @@ impl Seedless {
         }
     }
 
-    /// Notes that no link to a contact could be opened. If no process answers there, or one of
-    /// another network, this replica need not wait for it. But a contact that is slow, has no free
-    /// link or runs another version may have data. If this replica then founded a network, it would
-    /// seem ready, and an operator might stop the old replicas.
+    /// Notes that no link to a contact could be opened. If nothing listens there, or the process
+    /// belongs to another network, this replica need not wait for it. But a contact that is slow,
+    /// has no free link or runs another version may have data. If this replica then founded a
+    /// network, it would seem ready, and an operator might stop the old replicas.
     pub fn contact_failed(&mut self, cx: &mut Context, peer: Addr, error: &OpenError) {
         let may_have_data = match error {
             OpenError::Unreachable | OpenError::Garbage => false,
@@ -488,7 +488,7 @@ impl Seedless {
         cx.timers.set(Timer::FindNames, cx.now + pause);
     }
 
-    /// Handles the answer at a host name.
+    /// Handles the result of probing a host name.
     pub fn name_answered(&mut self, cx: &mut Context, (name, result): (Addr, OpenResult)) {
         match result {
             Ok(welcome) if welcome.from.is_for_peers() => self.name_found(cx, (name, &welcome)),
@@ -500,7 +500,7 @@ impl Seedless {
 
     fn name_found(&mut self, cx: &mut Context, (name, welcome): (Addr, &Welcome)) {
         let peer = welcome.from;
-        // The neighbour has already sent its list, or is about to.
+        // Wait for this contact's list, unless it is a neighbour and so sends its list anyway.
         if self.names.found(name, peer) && !cx.neighbours.contains_key(&peer) && !self.caught_up {
             self.untried.insert(peer);
         }
@@ -586,7 +586,7 @@ impl Seedless {
 
     // Catching up.
 
-    /// Handles the end of a link. Returns whether this replica was to fetch data over it.
+    /// Handles the end of a link. Returns whether this replica was waiting for data over it.
     pub fn link_down(&mut self, conn: Conn) -> bool {
         self.lists_sent.remove(&conn);
         self.ahead.remove(&conn).is_some()
@@ -607,7 +607,7 @@ impl Seedless {
         let silent = self.contacts_to_call(me, &cx.members);
         let progress = self.progress(cx.now, (me, &cx.members), store, cx.neighbours.is_empty());
         for peer in silent {
-            // The contact could not be linked, and is dialled again after that time.
+            // A contact whose dial just failed is retried only after its cooldown.
             if !overlay.is_avoided(cx.now, &peer) {
                 cx.call(peer);
             }
@@ -626,8 +626,8 @@ impl Seedless {
         cx.turn().send_many(links, self.peers_message(store, mine.into_iter().collect()));
     }
 
-    /// The running contacts that have not sent their list yet, if all others wait for this peer.
-    /// Then it has to dial them, because they do not dial it.
+    /// The running contacts that have not sent their list yet. Empty unless `waits_for_nobody`
+    /// holds. In that case the others wait for this peer without dialling it, so it must dial them.
     fn contacts_to_call(&mut self, me: Addr, members: &Registry) -> Vec<Addr> {
         // A contact that is no longer a member is not waited for.
         self.untried.retain(|peer| members.alive(peer).is_some());
@@ -659,7 +659,7 @@ impl Seedless {
         Progress::CaughtUp
     }
 
-    /// Whether no neighbour has data to fetch, and this peer is the oldest one that runs. If all
+    /// Whether this is the oldest running peer, and no neighbour has data for it to fetch. If all
     /// replicas are new, the others wait for the oldest. Otherwise they would wait for each other.
     fn waits_for_nobody(&self, me: Addr, members: &Registry) -> bool {
         let running = members.members().filter(|(_, record)| record.incarnation > 0);
@@ -668,7 +668,7 @@ impl Seedless {
     }
 }
 
-/// A record of a change that this peer makes at present.
+/// A record stamped with the current wall-clock time.
 fn record_now(cx: &Context, incarnation: Incarnation, status: Status) -> Record {
     Record::plain(incarnation, status, cx.wall().millis(), Vec::new())
 }
@@ -687,7 +687,7 @@ fn send_changes(cx: &mut Context, records: Vec<(Addr, Record)>, except: Option<C
 }
 
 /// Whether there is room for a record. If the list is full and a peer sends its own record, that
-/// record replaces the one of the oldest past member.
+/// record evicts the oldest record of a past member.
 fn make_room(members: &mut Registry, peer: &Addr, is_own: bool) -> bool {
     if members.get(peer).is_some() || members.len() < MAX_RECORDS {
         return true;
@@ -701,7 +701,7 @@ fn make_room(members: &mut Registry, peer: &Addr, is_own: bool) -> bool {
 ///
 /// Peers are identified by IP address, and exchange only those. So a host name is not a member, but
 /// the peer that answers there may become one. A name is looked up again while there is no member
-/// at its address, because the host may have got another one.
+/// at its address, because the host's IP may have changed.
 #[derive(Debug, Default)]
 struct HostNames {
     /// The last address found under each name.
@@ -710,7 +710,7 @@ struct HostNames {
     untried: BTreeSet<Addr>,
     /// Time until which this replica waits for the untried names.
     wait_until: Time,
-    /// Number of searches in succession in which a peer was missing.
+    /// Number of consecutive lookup rounds in which some name had no member.
     failures: u32,
 }
 
@@ -733,7 +733,7 @@ impl HostNames {
         self.found.iter().filter(|(_, found)| !is_there(found)).map(|(name, _)| *name).collect()
     }
 
-    /// The pause before the next search. It is `usual` if no name is `missing`.
+    /// Delay before the next lookup: `usual` if no name is `missing`, else exponential backoff.
     fn pause(&mut self, missing: usize, usual: Duration) -> Duration {
         if missing == 0 {
             self.failures = 0;
