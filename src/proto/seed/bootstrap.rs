@@ -3,9 +3,9 @@
 //! A seed with an empty disk may be new, or it may have lost its disk. In the second case it first
 //! has to recover every change that was ever granted. Each granted change is on the disks of a
 //! quorum, and this seed may have been part of that quorum. So it reads the registries of n-Q+1
-//! other seeds, for n seeds and a quorum of Q. At least one of them has the change. Only
-//! seeds that never lost a disk count. If there are fewer of these, it has to reach all other
-//! seeds, and read the registry of each one that votes.
+//! other seeds, for n seeds and a quorum of Q. At least one of them has the change. Only seeds with
+//! `Standing::Voting` count. If there are too few of them, this seed has to reach all other seeds,
+//! and read the registry of each one that votes.
 //!
 //! In a new network all disks are empty. Then a quorum of seeds founds the network in two steps:
 //! each seed first writes to disk that it takes part, and votes only after a quorum has done so.
@@ -34,15 +34,16 @@ const FOUNDING_PATIENCE: Duration = Duration::from_millis(1_500);
 /// Time for which an empty seed waits for the others after `--force-new-network`. It is long,
 /// because one of the other seeds has the registry.
 const HOLDER_PATIENCE: Duration = Duration::from_secs(600);
-/// Maximum age of a network that a seed gives up for a forced one.
+/// Maximum age of a network that a seed will abandon in favour of a forced network.
 const YOUNG: Duration = Duration::from_secs(86_400);
-/// Number of marks for each microsecond. A mark identifies one seed's part in a founding: the time
-/// in microseconds times this, plus the seed's place in its list.
+/// Multiplier for founder marks. Each founding seed makes a unique mark:
+/// `microseconds * PLACES + its index in the seed list`.
 const PLACES: u64 = 64;
-/// Time after which a seed whose disk is intact votes without a comparison. Its own records are
-/// enough. The comparison only avoids votes on changes that other seeds have already committed.
+/// How long a seed with an intact disk waits to compare registries before it votes anyway. Its own
+/// records are enough. The comparison only avoids votes on changes that other seeds have already
+/// committed.
 const COMPARE_PATIENCE: Duration = Duration::from_millis(500);
-/// Maximum number of marks: those of one founding, and of others that were merged into it.
+/// Maximum number of founder marks, including those of networks that were merged into this one.
 pub(super) const MAX_FOUNDERS: usize = 1_024;
 /// Maximum number of merges with other foundings in one run of this seed. Each may cost a copy of
 /// the registry on disk, and a lying seed can report any number of foundings.
@@ -61,19 +62,19 @@ enum BootstrapTimer {
 enum BootstrapStep {
     Wait,
     Vote,
-    /// Write this better standing to disk.
+    /// Persist this higher standing.
     Advance(Standing),
 }
 
-/// The way of this seed from an empty or intact disk to its first vote.
+/// Tracks a seed's progress from startup to its first vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Bootstrap {
-    /// The standing that is on disk, or the better one that is being written.
+    /// The standing that is on disk, or the higher one that is being written.
     next_standing: Standing,
     /// Marks of the seeds that founded this registry.
     founders: BTreeSet<u64>,
     timers: Timers<BootstrapTimer>,
-    /// Until then this seed founds a network only if it reaches all other seeds.
+    /// Before this time, this seed founds a network only if it reaches all other seeds.
     needs_all_until: Time,
     merges: usize,
 }
@@ -108,8 +109,8 @@ impl Bootstrap {
         if cx.voting.standing == Standing::Voting {
             self.timers.set(BootstrapTimer::Vote, cx.turn.now + COMPARE_PATIENCE);
         } else if cx.electorate.is_signing() {
-            // An unreachable seed may hold members whose votes no other seed can check any more.
-            // Once a new network is founded, its records would be refused.
+            // Wait for all seeds first. An unreachable seed may hold records signed with keys that
+            // the others have lost. A newly founded network would refuse those records.
             self.need_all(cx.turn.now + FOUNDING_PATIENCE);
         }
     }
@@ -202,7 +203,7 @@ impl Bootstrap {
         }
     }
 
-    /// Writes a better standing to disk. It counts once it is durable.
+    /// Persists a higher standing, which takes effect once it is durable.
     pub fn write_standing(&mut self, cx: &mut SeedContext<'_>, standing: Standing) {
         let network = cx.electorate.network();
         if network.is_assumed() && cx.electorate.is_listed() {
@@ -214,14 +215,14 @@ impl Bootstrap {
         let mut marks: BTreeSet<u64> = BTreeSet::new();
         if standing == Standing::Founding {
             // Marks are unique: no seed starts twice in one microsecond, and each has its own
-            // place.
+            // index.
             let (at, place) = (cx.turn.wall().micros(), cx.electorate.place());
             marks.insert(at.saturating_mul(PLACES).saturating_add(u64::from(place)));
         }
         for other in cx.connections.standings() {
-            // A founding seed adopts only the marks of other founding seeds, because a seed that
-            // votes belongs to an earlier founding. A seed that begins to vote adopts the marks of
-            // all seeds. If one of them were founding another network, no seed would vote yet.
+            // While founding, adopt marks only from other founding seeds, since a voting seed
+            // belongs to an earlier founding. When starting to vote, adopt all marks. That is safe:
+            // if any seed were founding another network, no seed would be voting yet.
             if other.reported == Some(standing) || standing == Standing::Voting {
                 marks.extend(other.founders);
             }
@@ -306,13 +307,13 @@ impl Bootstrap {
         self.add_founders(cx, &theirs.iter().copied().collect());
     }
 
-    /// Whether this seed gives up its network for a forced one that another seed reports.
+    /// Whether this seed abandons its network for the forced network that `seed` reports.
     ///
     /// An operator forces a network at a seed whose disk is intact. The empty seeds may not reach
     /// that seed at first, and found another network. No seed has signed the forced list, so it
-    /// could be a forgery. This seed therefore gives up its network only if that is less than a day
-    /// old and has never changed its seeds. It must also have no member for which the other seed
-    /// has voted. A seed that does not vote yet always gives its network up.
+    /// could be a forgery. This seed therefore gives up its network only if the network is less
+    /// than a day old and has never changed its seeds. It must also have no member for which the
+    /// other seed has voted. A seed that does not vote yet always gives its network up.
     pub fn gives_way_to(
         &self,
         cx: &SeedContext<'_>,

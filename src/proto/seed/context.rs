@@ -29,10 +29,10 @@ use crate::proto::turn::SeedTurn;
 const MAX_STRANGER_LINES: u32 = 3_000;
 
 /// Maximum number of log lines in one minute about refused reports of deaths. Any peer may send any
-/// number of them.
+/// number of reports.
 const MAX_REPORT_LINES: u32 = 600;
 
-/// Identifies a change: proposals with equal keys propose the same one.
+/// Identifies a change: proposals with equal keys propose the same change.
 pub(in crate::proto) type ChangeKey = (ChangeKind, Addr, Incarnation, Option<Identity>);
 
 /// Returns the key of a change.
@@ -65,7 +65,7 @@ pub(in crate::proto) struct Accept {
 /// An accept, or the reason for a rejection.
 pub(in crate::proto) type Vote = Result<Accept, String>;
 
-/// Something that one part of a seed has found, and another one has to act on.
+/// An event that one part of a seed reports for another part to handle.
 #[derive(Clone, Debug)]
 pub(in crate::proto) enum SeedEvent {
     /// A change has to be put to the vote. `request` waits for the outcome.
@@ -86,9 +86,9 @@ pub(in crate::proto) enum SeedEvent {
     Persisted(PendingWrite),
     /// The registry has a new record. `ballot` waits for the acknowledgement.
     RecordStored { peer: Addr, record: Record, ballot: BallotId, decision: Option<Box<Decision>> },
-    /// Members have reported this death, or fewer reports may be enough now.
+    /// Recheck this suspected death: it has a new report, or may now need fewer reporters.
     DeathReported { peer: Addr, incarnation: Incarnation },
-    /// Members wait for a probe, which shows this seed whether they still run.
+    /// Liveness probes of members are queued.
     ProbesWaiting,
     /// This seed may vote from now on.
     VotingBegins,
@@ -98,13 +98,13 @@ pub(in crate::proto) enum SeedEvent {
     SeedCompared,
     /// Records of members that left or died long ago may be removed.
     RemovalDue,
-    /// Another seed list is in force, so open votes have to be given again.
+    /// The seed list has changed, so open ballots need new votes.
     ListChanged,
     /// The open changes are proposed again under the new list.
     VotesReopened,
     /// CONFIG has to be compared with the seed list in force.
     CheckConfig,
-    /// This seed gives up its own network for the forced one of another seed.
+    /// This seed abandons its network for the forced network of `holder`.
     GiveUpNetwork { holder: Addr, lists: Vec<SeedList> },
 }
 
@@ -120,17 +120,16 @@ pub(in crate::proto) struct SeedLog {
 /// Whether this seed votes. Only `Bootstrap` changes this.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::proto) struct Voting {
-    /// The standing that is on disk: how far the registry can be relied on to have all granted
-    /// changes.
+    /// The persisted standing: whether the registry is known to hold all granted changes.
     pub standing: Standing,
     pub may_vote: bool,
 }
 
-/// The keys of a log line.
+/// The key-value pairs of a log line.
 type Keys = Vec<(&'static str, String)>;
 
 /// The data that each part of the seed works with: the time, the queues of effects and events, and
-/// the layers below all parts.
+/// the shared state.
 pub(in crate::proto) struct SeedContext<'a> {
     pub turn: SeedTurn<'a>,
     pub events: &'a mut Vec<SeedEvent>,
@@ -176,8 +175,7 @@ impl SeedContext<'_> {
         conn
     }
 
-    // The log. A line that would repeat an earlier one within a minute is left out or becomes a
-    // detail.
+    // Logging. A line repeated within a minute is dropped or demoted to debug level.
 
     /// Whether a line about a peer may be logged. Lines about peers that are not members are
     /// limited, because such peers may send any number of requests.
@@ -193,8 +191,8 @@ impl SeedContext<'_> {
         self.turn.log(event.aside_unless(is_news));
     }
 
-    /// Logs an accept of this seed. These lines need no limit, because a stranger has to answer a
-    /// probe first.
+    /// Logs this seed's vote to accept. No rate limit is needed, because a non-member must answer a
+    /// probe to get such a vote.
     pub fn log_accept(&mut self, event: Event, kind: &'static str, peer: Addr, outcome: &str) {
         let is_news = self.log.repeats.should_log(self.turn.now, kind, peer, outcome);
         self.turn.log(event.aside_unless(is_news));
@@ -240,7 +238,7 @@ impl SeedContext<'_> {
     }
 
     /// Logs a change in the state of a seed. If the last line had the same `outcome`, this one is
-    /// logged as a detail.
+    /// logged at debug level.
     pub fn note_change(
         &mut self,
         severity: Severity,
@@ -266,7 +264,7 @@ impl SeedContext<'_> {
     }
 }
 
-/// A change that waits for the disk, with the data for the step that follows.
+/// A pending disk write, with the data needed to continue once it is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(in crate::proto) enum PendingWrite {
     /// A committed record. `ballot` waits for its acknowledgement.
@@ -281,18 +279,19 @@ pub(in crate::proto) enum PendingWrite {
     Lists(Vec<SeedList>),
     /// This seed's promise or accept of the next seed list, and the answer to send afterwards.
     Acceptor { state: Box<AcceptorState>, to: Addr, answer: Box<Reconfiguration> },
-    /// The time of the CONFIG that was read last.
+    /// The modification time of the CONFIG that was read last.
     Config(u64),
-    /// The removal of all data, because this process is no seed. With `stop` it ends afterwards.
+    /// Deletes all data, because this process is no longer a seed. With `stop` it then exits.
     Retire { stop: bool },
-    /// Writes nothing. Once the earlier batches are on disk, this seed has all records that a seed
-    /// of that standing had.
+    /// A barrier that writes nothing. Once it completes, every record received from `seed` is
+    /// durable. `standing` is that seed's standing.
     Compared { seed: Addr, standing: Standing },
-    /// Writes nothing. The records of another seed's round of removals are on disk with this batch.
+    /// A barrier that writes nothing. Once it completes, `seed`'s `Expire` round can be
+    /// acknowledged.
     Expired { seed: Addr, round: u64 },
     /// This seed's vote for the holder of a name, and the answer to send afterwards.
     Claim { claim: NamedClaim, to: Option<(Conn, Claims)> },
-    /// The removal of a free name. Tokens of forgotten names were at most `floor`.
+    /// Deletes an unheld claim. `floor` is the highest fencing token of all deleted claims.
     ForgetClaim { name: Arc<str>, floor: u64 },
     /// The removal of the record of a member that left or died long ago.
     Forget { peer: Addr, incarnation: Incarnation },
@@ -332,19 +331,19 @@ impl PendingWrite {
 
 /// The batches that wait for the disk, and which records a quorum has on disk.
 ///
-/// Some records may be on few disks: those that this seed has proposed, or was among the first to
-/// receive. Such a record is not settled. A request for it is granted only after another commit,
-/// once a quorum has acknowledged it. So the loss of a minority of disks undoes nothing that was
-/// ever granted.
+/// A record is *settled* once a quorum is known to have it on disk. One that this seed proposed, or
+/// was among the first to receive, may not be. A request for an unsettled record is granted only
+/// after the commit is repeated and acknowledged by a quorum. So the loss of a minority of disks
+/// undoes nothing that was ever granted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::proto) struct PendingWrites {
     batches: BTreeMap<u64, Vec<PendingWrite>>,
     last_batch: u64,
-    /// Whether this process started with records on disk. Any of them may be missing at a quorum.
+    /// Whether the records loaded at startup have yet to be confirmed by a quorum.
     has_recovered: bool,
     /// Peers whose records arrived since the start and are not settled.
     unsettled: BTreeSet<Addr>,
-    /// Seeds that had the same records as this one since its last change.
+    /// Seeds whose registry has matched the local registry since its last change.
     equal_seeds: BTreeSet<Addr>,
     /// Whether the disk still has data from an earlier time as a seed, which has to be removed.
     is_outdated: bool,
@@ -410,7 +409,7 @@ impl PendingWrites {
         self.unsettled.remove(peer);
     }
 
-    /// Forgets which seeds had the same records, because they may be missing in the new seed list.
+    /// Clears `equal_seeds`, because those seeds may not be in the new seed list.
     pub fn list_changed(&mut self) {
         self.equal_seeds.clear();
     }

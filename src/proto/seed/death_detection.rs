@@ -2,11 +2,10 @@
 //!
 //! There are three signs of a death:
 //! - Enough other members report it.
-//! - A member that was on disk when this seed started does not answer three probes. It may have died
-//!   while no seed ran.
-//! - A member has sent nothing for long, or has closed its connection, and does not answer a probe.
-//!   Neighbours usually find a death sooner. But some members have no neighbours left: those of a
-//!   crowd that joins and vanishes, or of many that die together.
+//! - A member that was on disk when this seed started does not answer three probes. It may have
+//!   died while no seed ran.
+//! - A member has long been silent, or has closed its connection, and does not answer a probe.
+//!   Neighbours usually detect a death sooner, but a mass failure can take them down as well.
 //!
 //! Each seed still votes by its own probe, so no member that answers is removed.
 
@@ -23,11 +22,10 @@ use crate::proto::registry::{Record, Registry, Status};
 use crate::proto::time::Time;
 use crate::proto::timers::Timers;
 
-/// Maximum number of open cases to which one member may add its report. So a member that reports
-/// all others does not fill the table.
+/// Maximum number of open death reports per reporter, so that one member cannot fill the table.
 const MAX_REPORTS: usize = 256;
-/// Maximum number of open cases. Reports that would open another one are dropped; the reporters
-/// send them again.
+/// Maximum number of open cases (reported deaths that await a decision). Reports that would open
+/// another one are dropped; the reporters send them again.
 const MAX_CASES: usize = 8_192;
 /// Time after its last report at which a case is closed without a decision.
 const CASE_LIFETIME: Duration = Duration::from_secs(60);
@@ -36,17 +34,16 @@ const CASE_LIFETIME: Duration = Duration::from_secs(60);
 /// With fewer, ten thousand members whose hosts are gone would take minutes, because each of their
 /// probes takes its whole timeout.
 const MAX_MEMBER_PROBES: usize = 512;
-/// Pause before members that did not answer are probed again. It is long enough for a process to
-/// start.
+/// Retry delay for unanswered probes. It is long enough for a process to start.
 const PROBE_AGAIN: Duration = Duration::from_secs(1);
-/// Number of unanswered probes after which the death of a recovered member is proposed.
+/// Number of unanswered probes after which the death of a member is proposed.
 const MAX_FAILURES: u32 = 3;
 
 /// Interval between two searches for silent members. It is long, because each search goes through
 /// all members.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(4);
-/// Time for which a member counts as present after its last message. A member requests news about
-/// every ten seconds, and one request may be lost.
+/// Time for which a member counts as present after its last message. A member polls for updates
+/// about every ten seconds, and one request may be lost.
 const PRESENT: Duration = Duration::from_secs(20);
 /// Minimum silence after which a member is probed. It is longer than its neighbours usually need to
 /// have a dead member voted out. If their suspect timeout is long, that timeout plus [`STAGGER`]
@@ -55,11 +52,10 @@ const ABSENCE: Duration = Duration::from_secs(25);
 /// Delay between one seed's probe of a silent member and that of the next seed. The seeds take a
 /// different order for each member. So usually one seed probes a member, and the work is shared.
 const STAGGER: Duration = Duration::from_secs(10);
-/// Delay between the end of a member's connection and the first seed's probe. Each further seed
-/// waits as long again. By then the neighbours have usually had a dead member voted out.
+/// Delay between the end of a member's connection and the first seed's probe. The second seed waits
+/// twice as long, and so on. By then the neighbours have usually had a dead member voted out.
 const AFTER_CLOSE: Duration = Duration::from_secs(1);
-/// Minimum interval between two searches among members that have closed their connections. Each
-/// search goes through all connections.
+/// Minimum interval between checks of disconnected members. Each check scans all connections.
 const GATHER: Duration = Duration::from_millis(250);
 
 /// One run of a peer.
@@ -104,7 +100,7 @@ impl Reports {
     }
 
     /// Number of reporters needed: two, or fewer if there are not that many other members. Members
-    /// that are reported dead themselves are not counted on.
+    /// that are reported dead themselves do not count as possible reporters.
     fn needed(&self, registry: &Registry, peer: &Addr) -> usize {
         let is_accused =
             |member: &Addr, incarnation| self.reporters.contains_key(&(*member, incarnation));
@@ -116,8 +112,8 @@ impl Reports {
             .max(1)
     }
 
-    /// Cases for which the latest report may have lowered the number of reporters needed. Only in a
-    /// network with few members can it do so.
+    /// Cases for which the latest report may have lowered the number of reporters needed. That
+    /// happens only when nearly all members are reported dead.
     fn affected(&self, registry: &Registry) -> impl Iterator<Item = Life> {
         let is_small = registry.size() <= self.reporters.len() + 2;
         self.reporters.keys().copied().filter(move |_| is_small)
@@ -221,7 +217,7 @@ impl Absences {
 
     /// Returns the silent members to probe now. `messages` are the times of the last messages of
     /// all connected members. A member is left out while a present neighbour reports a link with
-    /// it. It may be cut off from the seeds alone, and its neighbours will report its death.
+    /// it. It may only be cut off from the seeds, and if it is dead, that neighbour will report it.
     fn silent(
         &mut self,
         (now, suspect_timeout): (Time, Duration),
@@ -247,7 +243,7 @@ impl Absences {
             let last = present.0.get(peer).copied();
             let since = self.silent_since.entry(*peer).or_insert(last.unwrap_or(now));
             if now.since(*since) >= absence + STAGGER.saturating_mul(turn_of(peer, of)) {
-                // The member has answered, so its silence is counted from now.
+                // Restart the silence timer, so the member is not probed again in every search.
                 *since = now;
                 if !neighbours(peer).iter().any(is_present) {
                     due.push((*peer, record.incarnation));
@@ -285,7 +281,7 @@ impl Absences {
     }
 }
 
-/// The signs of deaths that this seed has.
+/// This seed's evidence of deaths: member reports, its own probes, and absences.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct DeathDetector {
     reports: Reports,
@@ -430,7 +426,8 @@ impl DeathDetector {
     }
 
     /// Closes the case of a death that was voted down. Only a new report opens another one. If this
-    /// seed has found the death itself and the vote failed for want of answers, it probes again.
+    /// seed has found the death itself and the vote failed because too few seeds answered, it
+    /// probes again.
     pub fn rejected(&mut self, cx: &SeedContext<'_>, decision: &Decision) {
         let Change { peer, incarnation, reporters, .. } = &decision.change;
         let (peer, incarnation) = (*peer, *incarnation);
@@ -508,7 +505,7 @@ impl DeathDetector {
         }
     }
 
-    /// Handles the result of a probe. Proposes the member's death if it was the last one.
+    /// Handles the result of a probe. Proposes the member's death once its retries are used up.
     pub fn probe_ended(&mut self, cx: &mut SeedContext<'_>, conn: Conn, result: &OpenResult) {
         let Some(suspect) = self.probes.under_way.remove(&conn) else { return };
         if *result == Err(OpenError::Local) {

@@ -11,7 +11,7 @@
 //! checked in the same way. So as long as the lying seeds are fewer than a quorum, an honest seed
 //! has voted for the record.
 //!
-//! Over plain links there are no identities. There a record counts if it names a quorum.
+//! Over plain links there are no identities. A record then counts if it lists a quorum of voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,12 +28,12 @@ use crate::proto::registry::{Record, Status, hash_addr};
 use crate::proto::seed_list::{SeedList, names_of};
 use crate::proto::signature::{Signature, Signer, Signing, Statement};
 
-/// Maximum number of records that wait for more seeds to vouch for them. A network has fewer
-/// members, unless it is very large and all its seeds have lost their identities.
+/// Maximum number of records that wait for more seeds to vouch for them. Only a very large network
+/// whose seeds all lost their identities could reach it.
 const MAX_UNPROVEN: usize = 1 << 17;
 
-/// Maximum number of identities remembered of one seed. A seed gets a new one only when it loses its
-/// disk. Records that still matter have newer signatures after a few losses.
+/// Maximum number of identities remembered per seed. A seed gets a new one only when it loses its
+/// disk. After several such losses, the records that still matter carry newer signatures.
 const MAX_IDENTITIES: usize = 4;
 
 /// The part of a record that its voters sign.
@@ -44,21 +44,21 @@ pub(in crate::proto) type Transition = (Addr, Incarnation, Status, Option<Identi
 pub(in crate::proto) enum Proof {
     /// A quorum vouches for the record.
     Proven,
-    /// The record names a quorum of voters, and too few of them can be checked so far.
+    /// The record lists a quorum of voters, but too few of their votes can be verified so far.
     Unproven,
-    /// The record names no quorum, or its sender is no seed.
+    /// The record does not list a quorum of voters, or its sender is not a seed.
     Invalid,
 }
 
-/// The seed lists that a seed accepts because of its CONFIG, without enough signatures.
+/// Which seed lists are accepted on the strength of CONFIG, even without enough signatures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::proto) enum ConfigTrust {
-    /// Each list that is near CONFIG. This is for a seed that has only its CONFIG, or no registry
-    /// yet. It may have lost its disk, and then it never meets the removed seeds that have signed a
-    /// list.
+    /// Any list within one change of CONFIG (`SeedList::is_near`). For a seed that has only its
+    /// CONFIG, or no registry yet. After losing its disk, it cannot verify signatures of seeds that
+    /// have since been removed.
     Near,
-    /// The list of CONFIG, if that was written after the list in force. This is for a seed that
-    /// reaches no quorum.
+    /// Only the exact list in CONFIG, and only if the file is newer than the list in force. For a
+    /// seed that cannot reach a quorum.
     Same,
     None,
 }
@@ -117,7 +117,7 @@ impl Electorate {
         self.config.suspect_timeout
     }
 
-    /// Maximum number of members, in all and of one source.
+    /// Maximum number of members, in total and per source IP.
     pub fn max_members(&self) -> (usize, usize) {
         (self.config.max_members, self.config.max_members_per_source)
     }
@@ -142,7 +142,7 @@ impl Electorate {
         self.network().list()
     }
 
-    /// The seeds in force, in the order of their numbers.
+    /// The seeds in force, sorted by address.
     pub fn seeds(&self) -> &[Addr] {
         self.network().seeds()
     }
@@ -161,7 +161,7 @@ impl Electorate {
         self.is_seed(&self.config.me)
     }
 
-    /// This seed's place in the list in force; `u16::MAX` if it is not in it.
+    /// This seed's index in the list in force; `u16::MAX` if it is not in it.
     pub fn place(&self) -> u16 {
         self.list().place(&self.config.me).unwrap_or(u16::MAX)
     }
@@ -175,11 +175,11 @@ impl Electorate {
         }
     }
 
-    /// Number of other seeds whose registries a seed without its disk may leave unread.
+    /// How many other seeds' registries may be skipped when recovering from a lost disk.
     ///
     /// Every granted change is on disk at a quorum of this list or of the one before. The seed has
-    /// to read at least one member of that quorum. It assumes that it was in the quorum itself, and
-    /// that a removed seed was as well.
+    /// to read at least one member of that quorum. It assumes the worst case: the quorum included
+    /// its own lost disk and any removed seed.
     pub fn max_unread(&self) -> usize {
         let list = self.list();
         let before = self.network().list_of(list.number.saturating_sub(1)).unwrap_or(list);
@@ -200,7 +200,7 @@ impl Electorate {
         self.network().hello(Role::Seed, self.config.me, 0, purpose)
     }
 
-    /// Replaces the seed lists by one with the seeds of CONFIG.
+    /// Discards the history of seed lists, and starts again from the seeds in CONFIG.
     pub fn assume(&mut self, seeds: &[Addr]) {
         self.config.network.assume(seeds.iter().copied());
     }
@@ -211,7 +211,7 @@ impl Electorate {
     }
 
     /// Returns the list that `--force-new-network` puts in force after `last`, the last list on
-    /// disk. There is none if that list is in force already.
+    /// disk. None if the option is off, or `last` already has the configured seeds.
     pub fn forced(&self, last: Option<&SeedList>) -> Option<SeedList> {
         let configured = self.configured();
         let last = last.filter(|last| last.seeds != configured.seeds)?;
@@ -234,11 +234,11 @@ impl Electorate {
         SeedList { number, since: now, before, seeds, names, identities, accepts }
     }
 
-    /// Returns those of the lists from `sender` that this seed accepts as having been in force.
+    /// Filters the lists from `sender` down to those that this seed accepts as genuine.
     ///
-    /// Over plain links it accepts all of them. Over encrypted links a quorum of the list before
-    /// has to have signed a list. `trust` says which lists it accepts without that, because an
-    /// operator has written them into CONFIG. The identities in such a list stay unproven.
+    /// Over plain links all are accepted. Over encrypted links each list needs signatures from a
+    /// quorum of the previous list. `trust` waives that for lists that match the operator's CONFIG.
+    /// The identities in those lists stay unverified.
     pub fn accepted_lists(
         &self,
         (sender, received): (&Addr, Vec<SeedList>),
@@ -295,8 +295,8 @@ impl Electorate {
 
     // Identities and signatures.
 
-    /// Makes this seed sign its votes. `known` are the identities of the other seeds as far as this
-    /// seed has them.
+    /// Makes this seed sign its votes. `known` holds the other seeds' identities that are known so
+    /// far.
     pub fn sign_with(
         &mut self,
         signer: Arc<dyn Signer>,
@@ -343,7 +343,7 @@ impl Electorate {
         identities.take(count).any(|identity| signer.has_signed(identity, statement, signature))
     }
 
-    /// Returns this seed's signature under a seed list; none over plain links.
+    /// Returns this seed's signature of a seed list; none over plain links.
     pub fn sign_list(&self, list: &SeedList) -> Option<Signature> {
         Some(self.signing.as_ref()?.sign(&list.statement(&self.network().name)))
     }
@@ -359,9 +359,9 @@ impl Electorate {
             || signature.is_some_and(|signature| self.has_signed(seed, 1, &statement(), signature))
     }
 
-    /// How many seeds of the list before have signed a list. `named` are identities from other
-    /// lists. They count only for seeds with which this one has never connected, because the
-    /// signers of a list have not checked them.
+    /// Counts the valid signatures on `list` by seeds of `before`. `named` holds identities taken
+    /// from other lists. A list's signers may not have verified those, so they apply only to seeds
+    /// whose identity this seed has not learned directly.
     fn signatures(
         &self,
         (before, list): (&SeedList, &SeedList),
@@ -378,7 +378,7 @@ impl Electorate {
         signed.count()
     }
 
-    /// Returns this seed's signature under its accept of a change; none over plain links.
+    /// Signs this seed's vote to accept `change`. None over plain links.
     pub fn sign_accept(&self, change: &Change) -> Option<Signature> {
         let of = (self.network().name.as_str(), self.list());
         Some(self.signing.as_ref()?.sign(&accept_statement(of, transition(change))))
@@ -406,8 +406,7 @@ impl Electorate {
         }
     }
 
-    /// Whether another seed has sent a record of the member to which `change` refers, and too few of
-    /// its votes can be checked.
+    /// Whether the member in `change` has an alive record that still waits in `unproven`.
     pub fn has_unproven(&self, change: &Change) -> bool {
         let record = (change.peer, change.incarnation, Status::Alive, change.identity);
         self.unproven.contains_key(&record)
@@ -422,14 +421,14 @@ impl Electorate {
     }
 
     /// The number of seeds in the list under which a record was voted on. If that list is no longer
-    /// remembered, it is the least number that the places of the voters allow.
+    /// remembered, returns a lower bound: the highest voter index plus one.
     pub fn seeds_at_vote(&self, record: &Record) -> usize {
         let last_voter = record.voters.last().map_or(0, |place| usize::from(*place) + 1);
         self.network().list_of(record.list).map_or(last_voter, |list| list.seeds.len())
     }
 
-    /// Checks the votes for a record that a seed has sent. `quorum` is that of the list in force,
-    /// and `enough` the number of seeds that have to vouch for the record.
+    /// Checks the votes for a record that a seed has sent. `quorum` is the quorum of the list in
+    /// force, and `enough` the number of seeds that have to vouch for the record.
     pub fn check_record(
         &mut self,
         sender: &Addr,
@@ -484,8 +483,8 @@ impl Electorate {
         let statement = accept_statement((&self.network().name, list), transition);
         let voters = record.voters.iter().filter_map(|place| list.seeds.get(usize::from(*place)));
         let mut signed: Vec<(&Addr, &Signature)> = voters.zip(&record.signatures).collect();
-        // Most of the work for a record is the check of its signatures. So this seed checks only as
-        // many as it needs. It begins with its own signature, which is the cheapest to check.
+        // Signature checks dominate the cost, so stop at `enough`. Check this seed's own signature
+        // first, because that is cheapest.
         let own = self.signing.as_ref().map(|signer| signer.identity());
         signed.sort_by_key(|(voter, _)| self.met_identity(voter) != own);
         for (voter, signature) in signed {
@@ -709,7 +708,8 @@ mod tests {
         assert_eq!(proof, Proof::Proven, "plain links");
     }
 
-    /// Two votes are a quorum of the three seeds that there were then. They are none of today's five.
+    /// Two votes were a quorum of the three seeds at the time, but are not a quorum of today's
+    /// five.
     #[test]
     fn votes_under_a_forgotten_list_are_not_counted_by_todays() {
         let electorate = plain();

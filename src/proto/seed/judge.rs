@@ -27,7 +27,7 @@ use crate::proto::registry::{MAX_AHEAD_MILLIS, Record, Registry, Status};
 use crate::proto::time::{Time, offset_words};
 use crate::proto::timers::Timers;
 
-/// Maximum number of reported deaths that wait for a probe; further ones are rejected at once. They
+/// Maximum number of reported deaths awaiting a probe. Further ones are rejected immediately. They
 /// do not share a limit with joins, because only members report deaths and any process may join.
 const MAX_DEATHS: usize = 4_096;
 /// Maximum number of proposals that wait until this seed may vote; further ones are rejected at
@@ -37,39 +37,38 @@ const MAX_HELD: usize = 8_192;
 /// within a second.
 const HOLD: Duration = Duration::from_millis(500);
 
-/// Minimum number of members reported dead within one suspect timeout that make a wave. They also
-/// have to be more than a third of all members. Otherwise two crashes in a small network would
-/// count as a wave.
+/// Minimum size of a *wave*: many members reported dead within one suspect timeout. In a wave, each
+/// death needs two failed probes. A wave must also cover more than a third of all members.
+/// Otherwise two crashes in a small network would count as a wave.
 const WAVE: usize = 3;
-/// Number of times in each suspect timeout that reports older than one timeout are removed from the
-/// count.
+/// How many times per suspect timeout expired reports are swept from the wave count.
 const WAVE_SWEEPS: u32 = 32;
 /// Pause between the two probes of a member in a wave, if the first got no answer at all. A short
 /// fault of this seed's own network is over by then. A refused connection shows that the network
 /// works, so then the second probe follows at once.
 pub(super) const WAVE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Time for which an accept is repeated without another probe. Several seeds may propose the same
-/// change at the same time, and each of them needs this vote.
+/// How long a vote to accept is cached and reused without another probe. Several seeds may propose
+/// the same change at the same time, and each of them needs this vote.
 const ACCEPT_LASTS: Duration = Duration::from_secs(1);
 
 /// Maximum number of simultaneous probes for joins and leaves: each takes a descriptor.
 const MAX_PROBES: usize = 1_024;
 /// Maximum number of joins and leaves that wait for a probe; further ones are rejected at once.
 const MAX_WAITING: usize = 8_192;
-/// Time after which a probe may be ended to make room for a waiting one. A running peer answers
+/// Age at which a probe may be aborted to make room for a waiting one. A running peer answers
 /// within a few milliseconds, or a few hundred across the world.
 const PROBE_GIVES_WAY: Duration = Duration::from_millis(250);
 /// Maximum time for which a change waits for its probe. After that it is rejected, because its
 /// ballot is over.
 const MAX_PROBE_DELAY: Duration = Duration::from_secs(1);
 
-/// Shares out the probes for joins and leaves.
+/// A fair scheduler for the probes of joins and leaves.
 ///
 /// Any process may request to be registered at any address. If no process answers there, the probe
 /// takes its whole timeout. Peers that answer quickly must still get a probe in time. So changes
-/// wait in one queue for each IP, and the queues take turns. While a change waits, the oldest probe
-/// is ended early.
+/// wait in one queue for each IP, and the queues are served round-robin. When all slots are busy,
+/// the oldest probe is aborted to make room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct ProbePlaces {
     /// Start of each probe. Connection numbers rise, so the first one is the oldest.
@@ -134,7 +133,7 @@ impl ProbePlaces {
         Some(if is_late { NextProbe::TooLate(key) } else { NextProbe::Begin(key) })
     }
 
-    /// Takes the oldest change of the IP that comes after the last one served.
+    /// Takes the oldest change of the next IP in round-robin order.
     fn take_waiting(&mut self) -> Option<(Time, ChangeKey)> {
         let after = self.last.map_or(Unbounded, Excluded);
         let next = self.waiting.range((after, Unbounded)).next();
@@ -155,7 +154,7 @@ impl ProbePlaces {
 struct OpenVote {
     change: Change,
     ballots: BTreeSet<BallotId>,
-    /// Whether the next probe decides. It does in a wave, once the first probe has got no answer.
+    /// Whether this is the second, deciding probe in a wave.
     is_second_probe: bool,
 }
 
@@ -222,7 +221,7 @@ impl Judge {
     }
 
     /// Whether there is room to judge a death that a seed has found itself. Such deaths get half of
-    /// the places. The other half is kept for deaths that members report.
+    /// `MAX_DEATHS`. The other half is kept for deaths that members report.
     pub fn has_room_for_own(&self) -> bool {
         self.open_deaths < MAX_DEATHS / 2
     }
@@ -446,8 +445,8 @@ impl Judge {
         if accused < WAVE || accused * 3 <= members {
             return false;
         }
-        // The share refers to all members before the wave, including those already removed.
-        // Counting these is slow, so it is done only if they could change the result.
+        // The one-third threshold includes members that the wave already removed. Counting them is
+        // slow, so it is done only if they could change the result.
         let gone = || self.accused.keys().filter(|peer| registry.alive(peer).is_none()).count();
         accused * 2 > members || accused * 3 > members + gone()
     }
@@ -564,7 +563,8 @@ fn judge_death(answer: Option<&Welcome>, result: &OpenResult) -> Result<&'static
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Objection {
     // The state of this seed.
-    /// This seed may not vote yet. It receives reports of `reachable` of the `others`.
+    /// This seed may not vote yet. Only `reachable` of the `others` seeds have reported their
+    /// standing.
     NoRegistry { reachable: usize, others: usize },
     /// Too many votes wait for a probe.
     TooManyProposals,
@@ -574,7 +574,7 @@ pub(super) enum Objection {
     SeedAddress,
     /// The address is a host name.
     HostName,
-    /// The change is a move, and the member is at no other address.
+    /// The change is a move, but the member has no newer address.
     NotMoved,
     /// The change is a death, and the member has come back at another address.
     Moved,
@@ -602,7 +602,7 @@ pub(super) enum Objection {
     SourceFull(IpAddr, usize),
 
     // The answer to the probe.
-    /// The process at that address refused this seed as a stranger, which proves nothing.
+    /// The probe was refused for a version, network or seed list mismatch, which proves nothing.
     RefusedProbe(Refused),
     /// This seed could not open a connection.
     CannotProbe,
@@ -725,7 +725,7 @@ impl Objection {
         };
         let same = record.filter(|record| record.incarnation == change.incarnation);
         let is_another = |record: &&Record| match change.kind {
-            // The peer may have registered over a plain link, and request it again over an
+            // The peer may have registered over a plain link, and now register again over an
             // encrypted one.
             ChangeKind::Join => !record.can_be(change.identity),
             ChangeKind::Leave | ChangeKind::Dead => record.identity != change.identity,
@@ -743,8 +743,8 @@ impl Objection {
             // This seed cannot check the votes for the member, and so has no record of it. The probe
             // shows whether it is dead. Without this vote the others could never remove it.
             (ChangeKind::Dead, None) if electorate.has_unproven(change) => too_few(evidence),
-            // Another seed may run on an old copy of its disk, in which the member is alive. Only
-            // the votes show that seed that the member is dead.
+            // Another seed may run on an old copy of its disk, in which the member is alive. That
+            // seed can learn of the death only through a new vote.
             (ChangeKind::Dead, None)
                 if registry.last_dropped(now, &change.peer) == change.incarnation =>
             {

@@ -82,9 +82,10 @@ use super::time::{Time, offset_words};
 use super::topology::Topology;
 use super::turn::SeedTurn;
 
-/// Minimum delay of a timer that shows that the process was asleep.
+/// A timer that fires this late means that the process was suspended.
 const OVERSLEPT: Duration = Duration::from_secs(1);
-/// Minimum correction of the wall clock, in milliseconds, that is sent to all connected processes.
+/// Smallest wall-clock jump, in milliseconds, after which connected processes are sent the new
+/// time.
 const CORRECTION: u64 = 1_000;
 
 /// A seed.
@@ -162,8 +163,8 @@ impl SeedMachine {
         }
     }
 
-    /// Restores the seed's state from disk: its standing, the marks of the founding, and its
-    /// records. Restored records are not logged as transitions.
+    /// Restores the seed's state from disk: its standing, its founder marks, and its records.
+    /// Restored records are not logged as transitions.
     #[must_use]
     pub fn recovered(
         mut self,
@@ -199,16 +200,16 @@ impl SeedMachine {
         self
     }
 
-    /// Restores the seed's votes on names from disk. They are called before
-    /// [`SeedMachine::with_lists`], which drops them if this process is no seed any more.
+    /// Restores the seed's votes on claims from disk. Call this before [`SeedMachine::with_lists`],
+    /// which drops the votes if this process is no longer a seed.
     #[must_use]
     pub fn with_claims(mut self, claims: impl IntoIterator<Item = NamedClaim>) -> Self {
         self.parts.claims.recover(claims);
         self
     }
 
-    /// Makes the seed sign its votes, and check those of others. `known` are identities of other
-    /// seeds from before they connect.
+    /// Makes the seed sign its votes, and check those of others. `known` holds seed identities that
+    /// are known in advance.
     #[must_use]
     pub fn signing(
         mut self,
@@ -219,7 +220,7 @@ impl SeedMachine {
         self
     }
 
-    // Questions of operators.
+    // Queries for operators.
 
     /// Returns the registry.
     pub fn registry(&self) -> &Registry {
@@ -243,7 +244,7 @@ impl SeedMachine {
         self.parts.proposals.ballots().map(move |it| it.decision(Time::default(), me, false))
     }
 
-    /// Returns the time from which on the history of a member is complete.
+    /// Returns the time since which the history of a member is complete.
     pub fn remembers_since(&self, peer: &Addr) -> Time {
         self.parts.history.complete_since(peer)
     }
@@ -294,7 +295,7 @@ impl SeedMachine {
         self.parts.links.topology(&self.registry)
     }
 
-    /// Returns how far this seed's registry can be relied on.
+    /// Returns whether this seed is fresh, founding or voting.
     pub fn standing(&self) -> Standing {
         self.voting.standing
     }
@@ -449,7 +450,7 @@ impl SeedParts {
     /// connection only. Otherwise an impostor could make this seed flood the real one.
     fn seed_called(&mut self, cx: &mut SeedContext<'_>, conn: Conn, seed: Addr) {
         cx.connections.add_call(&mut cx.turn, conn, seed);
-        // That seed is running, so this seed dials it without waiting for the pause to end.
+        // That seed is evidently running, so dial it without waiting for the backoff.
         cx.connections.dial(&mut cx.turn, cx.electorate, seed);
         if let Some(table) = self.claims.table(cx.turn.now) {
             cx.turn.send(conn, table);
@@ -580,8 +581,7 @@ impl SeedParts {
         }
     }
 
-    /// Handles a message that came over a connection which this seed has opened to another one, or
-    /// to a candidate.
+    /// Handles a message from a seed or candidate, received on a connection that this seed opened.
     fn seed_message(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -647,9 +647,8 @@ impl SeedParts {
         Ok(())
     }
 
-    /// Handles the number of the seed list in force at another seed. If that list is outdated, the
-    /// seed is sent the later ones. If it was updated just now, the seed is sent the open
-    /// proposals, on which it has not voted.
+    /// Handles the seed list number that `seed` reports. If that seed is behind, sends it the newer
+    /// lists. If it has just caught up, resends the open proposals, which it has not voted on.
     fn list_number_received(&mut self, cx: &mut SeedContext<'_>, seed: &Addr, number: u64) {
         let before = cx.connections.set_list(seed, number);
         let ours = cx.electorate.network().told_number();
@@ -867,8 +866,8 @@ impl SeedParts {
         }
     }
 
-    /// Sends this seed's votes on names. They go before each comparison of registries, so a seed that
-    /// has compared its registry also has the votes.
+    /// Sends this seed's votes on claims. They go before each comparison of registries, so a seed
+    /// that has compared its registry also has the votes.
     fn send_claims(&self, cx: &mut SeedContext<'_>) {
         if let Some(table) = self.claims.table(cx.turn.now) {
             cx.broadcast(table);
@@ -903,8 +902,7 @@ impl SeedParts {
     }
 }
 
-/// Handles all events, until none is left. Events that result from an event are handled before
-/// those queued behind it.
+/// Drains the event queue depth-first: any events that a handler reports run before the next one.
 fn handle_events(parts: &mut SeedParts, cx: &mut SeedContext<'_>) {
     cx.events.reverse();
     while let Some(event) = cx.events.pop() {

@@ -1,9 +1,9 @@
 //! Agreement on the next seed list by Paxos (Lamport, "Paxos Made Simple", 2001).
 //!
-//! The seeds of each list decide once which list comes next. A proposer first has a quorum promise
-//! to accept nothing of an earlier round. If one of them has already accepted a list, the proposer
-//! proposes the seeds of that list. Then it requests all seeds to accept. The list is in force once
-//! a quorum of the old list and a quorum of the new one have it on disk.
+//! The seeds of each list decide once which list comes next. A proposer first collects promises
+//! from a quorum to accept nothing from an earlier round. If any of those seeds has already
+//! accepted a list, the proposer adopts that list's seeds. Then it requests all seeds to accept.
+//! The list is in force once a quorum of the old list and a quorum of the new one have it on disk.
 //!
 //! Each promise is on disk before it is sent.
 
@@ -20,13 +20,12 @@ use crate::proto::seed_list::SeedList;
 use crate::proto::signature::Signature;
 use crate::proto::time::Time;
 
-/// Time after which a request is repeated to seeds that have not answered. An answer takes a round
+/// Retransmission interval for requests to seeds that have not answered. An answer takes a round
 /// trip and a write to disk.
 const REPEAT: Duration = Duration::from_millis(200);
-/// Time after which an attempt is given up, and begins again in a later round.
+/// Timeout of an attempt, after which the proposer retries with a later round.
 const ATTEMPT_PATIENCE: Duration = Duration::from_secs(2);
-/// Minimum and maximum pause before another attempt. The pauses are random, so that two proposers
-/// do not hinder each other for long.
+/// Range of the random backoff between attempts, which keeps two proposers from livelocking.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
 
 /// A request to all seeds, and the seeds that have answered it.
@@ -40,8 +39,8 @@ struct Proposal {
     /// Whether the round is on this seed's disk. Only then is it sent. Otherwise the seed could use
     /// the same number again after a crash (Lamport 2001, section 2.5).
     is_durable: bool,
-    /// The proposed list. If a quorum may have accepted another list already, this has the seeds of
-    /// that one.
+    /// The proposed list. If a quorum may have accepted another list already, that list's seeds are
+    /// used instead.
     list: SeedList,
     /// The seeds that have promised, each with the list that it had accepted before.
     promises: BTreeMap<Addr, Option<(Round, SeedList)>>,
@@ -104,13 +103,14 @@ impl Paxos {
         self.wake.take_if(|at| *at <= now).is_some()
     }
 
-    /// Sets the timer to a short pause from now, unless it fires sooner.
+    /// Schedules a retry after a short random backoff, unless the timer fires sooner.
     pub fn retry_soon(&mut self, now: Time) {
         let at = now + self.random.random_range(PAUSE.0..PAUSE.1);
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// Sets the timer so late that another proposer can finish its attempt.
+    /// Schedules a retry late enough for another proposer to finish, unless the timer is already
+    /// set.
     pub fn retry_late(&mut self, now: Time) {
         let pause = ATTEMPT_PATIENCE + self.random.random_range(PAUSE.0..PAUSE.1);
         self.wake.get_or_insert(now + pause);
@@ -118,7 +118,7 @@ impl Paxos {
 
     // The acceptor's side.
 
-    /// Promises a round for the list with this number. Returns the state to write down before the
+    /// Promises a round for the list with this number. Returns the state to persist before the
     /// promise is sent, or the later round that was promised already.
     pub fn promise(&mut self, list: u64, round: Round) -> Result<AcceptorState, Round> {
         self.latest = self.latest.max(round.number);
@@ -150,8 +150,7 @@ impl Paxos {
 
     /// Begins an attempt. Returns the request for all seeds; this seed handles it first.
     pub fn propose(&mut self, now: Time, wall: Time, me: Addr, list: SeedList) -> Reconfiguration {
-        // A seed that has lost its disk no longer has its last round. The clock gives it a later
-        // one.
+        // Base the round on the clock, so it increases even if this seed lost its disk.
         self.latest = (self.latest + 1).max(wall.micros());
         let round = Round { number: self.latest, by: me };
         let number = list.number;
@@ -190,8 +189,8 @@ impl Paxos {
         })
     }
 
-    /// Adds a promise. With a quorum of the list in force, returns the next request. `renew` makes
-    /// a new list with the seeds of one that a quorum may have accepted.
+    /// Adds a promise. With a quorum of the list in force, returns the next request. `renew` builds
+    /// a fresh list from the seeds of a previously accepted list.
     pub fn promised(
         &mut self,
         by: Addr,
@@ -207,8 +206,9 @@ impl Paxos {
         if attempt.promises.len() < in_force.quorum() {
             return None;
         }
-        // Paxos only requires that the proposal has the same seeds. The time and the identities in
-        // the accepted list may be outdated, and then no seed would accept it again.
+        // Adopt only the seeds of the accepted list, since they are the value being agreed on. The
+        // time and the identities in the accepted list may be outdated, and then no seed would
+        // accept it again.
         let accepted = attempt.promises.values().flatten().max_by_key(|(round, _)| *round);
         if let Some((_, list)) = accepted
             && list.seeds != attempt.list.seeds
@@ -219,8 +219,8 @@ impl Paxos {
         Some(Reconfiguration::Accept { round, list: attempt.list.clone() })
     }
 
-    /// Adds an accept. With a quorum of the list in force and one of the next list, returns the
-    /// next list with its signatures. `ignores_next_quorum` plants a defect for tests.
+    /// Adds an accept. Once both the current and the next list have a quorum, returns the next list
+    /// with its signatures. `ignores_next_quorum` plants a defect for tests.
     pub fn accepted(
         &mut self,
         by: Addr,

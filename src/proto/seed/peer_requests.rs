@@ -23,20 +23,21 @@ use crate::proto::message::{
 use crate::proto::registry::{Registry, Status};
 use crate::proto::time::Time;
 
-/// Pause between a change and its update, and between an update and the next death. Changes within
-/// the pause share one update. Otherwise a thousand peers that join or die at once would cost a
-/// million frames.
+/// Batching delay for updates to peers. For a death it counts from the previous update, so an
+/// isolated death is sent immediately. Without batching, a thousand peers that join or die at once
+/// would cost a million frames.
 const UPDATE_PAUSE: Duration = Duration::from_millis(20);
 /// Addition to [`UPDATE_PAUSE`] for each open connection. An update for a thousand peers takes some
 /// milliseconds, which has to stay a small part of the seed's time.
 const UPDATE_PAUSE_A_PEER: Duration = Duration::from_micros(300);
-/// Maximum of that pause. However many peers there are, a dead one must not stay a member for long.
+/// Cap on the batching delay for updates. However many peers there are, a dead one must not stay a
+/// member for long.
 const MAX_UPDATE_PAUSE: Duration = Duration::from_secs(5);
 /// Maximum number of records in the updates that are kept. Older updates are of no use, because an
 /// answer with more records would be as long as the member list.
 const MAX_KEPT_RECORDS: usize = 16_384;
-/// Number of missed records that are sent however often they are requested. A longer answer is
-/// limited like the list.
+/// Up to this many missed records are sent without a rate limit. Longer answers are limited like
+/// the full list (`may_send_list`).
 const FEW_RECORDS: usize = 256;
 
 /// An update of the registry.
@@ -98,7 +99,7 @@ impl SentUpdates {
 enum Known {
     /// Records with this digest.
     Digest([u8; 32]),
-    /// All updates up to this number, and records with this sum.
+    /// All updates up to this number, and records with this checksum.
     Updates(u64, u64),
 }
 
@@ -126,10 +127,9 @@ impl PeerRequests {
 
     /// Adds a change to the next update. `status` is the new one; `None` if the record was dropped.
     ///
-    /// A leave is sent at once, so that no peer searches for the member that has left. So is a
-    /// death, unless an update was sent a moment ago. Until the neighbours of the dead peer receive
-    /// it, each of them searches for that peer and reports it. Other changes wait for a short
-    /// pause.
+    /// A leave is sent immediately, so that no peer probes the departed member. So is a death,
+    /// unless an update was just sent, because the dead peer's neighbours keep probing and
+    /// reporting until they receive it. Other changes are batched.
     pub fn record_changed(
         &mut self,
         now: Time,
@@ -149,10 +149,9 @@ impl PeerRequests {
         self.update_at = Some(self.update_at.map_or(at, |before| before.min(at)));
     }
 
-    /// Sends an update to all connected peers, except those that wait to be registered. These get
-    /// the whole list later, and while a thousand peers register, updates for them would be most of
-    /// the traffic. `waiting` is called with whether the update has records, and returns the
-    /// connections of these peers.
+    /// Sends an update to all connected peers, except those that wait to be registered. They get
+    /// the full list later, and in a mass join their updates would be most of the traffic.
+    /// `waiting(has_records)` returns their connections.
     pub fn send_update(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -184,8 +183,8 @@ impl PeerRequests {
     /// is no such update, or if records were dropped since: not every version of the protocol can
     /// announce that in this answer.
     fn after_digest(&self, digest: [u8; 32], registry: &Registry) -> Option<Vec<Update>> {
-        // Until the next update, the digest changes with each record. Computing it for each of a
-        // thousand joining peers would take most of the time.
+        // Skip the digest while changes are pending. Each change invalidates its cache, and
+        // recomputing it for a thousand joining peers would dominate the seed's time.
         if self.changed.is_empty() && digest == registry.status_digest() {
             return Some(Vec::new());
         }
@@ -220,7 +219,8 @@ impl PeerRequests {
             return Ok(());
         }
         if !is_owner && !is_change {
-            // The peer may own the address by now, and this seed may lack that record.
+            // Not a protocol violation: the address may have a new owner whose record is missing
+            // here.
             deny(cx, request, Refused::WrongIdentity.words(), 0);
             return Ok(());
         }
@@ -307,8 +307,8 @@ impl PeerRequests {
                 updates.for_each(|update| cx.turn.send(conn, update));
                 cx.turn.send(conn, ToPeer::Unchanged { request });
             }
-            // After `Unchanged` the peer treats its records as those of this seed, and the
-            // following updates build on them.
+            // Send `Unchanged` first. It confirms the peer's records as the base for the updates
+            // that follow.
             Known::Digest(_) => {
                 cx.turn.send(conn, ToPeer::Unchanged { request });
                 updates.for_each(|update| cx.turn.send(conn, update));

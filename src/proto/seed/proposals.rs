@@ -5,7 +5,8 @@
 //! has the record on disk (docs/design/membership.md).
 //!
 //! A change needs accepts from a quorum of *all* seeds of the list in force, reachable or not. If
-//! unreachable seeds lowered the quorum, both halves of a cut network could decide on their own.
+//! unreachable seeds lowered the quorum, both halves of a partitioned network could decide on their
+//! own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,17 +28,17 @@ use crate::proto::seed_list::SeedList;
 use crate::proto::time::Time;
 use crate::proto::timers::Timers;
 
-/// Maximum number of open ballots; further requests are denied. Deaths have as much room again, so
-/// that joins, which any process may request, cannot keep them out.
+/// Maximum number of open ballots; further requests are denied. The limit is doubled for deaths, so
+/// that a flood of join requests cannot block them.
 const MAX_BALLOTS: usize = 8_192;
-/// Maximum number of requests of one connection that wait for ballots. A peer registers, perhaps
-/// once more in a later incarnation, and leaves.
+/// Maximum number of pending requests per connection. An honest peer needs few: a registration,
+/// perhaps another in a later incarnation, and a leave.
 const MAX_REQUESTS: usize = 4;
 /// Time for which a ballot stays open after the timeout of the voters' probes. A peer waits longer
-/// than that for its seed, so it receives the reason of a failure.
+/// than that for its seed, so it receives the reason for a failure.
 const VOTE_MARGIN: Duration = Duration::from_millis(400);
-/// Time that a ballot stays open while too few seeds for a quorum can be reached. Seeds that start
-/// together find each other in that time, and the peer is still answered within a second.
+/// Ballot timeout while no quorum of seeds is reachable. Seeds that start together find each other
+/// in that time, and the peer is still answered within a second.
 const NO_QUORUM_PATIENCE: Duration = Duration::from_millis(600);
 
 /// The open ballots by number, at most one for each change.
@@ -63,7 +64,7 @@ impl Proposals {
         self.deadlines.next()
     }
 
-    /// Rejects a ballot whose deadline is over.
+    /// Rejects a ballot whose deadline has passed.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
         if let Some((_, ballot)) = self.deadlines.due(cx.turn.now) {
             self.reject(cx, ballot);
@@ -79,7 +80,7 @@ impl Proposals {
         self.by_change.contains_key(key)
     }
 
-    /// Whether the maximum number of requests of a connection waits already.
+    /// Whether `conn` has reached `MAX_REQUESTS`.
     pub fn has_too_many_requests(&self, conn: Conn) -> bool {
         self.requests.get(&conn).is_some_and(|requests| *requests >= MAX_REQUESTS)
     }
@@ -395,9 +396,9 @@ impl Proposals {
         cx.broadcast(Council::Commit { ballot, peer: *peer, record, decision });
     }
 
-    // Another seed list.
+    // Seed list changes.
 
-    /// Proposes again all changes on which seeds still vote. Votes under the former seed list do
+    /// Restarts every ballot that is still collecting votes. Votes under the former seed list do
     /// not count any more.
     pub fn reopen(&mut self, cx: &mut SeedContext<'_>) {
         let is_voting =
@@ -448,7 +449,7 @@ fn log_proposal(cx: &mut SeedContext<'_>, change: &Change) {
     cx.log_step(event, kind, peer, &incarnation.to_string());
 }
 
-/// How far a ballot has come.
+/// The phase of a ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Stage {
     /// Seeds are voting.
@@ -476,7 +477,7 @@ pub struct Ballot {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VoteEffect {
     /// The vote decides nothing. Either more votes are needed, or this one does not count: it came
-    /// too late, was the second of its seed, or came from a process that is no seed.
+    /// too late, was a duplicate, or did not come from a seed.
     Undecided,
     /// This vote made the quorum.
     Accepted(Record),

@@ -30,14 +30,14 @@ use crate::proto::turn::SeedTurn;
 
 /// Maximum number of processes that wait to become seeds. They are added one at a time.
 const MAX_APPLICANTS: usize = 4;
-/// Maximum time by which a proposed list may lie in the future.
+/// How far in the future a proposed list's timestamp may be.
 const MAX_AHEAD: Duration = Duration::from_secs(86_400);
 /// Time without a quorum after which a seed logs a warning. Until then the other seeds may still be
 /// starting.
 const ALONE: Duration = Duration::from_secs(5);
 
-/// Flag in the stored time of a CONFIG, in milliseconds. It marks the CONFIG with which this seed
-/// was removed from the list. If the process is restarted with the same file, it does not apply to
+/// Flag bit in the stored modification time of CONFIG. It is set if this seed was removed from the
+/// list while using that file. If the process is restarted with the same file, it does not apply to
 /// become a seed again.
 const REMOVED: u64 = 1 << 63;
 
@@ -47,14 +47,13 @@ const CONFIG_LACKS: &str = "its own CONFIG does not say so; update it, and send 
 /// How the seeds in CONFIG differ from the list in force.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ConfigState {
-    /// The list in force.
+    /// CONFIG matches the list in force.
     InForce,
-    /// An earlier list, in a file that has not been changed since.
+    /// CONFIG holds an earlier list, and has not been edited since.
     Outdated,
-    /// A list with one seed more, one fewer, or one replaced. The value has the seeds of the next
-    /// list.
+    /// CONFIG adds, removes or replaces one seed. Carries the seeds of the next list to propose.
     Wants(Vec<Addr>),
-    /// A list with more than one change.
+    /// CONFIG differs by more than one change.
     TooFar,
 }
 
@@ -84,14 +83,14 @@ impl Config {
         self.was_removed = kept == Some(self.read.written | REMOVED);
     }
 
-    /// The value to keep on disk: the time of the file, and whether this seed was removed with it.
+    /// The value to persist: the file's modification time, plus the `REMOVED` flag if it applies.
     fn to_keep(&self) -> u64 {
         self.read.written | if self.was_removed { REMOVED } else { 0 }
     }
 
     /// Compares the file with the list in force. A file that has changed since the last comparison
     /// requests a change of the list. The request stays open until the list matches, because a
-    /// replacement takes two lists.
+    /// replacement takes two steps: add, then remove.
     fn state(&mut self, me: &Addr, network: &Network) -> ConfigState {
         let (list, seeds) = (network.list(), &self.read.seeds);
         let difference = list.difference(seeds);
@@ -102,8 +101,8 @@ impl Config {
         let is_newer = || !network.has_had(seeds) || list.since < self.read.written;
         let is_new = self.is_new.unwrap_or_else(is_newer);
         self.is_new = Some(is_new);
-        // If a process is in no list, an operator has started it to become an additional seed, even
-        // with an old file. That is not so for a removed seed that its machine has restarted.
+        // An unlisted process is assumed to be joining as a new seed, even if its file is old. The
+        // exception is a removed seed that was restarted automatically.
         let was_removed = self.was_removed && network.has_had(seeds);
         let is_additional = !list.contains(me) && difference.removed.is_empty() && !was_removed;
         if !is_new && !is_additional {
@@ -250,8 +249,8 @@ impl SeedListChanges {
         electorate.is_listed() || accepted.is_some_and(|list| list.contains(&electorate.me()))
     }
 
-    /// Ends this process as a seed. It keeps a copy of its data and removes the rest, because it
-    /// would miss every later change.
+    /// Retires this seed. It backs up its data and deletes the original, which would miss every
+    /// later change.
     fn retire(&self, cx: &mut SeedContext<'_>) {
         let list = cx.electorate.list();
         let mut keys =
@@ -283,15 +282,15 @@ impl SeedListChanges {
 
     /// Whether a process may connect as a seed although it is not in the list.
     ///
-    /// A seed with an outdated list may, and is sent the new ones. A process that wants to become a
-    /// seed may apply over plain links. Over encrypted links the CONFIG of the seeds has to name
-    /// it.
+    /// A seed with an outdated list is admitted, so that it can receive the newer lists. A process
+    /// that wants to become a seed may apply over plain links. Over encrypted links the CONFIG of
+    /// the seeds has to name it.
     pub fn admits(&mut self, cx: &mut SeedContext<'_>, hello: &Hello) -> bool {
         let network = cx.electorate.network();
         if hello.list != 0 && hello.list < network.told_number() {
             return true;
         }
-        // A removed seed has deleted its lists. The seeds in its CONFIG are one of them.
+        // A removed seed has deleted its lists. Recognise it by a CONFIG that matches a past list.
         let was_seed =
             hello.list == 0 && hello.config != network.seeds() && network.has_had(&hello.config);
         // If both processes have only their CONFIG, neither can send the other a list.
@@ -462,8 +461,7 @@ impl SeedListChanges {
             self.check_config(cx);
             return;
         }
-        // A list on which the seeds may have agreed already comes before any change that CONFIG
-        // requests.
+        // Finish an already accepted list first, since it may have been chosen. CONFIG comes next.
         let accepted = self.paxos.accepted_list().filter(|list| list.follows(network.list()));
         let seeds = match (accepted, state) {
             (Some(accepted), _) => accepted.seeds.clone(),
@@ -636,7 +634,7 @@ impl SeedListChanges {
     ) {
         let is_signed = |list| cx.electorate.has_signed_list(&seed, (list, accept.1.as_ref()));
         if !self.paxos.proposed_list().is_none_or(is_signed) {
-            return; // other seeds would not believe it
+            return; // other seeds could not verify this accept
         }
         let ignores_next_quorum = cx.electorate.flaw() == Flaw::OldQuorumAlone;
         let list = self.paxos.accepted(seed, accept, cx.electorate.list(), ignores_next_quorum);
@@ -683,8 +681,8 @@ impl SeedListChanges {
             }
         }
         let absent = added.iter().find(|seed| **seed != me && !cx.connections.is_voting(seed))?;
-        // This seed has to reach the new one, too. A new seed that the others cannot reach would
-        // only make a quorum harder to reach.
+        // Connect to the new seed before accepting it. An unreachable seed would only make a quorum
+        // harder to form.
         if self.applies(*absent) {
             self.connect(cx);
         }
@@ -692,9 +690,8 @@ impl SeedListChanges {
     }
 }
 
-/// The greatest round number that a correct clock can lead to. Rounds follow the clock. Without
-/// this limit a single seed could use the greatest number of all, and no later change would be
-/// possible.
+/// The highest plausible round number, given that rounds are clock times. Without this limit, one
+/// seed could use `u64::MAX` and block all later changes.
 fn greatest_round(turn: &SeedTurn<'_>) -> u64 {
     turn.wall().millis().saturating_add(MAX_AHEAD_MILLIS).saturating_mul(1_000)
 }
@@ -705,7 +702,7 @@ fn is_alone(cx: &SeedContext<'_>) -> bool {
 }
 
 /// Logs why the next list is not in force yet. If a seed's CONFIG lacks the change, an operator has
-/// to update it. All other reasons pass by themselves.
+/// to update it. All other reasons resolve on their own.
 fn note_delay(cx: &mut SeedContext<'_>, next: &SeedList, by: Addr, reason: &str) {
     let keys = vec![
         ("number", next.number.to_string()),

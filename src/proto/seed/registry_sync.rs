@@ -13,9 +13,9 @@
 //! comparison. The last frame of records has `done`. It confirms that the sender has now sent all
 //! records that it had when the walk began.
 //!
-//! Records of members that left or died long ago are removed in rounds. If one seed still had such
-//! a member alive, it could bring the member back. So a record is removed only after *all* seeds
-//! have it on disk. A seed that is down prevents every removal.
+//! Records of members that left or died long ago are removed in rounds. If one seed still listed
+//! such a member as alive, it could bring the member back. So a record is removed only after *all*
+//! seeds have it on disk. A seed that is down prevents every removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -68,7 +68,7 @@ struct Leaf {
 /// into one of 64 × 64 leaves. Equal registries have equal trees, whatever the order of their
 /// changes.
 ///
-/// Fingerprints are computed on demand, and kept until a record below them changes.
+/// Fingerprints are computed on demand, and cached until a record below them changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct HashTree {
     leaves: BTreeMap<u16, Leaf>,
@@ -186,7 +186,7 @@ impl HashTree {
     ///
     /// # Errors
     ///
-    /// If `theirs` are not the branches of a tree.
+    /// If `theirs` does not have exactly `FAN` branches.
     fn compare_branches(
         &mut self,
         registry: &Registry,
@@ -202,11 +202,11 @@ impl HashTree {
     }
 
     /// Returns the fingerprints of all records in the leaves that differ from those of another
-    /// seed. They are in frames, each with whether more follow.
+    /// seed. They are split into frames, each with a "more follow" flag.
     ///
     /// # Errors
     ///
-    /// If `theirs` are not leaves of a tree.
+    /// If `theirs` has too many branches, an invalid branch number, or a wrong number of leaves.
     fn compare_leaves(
         &mut self,
         registry: &Registry,
@@ -280,7 +280,7 @@ struct Removal {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct RegistrySync {
     tree: IgnoredInEq<HashTree>,
-    /// The records that each seed reported last, and those of this seed.
+    /// The latest record count and root hash of each seed, including this one.
     held: IgnoredInEq<BTreeMap<Addr, Held>>,
     removal: Option<Removal>,
     last_round: u64,
@@ -293,7 +293,7 @@ impl RegistrySync {
         self.tree.record_changed(registry, peer);
     }
 
-    /// The records that a seed reported last.
+    /// The record count and root hash that a seed last reported.
     pub fn held_by(&self, seed: &Addr) -> Option<Held> {
         self.held.get(seed).copied()
     }
@@ -304,13 +304,13 @@ impl RegistrySync {
 
     // Comparisons.
 
-    /// Returns the first message of a comparison with the founding marks of the registry. It is
-    /// sent over a new connection, and after a change of this seed's standing.
+    /// Builds a `Compare` message that includes the founder marks. It is sent over a new
+    /// connection, and after a change of this seed's standing.
     pub fn first_comparison(&mut self, cx: &SeedContext<'_>, bootstrap: &Bootstrap) -> Council {
         self.comparison(cx, bootstrap.founders())
     }
 
-    /// Returns the first message of a comparison without the founding marks.
+    /// Builds a periodic `Compare` message. It omits the founder marks once this seed votes.
     pub fn next_comparison(&mut self, cx: &SeedContext<'_>, bootstrap: &Bootstrap) -> Council {
         match cx.voting.standing {
             Standing::Voting => self.comparison(cx, Vec::new()),
@@ -364,7 +364,7 @@ impl RegistrySync {
     ///
     /// # Errors
     ///
-    /// If these are not the branches of a tree.
+    /// If there are not exactly `FAN` branches.
     pub fn branches_received(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -381,7 +381,7 @@ impl RegistrySync {
     ///
     /// # Errors
     ///
-    /// If these are not leaves of a tree.
+    /// If `leaves` does not fit the shape of the hash tree.
     pub fn leaves_received(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -418,7 +418,7 @@ impl RegistrySync {
         // Records that are on this disk already need no write.
         records.retain(|(peer, record)| cx.registry.get(peer) != Some(record));
         let (records, is_all) = proven(cx, seed, records);
-        // Records without a proof have not been stored. The next comparison brings them again.
+        // The comparison is incomplete if unproven records were skipped. The next one resends them.
         let compared = done.filter(|_| is_all);
         let mut writes: Vec<PendingWrite> = records.into_iter().map(PendingWrite::record).collect();
         writes.extend(compared.map(|standing| PendingWrite::Compared { seed, standing }));
@@ -486,8 +486,8 @@ impl RegistrySync {
         self.finish_removal(cx);
     }
 
-    /// Handles the records of another seed's round, and writes them to this seed's disk. They are
-    /// refused if any of them is alive or has no quorum.
+    /// Persists the records of another seed's removal round. They are refused if any of them is
+    /// alive or has no quorum.
     pub fn expire_received(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -586,8 +586,8 @@ fn vouchers_needed(cx: &SeedContext<'_>, quorum: usize) -> usize {
     }
 }
 
-/// Returns the records that are proven, and logs the others. The second value is false if further
-/// seeds may still prove some of the others.
+/// Returns the proven records, and logs the rest. The flag is false if any rejected record could
+/// still be proven by other seeds.
 fn proven(
     cx: &mut SeedContext<'_>,
     seed: Addr,
@@ -603,8 +603,8 @@ fn proven(
         {
             return false;
         }
-        // With two seeds, nobody else can vouch for what the other one says. That a member has ended
-        // of which this seed has never heard buries nobody, so the other seed's word is enough.
+        // With two seeds, no third seed can vouch for a record. Accepting the death or leave of a
+        // member unknown here removes no live member, so the other seed alone is enough.
         let ends_unknown = record.status != Status::Alive && cx.registry.get(peer).is_none();
         let others = cx.electorate.count().saturating_sub(1).max(1);
         let enough = if ends_unknown { enough.min(others) } else { enough };

@@ -1,4 +1,4 @@
-//! The connections of a seed, and the last reports of each other seed about itself.
+//! A seed's connections, and the state that each other seed last reported.
 //!
 //! Each seed dials every other one. So two seeds have two connections between them, and a message
 //! travels over the one that its *receiver* has opened. A seed accepts the messages of another seed
@@ -29,22 +29,22 @@ use crate::proto::turn::SeedTurn;
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 /// Silence after which a connection with a seed is replaced: the time of three comparisons.
 const SEED_SILENCE: Duration = Duration::from_secs(6);
-/// Silence after which a peer's connection is closed. A peer requests news every ten seconds, each
-/// time from another seed. With seven seeds each of them receives a request about once a minute.
+/// Idle timeout for a peer's connection. A peer polls each seed about every ten seconds, so this
+/// allows for many missed polls.
 const PEER_SILENCE: Duration = Duration::from_secs(180);
-/// First and longest pause before a seed that does not answer is dialled again.
+/// Initial and maximum backoff for redialling a seed.
 const REDIAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 /// Maximum number of connections that claim to come from one seed: the real one, an old one that
-/// has not ended yet, and some room. A further one replaces the newest, so impostors cannot crowd
+/// has not ended yet, and a few spare. A further one replaces the newest, so impostors cannot crowd
 /// out an established connection.
 const MAX_CALLS: usize = 8;
-/// Time after which a walk over another seed's hash tree may begin again if it has not ended.
+/// Timeout of a walk over another seed's hash tree, after which a new walk may start.
 const WALK_PATIENCE: Duration = Duration::from_secs(2);
 /// Time for which an unchanged member list is not sent again over the same connection. The peer has
 /// that list already.
 const LIST_PAUSE: Duration = Duration::from_millis(300);
 
-/// The use of a connection. It decides which messages either end may send.
+/// The purpose of a connection. It decides which messages either end may send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::proto) enum SeedSession {
     /// This seed has dialled that seed, and accepts its messages.
@@ -87,7 +87,7 @@ impl PeerSession {
 /// Timers of the connections with other seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(in crate::proto) enum ConnectionTimer {
-    /// Dial this seed again.
+    /// Dial the given seed again.
     Redial(Addr),
     /// Compare the registry with those of the other seeds.
     Compare,
@@ -108,16 +108,15 @@ struct OtherSeed {
     /// Number of failed attempts since the last connection, and the last error.
     failures: u32,
     failure: IgnoredInEq<Option<OpenError>>,
-    /// Marks of the founding of its registry, as last reported.
+    /// The founder marks that it last reported.
     founders: Vec<u64>,
     /// Its standing, as last reported over the present connection.
     standing: Option<Standing>,
-    /// The best standing that it had at the end of a comparison that gave this seed all its
-    /// records.
+    /// Its highest standing in any completed comparison, meaning that all its records arrived here.
     compared: Option<Standing>,
     /// Number of the seed list in force there, as last reported over the present connection.
     list: u64,
-    /// Start of this seed's walk over its hash tree; `None` if no walk is under way.
+    /// When this seed began walking the other seed's hash tree; `None` if no walk is in progress.
     walking: Option<Time>,
     /// The value of `list` when the present comparison began.
     comparing_list: Option<u64>,
@@ -145,11 +144,11 @@ impl OtherSeed {
 /// The standing of another seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::proto) struct SeedStanding {
-    /// Its last report; `None` if it cannot send messages to this seed.
+    /// Its last reported standing; `None` if this seed has no connection to receive it on.
     pub reported: Option<Standing>,
-    /// Its standing when this seed last had received all its records.
+    /// Its highest standing in any completed comparison.
     pub compared: Option<Standing>,
-    /// Marks of the founding of its registry.
+    /// Its founder marks.
     pub founders: Vec<u64>,
 }
 
@@ -174,7 +173,7 @@ pub(in crate::proto) struct SeedConnections {
     seeds: BTreeMap<Addr, OtherSeed>,
     /// Whether this process is a seed itself, and so counts for a quorum.
     is_listed: bool,
-    /// Randomizes the pauses before a seed is dialled again.
+    /// Source of jitter for the redial backoff.
     random: IgnoredInEq<SmallRng>,
     timers: Timers<ConnectionTimer>,
 }
@@ -223,8 +222,7 @@ impl SeedConnections {
         self.open.remove(&conn)
     }
 
-    /// Removes a connection that has ended. A seed to which this one has no connection any more is
-    /// dialled again.
+    /// Removes a closed connection. Schedules a redial if it was the outgoing connection to a seed.
     pub fn closed(&mut self, turn: &mut SeedTurn<'_>, conn: Conn) -> Option<SeedSession> {
         let session = self.remove(conn);
         if let Some(SeedSession::ToSeed(seed) | SeedSession::FromSeed(seed)) = session {
@@ -297,7 +295,7 @@ impl SeedConnections {
         !was_sent
     }
 
-    /// Permits the list on every connection again, because it has changed.
+    /// Resets the rate limit for sending the member list, because the list has changed.
     pub fn list_changed(&mut self) {
         self.list_sent.clear();
     }
@@ -318,8 +316,8 @@ impl SeedConnections {
         self.seeds.contains_key(seed)
     }
 
-    /// Replaces the other seeds and the candidates. Returns the new ones, and the connections with
-    /// removed ones.
+    /// Replaces the other seeds and the candidates. Returns the addresses to dial and the
+    /// connections to close.
     fn replace_seeds(
         &mut self,
         seeds: &BTreeSet<Addr>,
@@ -440,8 +438,8 @@ impl SeedConnections {
         opened
     }
 
-    /// Adds a connection from a process that claims to be this seed. If there are too many, closes
-    /// the newest of the earlier ones.
+    /// Adds an incoming connection that claims to be from the seed `addr`. At `MAX_CALLS`, it
+    /// replaces the newest existing connection.
     pub fn add_call(&mut self, turn: &mut SeedTurn<'_>, conn: Conn, addr: Addr) {
         if let Some(seed) = self.seeds.get_mut(&addr) {
             let is_full = seed.calls.len() >= MAX_CALLS;
@@ -506,7 +504,7 @@ impl SeedConnections {
         usize::from(self.is_listed) + others.count()
     }
 
-    /// Whether a process that claims to be this seed has a connection to this one.
+    /// Whether any incoming connection claims to be from `seed`.
     pub fn is_calling(&self, seed: &Addr) -> bool {
         self.seeds.get(seed).is_some_and(OtherSeed::is_reachable)
     }
@@ -537,15 +535,14 @@ impl SeedConnections {
 
     // Reports of the other seeds.
 
-    /// Notes that a message of this seed has arrived.
+    /// Records that a message from `seed` has arrived.
     pub fn received(&mut self, now: Time, seed: &Addr) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.last_message = now;
         }
     }
 
-    /// Sets the founding marks that a seed reports. Seeds leave them out when they have not
-    /// changed.
+    /// Sets the founder marks that a seed reports. Seeds leave them out when they have not changed.
     pub fn set_founders(&mut self, seed: &Addr, founders: &[u64]) {
         if let Some(seed) = self.seeds.get_mut(seed)
             && !founders.is_empty()
@@ -582,7 +579,7 @@ impl SeedConnections {
         self.seeds().all(|seed| self.is_voting(&seed))
     }
 
-    /// Sets the number of the seed list in force at a seed. Returns its last report.
+    /// Sets the number of the seed list in force at a seed. Returns the previous number.
     pub fn set_list(&mut self, seed: &Addr, list: u64) -> u64 {
         self.seeds.get_mut(seed).map_or(list, |seed| std::mem::replace(&mut seed.list, list))
     }
@@ -630,7 +627,8 @@ impl SeedConnections {
         }
     }
 
-    /// Notes that this seed now has all records that the other seed had with this standing.
+    /// Records a completed comparison: all records of `seed`, which reported `standing`, are stored
+    /// here.
     pub fn compared(&mut self, seed: &Addr, standing: Standing) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.compared = seed.compared.max(Some(standing));
@@ -649,8 +647,8 @@ impl SeedConnections {
         }
     }
 
-    /// Whether this seed has compared its registry with a quorum, itself included. Only comparisons
-    /// count in which the other seed had this list or a later one in force.
+    /// Whether this seed has compared its registry with a quorum, itself included. A comparison
+    /// counts only if the other seed was on seed list `list` or later.
     pub fn has_compared_with_quorum(&self, list: u64, quorum: usize) -> bool {
         self.count(|seed| seed.compared_list >= list) >= quorum
     }

@@ -1,5 +1,5 @@
-//! The registry of a seed, with data that depends on it: the number of members of each source, the
-//! member list as it was last sent, and the incarnations whose records were dropped.
+//! A seed's registry and the data derived from it: member counts per source, the cached member list
+//! for peers, and recently dropped incarnations.
 //!
 //! Every change of a record goes through [`SeedRegistry`], which updates this data as well.
 
@@ -17,18 +17,17 @@ use crate::proto::time::Time;
 /// Maximum number of members in one frame of a list.
 pub(super) const MEMBERS_A_FRAME: usize = 4_096;
 
-/// Maximum number of former addresses of one member whose records end together. A member rarely
-/// moves twice before a quorum has noticed. Many processes may share one identity. The bound keeps
-/// each new one from having all the others probed.
+/// Maximum number of old addresses retired when a member joins at a new one. A member rarely moves
+/// twice before a quorum notices. If many processes share one identity, the limit keeps each join
+/// from triggering probes of all the others.
 const MAX_FORMER_ADDRESSES: usize = 4;
 
-/// Maximum length of a member list that is built again after each change. A longer one is built
-/// once for all peers that join at about the same time. They are missing in each other's lists, and
-/// get each other's records with the next update.
+/// Largest registry, in records, for which every change invalidates the cached member list. A
+/// larger list stays cached until the next update, so a burst of joins builds it only once. Those
+/// peers then learn of each other from that update.
 const FRESH_LIST: usize = 256;
 
-/// Maximum number of incarnations that are remembered after their records were dropped, the latest
-/// ones: as many as a network has members.
+/// Maximum number of recently dropped incarnations remembered. It equals the default member limit.
 const MAX_DROPPED: usize = 1 << 17;
 
 /// The owner of an address: an IPv4 address, or the first 64 bits of an IPv6 address. An IPv6
@@ -42,9 +41,9 @@ fn source(peer: &Addr) -> SourceKey {
     }
 }
 
-/// The last incarnation of each peer whose record was dropped within [`RETENTION`]. The votes for
-/// such a record are still valid. So a process that has kept it could otherwise bring the member
-/// back.
+/// The last incarnation of each peer whose record was dropped within [`RETENTION`]. The votes on
+/// the member's old alive record are still valid. Without this table, replaying that record would
+/// bring the member back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct DroppedLives {
     last: BTreeMap<Addr, (Incarnation, Time)>,
@@ -83,7 +82,7 @@ pub(in crate::proto) struct SeedRegistry {
     registry: Registry,
     /// Number of members of each source.
     sources: BTreeMap<SourceKey, usize>,
-    /// The member list as it was last sent, in frames. It is derived from the registry.
+    /// Cache of the member list for peers, in frames. Empty when invalidated.
     list: IgnoredInEq<Vec<(Records, bool)>>,
     dropped: DroppedLives,
 }
@@ -130,8 +129,8 @@ impl SeedRegistry {
         }
     }
 
-    /// Adds a record that is on disk. `is_in_update` is whether the next update for peers has a
-    /// record of the same peer in any case.
+    /// Adds a record that is on disk. `is_in_update` is true if this peer's record is already
+    /// queued for the next update.
     pub fn add(
         &mut self,
         now: Time,
@@ -153,7 +152,7 @@ impl SeedRegistry {
             self.changed(&peer, was_member);
         }
         if (merge == Merge::Detail || is_stale) && !is_in_update {
-            // Only an update clears a long list, and no update follows from this change.
+            // Invalidate the cache now, because this change triggers no update that would do it.
             self.list.clear();
         }
         Added { merge, is_stale }
@@ -216,7 +215,7 @@ impl SeedRegistry {
     }
 
     /// The changes that end a member's earlier incarnations at other addresses, now that it has
-    /// joined at this one.
+    /// joined at `home`.
     pub fn leaves_of_former_addresses(&self, now: Time, home: &Addr) -> Vec<Change> {
         let Some(record) = self.registry.alive(home) else { return Vec::new() };
         let Some(identity) = record.identity else { return Vec::new() };
@@ -238,8 +237,8 @@ impl SeedRegistry {
         self.registry.iter().map(|(peer, record)| (*peer, record.unsigned()))
     }
 
-    /// The member list in frames, each with whether more follow. A long list may lack changes that
-    /// the next update brings.
+    /// The member list in frames, each with a "more follow" flag. Above `FRESH_LIST`, the cached
+    /// list may lack changes that the next update brings.
     pub fn list(&mut self) -> Vec<(Records, bool)> {
         if self.list.is_empty() {
             let frames = frames(self.for_peers(), MEMBERS_A_FRAME, |_| 1);
@@ -248,7 +247,7 @@ impl SeedRegistry {
         Vec::clone(&self.list)
     }
 
-    /// Has the member list built again, because an update with all changes was sent.
+    /// Invalidates the cached member list after an update was sent.
     pub fn update_sent(&mut self) {
         self.list.clear();
     }

@@ -10,16 +10,16 @@ use crate::proto::registry::Registry;
 use crate::proto::time::Time;
 use crate::proto::topology::Topology;
 
-/// Maximum number of decisions kept of one member: enough to see why it comes and goes.
+/// Maximum number of decisions kept per member: enough to see why it comes and goes.
 const MAX_OF_MEMBER: usize = 16;
-/// Maximum number of decisions kept in all, of about 300 bytes each.
+/// Maximum number of decisions kept in total, at about 300 bytes each.
 const MAX_DECISIONS: usize = 65_536;
-/// Number of the latest decisions about any member that are kept in a list of their own.
+/// Number of recent decisions kept in `History::latest`, across all members.
 const LATEST: usize = 64;
 /// Maximum length in bytes of a reason that is kept. Other seeds write these reasons.
 const MAX_REASON: usize = 256;
-/// Maximum number of neighbours kept of one peer, far more than any peer has. The rest of a report
-/// is cut off.
+/// Maximum number of neighbours kept per peer, far more than any peer has. The rest of a report is
+/// cut off.
 pub(super) const MAX_NEIGHBOURS: usize = 1_024;
 /// Maximum number of neighbours in one frame of reports.
 const NEIGHBOURS_A_FRAME: usize = 16_384;
@@ -33,7 +33,7 @@ pub(super) struct History {
     order: VecDeque<Addr>,
     /// The latest decisions about any member, oldest first.
     latest: VecDeque<Decision>,
-    /// Time of the latest decision that was dropped for want of room, Unix milliseconds.
+    /// Time of the newest decision evicted by `MAX_DECISIONS`, in Unix milliseconds.
     dropped: u64,
     /// Start of this process.
     start: IgnoredInEq<Time>,
@@ -86,7 +86,7 @@ impl History {
         self.of.get(peer).into_iter().flatten()
     }
 
-    /// The time from which on the history of a member is complete.
+    /// The time since which the history of a member is complete.
     pub fn complete_since(&self, peer: &Addr) -> Time {
         let decisions = self.of.get(peer).filter(|decisions| decisions.len() >= MAX_OF_MEMBER);
         let oldest = decisions.and_then(VecDeque::front).map_or(0, |decision| decision.decided);
@@ -143,7 +143,7 @@ impl ReportedLinks {
     }
 
     /// Adds a report if it is the latest one of a member's present incarnation. Returns whether it
-    /// is.
+    /// was added.
     pub fn add(&mut self, registry: &Registry, mut report: LinkReport) -> bool {
         let is_current = registry
             .alive(&report.peer)
@@ -158,7 +158,7 @@ impl ReportedLinks {
         is_current && is_newer
     }
 
-    /// Removes the report of a peer that is no member any more.
+    /// Removes the report of a peer that is no longer a member.
     pub fn remove(&mut self, peer: &Addr) {
         self.reports.remove(peer);
     }
