@@ -1,14 +1,12 @@
-//! The address at which a process listens, which identifies the process, and its incarnation.
+//! Addresses and incarnations. A process is identified by the address it listens on.
 //!
-//! A seed may be listed by its host name. The protocol has to count, order and compare such a seed
-//! before its IP address is known, and after that has changed. So a name is represented by an
-//! address of its own: one in 100::/64, the prefix whose packets every network discards (RFC 6666),
-//! followed by a hash of the name. All processes that are given the same name compute the same
-//! address, without using the network.
+//! A seed may be listed by host name. The protocol must count, sort and compare such seeds even
+//! while their IP addresses are unknown or changing. So each name maps to a synthetic address: the
+//! discard-only prefix 100::/64 (RFC 6666), followed by a hash of the name. Every process computes
+//! the same address for the same name, without a DNS lookup.
 //!
-//! This address does not depend on the IP address that the name resolves to. The name is looked up
-//! when the process is dialled (`net::names`). Only for this does a process remember the names that
-//! it was given.
+//! The synthetic address does not depend on what the name resolves to. The name is resolved only
+//! when the seed is dialled (`net::names`), which is why a process remembers the names.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -20,27 +18,26 @@ use std::sync::{Arc, PoisonError, RwLock};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// Number of a peer's present run: its start in milliseconds since the Unix epoch. It is greater if
-/// another node already has a record of a later one.
+/// Identifies one run of a peer: its start time in Unix milliseconds. The peer raises it if another
+/// node already has a higher incarnation on record.
 pub type Incarnation = u64;
 
-/// First 64 bits of an address that represents a name.
+/// First 64 bits of the synthetic address of a host name.
 const OF_NAMES: [u8; 8] = [1, 0, 0, 0, 0, 0, 0, 0];
 
-/// Maximum number of names that a process remembers: twice as many as a network may have seeds,
-/// because seeds are replaced while it runs. All of them come from its own settings, or from seeds
-/// that it trusts.
+/// Maximum number of host names that a process remembers. It is twice `MAX_SEEDS`, to leave room
+/// for replaced seeds. Names come only from the process's settings or from trusted seeds.
 const MAX_NAMES: usize = 1 << 17;
 
 /// Maximum characters of a name, and of each part between its dots (RFC 1123, section 2.1, and RFC
 /// 1035, section 2.3.4).
 const LONGEST_NAME: (usize, usize) = (253, 63);
 
-/// The names that this process was given, by the last 64 bits of the addresses that represent them.
+/// Known host names, keyed by the last 64 bits of their synthetic addresses.
 static NAMES: RwLock<BTreeMap<[u8; 8], Arc<str>>> = RwLock::new(BTreeMap::new());
 
-/// The address at which a process listens. It identifies the process. It is an IP address and a
-/// port, or the name of a host and a port, if a seed is listed in that way.
+/// The address that a process listens on and is identified by: `IP:PORT`, or `NAME:PORT` for a seed
+/// listed by host name.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Addr(SocketAddr);
@@ -67,27 +64,25 @@ impl PartialOrd for Addr {
     }
 }
 
-/// Why a text is not an address that others could dial. In an error message this reason follows the
-/// text.
+/// Why a string is not a dialable address. Error messages print the string, then this reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BadAddr(pub &'static str);
 
 impl Addr {
-    /// Addresses as one word with commas, as the log shows them.
+    /// Joins addresses with commas and no spaces, for the log.
     pub fn join(addresses: &[Addr]) -> String {
         addresses.iter().map(Addr::to_string).collect::<Vec<_>>().join(",")
     }
 
-    /// The address of a process that is listed by its host name. Different spellings give the same
-    /// address. A dot at the end is ignored, because it only keeps resolvers from trying other
-    /// domains. The name is remembered so that it can be dialled, so do not pass names that
-    /// strangers have sent.
+    /// The address of a process that is listed by host name. Case is ignored. So is a trailing dot,
+    /// which only turns off the resolver's search domains. The name is stored for dialling later,
+    /// so do not pass untrusted input.
     ///
     /// # Errors
     ///
-    /// If it is not a host name (RFC 1123, and underscores, which containers have), or the port is
-    /// 0.
+    /// If `name` is not a valid host name, `port` is 0, or the table of names is full. Names follow
+    /// RFC 1123, but may contain underscores, as container names do.
     pub fn named(name: &str, port: u16) -> Result<Self, BadAddr> {
         let name = name.strip_suffix('.').unwrap_or(name);
         check_name(name)?;
@@ -114,7 +109,7 @@ impl Addr {
     ///
     /// # Errors
     ///
-    /// If other processes cannot reach it.
+    /// If `text` is malformed, or is an address that other processes cannot dial.
     pub fn listed(text: &str) -> Result<Self, BadAddr> {
         const HOW: &str =
             "has no port; write ip:port or name:port, such as 127.0.0.1:5000 or [::1]:5000";
@@ -158,17 +153,18 @@ impl Addr {
         NAMES.read().unwrap_or_else(PoisonError::into_inner).get(&key).cloned()
     }
 
-    /// Whether it represents a name, even one that this process was never given.
+    /// Whether this is the synthetic address of a host name, known to this process or not.
     pub fn is_of_name(&self) -> bool {
         self.key().is_some()
     }
 
-    /// Whether it can identify a peer. Others have to be able to dial it, so it must not be a name.
+    /// Whether a peer may use this address. Any process must be able to dial it, which rules out
+    /// host names, port 0 and unspecified IPs.
     pub fn is_for_peers(&self) -> bool {
         self.port() != 0 && !self.ip().is_unspecified() && !self.is_of_name()
     }
 
-    /// The part of the address that identifies its name.
+    /// The hash of the host name, which is the key into `NAMES`. None for a real IP address.
     fn key(&self) -> Option<[u8; 8]> {
         let IpAddr::V6(ip) = self.0.ip() else { return None };
         let (prefix, key) = ip.octets().split_first_chunk().map(|(p, k)| (*p, k.try_into()))?;
@@ -180,7 +176,7 @@ impl Addr {
         (!self.is_of_name()).then_some(self.0)
     }
 
-    /// Its IP address. For a name this is the address that represents it, where no process listens.
+    /// The IP address. For a host name this is the synthetic address, which cannot be dialled.
     pub fn ip(&self) -> IpAddr {
         self.0.ip()
     }
@@ -240,7 +236,8 @@ impl<A: Into<SocketAddr>> From<A> for Addr {
     }
 }
 
-/// Reads `IP:PORT`. Names are left to [`Addr::listed`], because a stranger may have sent this text.
+/// Parses `IP:PORT` only, because the text may be untrusted. [`Addr::listed`] also takes host
+/// names.
 impl FromStr for Addr {
     type Err = std::net::AddrParseError;
 

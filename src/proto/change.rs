@@ -1,5 +1,4 @@
-//! Changes of the registry: the proposals, votes and decisions of seeds, and how far a seed can be
-//! relied on.
+//! Registry changes: the seeds' proposals, votes and decisions, and whether a seed may vote yet.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,8 +6,8 @@ use super::address::{Addr, Incarnation};
 use super::identity::Identity;
 use super::registry::Status;
 
-/// How far a seed's registry can be relied on to have every change that was confirmed to a peer.
-/// This is kept on disk. A seed that has lost its disk is [`Standing::Fresh`] again.
+/// Whether a seed's registry is known to hold every change that was confirmed to a peer. The value
+/// is persisted. A seed that has lost its disk is [`Standing::Fresh`] again.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -49,7 +48,7 @@ pub struct Decision {
     pub decided: u64,
     /// The votes that had arrived by then.
     pub votes: Vec<CastVote>,
-    /// Whether it was committed.
+    /// Whether the change was committed.
     pub committed: bool,
 }
 
@@ -68,7 +67,7 @@ pub struct LinkReport {
     pub peer: Addr,
     /// The incarnation that reports.
     pub incarnation: Incarnation,
-    /// Number of the report. It rises with each report of one incarnation.
+    /// Sequence number of the report within this incarnation.
     pub number: u64,
     pub neighbours: Vec<Addr>,
 }
@@ -103,7 +102,7 @@ impl ChangeKind {
         }
     }
 
-    /// The status of the record once such a change is committed.
+    /// The record's status after a change of this kind is committed.
     pub const fn status(self) -> Status {
         match self {
             ChangeKind::Join => Status::Alive,
@@ -124,15 +123,15 @@ pub struct Change {
     /// Time at which the proposer received the request, in Unix milliseconds. For a join this
     /// becomes the time of joining.
     pub at: u64,
-    /// If the change is a death, the peers that reported it. If it is a leave, the address at which
-    /// the member has come back. Empty if the member itself requested to leave.
+    /// For a death, the peers that reported it. For a leave caused by a move, the member's new
+    /// address. Empty for a leave that the member requested.
     pub reporters: Vec<Addr>,
     /// Identity of the joining peer, if it registers over an encrypted link.
     pub identity: Option<Identity>,
 }
 
 impl Change {
-    /// Whether a member leaves an address because it has come back at another one.
+    /// Whether this leave retires the old address of a member that rejoined at a new address.
     pub fn is_move(&self) -> bool {
         self.kind == ChangeKind::Leave && !self.reporters.is_empty()
     }

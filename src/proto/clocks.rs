@@ -1,11 +1,11 @@
-//! Finds processes whose wall clocks disagree with this one, and by how much.
+//! Detects clock skew between this process and others.
 //!
-//! No decision depends on this (docs/design/gossip.md). It is logged so that an operator can
-//! correct a clock before its times mislead people. The clocks are measured in two ways. Both sides
-//! of a new connection send theirs, and a message has its time of publication and its age.
+//! No decision depends on the skew (docs/design/gossip.md). It is logged so that an operator can
+//! fix a clock before its timestamps mislead people. Handshakes and pings carry the sender's clock.
+//! For gossip, the origin's clock is the message's publication time plus its age.
 //!
-//! Each origin gets at most one line an hour. Memory is bounded, even if strangers send any number
-//! of wrong clocks.
+//! Skew is logged at most once an hour per process. Memory is bounded, however many senders report
+//! a wrong time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,33 +15,32 @@ use super::message::Addr;
 use super::time::Time;
 use super::turn::Turn;
 
-/// Difference up to which a clock counts as right. Networks delay messages, and not every clock is
-/// synchronised.
+/// Skew below this is ignored. Networks delay messages, and not every clock is synchronised.
 const TOLERANCE: Duration = Duration::from_secs(10);
 /// Time after which a difference is logged again.
 const REPEAT_AFTER: Duration = Duration::from_secs(3_600);
-/// Time after a sleep in which nothing is measured, because messages that arrived meanwhile look
-/// late.
+/// How long measuring pauses after this process was suspended. Messages that queued up meanwhile
+/// would make their senders' clocks look slow.
 const UNSURE_AFTER_SLEEP: Duration = Duration::from_secs(5);
-/// Minimum number of a ping that counts as a clock: a day in 2001, in microseconds.
+/// Smallest ping number that is read as a timestamp: a day in 2001, in Unix microseconds.
 const MIN_CLOCK_PING: u64 = 1_000_000_000_000_000;
-/// Maximum number of origins that are remembered. A new one replaces the one that was logged
-/// longest ago, but only after [`REPEAT_AFTER`].
+/// Maximum number of processes whose skew is tracked. A new entry evicts the least recently logged
+/// one, provided that entry is older than [`REPEAT_AFTER`].
 const MAX_ORIGINS: usize = 1_024;
 
-/// Clocks that disagree with that of this process.
+/// The measured clock skew of other processes.
 #[derive(Clone, Debug, Default)]
 pub struct Clocks {
     /// By how much each clock is ahead, in milliseconds, and when that was last logged.
     offsets: BTreeMap<Addr, (i64, Time)>,
-    /// Processes whose own clocks were right when measured directly, and when that was.
+    /// Processes whose clocks were within `TOLERANCE` in a handshake or ping, and when.
     agreed: BTreeMap<Addr, Time>,
     /// Nothing is measured before this time, because this process slept.
     unsure_until: Time,
 }
 
 impl Clocks {
-    /// Compares the clock of a peer, in Unix milliseconds. It is 0 if the peer has not sent it.
+    /// Measures a peer's skew. `clock` is its time in Unix milliseconds, or 0 if it sent none.
     pub(crate) fn observe<R, K>(&mut self, turn: &mut Turn<'_, R, K>, peer: Addr, clock: u64) {
         if clock > 0 {
             let (theirs, ours) = (i128::from(clock), i128::from(turn.wall().millis()));
@@ -60,8 +59,8 @@ impl Clocks {
         }
     }
 
-    /// Compares the clock in a ping. Programs of this crate use their clock in microseconds as the
-    /// number of a ping, and other numbers are small.
+    /// Measures skew from a ping. This crate uses the time in microseconds as the ping number.
+    /// Numbers too small to be a timestamp are ignored.
     pub(crate) fn observe_ping<R, K>(
         &mut self,
         turn: &mut Turn<'_, R, K>,
@@ -73,8 +72,9 @@ impl Clocks {
         }
     }
 
-    /// Records that the clock of a message's origin seems to be ahead by `ahead` milliseconds. The
-    /// origin read its clock at its start, and the clock may have been set since.
+    /// Records the skew that a gossip message suggests, in milliseconds. A recent direct
+    /// measurement without skew overrides it. Message times derive from the origin's clock at
+    /// startup, and that clock may have been corrected since.
     pub(crate) fn observe_message<R, K>(
         &mut self,
         turn: &mut Turn<'_, R, K>,
@@ -87,8 +87,7 @@ impl Clocks {
         }
     }
 
-    /// Records that the clock of a peer is ahead by `ahead` milliseconds. It is behind if that is
-    /// negative.
+    /// Records that a peer's clock is `ahead` milliseconds ahead (negative means behind).
     fn record<R, K>(&mut self, turn: &mut Turn<'_, R, K>, peer: Addr, ahead: i64) {
         if turn.now < self.unsure_until {
             return;
@@ -97,8 +96,8 @@ impl Clocks {
         if let Some((offset, told)) = self.offsets.get_mut(&peer)
             && (is_right || turn.now.since(*told) < REPEAT_AFTER)
         {
-            // A clock that is right now stays remembered. Otherwise a clock that is right and wrong
-            // in turn would get more lines than one that stays wrong.
+            // Keep the entry even if the skew is gone. Otherwise a flapping clock would bypass the
+            // limit of one line an hour.
             *offset = if is_right { 0 } else { ahead };
             return;
         }
@@ -125,8 +124,8 @@ impl Clocks {
         self.unsure_until = now + UNSURE_AFTER_SLEEP;
     }
 
-    /// Corrects the differences, because this process's clock was set forward by `by` milliseconds.
-    /// It was set back if that is negative.
+    /// Adjusts the recorded skews after the local clock jumped by `by` milliseconds (negative means
+    /// backwards).
     pub(crate) fn own_clock_set(&mut self, by: i64) {
         for (offset, _) in self.offsets.values_mut().filter(|(offset, _)| *offset != 0) {
             *offset = offset.saturating_sub(by);
@@ -136,7 +135,7 @@ impl Clocks {
         }
     }
 
-    /// By how much the clock that differs most is ahead, in milliseconds. 0 if none differs.
+    /// The largest skew in either direction, in milliseconds (positive means ahead). 0 if none.
     pub fn worst(&self) -> i64 {
         let offsets = self.offsets.values().map(|(offset, _)| *offset);
         offsets.max_by_key(|offset| offset.unsigned_abs()).unwrap_or(0)

@@ -1,5 +1,5 @@
-//! The commands, the replies and the durable changes of the two machines. These are the types that
-//! the interface between a machine and its host ([`Machine`](super::machine::Machine)) leaves open.
+//! Commands to the peer and seed machines, their replies, and the changes that a seed persists.
+//! They fill in the associated types of [`Machine`](super::machine::Machine).
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub enum PeerCommand {
     /// Publish a payload. Answered with [`PeerReply::Published`].
     Publish { token: u64, payload: Bytes },
     /// Read or write the store. Answered with [`PeerReply::Stored`]. `seen` are the writes that the
-    /// client has seen. `None` stands for all that this replica has.
+    /// client has seen. `None` means every write that this replica has.
     Store { token: u64, request: Request, seen: Option<Seen> },
     /// Report each change of the store from now on, as [`PeerReply::Changed`].
     Follow,
@@ -37,9 +37,10 @@ pub enum PeerCommand {
     Operate { token: u64, order: OperatorCommand },
     /// Set the tags of this peer.
     Tag(TagMap),
-    /// Report requests of other programs from now on, as [`PeerReply::Called`].
+    /// Start delivering requests from applications on other members, as [`PeerReply::Called`].
     TakeCalls,
-    /// Reply to a request of another program. `conn` is that of [`PeerReply::Called`].
+    /// Reply to a request from another member's application. `conn` comes from
+    /// [`PeerReply::Called`].
     Reply { conn: Conn, payload: Bytes },
     /// Leave the network and stop. Ends in [`Effect::Stopped`](super::machine::Effect::Stopped).
     Leave,
@@ -47,11 +48,11 @@ pub enum PeerCommand {
     Configure(ConfiguredSeeds),
 }
 
-/// A reply of a peer, or a report to the program in which it is embedded. `token` is that of the
-/// command.
+/// A peer's reply to a command, or a notification for the embedding program. A reply carries the
+/// `token` of its command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PeerReply {
-    /// A member has these tags from now on. It may be this peer.
+    /// A member's tags have changed to this set. The member may be this peer.
     Tagged(Addr, TagMap),
     /// Answer to [`PeerCommand::Publish`]: the message's identity, or why it was not published.
     Published { token: u64, result: Result<MessageId, PublishError> },
@@ -70,14 +71,14 @@ pub enum PeerReply {
     Claims { token: u64, claims: Vec<NamedClaim> },
     /// Answer to [`PeerCommand::Operate`].
     Operated { token: u64, outcome: OperatorReply },
-    /// A request of the program at another member. The reply has to repeat `conn`.
+    /// A request from another member's application. Pass `conn` back in `PeerCommand::Reply`.
     Called { conn: Conn, from: Addr, payload: Bytes },
     /// A gossip message for the application. Each message is delivered once in a run of the peer.
     Deliver(Delivery),
     /// Membership or neighbourhood changed.
     Member(MemberEvent),
-    /// The changes of members that result from one message of a seed, in the order of addresses.
-    /// `but` is this peer itself. Changes of its own state are not reported.
+    /// The membership changes caused by one seed message, sorted by address. The host must skip
+    /// events about `but`, which is this peer's own address.
     Members { events: Arc<[MemberEvent]>, but: Addr },
 }
 
@@ -95,25 +96,25 @@ pub enum SeedCommand {
 pub struct ConfiguredSeeds {
     /// The seeds, in sorted order.
     pub seeds: Vec<Addr>,
-    /// Time at which the file was written, in Unix milliseconds. 0 if there is none.
+    /// Modification time of CONFIG, in Unix milliseconds. 0 if there is no file.
     pub written: u64,
 }
 
 /// The seed lists on the disk of a seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct KeptLists {
-    /// The lists that were in force, by number. The last one still was.
+    /// The history of seed lists, oldest first. The last entry was in force when it was saved.
     pub lists: Vec<SeedList>,
-    /// The promises for the next list, and the list that the seed has accepted.
+    /// This seed's Paxos state for the next list: its promise and the list it accepted.
     pub vow: AcceptorState,
-    /// Time at which the CONFIG that it read last was written, in Unix milliseconds. `None` if it
-    /// has read none.
+    /// Modification time of CONFIG when the seed last read it, in Unix milliseconds. `None` if the
+    /// seed never read a CONFIG.
     pub config: Option<u64>,
 }
 
 #[cfg(any(test, feature = "planted"))]
 impl KeptLists {
-    /// Applies a change to the seed lists, as a disk does. For tests that simulate one.
+    /// Applies a change in memory, for tests that simulate a disk.
     #[doc(hidden)]
     pub fn keep(&mut self, change: &SeedChange) {
         match change {
@@ -135,34 +136,32 @@ impl KeptLists {
 /// One change of a seed's durable state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SeedChange {
-    /// Keep this record, unless the stored record of the peer takes precedence
+    /// Store this record, unless the stored record of the peer takes precedence
     /// ([`Registry::merge`]).
     ///
     /// [`Registry::merge`]: super::registry::Registry::merge
     Record(Addr, Record),
-    /// Forget the record of this peer, unless it is of a later incarnation.
+    /// Delete the record for this address, unless it has a later incarnation.
     Forget(Addr, Incarnation),
-    /// Keep the standing of the seed.
+    /// Store the seed's standing.
     Standing(Standing),
-    /// Add these marks to those kept. Each identifies one seed's part in the founding of the
-    /// registry.
+    /// Add these founder marks to the stored set. Each seed that founded the registry has one.
     Founders(Vec<u64>),
-    /// Copy all stored data to a file with this number in its name. It is needed because other
-    /// seeds have founded the network again without this one.
+    /// Back up all stored data to a file with this number in its name. Used when other seeds have
+    /// founded the network again without this seed.
     SetAside(u64),
-    /// Keep these seed lists. Each replaces a stored one with the same number.
+    /// Store these seed lists, overwriting any with the same number.
     Lists(Vec<SeedList>),
-    /// Keep the promises for the next seed list, and the list that was accepted.
+    /// Store the Paxos state for the next seed list: the promise and the accepted list.
     Vow(AcceptorState),
-    /// Keep the time at which the CONFIG that this seed read last was written, in Unix
-    /// milliseconds.
+    /// Store the modification time of the CONFIG that was last read, in Unix milliseconds.
     Config(u64),
     /// Forget all of the above except [`SeedChange::Config`], because this process is no longer a
-    /// seed. At its next start it has to check whether CONFIG has been changed since.
+    /// seed. The next start needs that time to detect whether CONFIG has been edited.
     Retire,
-    /// Keep this seed's vote for the holder of a name.
+    /// Store this seed's vote for the holder of a name.
     Claim(NamedClaim),
-    /// Forget a name, and keep the greatest token of all forgotten names.
+    /// Delete a claim. Store `floor`, the highest fencing token of all deleted claims.
     ForgetClaim { name: Arc<str>, floor: u64 },
 }
 #[doc(hidden)]
@@ -171,14 +170,14 @@ pub use SeedChange as Keep;
 /// Why a payload could not be published.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum PublishError {
-    /// It is longer than a message may be.
+    /// The payload exceeds `MAX_PAYLOAD`.
     #[error("payload of {0} bytes is over the limit of {limit}", limit = super::gossip::MAX_PAYLOAD)]
     TooLong(usize),
     /// The peer is leaving.
     #[error("the peer is leaving the network")]
     Leaving,
-    /// Too many messages wait to be published already, or this peer publishes more than 5,000
-    /// messages a second (1,000 if they are signed). Other peers would refuse them.
+    /// The publish queue is full, or this peer is over the rate limit that other peers enforce. The
+    /// limit is 5,000 messages a second, or 1,000 if they are signed.
     #[error("the peer is busy; try again")]
     Busy,
 }
@@ -190,7 +189,7 @@ pub enum TopicError {
     /// The topic is empty or too long.
     #[error("a topic has 1 to {limit} bytes", limit = super::gossip::topic::MAX_TOPIC)]
     Length,
-    /// As without a topic.
+    /// Publishing failed for a reason unrelated to the topic.
     #[error(transparent)]
     Publish(#[from] PublishError),
 }
@@ -208,8 +207,8 @@ pub struct Delivery {
 /// A change of the network, for an embedding program.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum MemberEvent {
-    /// A quorum of seeds has this peer in its registry. Without seeds, its replica has everything
-    /// that an existing one had.
+    /// A quorum of seeds has this peer in its registry. Without seeds: this peer's replica has
+    /// caught up with an existing replica.
     Registered,
     /// A member joined, or came back in a later incarnation.
     Joined(Addr, Incarnation),
@@ -217,7 +216,7 @@ pub enum MemberEvent {
     Left(Addr),
     /// The seeds committed a member dead or, without seeds, peers found it dead.
     Dead(Addr),
-    /// No quorum of seeds has a record of this member any more, because they lost or dropped it.
+    /// Fewer than a quorum of seeds still have this member's record. The rest lost or dropped it.
     Forgotten(Addr),
     /// This peer suspects a member.
     Suspected(Addr),

@@ -23,17 +23,17 @@ pub enum Overlay {
     Full,
 }
 
-/// How it is decided which peers are members.
+/// How membership is decided.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Membership {
     /// The seeds decide, and send the result to the peers.
     #[default]
     Voted,
-    /// Without seeds: these peers are the members for good, this peer among them, the oldest first.
+    /// Without seeds: a fixed list of members, oldest first, including this peer.
     Fixed(Vec<Addr>),
-    /// Without seeds: each peer that connects becomes a member, and peers exchange their members.
-    /// This peer dials these first. They may be listed by host name.
+    /// Without seeds: any peer that connects becomes a member, and peers exchange member lists. The
+    /// addresses are the initial contacts, and may be host names.
     Open(Vec<Addr>),
 }
 
@@ -41,7 +41,7 @@ pub enum Membership {
 /// overflow.
 pub const MAX_WAIT: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// Maximum number of seeds in a network, because a vote identifies its seed by a number of 16 bits.
+/// Maximum number of seeds in a network, because a vote identifies its seed by a 16-bit index.
 pub const MAX_SEEDS: usize = 65_535;
 
 /// Why settings cannot be used, and how to fix them.
@@ -79,7 +79,7 @@ pub enum InvalidConfig {
     /// There are more seeds than votes can identify.
     #[error("{0} seeds are more than {MAX_SEEDS}; three to seven are enough for any network")]
     TooManySeeds(usize),
-    /// A time that is zero, or longer than [`MAX_WAIT`].
+    /// A duration that is zero, or longer than [`MAX_WAIT`].
     #[error("{what} is {given:?}; give more than nothing and at most 30 days")]
     Duration {
         /// Name of the setting.
@@ -100,12 +100,12 @@ pub enum InvalidConfig {
         "links is {links} and max_links {max_links}; give at least 1, and no more links than max_links"
     )]
     Links {
-        /// Links to pick.
+        /// Number of neighbours to choose.
         links: usize,
-        /// Links that it may have.
+        /// Maximum number of links.
         max_links: usize,
     },
-    /// A number is zero that has to be at least 1.
+    /// The named setting is 0, but must be at least 1.
     #[error("{0} is 0; give at least 1")]
     Zero(&'static str),
     /// Clients could write keys that other replicas refuse.
@@ -114,12 +114,12 @@ pub enum InvalidConfig {
     /// The tags are too long.
     #[error("the tags have {0} bytes; all names and values together may have {MAX_TAGS}")]
     Tags(usize),
-    /// The choice of neighbours cannot aim at this exponent.
+    /// The exponent of the degree distribution is outside the supported range (2, 3].
     #[error("exponent is {0}; give more than 2 and at most 3")]
     Exponent(f64),
 }
 
-/// Refuses a time that is zero, or that is too long to have the right unit.
+/// Rejects a duration that is zero or above `MAX_WAIT`.
 fn check_times(times: &[(&'static str, Duration)]) -> Result<(), InvalidConfig> {
     match times.iter().find(|(_, given)| given.is_zero() || *given > MAX_WAIT) {
         Some((what, given)) => Err(InvalidConfig::Duration { what, given: *given }),
@@ -144,45 +144,42 @@ fn check_address(me: Addr) -> Result<(), InvalidConfig> {
 }
 
 /// Default timeout of a probe. A round trip around the world takes 300 ms. A process that needs
-/// more than three of them to answer is of no use to its neighbours.
+/// more than three such round trips to answer is of no use to its neighbours.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Default silence after which a neighbour is suspected. It covers three pings, so one lost ping
 /// and one late ping do not cause a suspicion.
 pub(crate) const SUSPECT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Default maximum number of members. A seed keeps some 520 bytes of each, a peer 350, and a
-/// newcomer is sent all of them. Without a limit, any process that may join could fill their memory
-/// and disks.
+/// Default maximum number of members. Each member costs about 520 bytes on a seed and 350 on a
+/// peer, and a joining peer downloads the whole list. Without a limit, any process that may join
+/// could fill every node's memory and disks.
 pub const MAX_MEMBERS: usize = 131_072;
-/// Default maximum number of members from one source. A test may run ten thousand on one machine,
-/// but one machine must not be most of a large network.
+/// Default maximum number of members per source IP. A test may run ten thousand peers on one
+/// machine, but one machine must not dominate a large network.
 pub const MAX_MEMBERS_PER_SOURCE: usize = 16_384;
 
 /// A seed's settings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct SeedConfig {
-    /// Address at which it listens, and which identifies it. It has to be one of the network's
-    /// seeds.
+    /// The address that this seed listens on and is identified by. It must be in the seed list.
     pub me: Addr,
     pub network: Network,
-    /// Time at which the list of seeds in `network` was written, in Unix milliseconds. 0 if it is
-    /// not from a file. A list that is newer than the one in force is a request to change that one.
+    /// Modification time of the file that lists the seeds of `network`, in Unix milliseconds. 0 if
+    /// there is no file. A file newer than the seed list in force requests a reconfiguration.
     pub written: u64,
-    /// Whether this seed puts a new list in force, with the seeds of `network` and with its own
-    /// registry, without the consent of the other seeds. This is the last resort when a quorum is
-    /// lost for good.
+    /// Whether to impose the seed list in `network`, and this seed's registry, without the other
+    /// seeds' consent. This is the last resort after a quorum is permanently lost.
     pub forces_new_network: bool,
     /// Timeout of a probe.
     pub probe_timeout: Duration,
-    /// Suspect timeout of the peers in this network. Their reports of one fault arrive within this
-    /// time.
+    /// The peers' suspect timeout. All reports of the same failure arrive within this time.
     pub suspect_timeout: Duration,
     /// Maximum number of members. This seed votes against further ones.
     pub max_members: usize,
-    /// Maximum number of members of one source. That is an IPv4 address, or the first 64 bits of an
-    /// IPv6 address, which belong to one subscriber.
+    /// Maximum number of members per source. A source is an IPv4 address or an IPv6 /64 prefix,
+    /// which belongs to one subscriber.
     pub max_members_per_source: usize,
     #[cfg(feature = "planted")]
     flaw: Flaw,
@@ -255,7 +252,7 @@ pub struct DetectionConfig {
     pub suspect_timeout: Duration,
 }
 
-/// Messages that a peer publishes, and how it forwards those of others.
+/// How a peer publishes and forwards messages.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BroadcastConfig {
@@ -265,13 +262,12 @@ pub struct BroadcastConfig {
     /// Number of generated messages, or 0 for none. By default 10, because the original assignment
     /// requires it.
     pub gossip_count: u64,
-    /// Time for which messages may be gathered before they are pushed to neighbours other than the
-    /// parent in the tree. By default zero, which pushes each one at once. A longer time saves
-    /// messages and increases latency.
+    /// Batching delay for pushes to neighbours other than the tree parent. By default zero, which
+    /// pushes each message immediately. A longer time saves messages and increases latency.
     pub gather: Duration,
     /// Whether origins sign their messages and peers check the signatures, over encrypted links. By
-    /// default they do. Otherwise any member could publish in the name of another. It takes each
-    /// peer 25 to 70 µs a message. All peers of a network need the same setting.
+    /// default they do. Otherwise any member could publish in the name of another. Verification
+    /// costs each peer 25 to 70 µs per message. All peers of a network need the same setting.
     pub signed: bool,
 }
 
@@ -297,12 +293,12 @@ pub struct TopologyConfig {
     /// connected when a fifth of the peers die at once (docs/design/overlay.md).
     pub links: usize,
     /// Maximum number of links that a peer accepts. By default 64. This bounds a hub's share of the
-    /// work. It cuts off the tail of the power law, but only in networks of thousands is that
-    /// noticeable.
+    /// work. The cap truncates the power-law degree distribution, but that only shows with
+    /// thousands of peers.
     pub max_links: usize,
-    /// Exponent γ of the degree distribution that the choice of neighbours aims at. It has to be
-    /// greater than 2 and at most 3. By default 2.5, the middle of the range in grown networks
-    /// (Barabási and Albert, Science 286, 1999).
+    /// Target exponent γ of the overlay's power-law degree distribution. It has to be greater than
+    /// 2 and at most 3. By default 2.5, the middle of the range observed in real networks (Barabási
+    /// and Albert, Science 286, 1999).
     pub exponent: f64,
 }
 
@@ -312,15 +308,16 @@ pub struct TopologyConfig {
 pub struct StoreConfig {
     /// Whether the peer holds a replica at all.
     pub replicates: bool,
-    /// Maximum time that a request waits for the writes in its metadata. By default 1 s. A write
-    /// usually reaches all connected peers sooner, and clients have longer timeouts.
+    /// How long a request may wait for this replica to catch up with the client's metadata. By
+    /// default 1 s. A write usually reaches all connected peers sooner, and clients have longer
+    /// timeouts.
     pub causal_wait: Duration,
-    /// Minimum number of ended incarnations of replicas for which a seal is made. The seal removes
-    /// them from version vectors. By default 64. A version vector then stays below 2 KiB, and
-    /// seals, which all replicas have to receive, are rare.
+    /// Number of ended replica incarnations that triggers a seal, which removes their entries from
+    /// version vectors. By default 64. A version vector then stays below 2 KiB, and seals, which
+    /// all replicas have to receive, are rare.
     pub seal_from: usize,
-    /// Maximum bytes of keys, values and metadata in the store. Beyond that, a client's write that
-    /// adds to them is refused. By default 1 GiB. A process holds all of it in memory, and a
+    /// Maximum bytes of keys, values and metadata in the store. Client writes that would grow the
+    /// store beyond this are refused. By default 1 GiB. A process holds all of it in memory, and a
     /// refused write is better than a process that is killed for lack of memory. Writes from other
     /// replicas are always accepted, because all replicas have to hold the same data.
     pub max_bytes: usize,
@@ -358,30 +355,28 @@ impl Default for StoreConfig {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct PeerConfig {
-    /// Address at which it listens, and which identifies it.
+    /// The address that this peer listens on and is identified by.
     pub me: Addr,
     pub network: Network,
-    /// How it is decided which peers are members. If the network has no seeds, this has to be
-    /// something else than [`Membership::Voted`].
+    /// How membership is decided. A network without seeds cannot use [`Membership::Voted`].
     pub membership: Membership,
-    /// How it detects failures.
+    /// Failure detection settings.
     pub detection: DetectionConfig,
-    /// Messages that it publishes, and how it forwards those of others.
+    /// Settings for publishing and forwarding messages.
     pub broadcast: BroadcastConfig,
-    /// How it finds messages that it has missed.
+    /// Anti-entropy settings.
     pub sync: SyncConfig,
-    /// Which links it keeps.
+    /// Overlay settings.
     pub topology: TopologyConfig,
-    /// How it keeps its replica of the store.
+    /// Settings for this peer's replica of the store.
     pub store: StoreConfig,
-    /// Short texts by name, which say to all members what this one is for.
+    /// Key-value labels that describe this peer to all members, such as `role=web`.
     pub tags: TagMap,
     #[cfg(feature = "planted")]
     flaw: Flaw,
 }
 
-/// Defines a method for each setting. It sets the value and returns all settings, so that calls can
-/// be chained.
+/// Defines a chainable builder method for each setting.
 macro_rules! setters {
     ($($part:ident.$name:ident: $kind:ty),* $(,)?) => {
         $(

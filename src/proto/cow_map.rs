@@ -8,9 +8,9 @@ use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// Maximum number of entries in a chunk. A change moves half of them on average.
+/// Maximum number of entries in a chunk. An insert or removal shifts half of them on average.
 const CHUNK: usize = 64;
-/// Number of entries by which a chunk grows. It is small, because free places in thousands of
+/// Number of entries by which a chunk grows. It is small, because spare capacity in thousands of
 /// chunks would waste memory.
 const GROWTH: usize = 8;
 
@@ -31,10 +31,9 @@ impl<K, V> Default for CowMap<K, V> {
 }
 
 impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
-    /// The chunk that has a key, or into which the key has to be inserted.
+    /// Index of the chunk that contains `key`, or where `key` would be inserted.
     fn chunk_of(&self, key: &K) -> usize {
-        // Whole lists are inserted in order. Then each key belongs at the end, so the end is
-        // checked first.
+        // Fast path: whole lists are inserted in sorted order, so check the last chunk first.
         match self.firsts.last() {
             Some(last) if last <= key => self.firsts.len() - 1,
             _ => self.firsts.partition_point(|first| first <= key).saturating_sub(1),
@@ -70,7 +69,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         };
         self.len += 1;
         if shared.len() >= CHUNK {
-            // Entries that are inserted in order leave full chunks behind.
+            // When appending, start a new chunk instead of halving, so sorted inserts fill chunks.
             let middle = if is_last && place == CHUNK { CHUNK } else { CHUNK / 2 };
             let mut upper = Arc::make_mut(shared).split_off(middle);
             Arc::make_mut(shared).shrink_to_fit();
@@ -125,7 +124,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         self.iter().map(|(key, _)| *key)
     }
 
-    /// The end of each chunk, as the number of entries up to there.
+    /// Cumulative chunk lengths: chunks of 64, 64 and 10 entries give `[64, 128, 138]`.
     pub fn ends(&self) -> Box<[usize]> {
         let end = |so_far: &mut usize, chunk: &Chunk<K, V>| {
             *so_far += chunk.len();
@@ -134,7 +133,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         self.chunks.iter().scan(0, end).collect()
     }
 
-    /// The entry at a place in the order of keys. `ends` have to be those of this map.
+    /// The entry at index `place` in key order. `ends` must come from `self.ends()`.
     pub fn nth(&self, ends: &[usize], place: usize) -> Option<(&K, &V)> {
         let at = ends.partition_point(|end| *end <= place);
         let before = at.checked_sub(1).and_then(|before| ends.get(before)).copied().unwrap_or(0);
@@ -146,8 +145,8 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
     }
 }
 
-/// Finds the place of a key in a chunk, or the place where it belongs. The end is checked first, as
-/// in [`CowMap::chunk_of`].
+/// Finds the index of `key` in a chunk, or its insertion point. The end is checked first, as in
+/// [`CowMap::chunk_of`].
 fn place_in<K: Ord, V>(chunk: &[(K, V)], key: &K) -> Result<usize, usize> {
     match chunk.last().map(|(last, _)| last.cmp(key)) {
         None | Some(Ordering::Less) => Err(chunk.len()),

@@ -28,7 +28,7 @@ pub enum Severity {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)] // the names are the keys that docs/CONTRACT.md explains
 pub enum Event {
-    /// A seed has started. `quorum` of the `of` seeds decide.
+    /// A seed has started. There are `of` seeds, and a decision needs `quorum` votes.
     SeedListening { quorum: usize, of: usize },
     /// A peer has started.
     PeerListening { incarnation: Incarnation },
@@ -53,7 +53,7 @@ pub enum Event {
     /// The registry has this many members after a change.
     PeerList { size: usize },
 
-    /// This seed has accepted this peer, and `count` seeds have so far.
+    /// `seed` has accepted this peer, bringing the total to `count` seeds.
     Registered { seed: Addr, count: usize, quorum: usize },
     /// A seed has sent its list after a registration.
     PeerListReceived {
@@ -61,7 +61,7 @@ pub enum Event {
         /// The list as it arrived, including members that are gone.
         frames: Vec<Records>,
     },
-    /// A link is up, and this peer has `degree` of them.
+    /// A link is up. This peer now has `degree` links.
     NeighbourUp { peer: Addr, degree: usize },
     /// A link is down, and this peer has `degree` left.
     NeighbourDown { peer: Addr, degree: usize },
@@ -75,11 +75,11 @@ pub enum Event {
     SuspectNotice { peer: Addr, from: Addr },
     /// A suspected member is alive.
     SuspicionRefuted { peer: Addr, by: Addr },
-    /// Witnesses confirm the suspicion of this peer.
+    /// Witnesses have confirmed that the suspected `peer` does not answer.
     PeerLevelConsensus { peer: Addr, witnesses: Vec<Addr> },
     /// This peer reports a death with this text.
     DeadNodeMessage { text: String },
-    /// The death of a member is in the list of this peer.
+    /// This peer's member list now records `peer` as dead.
     DeadNodeConfirmed {
         peer: Addr,
         /// The seed that reported the death. None in a network without seeds.
@@ -88,7 +88,7 @@ pub enum Event {
         of: usize,
     },
 
-    /// The clock of another process differs from that of this one.
+    /// Another process's clock differs from the local clock.
     ClockSkew {
         peer: Addr,
         /// By how much its clock is ahead, in milliseconds.
@@ -99,7 +99,7 @@ pub enum Event {
     /// and writes one line an hour for each kind.
     OverLimit {
         limit: Limit,
-        /// The process that it came from, if that is known.
+        /// The sender of the dropped item, if known.
         from: Option<Addr>,
         /// Number of cases.
         times: u64,
@@ -109,13 +109,12 @@ pub enum Event {
     /// debug level.
     Aside(Box<Event>),
 
-    /// Any other event that is worth a line: some words, then keys and values.
+    /// Any other event: a fixed message followed by key-value pairs.
     Note { severity: Severity, what: &'static str, keys: Vec<(&'static str, String)> },
 }
 
 impl Event {
-    /// Returns the event itself if it is `worth` a line of its own. Otherwise lowers it to debug
-    /// level.
+    /// Demotes the event to debug level unless `worth` is true.
     pub fn aside_unless(self, worth: bool) -> Self {
         if worth { self } else { Event::Aside(Box::new(self)) }
     }
@@ -125,17 +124,16 @@ impl Event {
         self.aside_unless(worth)
     }
 
-    /// The event as a line of the log. An event about something dropped is counted instead, if its
-    /// kind was logged within the hour. The next line of that kind has the sum.
+    /// Throttles `OverLimit` events to one per limit per hour, and passes other events through.
+    /// Returns None for a suppressed event, whose count is added to the next logged one.
     pub fn counted(self, now: Time, drops: &mut Drops) -> Option<Self> {
         let Event::OverLimit { limit, from, times } = self else { return Some(self) };
         let times = drops.count(now, limit, times)?;
         Some(Event::OverLimit { limit, from, times })
     }
 
-    /// Copies the event with less memory. A long payload or list is cut as it is in the log.
-    /// Otherwise each newcomer to a large network would keep several lists of a hundred thousand
-    /// members.
+    /// A compact copy for keeping in memory, with long payloads and lists truncated as in the log.
+    /// Otherwise a peer joining a large network would retain several lists of 100,000 members.
     pub fn to_keep(&self) -> Self {
         let many = |frames: &[Records]| frames.iter().map(|frame| frame.len()).sum::<usize>();
         let what = match self {
@@ -175,7 +173,7 @@ pub enum Field<'a> {
     Plain(&'a dyn fmt::Display),
     /// A number.
     Number(u64),
-    /// Number of votes, and of all who could vote.
+    /// Number of votes and number of eligible voters, shown as `2/3`.
     Votes(usize, usize),
     /// Any text.
     Text(Cow<'a, str>),
@@ -188,11 +186,11 @@ pub enum Field<'a> {
 /// Maximum bytes of a payload that are shown.
 const SHOWN_PAYLOAD: usize = 256;
 
-/// Maximum members of a list that are kept for programs that follow the log. It is more than a line
-/// of the file has.
+/// Maximum number of members kept in an event for programs that follow the log. A line in the log
+/// file shows fewer.
 const KEPT_MEMBERS: usize = 1_000;
 
-/// A payload as text. If it is cut, the number of missing bytes follows.
+/// A payload as text. A truncated payload ends in `...(+N more)`.
 fn shown(payload: &[u8]) -> String {
     let start = payload.get(..SHOWN_PAYLOAD).unwrap_or(payload);
     let text = String::from_utf8_lossy(start);
@@ -225,7 +223,7 @@ impl Field<'_> {
         }
     }
 
-    /// The value without quotes. A long list is cut, and the number of missing entries follows.
+    /// The value without quotes. A truncated list ends in `...(+N more)`.
     fn shortened(&self) -> String {
         match self {
             Field::Addrs(addrs) if addrs.len() > KEPT_MEMBERS => {
@@ -237,8 +235,8 @@ impl Field<'_> {
     }
 }
 
-/// The value as it stands in a line of the log. It is quoted if it is empty, or has a space, a
-/// control character, a quote or a backslash. It never takes more than one line.
+/// The value as printed in a log line. It is quoted if it is empty, or has a space, a control
+/// character, a quote or a backslash. It never takes more than one line.
 impl fmt::Display for Field<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -25,7 +25,7 @@ pub fn frames<T, F: FromIterator<T>>(
     })
 }
 
-/// Adds to each frame whether more follow. If there is none, returns one empty frame.
+/// Pairs each frame with a "more follow" flag. An empty input yields one empty frame.
 pub fn with_more<F: Default>(frames: impl Iterator<Item = F>) -> impl Iterator<Item = (F, bool)> {
     let mut rest = frames.peekable();
     let mut empty = Some(F::default());

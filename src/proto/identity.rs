@@ -1,9 +1,7 @@
-//! The identity of a process, whatever its address: the public half of a key that only this process
-//! has.
+//! The identity of a process: its public key, which is independent of its address.
 //!
-//! An identity in a hello or a welcome was proven by the link that it arrived over. The host of a
-//! machine checks that (`net::secure` does it for real links). The machines only compare
-//! identities.
+//! An identity in a hello or a welcome is already authenticated by the machine's host
+//! (`net::secure` does it for real links). The machines only compare identities.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,5 @@
-//! Counts everything that is dropped because of a limit, by kind, and logs it once an hour.
+//! Counts everything that is dropped because of a limit, by kind, and logs each kind at most once
+//! an hour.
 //!
 //! Each table and each queue has a limit, which is a constant beside the code that uses it.
 //! docs/reference/limits.md lists them all. Code that reaches its limit reports that with
@@ -87,11 +88,11 @@ limits! {
     SlowFollower, "slow_follower", "a client that follows the log was disconnected: it reads too slowly";
 }
 
-/// The count of one kind of dropped things.
+/// Drop counts for one limit.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     all: u64,
-    /// Cases since the last line.
+    /// Drops since the last log line.
     unlogged: u64,
     last_logged: Option<Time>,
 }
@@ -101,7 +102,7 @@ struct Tally {
 pub struct Drops(BTreeMap<Limit, Tally>);
 
 impl Drops {
-    /// Counts dropped things. If a line is due, returns the number that the line has to report.
+    /// Counts drops. If a log line is due, returns the number of drops since the previous line.
     pub fn count(&mut self, now: Time, limit: Limit, times: u64) -> Option<u64> {
         let tally = self.0.entry(limit).or_default();
         tally.all = tally.all.saturating_add(times);

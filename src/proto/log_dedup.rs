@@ -1,4 +1,4 @@
-//! Keeps lines out of the log that would only repeat an earlier one.
+//! Suppresses repeated log lines.
 //!
 //! While there is no quorum, or a link is down, the same attempt fails again and again. With a line
 //! for each attempt, new events would be hard to find. So a line is written when the outcome
@@ -22,8 +22,7 @@ const MAX_REMEMBERED: usize = 8_192;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogDedup {
     told: BTreeMap<(&'static str, Addr), (String, Time)>,
-    /// Time of the last search for old entries. A search for each line would cost too much with
-    /// many peers.
+    /// When expired entries were last swept. Sweeping on every line is too slow with many peers.
     swept: Time,
 }
 
@@ -51,7 +50,7 @@ impl LogDedup {
     }
 }
 
-/// Limits how often in a minute something happens that other processes can request.
+/// A fixed-window, per-minute rate limiter for work that other processes can trigger.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RateLimit {
     used: u32,
@@ -59,7 +58,7 @@ pub(crate) struct RateLimit {
 }
 
 impl RateLimit {
-    /// Whether it may happen once more, with at most `most` times a minute.
+    /// Counts an attempt, and returns whether it is within the limit of `most` per minute.
     pub fn allows(&mut self, now: Time, most: u32) -> bool {
         if now.since(self.since) >= REPEAT_AFTER {
             *self = Self { used: 0, since: now };

@@ -30,7 +30,7 @@ pub enum Input<C> {
     OpenFailed { conn: Conn, error: OpenError },
     /// A message has arrived over an open connection.
     Received { conn: Conn, message: Message },
-    /// An open connection has ended, and this machine has not closed it.
+    /// An open connection has ended without this machine requesting it.
     Closed { conn: Conn },
     /// The queue of a connection has passed its high-water mark. Messages should not be pushed over
     /// it now.
@@ -45,7 +45,7 @@ pub enum Input<C> {
     Command(C),
 }
 
-/// The number of a batch, and the changes to keep.
+/// A batch number and the changes to persist.
 pub type Batch<C> = (u64, Vec<C>);
 
 /// Why a connection could not be opened.
@@ -73,8 +73,7 @@ pub(crate) type OpenResult = Result<Welcome, OpenError>;
 impl OpenError {
     /// Whether the failure proves nothing about the process at that address. Either no process was
     /// dialled, or the one that answered has another version, another network or another seed list.
-    /// If this counted as a death, the first members that are upgraded or reconfigured would be
-    /// removed.
+    /// Counting that as a death would remove the first members to be upgraded or reconfigured.
     pub fn proves_nothing(&self) -> bool {
         match self {
             OpenError::Local | OpenError::Unresolved => true,
@@ -116,7 +115,7 @@ pub enum Effect<R, K> {
     /// follows.
     Close { conn: Conn },
     /// Make changes durable in this order, and confirm that with [`Input::Persisted`], which
-    /// repeats the number of the batch. That number rises.
+    /// carries the same `batch`. Batch numbers increase.
     Persist { batch: u64, changes: Vec<K> },
     /// A reply or a message for the program that runs the machine.
     Reply(R),
@@ -129,7 +128,7 @@ pub enum Effect<R, K> {
 /// The effects of a machine of type `M`.
 pub type EffectOf<M> = Effect<<M as Machine>::Reply, <M as Machine>::Change>;
 
-/// The interface of both machines for their hosts: the one on tokio, and the simulator.
+/// The interface through which a host, such as tokio or the simulator, drives a peer or a seed.
 pub trait Machine {
     /// The commands that the machine accepts.
     type Command;
@@ -146,8 +145,8 @@ pub trait Machine {
         effects: &mut Vec<Effect<Self::Reply, Self::Change>>,
     );
 
-    /// Sets by how much the wall clock is ahead of the time that the machine is given, in
-    /// microseconds. It is behind if that is negative.
+    /// Sets the wall clock's offset from the `now` passed to the machine, in microseconds. Positive
+    /// means that the wall clock is ahead.
     fn set_clock(
         &mut self,
         _now: Time,

@@ -60,7 +60,7 @@ pub struct Hello {
     pub list: u64,
     /// SHA-256 over the seeds of that list, or of CONFIG.
     pub seeds: [u8; 32],
-    /// The seeds of CONFIG, if the caller has no other list and these are few.
+    /// The seeds in the caller's CONFIG. Sent only if `list` is 0 and there are at most 32.
     pub config: Vec<Addr>,
     pub role: Role,
     /// Address at which the caller listens.
@@ -71,8 +71,8 @@ pub struct Hello {
     pub purpose: Purpose,
     /// The caller's clock in Unix milliseconds. 0 if it is not sent.
     pub clock: u64,
-    /// The caller's identity, as an encrypted link has proven it. None over a plain link. It is not
-    /// part of the message: the host of the machine that receives the hello adds it.
+    /// The caller's identity, authenticated by the encrypted handshake. None over a plain link. It
+    /// is not part of the message: the host of the machine that receives the hello adds it.
     #[serde(skip)]
     pub identity: Option<Identity>,
 }
@@ -86,7 +86,7 @@ pub enum Answer {
     Refused(Refusal),
 }
 
-/// The process that answered. A probe relies on this.
+/// Identifies the process that accepted a connection, so a probe can check what it reached.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Welcome {
     pub role: Role,
@@ -98,8 +98,7 @@ pub struct Welcome {
     pub leaving: bool,
     /// Its clock in Unix milliseconds. 0 if it is not sent.
     pub clock: u64,
-    /// Its identity, as an encrypted link has proven it. Not part of the message, as in a
-    /// [`Hello`].
+    /// Its authenticated identity. Filled in by the receiving host, as in a [`Hello`].
     #[serde(skip)]
     pub identity: Option<Identity>,
 }
@@ -135,15 +134,15 @@ pub enum Refused {
     AlreadyLinked,
     /// The called process is leaving.
     Leaving,
-    /// The called process does not offer this. A seed accepts no overlay link, and a peer keeps no
-    /// registry.
+    /// The called process does not serve the requested `Purpose`. A seed accepts no overlay link,
+    /// and a peer keeps no registry.
     WrongRole,
     /// The caller claims the address of the called process.
     Myself,
     /// The called process has a record that the caller is dead or has left. The caller has to
     /// register again.
     NotMember,
-    /// The caller's link is plain, and the called process accepts encrypted links alone.
+    /// The caller's link is plain, and the called process accepts only encrypted links.
     Plain,
     /// The caller's link is encrypted, and the called process has no key.
     Encrypted,
@@ -151,15 +150,14 @@ pub enum Refused {
     WrongKey,
     /// The address of the caller belongs to another identity.
     WrongIdentity,
-    /// The caller claims to be a seed, but the called process has not yet reached that seed itself
-    /// to learn its identity.
+    /// The caller claims to be a seed, but its identity cannot be checked yet. The called process
+    /// must first learn that identity by dialling the seed.
     UnknownIdentity,
 }
 
 impl Refused {
-    /// Whether the refusal only shows that the two processes do not belong together, or may not
-    /// yet, because one of them was upgraded or configured earlier. It proves nothing about the
-    /// member at the dialled address.
+    /// Whether the refusal is a mismatch of version, network or seed list. That can happen during a
+    /// rolling upgrade or reconfiguration, so it is no evidence that the member is dead.
     pub const fn is_of_a_stranger(self) -> bool {
         matches!(self, Refused::Version | Refused::Network | Refused::SeedList)
     }
@@ -213,20 +211,20 @@ pub enum Message {
     StoreSync(StoreSync),
     /// Exchanges the members of a network without seeds.
     Members(Members),
-    /// Inspects the store of a peer, or answers that.
+    /// Requests to inspect a peer's store, and their responses.
     Inspection(Inspection),
     /// Seeds agree on the next list of seeds.
     Reconfiguration(Reconfiguration),
-    /// Peers claim names, of which each has one holder. From version 10 on.
+    /// Peers claim exclusive names. Since protocol version 10.
     Claims(Claims),
-    /// The program at one peer sends a request to that at another. From version 10 on.
+    /// Requests and replies between the applications on two peers. Since protocol version 10.
     Calls(Calls),
-    /// Members exchange their tags. From version 10 on.
+    /// Members exchange their tags. Since protocol version 10.
     Tags(Tags),
 }
 
-/// A message that is not allowed on this connection, or not in this form. The connection is closed
-/// for it.
+/// A protocol violation: a malformed message, or one not allowed on this connection. The receiver
+/// closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Breach;
 
@@ -246,9 +244,8 @@ envelope! {
 }
 
 impl Message {
-    /// Whether it may overtake data that waits for the same connection. This holds for messages
-    /// about liveness and membership. A farewell may not overtake: it ends the connection, and
-    /// everything before it has to arrive.
+    /// Whether this message may jump the connection's send queue, as liveness and membership
+    /// messages do. `Parting` may not: it ends the connection, so earlier data must arrive first.
     pub fn goes_ahead(&self) -> bool {
         match self {
             Message::Ping(_)

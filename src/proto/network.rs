@@ -1,10 +1,9 @@
-//! The network that a process belongs to: its name, and the seed lists that were in force, one
-//! after another.
+//! The network that a process belongs to: its name and its history of seed lists.
 //!
 //! The number of a list never changes. Each list has one seed more or one less than the list before
 //! it, so that quorums of the two always overlap (docs/design/seed-list.md). CONFIG is only the
-//! starting point. Until seeds report the list in force, the process treats the one in its CONFIG
-//! as the first.
+//! starting point. Until seeds report the list in force, the process treats its CONFIG as list
+//! number 1.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +11,13 @@ use super::message::{Addr, Hello, Identity, Incarnation, Purpose, Refused, Role}
 use super::seed_list::{FORCED_STEP, SeedList};
 use super::signature::Signer;
 
-/// Maximum number of lists that are remembered, the latest ones. That is enough, because operators
-/// change lists by hand, and each vote on a member renews its record under the latest list.
+/// Maximum number of recent seed lists kept. Operators change lists by hand, so there are few. Each
+/// new vote on a member also moves its record to the latest list.
 pub const MAX_LISTS: usize = 1_024;
 
-/// Maximum number of seeds that a hello names. A process that has only its CONFIG names them. So
-/// others can distinguish a list that is about to be in force from that of another network. More
-/// would not fit an opening.
+/// Maximum number of seed addresses in a hello. More would not fit the opening frame. A process
+/// that has only its CONFIG sends them, so receivers can tell an upcoming seed list from another
+/// network's.
 pub const MAX_NAMED: usize = 32;
 
 /// The network that this process belongs to.
@@ -31,7 +30,7 @@ pub struct Network {
     lists: BTreeMap<u64, (SeedList, [u8; 32])>,
     /// The list in force and its digest.
     in_force: (SeedList, [u8; 32]),
-    /// Whether the list in force is only that of CONFIG, because no seed has reported one yet.
+    /// Whether `in_force` is only assumed from CONFIG, because no seed has reported a list yet.
     assumed: bool,
     /// The identities of seeds that are in the settings, or that seeds have proven to this process.
     identities: BTreeMap<Addr, Identity>,
@@ -60,8 +59,7 @@ impl Network {
         Self::new(name, [])
     }
 
-    /// Sets the identity of the seed at this address, so that a process with another one is refused
-    /// there.
+    /// Pins a seed's identity. A process with any other identity is refused at that address.
     #[must_use]
     pub fn with_identity(mut self, seed: Addr, identity: Identity) -> Self {
         self.identities.insert(seed, identity);
@@ -84,7 +82,7 @@ impl Network {
         !self.seeds().is_empty()
     }
 
-    /// The seeds in sorted order. A vote identifies a seed by its place here.
+    /// The seeds in sorted order. A vote identifies a seed by its index in this list.
     pub fn seeds(&self) -> &[Addr] {
         &self.list().seeds
     }
@@ -130,9 +128,9 @@ impl Network {
         self.lists.range(number + 1..).map(|(_, (list, _))| list.clone()).collect()
     }
 
-    /// Whether no list is missing between those of this process and these, which are consecutive.
-    /// With a gap, records of an earlier list could not be checked. Forced lists are an exception,
-    /// because they skip numbers.
+    /// Whether the consecutive `lists` extend this process's history without a gap. With a gap,
+    /// records of an earlier list could not be checked. Forced lists are an exception, because they
+    /// skip numbers.
     pub fn is_continued_by(&self, lists: &[SeedList]) -> bool {
         let first = lists.first().map_or(u64::MAX, |list| list.number);
         first <= self.told_number() + 1
@@ -175,9 +173,9 @@ impl Network {
         *self = Self { identities, ..Self::new(std::mem::take(&mut self.name), seeds) };
     }
 
-    /// Returns how many of these consecutive lists are proven to have been in force. Each has to be
-    /// signed by a quorum of the one before it. The identities of these seeds have to be in the
-    /// settings or in an earlier proven list, or the seeds must have proven them to this process.
+    /// Returns the length of the prefix of `lists` that can be verified. Each list needs signatures
+    /// from a quorum of its predecessor's seeds. A signature counts only if the signer's identity
+    /// is known from the settings, a handshake, or an earlier verified list.
     pub fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
         let (mut before, mut proven) = (self.list(), 0);
         let mut named: BTreeMap<Addr, Identity> = BTreeMap::new();
@@ -223,15 +221,15 @@ impl Network {
         }
     }
 
-    /// Why a caller cannot belong to this network, judged by its seed list. The caller's list may
-    /// be newer or older than that of this process. If the caller has only its CONFIG, that may
+    /// Refuses a caller whose seed list shows that it belongs to another network. The caller's list
+    /// may be newer or older than that of this process. If the caller has only its CONFIG, that may
     /// already be the next list.
     pub fn objection(&self, hello: &Hello) -> Option<Refused> {
         let is_known = self.lists.values().any(|(_, digest)| *digest == hello.seeds);
         let belongs = if !self.has_seeds() || is_known {
             is_known
         } else if hello.list == 0 {
-            // Seeds that found a network have to agree on its first list.
+            // While founding a network, all seeds must start from the same list.
             let founds = self.assumed && hello.role == Role::Seed;
             !founds && !hello.config.is_empty() && self.list().admits(&hello.config)
         } else {

@@ -41,7 +41,7 @@ pub enum Topic {
     Writes,
     /// The time at which this message arrived.
     Message(MessageId),
-    /// The reply of the program there to this request.
+    /// The remote application's reply to this request.
     Program(Bytes),
 }
 
@@ -58,7 +58,7 @@ pub enum OperatorReply {
     AlreadyMember,
     /// The peer was removed.
     Removed,
-    /// The peer to remove was no member.
+    /// The peer to remove was not a member.
     NoMember,
     /// This peer cannot decide on the members: the seeds do, or the members are fixed.
     NotOurs,
@@ -69,7 +69,8 @@ pub use OperatorReply as Outcome;
 /// Data of a peer, as it reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Holding {
-    /// The versions of a key. The first one is the one to show. Empty if there is no such key.
+    /// The versions of a key. The default version to display comes first. Empty if there is no such
+    /// key.
     Versions(Vec<Version>),
     /// Its keys, in order.
     Keys(Vec<Arc<str>>),
@@ -77,7 +78,7 @@ pub enum Holding {
     Writes(VersionVector),
     /// The arrival of a message.
     Arrival(Arrival),
-    /// The reply of the program there.
+    /// The remote application's reply.
     Reply(Bytes),
 }
 

@@ -3,7 +3,7 @@
 
 /// A defect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[cfg_attr(not(feature = "planted"), allow(dead_code))] // nothing else makes one
+#[cfg_attr(not(feature = "planted"), allow(dead_code))] // only that feature constructs flaws
 pub enum Flaw {
     /// No defect, as in every real process.
     #[default]
@@ -16,7 +16,7 @@ pub enum Flaw {
     UnversionedRegistry,
     /// A seed whose disk is empty votes at once.
     EmptyVoter,
-    /// A seed list is in force as soon as a quorum of the one before has accepted it.
+    /// A seed list takes effect with only a quorum of the previous list.
     OldQuorumAlone,
     /// Votes that were given under one seed list count under the next.
     StaleVotes,

@@ -1,4 +1,5 @@
-//! The registry: one record for each peer address, and the order that makes all copies of it equal.
+//! The registry: one record for each peer address, with a merge rule that makes all copies
+//! converge.
 //!
 //! Records are ordered by incarnation, then alive < left < dead, and the greater one wins
 //! (docs/design/membership.md). So a merge is commutative, associative and idempotent. Seeds that
@@ -25,22 +26,20 @@ use super::ignored_in_eq::IgnoredInEq;
 use super::signature::Signature;
 use super::time::Time;
 
-/// Maximum time, in milliseconds, by which a known incarnation may be ahead of the clock if a peer
-/// is to start above it: ten years. A restarted peer needs an incarnation above all earlier ones,
-/// even if clocks disagree. But if it started above one that is close to the greatest number, its
-/// address could never register again.
+/// Limit on raising an incarnation, in milliseconds ahead of the clock: ten years. A restarted peer
+/// must exceed its earlier incarnations, even if clocks disagree. But jumping past one near
+/// `u64::MAX` would leave no numbers for that address to register with again.
 pub const MAX_RISE_MILLIS: u64 = 10 * 365 * 86_400_000;
 
-/// Maximum time, in milliseconds, by which an incarnation of another peer may be ahead of the
-/// clock. It has to be greater than [`MAX_RISE_MILLIS`]. Otherwise a liar could report an
-/// incarnation exactly at this limit. A peer that starts above it would then be refused by others
-/// whose clocks are slightly behind.
+/// How far another peer's incarnation may be ahead of the clock, in milliseconds. It must exceed
+/// [`MAX_RISE_MILLIS`]. Otherwise an attacker could push a peer's incarnation right to the limit,
+/// and nodes with slightly slower clocks would refuse that peer.
 pub const MAX_AHEAD_MILLIS: u64 = 2 * MAX_RISE_MILLIS;
 
 /// Time for which the record of a member is kept after it has died or left.
 pub const RETENTION: Duration = Duration::from_secs(86_400);
 
-/// The state of a peer in one incarnation. A later value takes precedence over an earlier one.
+/// The state of a peer in one incarnation. In a merge, `Alive` < `Left` < `Dead`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
@@ -64,12 +63,12 @@ impl Serialize for Record {
     }
 }
 
-/// Places in a seed list. Most networks have few seeds, and each member has a record. So up to
-/// eight places need no allocation.
+/// Indexes into a seed list. Every record has them and most networks have few seeds, so up to eight
+/// are stored inline.
 pub type Places = SmallVec<[u16; 8]>;
 
-/// Reads places one by one. By default, a `SmallVec` would first allocate as many as a frame claims
-/// to have.
+/// Deserializes indexes one by one. By default, `SmallVec` would preallocate whatever length an
+/// untrusted frame claims.
 fn read_places<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Places, D::Error> {
     struct Read;
 
@@ -102,15 +101,15 @@ pub struct Facts {
     pub at: u64,
     /// Number of the seed list that was in force when the change was voted on.
     pub list: u64,
-    /// The seeds that accepted the change, by their place in that list, ascending.
+    /// The seeds that accepted the change, by their index in that list, ascending.
     #[serde(deserialize_with = "read_places")]
     pub voters: Places,
     /// Identity of the member, if links are encrypted. While the member is alive, no other identity
     /// can have its address. Messages stay bound to the identity that signed them for as long as
     /// any peer holds them.
     pub identity: Option<Identity>,
-    /// The signatures of the voters, in their order. None over plain links. Records for peers have
-    /// none either, because peers rely on the reports of a quorum of seeds.
+    /// One signature per entry in `voters`. Empty over plain links. Records for peers have none
+    /// either, because peers rely on the reports of a quorum of seeds.
     pub signatures: Box<[Signature]>,
 }
 
@@ -161,7 +160,7 @@ impl Record {
             .then_with(|| self.identity.cmp(&other.identity))
     }
 
-    /// Adds the record, as that of `peer`, to a hash.
+    /// Feeds the address `peer` and this record into `hash`.
     pub(crate) fn hash_into(&self, hash: &mut Sha256, peer: &Addr) {
         self.hash_status(hash, peer);
         hash.update(self.at.to_le_bytes());
@@ -181,8 +180,8 @@ impl Record {
         Facts { voters, signatures: Box::default(), ..*self.0 }.into()
     }
 
-    /// Whether a process with this proven identity, or with none, can be the peer of this record. A
-    /// record without an identity was made while links were plain, and fits any process.
+    /// Whether a process with this authenticated `identity` may own the record. A record created
+    /// over plain links has no identity, and matches any process.
     pub fn can_be(&self, identity: Option<Identity>) -> bool {
         self.identity.is_none() || self.identity == identity
     }
@@ -201,7 +200,7 @@ impl Record {
         self.status != Status::Alive && now.since(Time::from_millis(self.at)) > RETENTION
     }
 
-    /// The number that the record adds to [`Registry::sum`], as that of `peer`.
+    /// The hash that this record of `peer` contributes to [`Registry::sum`].
     pub(crate) fn summand(&self, peer: &Addr) -> u64 {
         let (high, low) = match peer.ip() {
             IpAddr::V4(ip) => (4, u64::from(ip.to_bits())),
@@ -217,8 +216,7 @@ impl Record {
     }
 }
 
-/// Spreads the differences between numbers over all bits, like the end of MurmurHash3 (`fmix64`;
-/// Appleby, 2011).
+/// Mixes bits with the MurmurHash3 finalizer (`fmix64`; Appleby, 2011).
 fn mix_bits(mut number: u64) -> u64 {
     for factor in [0xff51_afd7_ed55_8ccd, 0xc4ce_b9fe_1a85_ec53] {
         number = (number ^ number >> 33).wrapping_mul(factor);
@@ -233,27 +231,26 @@ pub struct Registry(Arc<Contents>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Contents {
-    /// Sum of a hash of each record. If two sums differ, so do the records, which then need not be
-    /// compared.
+    /// Sum of the record hashes. Different sums prove that two registries differ, without a scan.
     sum: u64,
     alive: usize,
     all: CowMap<Addr, Record>,
-    /// The address of each member that has an identity. A member that has come back at another
-    /// address has two, until its old record is ended.
+    /// Index from identity to address. A member that moved has two entries until its old record is
+    /// no longer alive.
     homes: BTreeSet<(Identity, Addr)>,
     derived: IgnoredInEq<Derived>,
 }
 
-/// Values that were computed from the records. They are kept until a record changes.
+/// Cached values computed from the records. Any change invalidates them.
 #[derive(Debug, Default)]
 struct Derived {
     status_digest: OnceLock<[u8; 32]>,
-    /// Members in order of joining, each by its place in the order of addresses.
+    /// Members in join order, as indexes into the address-sorted records.
     ranking: OnceLock<Box<[u32]>>,
     ends: OnceLock<Box<[usize]>>,
 }
 
-/// The records are copied because one of them is about to change.
+/// A clone starts with an empty cache, because records are only cloned just before a change.
 impl Clone for Derived {
     fn clone(&self) -> Self {
         Self::default()
@@ -276,8 +273,8 @@ impl Registry {
         Self::default()
     }
 
-    /// Whether both are copies of one another, and neither has changed since. Two equal registries
-    /// that were built separately return false.
+    /// Whether both share the same storage or are both empty. Returns false for equal registries
+    /// that were built separately.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0) || self.is_empty() && other.is_empty()
     }
@@ -297,7 +294,7 @@ impl Registry {
         outcome
     }
 
-    /// The records, to change one of them.
+    /// Mutable access to the contents. Copies them if they are shared, and clears the cache.
     fn change(&mut self) -> &mut Contents {
         let contents = Arc::make_mut(&mut self.0);
         *contents.derived = Derived::default();
@@ -344,8 +341,7 @@ impl Registry {
         homes.filter_map(|(_, home)| Some((*home, self.alive(home)?.incarnation)))
     }
 
-    /// The present address of the member at this one, if it has come back elsewhere in a later
-    /// incarnation.
+    /// The new address of the member at `peer`, if it rejoined elsewhere in a later incarnation.
     pub fn moved_to(&self, peer: &Addr) -> Option<Addr> {
         let record = self.alive(peer)?;
         let later = self.lives_of(record.identity?).filter(|(_, life)| *life > record.incarnation);
@@ -370,14 +366,14 @@ impl Registry {
         self.iter().filter(|(_, record)| record.status == Status::Alive)
     }
 
-    /// The record at a place in the order of addresses. The records before it are not visited.
+    /// The record at index `place` in address order, found without a linear scan.
     pub(crate) fn nth(&self, place: usize) -> Option<(&Addr, &Record)> {
         let Contents { all, derived, .. } = &*self.0;
         all.nth(derived.ends.get_or_init(|| all.ends()), place)
     }
 
-    /// The members in order of joining. They are sorted at the first call after a change, so this
-    /// is only for choosing a member by its rank.
+    /// The members in join order. The first call after a change sorts them all, so use this only to
+    /// select a member by rank.
     pub(crate) fn ranking(&self) -> Ranking<'_> {
         let sorted = || {
             let members = (0..).zip(self.iter()).filter(|(_, (_, r))| r.status == Status::Alive);
@@ -404,8 +400,8 @@ impl Registry {
     }
 
     /// Sum over all records, modulo 2^64, of a hash of address, incarnation and status
-    /// (docs/protocol.md, section 1). Unlike a digest, it is updated with each change. It finds
-    /// mistakes, but no forgery.
+    /// (docs/protocol.md, section 1). Unlike a digest, it is updated incrementally. It detects
+    /// accidental differences, but not forgery.
     pub fn sum(&self) -> u64 {
         self.0.sum
     }
@@ -421,7 +417,7 @@ impl Registry {
     }
 }
 
-/// The members in order of joining, and of address where several joined at the same time.
+/// The members sorted by join time, then by address.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ranking<'a> {
     of: &'a Registry,

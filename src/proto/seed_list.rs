@@ -1,4 +1,4 @@
-//! A list of seeds, which decide together, and the conditions for the list that follows it.
+//! A seed list, and the rules for replacing it with the next.
 //!
 //! A list differs from the one before it by one seed more or one less, so that quorums of the two
 //! always overlap (docs/design/seed-list.md).
@@ -13,8 +13,8 @@ use super::identity::Identity;
 use super::registry::hash_addr;
 use super::signature::{Signature, Statement};
 
-/// Forced lists have multiples of this as numbers, and a forced list takes the next one. The step
-/// is so large that the remaining seeds cannot have agreed on as many lists in between.
+/// A forced list is numbered with the next multiple of this: list 7 is followed by 1,000. The gap
+/// exceeds the number of lists that the other seeds could have agreed on meanwhile.
 pub const FORCED_STEP: u64 = 1_000;
 
 /// One list of seeds.
@@ -24,18 +24,17 @@ pub struct SeedList {
     pub number: u64,
     /// Time of its proposal, in Unix milliseconds. 0 for the first list.
     pub since: u64,
-    /// The statement that the seeds signed when they accepted the list before this one. So a
-    /// process that has checked this list can also check all lists before it. All zeros for the
-    /// first.
+    /// Hash of the previous list (its `statement`), or all zeros for the first list. The hashes
+    /// form a chain, so verifying this list also lets a process verify all earlier ones.
     pub before: [u8; 32],
-    /// The seeds in sorted order. A vote identifies a seed by its place here.
+    /// The seeds in sorted order. A vote identifies a seed by its index in this list.
     pub seeds: Vec<Addr>,
     /// The names of the seeds that are listed by host name.
     pub names: BTreeMap<Addr, String>,
-    /// The identities of the seeds, as far as the proposer had them. None over plain links.
+    /// The seed identities known to the proposer. Empty over plain links.
     pub identities: BTreeMap<Addr, Identity>,
-    /// The signatures of the seeds that accepted it, a quorum of the list before this one. None for
-    /// the first list, and over plain links.
+    /// Signatures from the quorum of the previous list that accepted this list. Empty for the first
+    /// list, and over plain links.
     pub accepts: BTreeMap<Addr, Signature>,
 }
 
@@ -84,13 +83,13 @@ impl SeedList {
         (self.number, &self.seeds) == (other.number, &other.seeds)
     }
 
-    /// The place of a seed, which identifies it in votes.
+    /// The index of a seed, which identifies it in votes.
     pub fn place(&self, seed: &Addr) -> Option<u16> {
         self.seeds.binary_search(seed).ok().and_then(|place| u16::try_from(place).ok())
     }
 
-    /// The list that an operator puts in force after this one without the consent of its seeds. Its
-    /// number is greater than that of any list on which they may have agreed meanwhile.
+    /// Builds a successor that an operator imposes without the seeds' consent. Its number exceeds
+    /// that of any list the seeds may have agreed on meanwhile.
     pub fn forced(&self, network: &str, since: u64, seeds: &[Addr]) -> Self {
         let number = (self.number / FORCED_STEP + 1) * FORCED_STEP;
         let before = self.statement(network).0;
@@ -117,16 +116,15 @@ impl SeedList {
         added.len() <= 1 && removed.len() <= 1 && removed.len() < self.seeds.len()
     }
 
-    /// Whether a process that has only this CONFIG belongs to the network. Its list has to be near
-    /// this one, or most of its seeds have to be in this list. Then its CONFIG is merely older or
-    /// newer.
+    /// Whether a process that starts from `config` belongs to this network. It does if `is_near`
+    /// holds or most seeds in `config` are in this list. Its CONFIG is then merely older or newer.
     pub fn admits(&self, config: &[Addr]) -> bool {
         let common = config.iter().filter(|seed| self.contains(seed)).count();
         self.is_near(config) || common > config.len() / 2
     }
 
-    /// Whether this list may follow `before`. It needs the next number, its seeds in order, and one
-    /// of them more or one less.
+    /// Whether this list may follow `before`. It must have the next number, be sorted, and add or
+    /// remove exactly one seed.
     pub fn follows(&self, before: &SeedList) -> bool {
         let Difference { added, removed } = before.difference(&self.seeds);
         self.number == before.number + 1
@@ -135,8 +133,8 @@ impl SeedList {
             && added.len() + removed.len() == 1
     }
 
-    /// The identities of the seeds that `before` lacks. The seeds that accepted this list have
-    /// checked these identities, but not those of the others.
+    /// The identities of seeds added since `before`. These are the only identities that the
+    /// acceptors of this list verified.
     pub fn newly_named(&self, before: &SeedList) -> impl Iterator<Item = (Addr, Identity)> {
         let new = self.identities.iter().filter(|(seed, _)| !before.contains(seed));
         new.map(|(seed, identity)| (*seed, *identity))

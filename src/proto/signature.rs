@@ -76,7 +76,7 @@ pub trait Signer: fmt::Debug + Send + Sync {
     /// Signs a statement. The same statement always gets the same signature.
     fn sign(&self, statement: &Statement) -> Signature;
 
-    /// Whether this is the signature of process `who` under the statement.
+    /// Whether `signature` is a valid signature of `statement` by `who`.
     fn has_signed(&self, who: &Identity, statement: &Statement, signature: &Signature) -> bool;
 }
 

@@ -1,4 +1,4 @@
-//! The tags of a member: short texts by name, such as `role=web`, which say what it is for.
+//! Member tags: short key-value labels, such as `role=web`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::address::Addr;
 
-/// Maximum bytes of all tags of one member. They are for a role, a zone or a version, and every member
-/// keeps those of all others.
+/// Maximum total bytes of one member's tags. Tags are meant for a role, zone or version, and every
+/// member stores every other member's tags.
 pub const MAX_TAGS: usize = 512;
 /// The tags of one member, by name.
 pub type TagMap = BTreeMap<Arc<str>, Arc<str>>;
@@ -17,7 +17,7 @@ pub type TagMap = BTreeMap<Arc<str>, Arc<str>>;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TaggedMember {
     pub member: Addr,
-    /// Number of the change. It rises with each change of this member's tags.
+    /// Version of this member's tags, which increases with each change.
     pub number: u64,
     pub tags: TagMap,
 }
@@ -25,7 +25,7 @@ pub struct TaggedMember {
 /// Messages about tags, over links between neighbours.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Tags {
-    /// A sum over all tags that the sender has.
+    /// A checksum over all tags that the sender has.
     Sum(u64),
     /// Requests all tags, because the sums differ.
     Ask,

@@ -44,7 +44,7 @@ impl Time {
         Self(self.0.saturating_add_signed(by))
     }
 
-    /// Time that has passed since `earlier`. Zero if that is not earlier.
+    /// Time elapsed since `earlier`. Zero if `earlier` is in the future.
     pub const fn since(self, earlier: Time) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
@@ -65,13 +65,13 @@ impl fmt::Display for Time {
     }
 }
 
-/// Pause before the next attempt, after `failures` failed attempts in a row. It is the first pause,
-/// doubled for each failure up to eight times, but not longer than the last pause.
+/// Exponential backoff: `first * 2^failures`, with the exponent capped at 8 and the result at
+/// `last`.
 pub(crate) fn backoff((first, last): (Duration, Duration), failures: u32) -> Duration {
     first.saturating_mul(1 << failures.min(8)).min(last)
 }
 
-/// How far one clock is ahead of another one, in words. `ahead` is in milliseconds.
+/// Formats a clock offset given in milliseconds, for example as "5 min behind".
 pub fn offset_words(ahead: i64) -> String {
     let seconds = ahead.unsigned_abs() / 1_000;
     let size = match seconds {

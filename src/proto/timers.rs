@@ -1,5 +1,5 @@
-//! The timers of a machine. Each has a name, and is set at most once. They fire in order of time,
-//! and at the same time in order of name.
+//! The timers of a machine. Each has a name, and is set at most once. They fire in deadline order,
+//! with ties broken by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ impl<T: Ord + Clone> Default for Timers<T> {
 }
 
 impl<T: Ord + Clone> Timers<T> {
-    /// Sets a timer, and replaces an earlier setting of the same one.
+    /// Sets a timer, replacing its previous deadline.
     pub fn set(&mut self, timer: T, at: Time) {
         if let Some(old) = self.at.insert(timer.clone(), at) {
             self.order.remove(&(old, timer.clone()));
@@ -45,7 +45,7 @@ impl<T: Ord + Clone> Timers<T> {
         }
     }
 
-    /// Makes a timer due now, if it is set to a time up to `by`.
+    /// Makes a timer due now, if its deadline is at or before `by`.
     pub fn hurry(&mut self, timer: &T, now: Time, by: Time) {
         if self.at.get(timer).is_some_and(|at| *at <= by) {
             self.set(timer.clone(), now);

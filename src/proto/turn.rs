@@ -28,7 +28,7 @@ pub(crate) type PeerTurn<'a> = Turn<'a, PeerReply, StoreChange>;
 pub(crate) type SeedTurn<'a> = Turn<'a, Infallible, SeedChange>;
 
 impl<R, K> Turn<'_, R, K> {
-    /// The wall clock. It goes back when it is set back, so no timer uses it.
+    /// The wall clock. It can jump backwards, so no timer uses it.
     pub fn wall(&self) -> Time {
         self.now.shifted(self.ahead)
     }
@@ -94,8 +94,7 @@ impl<R, K> Turn<'_, R, K> {
         self.effects.push(Effect::Log(event));
     }
 
-    /// Reports that something was dropped because of a limit. `from` is the process that it came
-    /// from, if that is known.
+    /// Reports that something was dropped because of a limit. `from` is the sender, if known.
     pub fn over_limit(&mut self, limit: Limit, from: Option<Addr>) {
         self.over_limit_times(limit, from, 1);
     }
