@@ -1,11 +1,10 @@
 //! The whole store as JSON lines: `GET /kvs/export` writes them, and `POST /kvs/import` reads them.
 //!
 //! A line has a key and its value, such as `{"key": "colour", "value": "blue"}`. If clients have
-//! written several values concurrently, `siblings` has all of them. `ttl` is the time to
-//! live. Lines are sent and read one after another, so the size of the store does not matter.
+//! written several values concurrently, `siblings` has all of them. `ttl` is the time to live, or
+//! a list with that of each sibling. Lines are streamed, so the size of the store does not matter.
 
 use std::convert::Infallible;
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
-use super::answer::{MAX_BODY, Served, bad, discard};
+use super::answer::{ApiError, MAX_BODY, Served, discard, without_mark};
 use super::metadata::{METADATA, answer};
 use crate::json::{self, TTL, parse_value};
 use crate::node::PeerHandle;
@@ -53,10 +52,11 @@ fn line_of((key, versions): &Entry) -> String {
     if values.len() > 1 {
         line["siblings"] = values.into();
     }
-    // If one of several values stays, the key stays.
-    let ttls: Option<Vec<Duration>> = versions.iter().map(|version| version.value.ttl()).collect();
-    if let Some(ttl) = ttls.and_then(|ttls| ttls.into_iter().max()) {
-        line[TTL] = json::format_ttl(ttl);
+    let ttls: Vec<_> = versions.iter().map(|it| it.value.ttl().map(json::format_ttl)).collect();
+    match &ttls[..] {
+        _ if ttls.iter().all(Option::is_none) => {}
+        [ttl] => line[TTL] = json!(ttl),
+        _ => line[TTL] = json!(ttls),
     }
     format!("{line}\n")
 }
@@ -64,20 +64,27 @@ fn line_of((key, versions): &Entry) -> String {
 /// Parses a line into its writes, oldest first. The first one replaces what the key has, and the
 /// others stand beside it.
 fn parse(line: &[u8]) -> Result<Vec<Edit>, String> {
-    let line = json::exactly(line).map_err(|error| error.to_string())?;
+    if line.starts_with(b"\xff\xfe") || line.starts_with(b"\xfe\xff") {
+        return Err("it is UTF-16; save the file as UTF-8".to_owned());
+    }
+    let line = json::exactly(line).map_err(|error| format!("it {error}"))?;
+    let mut names = line.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
+    if let Some(name) = names.find(|name| !["key", "value", "siblings", TTL].contains(name)) {
+        return Err(format!("unknown field {name:?}; a line has key, value, siblings and ttl"));
+    }
     let key: Arc<str> = line["key"].as_str().ok_or("it has no key that is a text")?.into();
     let values = match line["siblings"].as_array() {
         Some(siblings) if !siblings.is_empty() => siblings,
         _ => std::slice::from_ref(&line["value"]),
     };
-    let edit = |json: &Value| match json {
+    let edit = |(index, json): (usize, &Value)| match json {
         Value::Null => Err("it has no value".to_owned()),
         json => {
-            let value = parse_value(json, line.get(TTL))?;
+            let value = parse_value(json, line[TTL].get(index).or(line.get(TTL)))?;
             Ok(Edit { key: Arc::clone(&key), value: Some(value) })
         }
     };
-    values.iter().rev().map(edit).collect()
+    values.iter().enumerate().rev().map(edit).collect()
 }
 
 /// Splits a body into lines.
@@ -131,24 +138,44 @@ async fn write(peer: &PeerHandle, mut batch: Vec<Vec<Edit>>) -> Result<(), Store
 }
 
 /// Writes all lines, and returns their number. An error says which line it was.
-async fn write_all(peer: &PeerHandle, lines: &mut Lines) -> Result<u64, String> {
+async fn write_all(peer: &PeerHandle, lines: &mut Lines) -> Result<u64, ApiError> {
     let (mut number, mut written, mut batch, mut bytes) = (0_u64, 0_u64, Vec::new(), 0);
-    let failed = |number: u64, written: u64, why: &dyn Display| {
-        format!("line {number}: {why}; the first {written} keys are written")
-    };
+    // The line number of each key in the batch.
+    let mut numbers: Vec<(Arc<str>, u64)> = Vec::new();
     loop {
         number += 1;
-        let line = lines.next().await.map_err(|why| failed(number, written, &why))?;
+        let failed = move |status, number: u64, why: String| {
+            ApiError::new(
+                status,
+                format!("line {number}: {why}; the first {written} keys are written"),
+            )
+        };
+        let invalid = |why| failed(StatusCode::BAD_REQUEST, number, why);
+        let line = lines.next().await.map_err(invalid)?;
         let is_last = line.is_none();
-        if let Some(line) = line.filter(|line| !line.trim_ascii().is_empty()) {
+        if let Some(line) =
+            line.as_deref().map(without_mark).filter(|line| !line.trim_ascii().is_empty())
+        {
             bytes += line.len();
-            batch.push(parse(&line).map_err(|why| failed(number, written, &why))?);
+            let edits = parse(line).map_err(invalid)?;
+            numbers.extend(edits.first().map(|edit| (Arc::clone(&edit.key), number)));
+            batch.push(edits);
         }
         if is_last || batch.len() >= TOGETHER.0 || bytes >= TOGETHER.1 {
-            let count = batch.len() as u64;
-            let done = write(peer, std::mem::take(&mut batch)).await;
-            done.map_err(|error| failed(number, written, &error))?;
-            (written, bytes) = (written + count, 0);
+            if let Err(error) = write(peer, std::mem::take(&mut batch)).await {
+                let line = match &error {
+                    StoreError::OneOf { key, .. } => numbers.iter().rfind(|(of, _)| of == key),
+                    _ => numbers.first(),
+                };
+                let why = error.to_string();
+                return Err(failed(
+                    ApiError::from(error).status(),
+                    line.map_or(number, |line| line.1),
+                    why,
+                ));
+            }
+            (written, bytes) = (written + numbers.len() as u64, 0);
+            numbers.clear();
         }
         if is_last {
             return Ok(written);
@@ -166,9 +193,9 @@ pub async fn import(State(peer): State<PeerHandle>, body: Body) -> Served {
             let body = json!({ "written": written, METADATA: seen.to_json() });
             Ok(answer(StatusCode::OK, &body))
         }
-        Err(why) => {
+        Err(failure) => {
             discard(&mut lines.body).await;
-            Err(bad(why))
+            Err(failure)
         }
     }
 }

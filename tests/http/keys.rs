@@ -571,3 +571,25 @@ fn each_of_several_writes_can_have_a_condition() {
     let (status, body) = ask(peer, "POST", "/kvs", &writes("unquoted"));
     assert!(status == 400 && body["error"].as_str().unwrap().contains("writes[0]"), "{body}");
 }
+
+#[test]
+fn an_import_keeps_each_time_to_live_and_names_the_line_of_an_error() {
+    let mut network = Network::with_peers(0);
+    network.start_peer(&["--max-store-bytes", "100000"]);
+    let peer = &network.peers[0];
+    until(|| get(peer, "/ready").0 == 200);
+    let line = r#"{"key":"a","siblings":[2,1],"ttl":["1h",null],"value":2}"#;
+    assert_eq!(raw(peer, "POST", "/kvs/import", format!("\u{feff}{line}\r\n").as_bytes()).0, 200);
+    assert_eq!(raw(peer, "GET", "/kvs/export", b"").2.trim(), line);
+    let long_key = format!("\n{}\n{line}\n", json!({"key": "k".repeat(51), "value": 1}));
+    let long_value = json!({"key": "b", "value": "v".repeat(200_000)}).to_string();
+    for (body, status, words) in [
+        (&b"\xff\xfe{\0"[..], 400, "line 1: it is UTF-16"),
+        (br#"{"key":"b","value":1,"tll":"1s"}"#, 400, "line 1: unknown field"),
+        (long_key.as_bytes(), 400, "line 2: Key is too long"),
+        (long_value.as_bytes(), 507, "line 1: Store is full"),
+    ] {
+        let (found, _, answer) = raw(peer, "POST", "/kvs/import", body);
+        assert!(found == status && answer.contains(words), "{found} {answer}");
+    }
+}

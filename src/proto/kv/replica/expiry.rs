@@ -60,8 +60,8 @@ impl Expiries {
     fn take_due(&mut self, now: Time) -> Option<(Arc<str>, Vec<Dot>)> {
         let (_, key) = self.queue.first().filter(|(at, _)| *at <= now)?.clone();
         self.queue.pop_first();
-        let due = self.keys.remove(&key).unwrap_or_default();
-        let due = due.into_iter().filter(|(_, at)| *at <= now).map(|(dot, _)| dot);
+        // Siblings that are not due keep their deadlines. `key_changed` queues the key again.
+        let due = self.keys.get_mut(&key)?.extract_if(.., |(_, at)| *at <= now).map(|(dot, _)| dot);
         Some((key, due.collect()))
     }
 }

@@ -77,3 +77,17 @@ fn a_replica_that_was_down_begins_all_times_anew() {
     again.pass(Duration::from_secs(3));
     assert!(!again.has("session"));
 }
+
+#[test]
+fn a_sibling_keeps_its_deadline_when_another_one_expires() {
+    let mut stage = TestReplica::new();
+    for ttl in [TTL, TTL * 2] {
+        let turn = &mut PeerTurn { now: stage.now, ahead: 0, effects: &mut stage.effects };
+        let request = Request::put("session", value(json!(ttl.as_secs())).with_ttl(ttl));
+        stage.replica.on_request(turn, 1, request, Some(Seen::default()), &TestReplica::paths());
+    }
+    stage.pass(TTL);
+    assert_eq!(stage.replica.store().get("session").len(), 1);
+    stage.pass(TTL);
+    assert!(!stage.has("session"));
+}
