@@ -190,8 +190,15 @@ fn seeds(list: Value) -> Output {
 
 fn messages(mut held: Value) -> Output {
     let messages = held["messages"].take();
-    let text = table(all(&messages), &["received", "origin", "message"]);
+    let mut fields = vec!["received", "origin", "message"];
+    fields.extend(used(&messages, "topic"));
+    let text = table(all(&messages), &fields);
     Output::data(messages, text)
+}
+
+/// Returns an optional column if any row has it.
+fn used(rows: &Value, field: &'static str) -> Option<&'static str> {
+    all(rows).iter().any(|row| row.get(field).is_some()).then_some(field)
 }
 
 fn keys(keys: Value) -> Output {
@@ -209,6 +216,7 @@ fn members(mut told: Value) -> Output {
             member["neighbour"] = all(neighbours).contains(&member["address"]).into();
         }
     }
+    fields.extend(used(&members, "tags"));
     let text = table(all(&members), &fields);
     Output::data(members, text)
 }

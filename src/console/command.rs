@@ -98,6 +98,9 @@ impl Command {
                 };
             }
             "delete" => return only_key(rest).map(Self::Delete),
+            "claim" | "release" if rest.is_empty() => {
+                return Err("a NAME is missing; try help".to_owned());
+            }
             "claim" => return only_key(rest).map(Self::Claim),
             "release" => return only_key(rest).map(Self::Release),
             "keys" => return prefix_of(rest).map(Self::Keys),
