@@ -80,7 +80,7 @@ pub enum InvalidConfig {
     #[error("{0} seeds are more than {MAX_SEEDS}; three to seven are enough for any network")]
     TooManySeeds(usize),
     /// A duration that is zero, or longer than [`MAX_WAIT`].
-    #[error("{what} is {given:?}; give more than nothing and at most 30 days")]
+    #[error("{what} is {given:?}; give more than zero and at most 30 days")]
     Duration {
         /// Name of the setting.
         what: &'static str,

@@ -344,7 +344,7 @@ impl ETag {
         let mut hash = Sha256::new();
         for Dot { replica, count } in dots {
             // The length goes before the name, so that no two lists of names give the same bytes.
-            hash.update(replica.len().to_be_bytes());
+            hash.update((replica.len() as u64).to_be_bytes());
             hash.update(replica.as_bytes());
             hash.update(count.to_be_bytes());
         }

@@ -514,7 +514,7 @@ impl SnapshotFetch {
             let unseen = |(name, count): (&Replica, u64)| count.saturating_sub(self.seen.get(name));
             self.writes = part.context.iter().map(unseen).fold(0, u64::saturating_add);
         } else if part.context != self.snapshot.context {
-            return Some("its parts are of two moments");
+            return Some("its parts belong to different snapshots");
         }
         let ended = part.seals.iter().flat_map(|seal| &seal.replaces).map(|last| last.count);
         self.writes = ended.fold(self.writes, u64::saturating_add);
@@ -526,7 +526,7 @@ impl SnapshotFetch {
         if self.versions > self.writes {
             Some("it has more versions than it names writes")
         } else if self.parts > few + a_frame * (self.bytes / FRAME as u64) {
-            Some("its parts are crumbs")
+            Some("it has too many small parts")
         } else {
             (self.bytes > limit).then_some("it is larger than any store may be")
         }

@@ -373,10 +373,10 @@ impl DeathDetector {
         if reporter == dead {
             return refuse(cx, report, "it reports itself");
         } else if cx.registry.alive(&reporter).is_none() {
-            return refuse(cx, report, "who reports is no member");
+            return refuse(cx, report, "the reporter is not a member");
         } else if open.is_none() && self.reports.reporters.len() >= MAX_CASES {
             cx.turn.over_limit(Limit::Cases, Some(reporter));
-            return refuse(cx, report, "too many open cases");
+            return refuse(cx, report, "too many reports are being checked");
         }
         if !open.is_some_and(|reporters| reporters.contains(&reporter)) {
             let count = self.reports.counts.entry(reporter).or_default();

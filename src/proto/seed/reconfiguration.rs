@@ -686,7 +686,7 @@ impl SeedListChanges {
         if self.applies(*absent) {
             self.connect(cx);
         }
-        Some(format!("does not hear {absent} yet, or not that it holds the registry"))
+        Some(format!("does not hear {absent} yet, or that seed lacks the registry"))
     }
 }
 
