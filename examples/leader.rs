@@ -24,8 +24,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
             let Ok(claim) = peer.claim("leader").await else { return };
             println!("{} leads with token {}", peer.address(), claim.token());
             let _ = tell.send(()).await;
-            tokio::time::sleep(Duration::from_secs(2)).await;
-            println!("{} crashes", peer.address());
+            // A leader has to stop its work when the claim is lost. This one crashes after 2 s.
+            let _ = tokio::time::timeout(Duration::from_secs(2), claim.lost()).await;
+            println!("{} crashes; the next one leads when its lease ends", peer.address());
             peer.kill();
         });
     }

@@ -451,3 +451,15 @@ async fn everybody_knows_what_a_member_is_for() {
     let long = [("role".into(), "x".repeat(509).into())].into();
     assert_eq!(web.set_tags(long).await, Err(InvalidConfig::Tags(513)));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_can_be_claimed_again_right_after_it_was_dropped() {
+    let (network, _seeds) = start_seeds(3).await;
+    let peer = start_peer(&network).await;
+    let mut last = peer.claim("job").await.unwrap().token();
+    for _ in 0..50 {
+        let request = ClaimRequest { name: "job".into(), lease: PATIENCE, wait: Duration::ZERO };
+        let token = peer.handle().claim_with(request).await.unwrap().token();
+        assert!(token > std::mem::replace(&mut last, token));
+    }
+}

@@ -262,7 +262,7 @@ fn later() -> Vec<Message> {
     let (token, lease, list, sent) = (9, 5_000, 1, 251);
     let held = ClaimVote::Held { by: addr(6001), token: 8 };
     let claims = [
-        Claims::Request { name: name(), token, lease, list, sent, waits: true },
+        Claims::Request { name: name(), token, lease, list, sent, waits: true, holds: false },
         Claims::Answer { name: name(), token, sent, vote: ClaimVote::Granted },
         Claims::Answer { name: name(), token, sent, vote: held },
         Claims::Answer { name: name(), token, sent, vote: ClaimVote::Low(300) },
@@ -283,6 +283,7 @@ fn later() -> Vec<Message> {
     ];
     let tagged = TaggedMember {
         member: addr(6000),
+        incarnation: 5,
         number: 7,
         tags: [("role".into(), "web".into())].into(),
     };

@@ -3,27 +3,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::routing::{get, post, put};
+use axum::{Extension, Router};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::answer::{
     ApiError, Served, as_documented, bad, body_of, health, json_of, ok, over_limits_of,
-    parameters_of, path_of, readiness,
+    parameters_of, path_of, readiness, without_mark,
 };
 use super::event_stream::{self, Followers};
 use super::metadata::METADATA;
 use super::openapi::description;
+use super::server::ClientReader;
 use super::{dashboard, metrics, store};
 use crate::clock::wall_clock;
 use crate::json;
-use crate::node::{EventLog, PeerHandle};
+use crate::node::{Claim, EventLog, PeerHandle};
 use crate::proto::claims::{ClaimError, ClaimRequest, DEFAULT_LEASE, NamedClaim};
 use crate::proto::commands::TopicError;
 use crate::proto::gossip::MessageId;
@@ -97,7 +98,10 @@ async fn members(State(peer): State<PeerHandle>, uri: Uri) -> Served {
 /// Replaces the tags of this peer.
 async fn tag(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
-    let tags: TagMap = serde_json::from_slice(&body).map_err(|_| wrong())?;
+    let tags: TagMap = serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
+    if let Some(name) = tags.keys().find(|name| name.is_empty() || name.contains('=')) {
+        return Err(bad(format!("the tag name {name:?} is empty or has a =; choose another one")));
+    }
     peer.set_tags(tags.clone()).await.map_err(|error| bad(error.to_string()))?;
     Ok(ok(&json!({ "tags": json::tags(&tags) })))
 }
@@ -259,7 +263,12 @@ async fn claims(State(peer): State<PeerHandle>) -> Served {
 
 /// Claims a name, which this peer holds on behalf of the client until that releases it. `wait` and
 /// `lease` are times such as `30s`.
-async fn claim(State(peer): State<PeerHandle>, uri: Uri, name: PathOf<String>) -> Served {
+async fn claim(
+    State(peer): State<PeerHandle>,
+    client: Option<Extension<ClientReader>>,
+    uri: Uri,
+    name: PathOf<String>,
+) -> Served {
     let mut parameters = parameters_of(&uri)?;
     let mut time_of = |name: &str, default| match parameters.remove(name) {
         None => Ok(default),
@@ -267,9 +276,17 @@ async fn claim(State(peer): State<PeerHandle>, uri: Uri, name: PathOf<String>) -
             .map_err(|error| bad(format!("{name} is a time such as 30s: {error}"))),
     };
     let (wait, lease) = (time_of("wait", Duration::ZERO)?, time_of("lease", DEFAULT_LEASE)?);
-    let request = ClaimRequest { name: path_of(name)?.into(), lease, wait };
-    let token = peer.claim_with(request).await?.keep();
-    Ok(ok(&json!({ "token": token })))
+    let granted = |claim: Claim| ok(&json!({ "token": claim.keep() }));
+    let mut request = ClaimRequest { name: path_of(name)?.into(), lease, wait };
+    if let Some(client) = client.filter(|_| !wait.is_zero()) {
+        tokio::select! {
+            claim = peer.claim_with(request.clone()) => return Ok(granted(claim?)),
+            // A client that has given up would never release the name. It may also have closed only
+            // its sending side, so it gets the answer to a claim that does not wait.
+            () = client.closed() => request.wait = Duration::ZERO,
+        }
+    }
+    Ok(granted(peer.claim_with(request).await?))
 }
 
 /// Releases a name that this peer holds.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -25,6 +25,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::net::tcp::OwnedReadHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -176,8 +177,12 @@ async fn serve_one(
     stopping: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
+    let (read, write) = stream.into_split();
+    let reader = ClientReader(Arc::new(Mutex::new(read)));
+    let stream = tokio::io::join(reader.clone(), write);
     let asked = place.clone();
-    let service = service_fn(move |request| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(reader.clone());
         let (asking, answer) = (asked.request(), Arc::clone(&api).answer(request));
         async move {
             answer.await.map(|answer| answer.map(|body| CountedBody { body, _asking: asking }))
@@ -205,6 +210,35 @@ async fn serve_one(
             connection.as_mut().graceful_shutdown();
             let _ = connection.await;
         }
+    }
+}
+
+/// The reading side of a client's connection. Handlers share it with hyper, which lets them run on
+/// after the client has closed its side.
+#[derive(Clone, Debug)]
+pub struct ClientReader(Arc<Mutex<OwnedReadHalf>>);
+
+impl ClientReader {
+    fn lock(&self) -> MutexGuard<'_, OwnedReadHalf> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until the client has closed its side. It never ends if another request follows.
+    pub async fn closed(&self) {
+        let next = poll_fn(|cx| self.lock().poll_peek(cx, &mut ReadBuf::new(&mut [0])));
+        if let Ok(1..) = next.await {
+            std::future::pending().await
+        }
+    }
+}
+
+impl AsyncRead for ClientReader {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.lock()).poll_read(cx, buffer)
     }
 }
 

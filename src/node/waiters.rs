@@ -75,7 +75,7 @@ pub struct PeerWaiters {
     pub stored: HashMap<u64, oneshot::Sender<Reply>>,
     pub operated: HashMap<u64, oneshot::Sender<OperatorReply>>,
     pub claimed: HashMap<u64, (Arc<str>, oneshot::Sender<Granted>)>,
-    pub listed: HashMap<u64, oneshot::Sender<Vec<NamedClaim>>>,
+    pub listed: HashMap<u64, oneshot::Sender<Result<Vec<NamedClaim>, ClaimError>>>,
     /// The names that this peer holds, by fencing token. Each notifies its holder when it is removed.
     pub held: HashMap<(Arc<str>, u64), DropGuard>,
     pub subscribers: Vec<Subscriber>,

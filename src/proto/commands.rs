@@ -31,6 +31,8 @@ pub enum PeerCommand {
     Claim { token: u64, request: ClaimRequest },
     /// Give up the name that was granted with this fencing token.
     Release { name: Arc<str>, token: u64 },
+    /// End the claim that the command with this token has made, held or not.
+    CancelClaim { token: u64 },
     /// List the names that are held. Answered with [`PeerReply::Claims`].
     Claims { token: u64 },
     /// Any other command of an operator. Answered with [`PeerReply::Operated`].
@@ -68,7 +70,7 @@ pub enum PeerReply {
     ClaimLost { name: Arc<str>, token: u64 },
     /// Answer to [`PeerCommand::Claims`]: the names that are held, in order. Empty if no seed has
     /// answered.
-    Claims { token: u64, claims: Vec<NamedClaim> },
+    Claims { token: u64, claims: Result<Vec<NamedClaim>, ClaimError> },
     /// Answer to [`PeerCommand::Operate`].
     Operated { token: u64, outcome: OperatorReply },
     /// A request from another member's application. Pass `conn` back in `PeerCommand::Reply`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::address::Addr;
+use super::address::{Addr, Incarnation};
 
 /// Maximum total bytes of one member's tags. Tags are meant for a role, zone or version, and every
 /// member stores every other member's tags.
@@ -17,6 +17,7 @@ pub type TagMap = BTreeMap<Arc<str>, Arc<str>>;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TaggedMember {
     pub member: Addr,
+    pub incarnation: Incarnation,
     /// Version of this member's tags, which increases with each change.
     pub number: u64,
     pub tags: TagMap,

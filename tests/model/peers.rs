@@ -113,6 +113,7 @@ impl World {
             list,
             sent: 100 * list + 10 * seed as u64 + u64::from(confirms),
             waits: false,
+            holds: false,
         };
         self.say(scenario, seed, peer, Message::Claims(request));
     }

@@ -13,7 +13,7 @@ use rumormill::proto::planted::Flaw;
 use super::chaos::{brisk, for_all, numbers, peer_addr, rage, with_seeds};
 use super::holders::Holders;
 use super::lineup::Operator;
-use super::node::{Kind, Node};
+use super::node::{Kind, Node, NodeId};
 use super::trouble::Trouble;
 use super::world::World;
 
@@ -127,5 +127,97 @@ fn a_network_without_claims_and_tags_sends_no_messages_about_them() {
     assert!(words.contains("Council(Compare"), "the log has the messages");
     for kind in ["Claims(", "Tags(", "Calls("] {
         assert!(!words.contains(kind), "{kind}");
+    }
+}
+
+const LEASE: Duration = Duration::from_secs(5);
+
+/// Three seeds and some registered peers, without any trouble.
+fn calm_network(number: u64, peers: usize) -> (World, Vec<NodeId>, Vec<NodeId>) {
+    let (mut world, network, seeds) = with_seeds(number, 3, Flaw::None);
+    (world.checks, world.disks_survive, world.weather.is_orderly) = (None, true, true);
+    for me in (0..).map(peer_addr).take(peers) {
+        let config = brisk(me, &network).sync_interval(Duration::from_secs(60)).tag("role", "web");
+        let id = world.add(me, Kind::Peer(config));
+        world.start(id);
+    }
+    world.run_for(LEASE);
+    let peers = world.peers_up();
+    (world, seeds, peers)
+}
+
+/// Lets these peers claim the same name at the same moment.
+fn compete(world: &mut World, peers: &[NodeId]) {
+    for id in peers {
+        let request = ClaimRequest { name: "job".into(), lease: LEASE, wait: LEASE * 100 };
+        world.command(*id, PeerCommand::Claim { token: 1, request });
+    }
+}
+
+/// Lets time pass, and returns the token with which a peer then holds the name.
+fn token_after(world: &mut World, time: Duration) -> Option<u64> {
+    world.run_for(time);
+    world.nodes.iter().find_map(|node| node.peer()?.claim_token("job"))
+}
+
+#[test]
+fn the_winner_of_a_contest_keeps_the_name_when_any_one_seed_fails() {
+    for number in 0..60 {
+        let (mut world, seeds, peers) = calm_network(number, 3);
+        compete(&mut world, &peers);
+        let token = token_after(&mut world, LEASE).expect("a holder");
+        world.crash(seeds[number as usize % 3]);
+        assert_eq!(token_after(&mut world, LEASE * 2), Some(token), "number {number}");
+    }
+}
+
+#[test]
+fn rivals_that_split_the_votes_of_two_remaining_seeds_try_again() {
+    for number in 0..60 {
+        let (mut world, seeds, peers) = calm_network(number, 2);
+        world.crash(seeds[0]);
+        compete(&mut world, &peers);
+        assert!(token_after(&mut world, LEASE / 2).is_some(), "number {number}");
+    }
+}
+
+#[test]
+fn a_holder_outlasts_an_outage_of_two_thirds_of_its_lease() {
+    for number in 0..20 {
+        let (mut world, seeds, peers) = calm_network(number, 1);
+        compete(&mut world, &peers);
+        let token = token_after(&mut world, LEASE + Duration::from_millis(70 * number));
+        seeds.iter().for_each(|seed| world.hang(*seed));
+        world.run_for(LEASE * 2 / 3);
+        seeds.iter().for_each(|seed| world.resume(*seed));
+        assert!(token.is_some() && token_after(&mut world, LEASE) == token, "number {number}");
+    }
+}
+
+#[test]
+fn an_expired_claim_does_not_return_when_the_seeds_restart() {
+    let (mut world, seeds, peers) = calm_network(0, 2);
+    compete(&mut world, &peers[..1]);
+    assert!(token_after(&mut world, LEASE).is_some());
+    world.crash(peers[0]);
+    world.run_for(LEASE * 2);
+    for seed in seeds {
+        world.crash(seed);
+        world.start(seed);
+    }
+    compete(&mut world, &peers[1..]);
+    assert!(token_after(&mut world, LEASE * 4 / 5).is_some());
+}
+
+#[test]
+fn the_tags_of_a_restarted_peer_arrive_with_its_join() {
+    for number in 0..20 {
+        let (mut world, _, peers) = calm_network(number, 6);
+        world.crash(peers[0]);
+        world.run_for(LEASE * 2);
+        world.start(peers[0]);
+        world.run_for(Duration::from_secs(2));
+        let mut peers = world.nodes.iter().filter_map(Node::peer);
+        assert!(peers.all(|peer| peer.tags_of(&peer_addr(0)).is_some()), "number {number}");
     }
 }

@@ -8,14 +8,16 @@
 //! any seed votes for another holder, as long as no clock runs 5 % faster than another one. Each renewal
 //! confirms the one before.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 
-use super::{ClaimError, ClaimRequest, ClaimVote, Claims, LEASES, MAX_NAME};
+use super::{ClaimError, ClaimRequest, ClaimVote, Claims, LEASES, MAX_NAME, NamedClaim};
 use crate::proto::commands::PeerReply;
+use crate::proto::event::Severity;
 use crate::proto::message::{Addr, Breach};
 use crate::proto::peer::context::{Authority, Context, PeerEvent, Timer};
 use crate::proto::time::Time;
@@ -23,8 +25,9 @@ use crate::proto::time::Time;
 /// Share of the lease after which the holder gives a name up. The rest allows for clocks that do not
 /// run equally fast.
 const USED_SHARE: f64 = 0.95;
-/// Number of renewals in one lease.
-const RENEWALS: u32 = 4;
+/// Number of renewals in one lease. The last renewal is unconfirmed, so an outage of the seeds may cost
+/// two intervals of the lease.
+const RENEWALS: u32 = 8;
 /// Time after which a request is repeated to the seeds. A request that waits is repeated as well,
 /// because the report that the name is free may get lost.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
@@ -37,14 +40,20 @@ const SPLIT_PAUSE: Duration = Duration::from_millis(20);
 /// A name that this peer holds or wants.
 #[derive(Debug)]
 struct Claim {
-    /// The command that waits for the name. None once the name is held.
-    wanted_by: Option<u64>,
+    /// The command that has requested the name.
+    command: u64,
+    is_held: bool,
+    /// The fencing token of the present attempt. 0 between attempts.
     token: u64,
     lease: Duration,
-    /// Time at which the command gets an answer, even if that is a refusal.
-    until: Time,
-    /// Whether the command waits until the name is free.
-    waits: bool,
+    /// Time up to which the command waits for another holder to release the name.
+    wait_until: Time,
+    /// Time up to which the command waits for a quorum to answer.
+    answer_by: Time,
+    /// The other holder that a quorum of seeds has last reported.
+    rival: Option<Addr>,
+    /// Time for which a split vote waits for the remaining seeds. It doubles with each split.
+    patience: Duration,
     /// Number of the seed list to which the votes belong.
     list: u64,
     /// When the latest request was sent that each seed has granted.
@@ -60,28 +69,65 @@ struct Claim {
     next: Time,
 }
 
+impl Claim {
+    /// Time at which the claim ends, unless the seeds grant or renew it before.
+    fn deadline(&self) -> Time {
+        match self.rival {
+            _ if self.is_held => self.held_until,
+            Some(_) => self.wait_until,
+            None => self.answer_by,
+        }
+    }
+
+    /// The error for a command whose deadline has passed.
+    fn refusal(&self) -> ClaimError {
+        self.rival.map_or(ClaimError::NoQuorum, |by| ClaimError::Held { by })
+    }
+
+    /// Whether a quorum has answered this attempt, but too few of these seeds have granted it.
+    fn is_split(&self, quorum: usize) -> bool {
+        let granted = self.granted.len();
+        !self.is_held && granted < quorum && granted + self.refused.len() >= quorum
+    }
+
+    /// Ends an attempt, so that rivals can get its votes. The next one follows after a random pause.
+    fn withdraw(&mut self, cx: &mut Context, name: &Arc<str>) {
+        send_to_seeds(cx, &Claims::Release { name: Arc::clone(name), token: self.token });
+        (self.token, self.list) = (0, 0);
+        (self.granted, self.unconfirmed, self.refused) = Default::default();
+        self.next = cx.now + cx.rng.random_range(Duration::ZERO..self.patience);
+    }
+}
+
+/// A command that waits for the list of all held names.
+#[derive(Debug)]
+struct ListRequest {
+    deadline: Time,
+    answered: Vec<Addr>,
+    votes: Vec<NamedClaim>,
+}
+
 /// All claims of this peer.
 #[derive(Debug, Default)]
 pub(in crate::proto) struct PeerClaims {
     claims: BTreeMap<Arc<str>, Claim>,
+    /// Further claims of names that this peer holds or wants already, oldest first.
+    queued: Vec<(Arc<str>, Claim)>,
     /// The greatest token that any seed has named.
     latest: u64,
-    /// Commands that wait for the list of all names, each with its deadline.
-    lists: BTreeMap<u64, Time>,
+    lists: BTreeMap<u64, ListRequest>,
 }
 
 impl PeerClaims {
     /// The token with which this peer holds a name.
     pub fn token_of(&self, name: &str) -> Option<u64> {
-        self.claims.get(name).filter(|claim| claim.wanted_by.is_none()).map(|claim| claim.token)
+        self.claims.get(name).filter(|claim| claim.is_held).map(|claim| claim.token)
     }
 
     /// The names that this peer holds now, with their tokens.
     pub fn held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, u64)> {
-        let held = self
-            .claims
-            .iter()
-            .filter(move |(_, claim)| claim.wanted_by.is_none() && now < claim.held_until);
+        let held =
+            self.claims.iter().filter(move |(_, claim)| claim.is_held && now < claim.held_until);
         held.map(|(name, claim)| (name, claim.token))
     }
 
@@ -101,7 +147,7 @@ impl PeerClaims {
         } else if !(LEASES.0..=LEASES.1).contains(&lease) {
             Some(ClaimError::Lease)
         } else {
-            self.claims.contains_key(&name).then_some(ClaimError::Held { by: cx.me() })
+            None
         };
         if let Some(error) = error {
             let reply = PeerReply::Claimed { token: command, result: Err(error) };
@@ -109,11 +155,14 @@ impl PeerClaims {
             return;
         }
         let claim = Claim {
-            wanted_by: Some(command),
+            command,
+            is_held: false,
             token: 0,
             lease,
-            until: cx.now + wait.max(ANSWER_TIMEOUT),
-            waits: !wait.is_zero(),
+            wait_until: cx.now + wait,
+            answer_by: cx.now + wait.max(ANSWER_TIMEOUT),
+            rival: None,
+            patience: SPLIT_PAUSE,
             list: 0,
             granted: BTreeMap::new(),
             unconfirmed: None,
@@ -121,39 +170,71 @@ impl PeerClaims {
             held_until: Time::default(),
             next: cx.now,
         };
-        self.claims.insert(name, claim);
+        self.queued.push((name, claim));
         self.wake(cx);
     }
 
-    /// Gives up the name that was granted with this token. With 0, ends the attempt to get it.
+    /// Gives up the name that was granted with this token.
     pub fn release(&mut self, cx: &mut Context, name: &Arc<str>, token: u64) {
-        let is_meant = |claim: &&Claim| match claim.wanted_by {
-            Some(_) => token == 0,
-            None => token == claim.token,
-        };
-        if self.claims.get(name).filter(is_meant).is_some()
-            && let Some(claim) = self.claims.remove(name)
-        {
-            end(cx, name, &claim, ClaimError::Leaving);
-        }
+        self.give_up(cx, |of, claim| of == name && claim.is_held && claim.token == token);
+    }
+
+    /// Ends the claim of this command, whether it holds its name or still waits.
+    pub fn cancel(&mut self, cx: &mut Context, command: u64) {
+        self.give_up(cx, |_, claim| claim.command == command);
     }
 
     /// Gives all names up, because this peer leaves.
     pub fn leave(&mut self, cx: &mut Context) {
-        for (name, claim) in std::mem::take(&mut self.claims) {
-            end(cx, &name, &claim, ClaimError::Leaving);
+        self.give_up(cx, |_, _| true);
+    }
+
+    fn give_up(&mut self, cx: &mut Context, is_meant: impl Fn(&Arc<str>, &Claim) -> bool) {
+        self.end_where(cx, |name, claim| is_meant(name, claim).then_some(ClaimError::Leaving));
+        self.wake(cx);
+    }
+
+    /// Ends the claims for which `error_of` returns an error.
+    fn end_where(
+        &mut self,
+        cx: &mut Context,
+        error_of: impl Fn(&Arc<str>, &Claim) -> Option<ClaimError>,
+    ) {
+        let mut stays = |name: &Arc<str>, claim: &Claim| {
+            error_of(name, claim).map(|error| end(cx, name, claim, error)).is_none()
+        };
+        self.claims.retain(|name, claim| stays(name, claim));
+        self.queued.retain(|(name, claim)| stays(name, claim));
+    }
+
+    /// Starts each queued claim that is now the first one of its name at this peer.
+    fn start_queued(&mut self, cx: &Context) {
+        for (name, mut claim) in std::mem::take(&mut self.queued) {
+            if let Some(first) = self.claims.get(&name) {
+                claim.rival = if first.is_held { Some(cx.me()) } else { first.rival };
+                self.queued.push((name, claim));
+            } else {
+                if claim.rival.take().is_some() {
+                    // Other peers that wait get a head start, so that this one cannot keep the name for ever.
+                    claim.next = cx.now + SPLIT_PAUSE;
+                    claim.answer_by = claim.answer_by.max(cx.now + ANSWER_TIMEOUT);
+                }
+                self.claims.insert(name, claim);
+            }
         }
     }
 
     /// Requests the list of all names that are held.
     pub fn list(&mut self, cx: &mut Context, command: u64) {
         if cx.authority() != Authority::Seeds {
-            cx.turn().reply(PeerReply::Claims { token: command, claims: Vec::new() });
+            cx.turn().reply(PeerReply::Claims { token: command, claims: Ok(Vec::new()) });
             return;
         }
-        self.lists.insert(command, cx.now + ANSWER_TIMEOUT);
+        let deadline = cx.now + ANSWER_TIMEOUT;
+        self.lists
+            .insert(command, ListRequest { deadline, answered: Vec::new(), votes: Vec::new() });
         send_to_seeds(cx, &Claims::List { request: command });
-        cx.timers.set_earlier(Timer::Claims, cx.now + ANSWER_TIMEOUT);
+        cx.timers.set_earlier(Timer::Claims, deadline);
     }
 
     /// Handles a message of a seed.
@@ -170,21 +251,31 @@ impl PeerClaims {
             }
             Claims::Free { name, place } => {
                 let claim = self.claims.get_mut(&name);
-                if let Some(claim) = claim.filter(|claim| claim.wanted_by.is_some()) {
-                    // The first one that waits at most seeds has a head start.
+                if let Some(claim) = claim.filter(|claim| !claim.is_held) {
+                    // Waiting peers retry in the order of the seed's queue.
                     claim.next = claim.next.min(cx.now + SPLIT_PAUSE * place);
                 }
             }
-            Claims::Held { request, mut claims } => {
-                if self.lists.remove(&request).is_some() {
-                    claims.sort_by(|one, other| one.name.cmp(&other.name));
-                    cx.turn().reply(PeerReply::Claims { token: request, claims });
-                }
-            }
+            Claims::Held { request, claims } => self.listed(cx, seed, request, claims),
             _ => return Err(Breach),
         }
         self.wake(cx);
         Ok(())
+    }
+
+    /// Collects the votes of one seed. Any quorum includes a voter for each holder.
+    fn listed(&mut self, cx: &mut Context, seed: Addr, command: u64, votes: Vec<NamedClaim>) {
+        let list = self.lists.get_mut(&command).filter(|list| !list.answered.contains(&seed));
+        let Some(list) = list else { return };
+        list.answered.push(seed);
+        list.votes.extend(votes);
+        if list.answered.len() >= cx.quorum()
+            && let Some(ListRequest { mut votes, .. }) = self.lists.remove(&command)
+        {
+            votes.sort_unstable_by_key(|vote| (Arc::clone(&vote.name), Reverse(vote.token)));
+            votes.dedup_by(|later, first| later.name == first.name);
+            cx.turn().reply(PeerReply::Claims { token: command, claims: Ok(votes) });
+        }
     }
 
     /// Notes the vote of a seed on the claim with this token.
@@ -204,7 +295,7 @@ impl PeerClaims {
             }
             ClaimVote::Low(least) => {
                 self.latest = self.latest.max(least.saturating_sub(1));
-                if claim.wanted_by.is_some() {
+                if !claim.is_held {
                     // Another attempt follows at once, with a greater token.
                     (claim.next, claim.list) = (Time::default(), 0);
                 }
@@ -220,6 +311,10 @@ impl PeerClaims {
         let list = cx.config.network.told_number();
         let claim = self.claims.get_mut(name).filter(|claim| claim.list == list);
         let Some(claim) = claim else { return };
+        if claim.is_held && cx.now >= claim.held_until {
+            // Another peer may have held the name meanwhile, with a greater token.
+            return;
+        }
         let mut granted: Vec<Time> = claim.granted.values().copied().collect();
         granted.sort_unstable();
         if let Some(sent) = granted.len().checked_sub(quorum).and_then(|place| granted.get(place)) {
@@ -234,61 +329,43 @@ impl PeerClaims {
                     claim.next = cx.now;
                 }
             }
-            if cx.now < claim.held_until
-                && let Some(command) = claim.wanted_by.take()
-            {
+            if cx.now < claim.held_until && !claim.is_held {
+                claim.is_held = true;
                 claim.next = cx.now + claim.lease / RENEWALS;
                 let result = Ok(claim.token);
-                cx.turn().reply(PeerReply::Claimed { token: command, result });
+                cx.turn().reply(PeerReply::Claimed { token: claim.command, result });
             }
-        } else if claim.wanted_by.is_some() && claim.refused.len() + quorum > seeds {
+        } else if !claim.is_held && claim.refused.len() + quorum > seeds {
             let mut holders: BTreeMap<Addr, usize> = BTreeMap::new();
             claim.refused.values().for_each(|by| *holders.entry(*by).or_default() += 1);
             let holder = holders.into_iter().find(|(_, votes)| *votes >= quorum);
-            let token = claim.token;
-            match holder {
-                Some((by, _)) if !claim.waits => {
-                    if let Some(claim) = self.claims.remove(name) {
-                        end(cx, name, &claim, ClaimError::Held { by });
-                    }
-                    return;
-                }
-                Some(_) => claim.next = cx.now + ASK_AGAIN,
-                None => claim.next = cx.now + cx.rng.random_range(Duration::ZERO..SPLIT_PAUSE),
+            claim.withdraw(cx, name);
+            if let Some((by, _)) = holder {
+                (claim.rival, claim.patience, claim.next) =
+                    (Some(by), SPLIT_PAUSE, cx.now + ASK_AGAIN);
             }
-            // The votes that this claim has got are free for others until the next attempt.
-            (claim.token, claim.list) = (0, 0);
-            (claim.granted, claim.unconfirmed, claim.refused) = Default::default();
-            send_to_seeds(cx, &Claims::Release { name: Arc::clone(name), token });
+        } else if claim.is_split(quorum) {
+            claim.next = cx.now + claim.patience;
         }
     }
 
     /// Sends the requests that are due, and ends the claims whose time is over.
     pub fn wake(&mut self, cx: &mut Context) {
         let (now, list) = (cx.now, cx.config.network.told_number());
-        let is_over = |claim: &Claim| match claim.wanted_by {
-            Some(_) => now >= claim.until,
-            None => now >= claim.held_until,
-        };
-        let over: Vec<Arc<str>> = self
-            .claims
-            .iter()
-            .filter(|(_, it)| is_over(it))
-            .map(|(name, _)| name.clone())
-            .collect();
-        for name in over {
-            if let Some(claim) = self.claims.remove(&name) {
-                let holder = claim.refused.values().next();
-                let error = holder.map_or(ClaimError::NoQuorum, |by| ClaimError::Held { by: *by });
-                end(cx, &name, &claim, error);
-            }
-        }
+        self.end_where(cx, |_, claim| (now >= claim.deadline()).then(|| claim.refusal()));
+        self.start_queued(cx);
         for (name, claim) in &mut self.claims {
             if now < claim.next && (claim.list == list || claim.list == 0) {
                 continue;
             }
+            if claim.is_split(cx.quorum()) {
+                // The remaining seeds may be down. Rivals that kept their votes would block each other.
+                claim.withdraw(cx, name);
+                claim.patience = (claim.patience * 2).min(ANSWER_TIMEOUT);
+                continue;
+            }
             // The seeds of another list may have granted a greater token meanwhile.
-            if claim.wanted_by.is_some() && claim.list != list {
+            if !claim.is_held && claim.list != list {
                 self.latest = (self.latest + 1).max(cx.wall().millis());
                 claim.token = self.latest;
             }
@@ -297,7 +374,7 @@ impl PeerClaims {
                 (claim.granted, claim.unconfirmed, claim.refused) = Default::default();
                 claim.list = list;
             }
-            let pause = if claim.wanted_by.is_some() { ASK_AGAIN } else { claim.lease / RENEWALS };
+            let pause = if claim.is_held { claim.lease / RENEWALS } else { ASK_AGAIN };
             claim.next = now + pause;
             let request = Claims::Request {
                 name: Arc::clone(name),
@@ -305,21 +382,25 @@ impl PeerClaims {
                 lease: u64::try_from(claim.lease.as_millis()).unwrap_or(u64::MAX),
                 list,
                 sent: now.micros(),
-                waits: claim.waits && claim.wanted_by.is_some(),
+                waits: now < claim.wait_until && !claim.is_held,
+                holds: claim.is_held,
             };
             send_to_seeds(cx, &request);
         }
-        while let Some((command, _)) = self.lists.iter().find(|(_, until)| now >= **until) {
-            let command = *command;
-            self.lists.remove(&command);
-            cx.turn().reply(PeerReply::Claims { token: command, claims: Vec::new() });
-        }
-        let ends = |claim: &Claim| {
-            let end = if claim.wanted_by.is_some() { claim.until } else { claim.held_until };
-            claim.next.min(end)
-        };
-        let next = self.claims.values().map(ends).chain(self.lists.values().copied()).min();
-        match next {
+        self.lists.retain(|command, list| {
+            if now >= list.deadline {
+                cx.turn().reply(PeerReply::Claims {
+                    token: *command,
+                    claims: Err(ClaimError::NoQuorum),
+                });
+            }
+            now < list.deadline
+        });
+        let active = self.claims.values().map(|claim| claim.next.min(claim.deadline()));
+        let queued = self.queued.iter().map(|(_, claim)| claim.deadline());
+        let lists = self.lists.values().map(|list| list.deadline);
+        // A timer in the past would look as if this process had been asleep.
+        match active.chain(queued).chain(lists).min().map(|next| next.max(now)) {
             Some(next) => cx.timers.set(Timer::Claims, next),
             None => cx.timers.cancel(&Timer::Claims),
         }
@@ -328,11 +409,18 @@ impl PeerClaims {
 
 /// Ends a claim: tells the program, and frees the votes of the seeds.
 fn end(cx: &mut Context, name: &Arc<str>, claim: &Claim, error: ClaimError) {
-    cx.turn().reply(match claim.wanted_by {
-        Some(command) => PeerReply::Claimed { token: command, result: Err(error) },
-        None => PeerReply::ClaimLost { name: Arc::clone(name), token: claim.token },
+    let token = claim.token;
+    if claim.is_held && cx.now >= claim.held_until {
+        let keys = vec![("name", name.to_string()), ("token", token.to_string())];
+        cx.turn().note(Severity::Warn, "claim lost", keys);
+    }
+    cx.turn().reply(match claim.is_held {
+        true => PeerReply::ClaimLost { name: Arc::clone(name), token },
+        false => PeerReply::Claimed { token: claim.command, result: Err(error) },
     });
-    send_to_seeds(cx, &Claims::Release { name: Arc::clone(name), token: claim.token });
+    if token != 0 {
+        send_to_seeds(cx, &Claims::Release { name: Arc::clone(name), token });
+    }
 }
 
 fn send_to_seeds(cx: &mut Context, message: &Claims) {

@@ -101,6 +101,8 @@ pub enum Claims {
         sent: u64,
         /// Whether the seed should report when the name is free.
         waits: bool,
+        /// Whether the peer holds the name already. Its token is then accepted even if it is low.
+        holds: bool,
     },
     /// The answer of a seed.
     Answer { name: Arc<str>, token: u64, sent: u64, vote: ClaimVote },

@@ -71,6 +71,7 @@ struct NameRequest {
     token: u64,
     lease: Duration,
     waits: bool,
+    holds: bool,
 }
 
 /// The votes of this seed on names.
@@ -117,7 +118,7 @@ impl ClaimVotes {
         message: Claims,
     ) -> Result<(), Breach> {
         match message {
-            Claims::Request { name, token, lease, list, sent, waits } => {
+            Claims::Request { name, token, lease, list, sent, waits, holds } => {
                 let lease = Duration::from_millis(lease);
                 let is_sane = (1..=MAX_NAME).contains(&name.len())
                     && (LEASES.0..=LEASES.1).contains(&lease)
@@ -130,7 +131,7 @@ impl ClaimVotes {
                     cx.turn.send(conn, answer(ClaimVote::Unready));
                     return Ok(());
                 }
-                let request = NameRequest { name: Arc::clone(&name), token, lease, waits };
+                let request = NameRequest { name: Arc::clone(&name), token, lease, waits, holds };
                 match self.vote(cx, (conn, peer), request) {
                     Some(vote) => cx.turn.send(conn, answer(vote)),
                     // The vote is on disk before the peer may count it.
@@ -161,7 +162,7 @@ impl ClaimVotes {
         &mut self,
         cx: &mut SeedContext<'_>,
         (conn, peer): (Conn, Addr),
-        NameRequest { name, token, lease, waits }: NameRequest,
+        NameRequest { name, token, lease, waits, holds }: NameRequest,
     ) -> Option<ClaimVote> {
         let now = cx.turn.now;
         if !self.names.contains_key(&name) && !self.make_room(cx) {
@@ -185,11 +186,18 @@ impl ClaimVotes {
             }
             return Some(ClaimVote::Held { by, token });
         }
-        // The holder may renew a vote that has ended here, or that this seed has lost.
+        // A peer may repeat the latest request if its vote has ended here, or was lost.
         let is_latest = token == votes.last && votes.own.iter().chain(&votes.others).any(is_same);
+        // This seed may have voted for a rival with a greater token, which then got no quorum. The
+        // holder needs this vote all the same, in case another seed fails.
+        let is_renewal = holds && votes.present(now).all(|vote| vote.token <= token);
         let least = votes.last.max(floor) + 1;
-        if token < least && !is_latest {
+        if token < least && !is_latest && !is_renewal {
             return Some(ClaimVote::Low(least));
+        }
+        if token < votes.last {
+            // On disk, the new vote replaces the one with the greater token.
+            raise_floor(cx, &mut self.floor, votes.last);
         }
         votes.waiting.retain(|waiting| *waiting != conn);
         votes.last = votes.last.max(token);
@@ -231,11 +239,7 @@ impl ClaimVotes {
             votes.released.pop_front();
         }
         votes.released.push_back((peer, token));
-        if let Some(own) = votes.own.take_if(|own| is_same(own)) {
-            let (holder, lease) = (None, millis(own.lease));
-            let claim = NamedClaim { name: Arc::clone(name), token, holder, lease };
-            cx.persist(vec![PendingWrite::Claim { claim, to: None }]);
-        }
+        end_own_vote(cx, name, votes, is_same);
         if votes.is_free(cx.turn.now) {
             tell_waiting(cx, name, votes);
         }
@@ -310,29 +314,29 @@ impl ClaimVotes {
             }
         }
         // The seeds that have voted for these tokens may lose their disks, one after another.
-        if learned > self.floor {
-            self.floor = learned;
-            let claim = forgotten_claims(learned);
-            cx.persist(vec![PendingWrite::Claim { claim, to: None }]);
-        }
+        raise_floor(cx, &mut self.floor, learned);
         Ok(())
     }
 
     // Timers.
 
-    /// Time at which a name becomes free for which somebody waits.
+    /// Time at which the next own vote expires, or an awaited name becomes free.
     pub fn wake_at(&self) -> Option<Time> {
         let awaited = self.names.values().filter(|votes| !votes.waiting.is_empty());
         let free_at = |votes: &NameVotes| {
             let votes = votes.own.iter().chain(&votes.others);
             votes.map(|vote| vote.expires).max().unwrap_or_default()
         };
-        awaited.map(free_at).min()
+        let own = self.names.values().filter_map(|votes| Some(votes.own?.expires));
+        awaited.map(free_at).chain(own).min()
     }
 
     /// Reports the names whose leases have ended.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
+        let now = cx.turn.now;
         for (name, votes) in &mut self.names {
+            // An expired vote that stayed on disk would get a new lease at each restart.
+            end_own_vote(cx, name, votes, |own| own.expires <= now);
             if !votes.waiting.is_empty() && votes.is_free(cx.turn.now) {
                 tell_waiting(cx, name, votes);
             }
@@ -340,8 +344,30 @@ impl ClaimVotes {
     }
 }
 
-/// Whether this seed has the votes of a quorum under the seed list with this number, and that list is
-/// in force. Each seed sends its votes before it compares its registry.
+/// Ends this seed's vote for a name, also on disk, if `is_over` holds for it.
+fn end_own_vote(
+    cx: &mut SeedContext<'_>,
+    name: &Arc<str>,
+    votes: &mut NameVotes,
+    is_over: impl Fn(&Vote) -> bool,
+) {
+    if let Some(Vote { token, lease, .. }) = votes.own.take_if(|own| is_over(own)) {
+        let claim =
+            NamedClaim { name: Arc::clone(name), token, holder: None, lease: millis(lease) };
+        cx.persist(vec![PendingWrite::Claim { claim, to: None }]);
+    }
+}
+
+/// Makes sure that new claims need a greater token than this one, also after a restart.
+fn raise_floor(cx: &mut SeedContext<'_>, floor: &mut u64, token: u64) {
+    if token > *floor {
+        *floor = token;
+        cx.persist(vec![PendingWrite::Claim { claim: forgotten_claims(token), to: None }]);
+    }
+}
+
+/// Whether seed list `number` is in force and a quorum, counting this seed, has shared its votes. A
+/// registry comparison proves that, because a seed sends its votes first.
 fn has_all_votes(cx: &SeedContext<'_>, number: u64) -> bool {
     let network = cx.electorate.network();
     let (me, in_force) = (cx.electorate.me(), network.told_number() == number);
@@ -392,7 +418,8 @@ mod tests {
         fn request(&mut self, from: u16, name: &str, token: u64) {
             let list = self.fixture.electorate.network().told_number();
             let (name, lease) = (name.into(), LEASE);
-            let request = Claims::Request { name, token, lease, list, sent: 0, waits: false };
+            let request =
+                Claims::Request { name, token, lease, list, sent: 0, waits: false, holds: false };
             self.give(from, request);
         }
 

@@ -172,7 +172,7 @@ impl PeerMachine {
         if opened_here || is_behind {
             self.replica.begin_sync(&mut self.cx.turn(), conn);
         }
-        self.tags.compare(&mut self.cx, vec![conn]);
+        self.tags.link_up(&mut self.cx, conn);
         self.gossip.start_publishing(&mut self.cx);
     }
 
@@ -206,7 +206,7 @@ impl PeerMachine {
     fn member_gone(&mut self, peer: Addr, record: &Record) {
         self.detector.member_gone(&mut self.cx, &peer, record.incarnation);
         self.initial_sync.answered(&peer, None);
-        self.tags.remove(&peer);
+        self.tags.member_gone(&self.cx, &peer);
         let gone = (peer, record.incarnation, record.status);
         self.overlay.member_gone(&mut self.cx, gone);
     }
@@ -219,7 +219,7 @@ impl PeerMachine {
         for change in &changes.members {
             let is_alive = matches!(change, MemberChange::Accepted(_, record) if record.status == Status::Alive);
             if !is_alive && change.peer() != self.cx.me() {
-                self.tags.remove(&change.peer());
+                self.tags.member_gone(&self.cx, &change.peer());
             }
         }
         if changes.members.len() <= FEW_CHANGES {

@@ -461,6 +461,7 @@ impl PeerMachine {
                 self.claims.claim(&mut self.cx, token, request);
             }
             PeerCommand::Release { name, token } => self.claims.release(&mut self.cx, &name, token),
+            PeerCommand::CancelClaim { token } => self.claims.cancel(&mut self.cx, token),
             PeerCommand::Claims { token } => self.claims.list(&mut self.cx, token),
             PeerCommand::Tag(tags) => {
                 let links = self.cx.links();

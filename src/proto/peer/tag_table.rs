@@ -42,14 +42,24 @@ impl TagTable {
     /// Sets the tags of this peer, and sends them to its neighbours.
     pub fn set(&mut self, cx: &mut Context, links: Vec<Conn>, tags: TagMap) {
         let known = self.members.get(&cx.me());
-        if known.map_or(tags.is_empty(), |known| known.tags == tags) {
+        if known.map_or(tags.is_empty(), |known| {
+            known.tags == tags && known.incarnation == cx.incarnation
+        }) {
             return;
         }
         let number = known.map_or(0, |known| known.number + 1).max(cx.wall().micros());
-        let own = TaggedMember { member: cx.me(), number, tags };
+        let own = TaggedMember { member: cx.me(), incarnation: cx.incarnation, number, tags };
         self.insert(own.clone());
         cx.turn().reply(PeerReply::Tagged(own.member, own.tags.clone()));
         cx.turn().send_many(links, Tags::Changed(vec![own]));
+    }
+
+    /// Compares the tags with a new neighbour. A peer that has rejoined first sends its own again.
+    pub fn link_up(&mut self, cx: &mut Context, conn: Conn) {
+        if let Some(own) = self.of(&cx.me()).cloned() {
+            self.set(cx, cx.links(), own);
+        }
+        self.compare(cx, vec![conn]);
     }
 
     /// Sends the sum of this table over these links. Without any tags in the network it sends nothing.
@@ -108,8 +118,10 @@ impl TagTable {
         let is_late = known.is_some_and(|known| known.number >= tagged.number);
         let is_full = known.is_none() && self.members.len() >= MAX_TAGGED;
         let record = cx.members.get(&tagged.member);
-        // The record of a new member may arrive after its tags.
-        let is_gone = record.is_some_and(|record| record.status != Status::Alive);
+        // The record of a new or restarted member may arrive after its tags.
+        let is_gone = record.is_some_and(|record| {
+            record.status != Status::Alive && record.incarnation >= tagged.incarnation
+        });
         if is_late || is_full || is_gone && tagged.member != cx.me() {
             return false;
         }
@@ -120,8 +132,15 @@ impl TagTable {
         true
     }
 
-    /// Forgets the tags of a member, which may be gone.
-    pub fn remove(&mut self, member: &Addr) {
+    /// Forgets the tags of a member that is gone, unless they belong to its next incarnation.
+    pub fn member_gone(&mut self, cx: &Context, member: &Addr) {
+        let both = self.members.get(member).zip(cx.members.get(member));
+        if both.is_none_or(|(tagged, record)| tagged.incarnation <= record.incarnation) {
+            self.remove(member);
+        }
+    }
+
+    fn remove(&mut self, member: &Addr) {
         if let Some(tagged) = self.members.remove(member) {
             self.sum = self.sum.wrapping_sub(hash_of(&tagged));
         }
@@ -131,7 +150,7 @@ impl TagTable {
 /// The FNV-1a hash of an entry (<http://www.isthe.com/chongo/tech/comp/fnv/>). All builds have to
 /// compute the same one, and the standard library may change its own. A length before each text tells
 /// where it ends.
-fn hash_of(TaggedMember { member, number, tags }: &TaggedMember) -> u64 {
+fn hash_of(TaggedMember { member, number, tags, .. }: &TaggedMember) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     let mut hash = format!("{member} {number}").bytes().fold(0xcbf2_9ce4_8422_2325, step);
     for text in tags.iter().flat_map(|(name, value)| [name, value]) {

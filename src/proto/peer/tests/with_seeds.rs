@@ -568,6 +568,7 @@ fn the_tags_of_many_members_end_with_them() {
     let conn = stage.link(0);
     let tagged = (10..160).map(|number| TaggedMember {
         member: addr(number),
+        incarnation: 1,
         number: 1,
         tags: [("role".into(), "web".into())].into(),
     });
