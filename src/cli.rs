@@ -1,9 +1,9 @@
-//! The two programs around a node: they parse arguments, start the node, handle signals, and return
-//! an exit code.
+//! Entry points of the `seed` and `peer` programs. They parse arguments, start the node, handle
+//! signals, and return an exit code.
 //!
 //! Every failure is one line on stderr that says what is wrong and what to do. The exit code is 1
 //! for a failure while running, and 2 for a mistake in the arguments, CONFIG, the key file or the
-//! file of the HTTP token (docs/CONTRACT.md).
+//! HTTP token file (docs/CONTRACT.md).
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -44,14 +44,13 @@ mod signals;
 /// Number of threads that run the node. While one runs the machine, the other serves the sockets.
 const WORKERS: usize = 2;
 
-/// Size in bytes of each thread's stack. It is small, because dozens of nodes on one machine are
-/// usual.
+/// Stack size of each thread in bytes. It is small, because one host often runs dozens of nodes.
 const STACK: usize = 512 * 1024;
 
-/// Longest time that the program waits at its end for a console whose reader is stuck.
+/// Timeout for flushing the console log at exit, in case its reader is stuck.
 const FLUSH_LIMIT: Duration = Duration::from_millis(200);
 
-/// Time for which a failed request is repeated: none, because a user waits for the answer.
+/// How long `peer --attach` retries a failed request. Zero, because a user is waiting.
 const ATTACH_PATIENCE: Duration = Duration::ZERO;
 
 /// Runs the program `seed` with the arguments of this process.
@@ -103,7 +102,7 @@ pub fn peer_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Warns about each environment variable that looks like a misspelt option.
 fn warn_of_variables(program: &str) {
-    // One file may have the variables of both programs.
+    // `seed` and `peer` may share an environment file, so accept the variables of both.
     let commands = [SeedArgs::command(), PeerArgs::command(), AttachArgs::command()];
     for unknown in unknown_variables(&commands) {
         warn(program, &unknown);
@@ -124,7 +123,7 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
     })
 }
 
-/// Reads the rules for HTTP, with the token, before the node starts.
+/// Reads the HTTP token and builds the access rules. Called before the node starts.
 fn gate(common: &Common) -> Result<Gate, ExitReason> {
     let token = common.http_token().map_err(ExitReason::usage)?;
     let listen = common.http.unwrap_or(common.listen());
@@ -133,7 +132,7 @@ fn gate(common: &Common) -> Result<Gate, ExitReason> {
 }
 
 /// Returns the arguments that `SOCKET_ADDRESS` and `VIEW` imply: one port for links and HTTP, no
-/// seeds, and the replicas to find. Empty if `SOCKET_ADDRESS` is not set.
+/// seeds, and the replicas in `VIEW` as `--peers`. Empty if `SOCKET_ADDRESS` is not set.
 fn implied_by_environment() -> Result<Vec<OsString>, ExitReason> {
     let (address, view) = match (std::env::var("SOCKET_ADDRESS"), std::env::var("VIEW")) {
         (Err(_), _) => return Ok(Vec::new()),
@@ -157,7 +156,7 @@ fn implied_by_environment() -> Result<Vec<OsString>, ExitReason> {
     let named = view.split(',').filter(|peer| !peer.trim().is_empty());
     let mut peers = named.map(listed).collect::<Result<Vec<_>, _>>()?;
     if peers.is_empty() {
-        peers.push(me.into()); // the first of all, so far
+        peers.push(me.into()); // the first peer of a network lists itself
     }
     let peers: Vec<String> = peers.iter().map(ToString::to_string).collect();
     let implied = [
@@ -172,8 +171,8 @@ fn implied_by_environment() -> Result<Vec<OsString>, ExitReason> {
     Ok(implied.into_iter().map(OsString::from).collect())
 }
 
-/// Whether an option is set that replaces IP, PORT and CONFIG. The parser needs this before it
-/// runs.
+/// Whether the flag `option` is set in the arguments or the environment. Flags such as
+/// `--maelstrom` make IP, PORT and CONFIG unnecessary, so they are checked before clap runs.
 fn wants(args: &[OsString], option: &str) -> bool {
     let is_yes = |text: &str| {
         matches!(text.to_lowercase().as_str(), "true" | "t" | "yes" | "y" | "on" | "1")
@@ -224,8 +223,7 @@ fn attached(args: &AttachArgs) -> Result<(), Failure> {
     if command != Command::Nothing {
         return runtime.block_on(console::run_one(&mut client, &command, style));
     }
-    // With this request an unreachable process is reported at once, and not after the first
-    // command.
+    // Check `/health` first, so that an unreachable process is reported before the prompt appears.
     let health = runtime.block_on(client.ask("GET", "/health", &serde_json::Value::Null));
     match health {
         Ok(_) => console::attached(runtime.handle().clone(), client, style).map_err(running),
@@ -241,8 +239,8 @@ fn generate_key(args: &[OsString]) -> Result<(), ExitReason> {
     print_line(&NetworkKey::fresh()?.line())
 }
 
-/// Prints the identity of the seed with its state in this directory. If the identity is new, stderr
-/// names the directory, because a seed that ran before has another one.
+/// Prints the identity stored in the seed's data directory, creating one if there is none. Creating
+/// one prints a warning, because the user may have given the wrong directory.
 fn print_identity(common: &Common) -> Result<(), ExitReason> {
     let Some(dir) = common.state_dir("seed", common.port) else {
         return Err(ExitReason::usage(
@@ -262,8 +260,8 @@ fn print_line(line: &str) -> Result<(), ExitReason> {
     Ok(writeln!(io::stdout(), "{line}")?)
 }
 
-/// Runs a Maelstrom node. Its stdout has only messages. It logs to stderr, and by default only
-/// warnings.
+/// Runs a Maelstrom node. Stdout is reserved for messages, so the log goes to stderr. By default
+/// only warnings and errors are logged.
 fn maelstrom_node(args: Vec<OsString>) -> Result<(), ExitReason> {
     let (args, options) = PeerArgs::parse_maelstrom(args).map_err(told::<PeerArgs>)?;
     let least = match args.common.log_level {
@@ -275,8 +273,8 @@ fn maelstrom_node(args: Vec<OsString>) -> Result<(), ExitReason> {
     })
 }
 
-/// Reads CONFIG and the key file again for a seed that waits for its name. A faulty file changes
-/// nothing.
+/// Reloads CONFIG and the key file while the seed waits for its host name to resolve. An invalid
+/// file leaves the old settings in place.
 fn reread(
     args: &SeedArgs,
     config: &mut SeedConfig,
@@ -395,10 +393,10 @@ async fn peer(
     signals.stopped(&log, &voice, api.before(peer.leave())).await
 }
 
-/// Listens for a peer. Port 0 stands for any free port. The port of a seed that is down is never
-/// chosen.
+/// Binds the peer's port. Port 0 picks any free port, except one that belongs to a listed seed. A
+/// seed's port is free while that seed is down.
 async fn bind_peer(common: &Common, config: &PeerConfig) -> Result<TcpListener, ExitReason> {
-    let mut of_seeds = Vec::new(); // held, so that the system gives another one
+    let mut of_seeds = Vec::new(); // kept bound, so that the next bind picks another port
     loop {
         let listener = bind(common.listen()).await?;
         let port = listener.local_addr()?.port();
@@ -424,7 +422,7 @@ struct NodePorts {
     source: Option<Source>,
     /// The log that clients can follow.
     followed: Option<EventLog>,
-    /// The node's log, for lines of this process.
+    /// The node's log, for events outside the state machine, such as signals.
     log: NodeLog,
 }
 
@@ -454,7 +452,7 @@ impl NodePorts {
     }
 }
 
-/// Listens for HTTP, and logs the address, because the port may be any free one.
+/// Binds the HTTP port and logs the actual address, because port 0 picks any free port.
 async fn bind_http(listen: SocketAddr, log: &NodeLog) -> Result<TcpListener, ExitReason> {
     let listener = bind(listen).await?;
     say_where_http_is(log, listener.local_addr()?);
@@ -496,9 +494,8 @@ async fn bind(listen: SocketAddr) -> Result<TcpListener, ExitReason> {
     })
 }
 
-/// Raises the limit on open files to what the system allows. Shells mostly start with 1,024. HTTP
-/// clients could use up all of them. Then no probe would be answered, and this process would be
-/// voted dead.
+/// Raises the open-file limit to the hard limit. HTTP clients could exhaust the usual default of
+/// 1,024. This process would then fail to answer probes and be voted dead.
 fn allow_files() {
     if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
         // If that fails, the old limit stays.

@@ -15,7 +15,7 @@ use crate::config::command;
 pub(super) enum ExitReason {
     /// `--help` or `--version`.
     Help(clap::Error),
-    /// A mistake in the arguments, in CONFIG or in the file of the HTTP token.
+    /// Invalid arguments, CONFIG, key file or HTTP token file.
     Usage(String),
     /// A failure while running.
     Running(String),
@@ -33,7 +33,7 @@ impl ExitReason {
     }
 }
 
-/// An error is a failure while running, unless the caller calls it a mistake in the arguments.
+/// Errors convert to `Running` by default. Callers use `ExitReason::usage` for usage errors.
 impl<E: Error> From<E> for ExitReason {
     fn from(error: E) -> Self {
         Self::running(error)
@@ -45,7 +45,8 @@ pub(super) fn warn(program: &str, text: &str) {
     let _ = writeln!(io::stderr(), "{program}: {}", in_one_line(text));
 }
 
-/// The text may quote a path or an argument with a newline.
+/// Replaces control characters with spaces, because a quoted path or argument may contain a
+/// newline.
 fn in_one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
@@ -75,7 +76,7 @@ pub(super) fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Resu
     args.map_err(|error| told::<A>(error.format(&mut command)))
 }
 
-/// Converts a result of clap: a help text, or a mistake.
+/// Converts a clap error into either help output or a usage error.
 pub(super) fn told<A: Parser>(error: clap::Error) -> ExitReason {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => ExitReason::Help(error),

@@ -1,9 +1,9 @@
-//! Finds out which seed of a list with host names this process is.
+//! Finds this seed's own entry in a seed list that contains host names.
 //!
-//! A seed gets its IP address as an argument, while the list may have its host name. It has to be
-//! exactly one seed of the list. If no entry has its address, it waits until a name with its port
-//! resolves to it. That may take a while: a name may have no address yet, or a name server or
-//! /etc/hosts may still return an earlier one.
+//! A seed is started with an IP address, but the list may identify it by host name. Exactly one
+//! entry must match. If the address is not listed, the seed waits until a listed name with the same
+//! port resolves to that address. This can take a while: the DNS record may not exist yet, or DNS
+//! or /etc/hosts may be stale.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::proto::message::Addr;
 
 /// Pause before unresolved names are looked up again.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// Longest time that a seed that is listed by address waits for other names to be resolved.
+/// DNS timeout when checking that a seed listed by IP address is not also listed by name.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Two entries of the list belong to this seed.
@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub(super) struct ListedTwice(Addr, Addr);
 
 impl ListedTwice {
-    /// Formats the mistake with the file and the line.
+    /// Formats the error as `FILE:LINE: message`, pointing at the later of the two entries.
     pub(super) fn in_file(&self, path: &Path) -> String {
         let lines = read_seeds(path).unwrap_or_default().into_iter();
         match lines.rev().find(|seed| [self.0, self.1].contains(&seed.address)) {
@@ -40,8 +40,8 @@ impl ListedTwice {
     }
 }
 
-/// Returns the address under which the list has this seed: its own, or the name of its host. Waits
-/// for a name.
+/// Returns this seed's entry in the list: its IP address or its host name. If no entry matches yet,
+/// waits until a listed name resolves to this seed.
 pub(super) async fn find_myself(config: &SeedConfig, log: &NodeLog) -> Result<Addr, ListedTwice> {
     let me = config.me;
     if config.network.seeds().contains(&me) {
@@ -65,12 +65,12 @@ pub(super) async fn find_myself(config: &SeedConfig, log: &NodeLog) -> Result<Ad
             log.note(Severity::Warn, "waiting for a name that leads here", keys.clone());
             told = keys;
         }
-        // The system does not report when a name gets an address.
+        // Poll, because there is no notification when a DNS record changes.
         tokio::time::sleep(LOOK_AGAIN).await;
     }
 }
 
-/// Looks up the names that may belong to this seed, because they have its port.
+/// Resolves the listed host names that have the same port as this seed.
 async fn look_up_names(config: &SeedConfig) -> Vec<(Addr, Vec<IpAddr>)> {
     let (port, seeds) = (config.me.port(), config.network.seeds());
     let mut looked_up = Vec::new();
@@ -81,8 +81,7 @@ async fn look_up_names(config: &SeedConfig) -> Vec<(Addr, Vec<IpAddr>)> {
     looked_up
 }
 
-/// Returns the name that belongs to this seed, given the addresses of each. `None` if none resolves
-/// to its address.
+/// Returns the host name that resolves to this seed's IP address, if any. Fails if several do.
 fn decide(me: Addr, names: &[(Addr, Vec<IpAddr>)]) -> Result<Option<Addr>, ListedTwice> {
     let is_here = |ip: &IpAddr| ip.to_canonical() == me.ip();
     let mut mine = names.iter().filter(|(_, found)| found.iter().any(is_here));
@@ -92,9 +91,8 @@ fn decide(me: Addr, names: &[(Addr, Vec<IpAddr>)]) -> Result<Option<Addr>, Liste
     }
 }
 
-/// Returns the keys of the log line of a waiting seed: the names that may be its own, their
-/// addresses, and what to do. If some names are unresolved, only these are listed as its own,
-/// because they are the likely ones.
+/// Returns the log fields for a waiting seed: the candidate names, their addresses, and advice. If
+/// some names are unresolved, only those are listed as candidates, since the rest point elsewhere.
 fn waits_for(me: Addr, names: &[(Addr, Vec<IpAddr>)]) -> Vec<(&'static str, String)> {
     let (elsewhere, nowhere): (Vec<_>, Vec<_>) =
         names.iter().partition(|(_, found)| !found.is_empty());

@@ -1,6 +1,8 @@
-//! The signals of the programs: they stop the node, reopen the log, and reread the key file and
-//! CONFIG. In the other direction, systemd or any other process at `NOTIFY_SOCKET` is notified when the
-//! node is ready, what it waits for, and that it stops. `contrib/systemd` has units for that.
+//! Signal handling and systemd notifications.
+//!
+//! Signals stop the node, reopen the log, or reload the key file and CONFIG. The node reports to
+//! `NOTIFY_SOCKET` what it is waiting for, when it is ready, and when it stops. See
+//! `contrib/systemd` for unit files.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -26,9 +28,8 @@ use crate::proto::seed::SeedMachine;
 use crate::storage::{open_known_seeds, open_secret};
 use crate::views;
 
-/// Time within which a second signal counts as a repetition of the first. `timeout` and terminals
-/// signal both a process and its group. Otherwise the second of these signals would end the leave
-/// early.
+/// Window in which a second stop signal is ignored as a duplicate. `timeout` and terminals signal
+/// both a process and its group, and the duplicate would abort the graceful leave.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
 
 /// Longest time that a node may take to stop.
@@ -42,7 +43,7 @@ pub(super) enum SignalRequest {
     Reread,
 }
 
-/// Reads the key file again, and logs that. `None` if it is faulty, which changes nothing.
+/// Reloads the key file and logs the outcome. Returns `None` if the file is unusable.
 pub(super) fn reread_keys(file: &Path, voice: &NodeLog) -> Option<NetworkKeys> {
     let read = read_keys(file);
     match &read {
@@ -54,7 +55,7 @@ pub(super) fn reread_keys(file: &Path, voice: &NodeLog) -> Option<NetworkKeys> {
     read.ok()
 }
 
-/// Logs the seeds of a CONFIG that was read again, or its mistake.
+/// Logs the outcome of reloading CONFIG: the listed seeds, or the error.
 pub(super) fn log_config(read: Result<&[Addr], &impl Display>, voice: &NodeLog) {
     match read {
         Ok(seeds) => {
@@ -77,9 +78,10 @@ pub(super) struct Signals {
     terminate: Signal,
     reopen: Signal,
     reread: Signal,
-    /// A command of the console, which SIGINT ends before it ends the node.
+    /// The running console command. While there is one, SIGINT cancels it and the node keeps
+    /// running.
     pub foreground: Foreground,
-    /// The key file, and the keys of the node that it updates.
+    /// Path of the key file, and the node's `Security`, which receives the reloaded keys.
     keys: Option<(PathBuf, Security)>,
     /// CONFIG, and the function that passes it to the node.
     config: Option<(PathBuf, Configure)>,
@@ -98,8 +100,8 @@ impl Signals {
         })
     }
 
-    /// Encrypts the links of a port if there are keys, and rereads the keys at SIGHUP. `dir` has
-    /// the identity of this process. Without it each start has a new one.
+    /// Enables encryption on `port` if there are keys, and reloads them on each SIGHUP. The
+    /// process's identity is stored in `dir`. Without `dir`, each start generates a new identity.
     pub fn secure(
         &mut self,
         port: Port,
@@ -150,7 +152,7 @@ impl Signals {
     }
 
     /// Waits for SIGINT, SIGTERM or SIGHUP. Meanwhile reopens the log at each SIGUSR1. No signal is
-    /// lost if the call is dropped.
+    /// lost if the future is dropped.
     pub async fn asked(&mut self, log: &LogHandle, voice: &NodeLog) -> SignalRequest {
         loop {
             tokio::select! {
@@ -168,7 +170,8 @@ impl Signals {
         }
     }
 
-    /// Waits for a node to stop. A second signal ends the wait, unless it counts as the first.
+    /// Waits for the node to stop. A second signal aborts the wait, unless it arrives within
+    /// `SAME_SIGNAL` of the first.
     pub async fn stopped(
         &mut self,
         log: &LogHandle,
@@ -192,7 +195,7 @@ impl Signals {
     }
 }
 
-/// Interval of the checks whether a node is ready. No single event shows it.
+/// Interval for polling the node's readiness, which no single event signals.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 fn notify(state: &[NotifyState<'_>]) {
@@ -212,7 +215,7 @@ pub(super) fn seed_readiness(machine: &SeedMachine) -> (bool, String) {
     (ready, format!("connected to {reachable} of {of} seeds"))
 }
 
-/// Notifies once the node is ready. Does nothing without `NOTIFY_SOCKET`.
+/// Notifies systemd once the node is ready. Does nothing without `NOTIFY_SOCKET`.
 pub(super) fn notify_when_ready<M: Hosted>(node: Handle<M>, is_ready: fn(&M) -> (bool, String)) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
@@ -233,7 +236,7 @@ pub(super) fn notify_when_ready<M: Hosted>(node: Handle<M>, is_ready: fn(&M) -> 
     });
 }
 
-/// Notifies systemd what a process waits for that has no node yet.
+/// Reports to systemd what this process is waiting for before it can start its node.
 pub(super) fn notify_wait(why: &str) {
     notify(&[NotifyState::Status(why)]);
 }
