@@ -14,9 +14,9 @@
 //! # }
 //! ```
 //!
-//! A [`Client`] is one session. It sends what it has seen with each request. So it never reads
-//! anything older, at any replica, and its writes replace only what it has seen. A write that may
-//! have been carried out is never sent again.
+//! A [`Client`] is one session. Each request carries causal metadata: the writes that the client
+//! has seen. So no replica returns older data to it, and its writes replace only values that it has
+//! seen. A write that may have been applied is never retried.
 
 mod servers;
 mod store;

@@ -1,8 +1,8 @@
-//! The replicas to which a client can send requests, the connection to one of them, and the events
-//! that it sends. A client uses one replica until that fails.
+//! The client's transport: failover between replicas, HTTP connections, and server-sent events. A
+//! client stays with one replica until that replica fails.
 //!
-//! A write that may have been carried out is never sent again. A replica that hangs is given up in
-//! time, even if the program drops each request before that.
+//! A write that may have been applied is never retried. A hung replica still times out, even if the
+//! caller cancels every request before the timeout.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -24,10 +24,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{self, sleep, timeout, timeout_at};
 
-/// Default time until a client gives up a request.
+/// How long a client retries a request by default.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// First pause after all replicas have failed. It doubles each time, up to the pause that servers
-/// request.
+/// Initial backoff after all replicas have failed. It doubles up to `LONGEST_PAUSE`, which matches
+/// the servers' `Retry-After`.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -50,7 +50,7 @@ pub(super) struct Servers {
     /// not reset it.
     unanswered: Option<Instant>,
     token: Option<HeaderValue>,
-    /// Time until a request is given up.
+    /// How long a request is retried.
     pub patience: Duration,
 }
 
@@ -87,7 +87,8 @@ impl Servers {
         self.all.get(self.place).map(ToString::to_string).unwrap_or_default()
     }
 
-    /// Gives up the connection, because its answer is read elsewhere, or not to the end.
+    /// Stops reusing the connection, because its response is being streamed or was only partly
+    /// read.
     pub fn let_go(&mut self) {
         self.connection = None;
     }
@@ -101,7 +102,7 @@ impl Servers {
         }
     }
 
-    /// Asks one replica after the other until one can answer.
+    /// Tries the replicas in turn until one can serve the request or `patience` runs out.
     pub async fn ask(&mut self, asked: ApiRequest<'_>) -> Result<Response<Incoming>, ClientError> {
         let begun = Instant::now();
         let mut pause = FIRST_PAUSE;
@@ -130,7 +131,7 @@ impl Servers {
         }
     }
 
-    /// Asks the current replica once.
+    /// Sends the request to the current replica, without failover.
     async fn exchange(&mut self, asked: ApiRequest<'_>) -> Result<Response<Incoming>, ClientError> {
         let Some(server) = self.all.get(self.place).cloned() else {
             return Err(ClientError::Nonsense("no address is given".to_owned()));
@@ -177,7 +178,7 @@ impl Servers {
 fn error_of(server: &Server, method: &Method, trouble: ExchangeError) -> ClientError {
     let address = server.to_string();
     let reason = match trouble {
-        // Reading can be repeated.
+        // Only a GET is safe to retry. Any other request may already have taken effect.
         ExchangeError::Unanswered(reason) if *method != Method::GET => {
             return ClientError::Unanswered { address, reason };
         }
@@ -192,10 +193,10 @@ fn error_of(server: &Server, method: &Method, trouble: ExchangeError) -> ClientE
     ClientError::Unreachable { address, reason }
 }
 
-/// Time for a connection to open. It takes milliseconds, even over an ocean.
+/// Connect timeout. Even an intercontinental connection opens in well under a second.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
-/// Time for an answer to begin, or to continue. It is longer than a replica waits for writes that
-/// are on their way.
+/// Timeout for the response headers and for each chunk of the body. It exceeds the time that a
+/// replica waits for missing writes (`--causal-wait`).
 pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(15);
 /// Time after which an idle connection is not used again. The server closes idle ones after a
 /// minute, perhaps just when the next request is on its way.
@@ -273,7 +274,7 @@ impl HttpConnection {
     {
         let (sender, connection) =
             handshake(TokioIo::new(stream)).await.map_err(ExchangeError::Unsent)?;
-        // The task ends with the sender, and errors arrive with the answers.
+        // The task ends when `sender` is dropped. Connection errors surface as failed requests.
         tokio::spawn(async { _ = connection.await });
         Ok(Self { sender, used: Instant::now() })
     }
@@ -283,7 +284,7 @@ impl HttpConnection {
         !self.sender.is_closed() && self.used.elapsed() < IDLE
     }
 
-    /// Sends a request, and waits for the head of the answer.
+    /// Sends a request, and waits for the response headers.
     pub async fn send(
         &mut self,
         request: Request<String>,
@@ -302,7 +303,7 @@ impl HttpConnection {
     }
 }
 
-/// Returns the next bytes of an answer, without a time limit. `None` at its end.
+/// Returns the next chunk of a response body, or `None` at the end. There is no timeout.
 pub(super) async fn next_bytes(body: &mut Incoming) -> Result<Option<Bytes>, String> {
     loop {
         let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
@@ -338,7 +339,7 @@ pub(super) async fn whole(mut body: Incoming) -> Result<Vec<u8>, String> {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// No replica answers. This is what happened at the last one.
+    /// No replica could be reached. The fields describe the last attempt.
     #[error("no answer from {address}: {reason}")]
     Unreachable {
         /// The address of that replica.
@@ -380,11 +381,11 @@ impl ClientError {
 /// Maximum size of an event in bytes: a key with several of the largest values.
 const MAX_EVENT: usize = 64 << 20;
 
-/// Silence after which a server counts as gone. It sends a comment every 5 s; older versions do so
-/// every 15 s.
+/// Read timeout of an event stream. Servers send a keep-alive comment every 5 s, or every 15 s in
+/// older versions.
 const SILENCE: Duration = Duration::from_secs(45);
 
-/// An event.
+/// A server-sent event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
     /// The id with which to resume. It also identifies the run of the replica. Empty if there is
@@ -401,8 +402,8 @@ pub struct Event {
 pub struct Events {
     body: Incoming,
     reader: Reader,
-    /// When the server counts as gone. The first call that has to wait sets this time. It stays
-    /// until data arrives, even if the program drops each call after a moment.
+    /// When the stream times out. The first `next` that has to wait sets it, and only incoming data
+    /// clears it. So cancelling `next` repeatedly does not postpone the timeout.
     deadline: Option<time::Instant>,
 }
 
@@ -412,7 +413,7 @@ impl Events {
     }
 
     /// Waits for the next event. `None` if the server has ended the stream. No event is lost if the
-    /// call is dropped.
+    /// future is dropped.
     ///
     /// # Errors
     ///
@@ -512,7 +513,7 @@ mod tests {
         assert!(place == 1 && since > first.1, "the next one has its own time");
     }
 
-    /// The program has a shorter timer of its own.
+    /// Simulates a caller whose own timeout is shorter than the client's.
     #[tokio::test]
     async fn a_server_that_hangs_is_given_up_also_if_each_call_is_dropped() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

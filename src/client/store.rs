@@ -1,6 +1,7 @@
 //! The client: a session that keeps the metadata of its last answer.
 //!
-//! The metadata of each answer, errors included, is sent with the next request.
+//! The causal metadata of each response is sent with the next request. Among error responses, only
+//! 404 and 412 update the metadata.
 
 use std::time::Duration;
 
@@ -16,18 +17,18 @@ use super::servers::{ApiRequest, ClientError, Event, Events, Server, Servers, wh
 
 /// Number of keys in one page.
 const PAGE: usize = 10_000;
-/// The field with the metadata.
+/// Name of the JSON field that holds the causal metadata.
 pub(super) const METADATA: &str = "causal-metadata";
 
 /// The values of a key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Found {
-    /// The value that is shown first.
+    /// The key's value. If there are siblings, this is the first of them.
     pub value: Value,
     /// All values, if there are several; otherwise empty. The next write of this client replaces
     /// all of them.
     pub siblings: Vec<Value>,
-    /// The tag of these versions, for [`Client::put_if`].
+    /// The ETag of these versions, for [`Client::put_if`].
     pub tag: String,
 }
 
@@ -39,7 +40,7 @@ pub struct Written {
     /// Whether the key has other values as well, because this client had not seen them. The next
     /// [`Client::get`] returns them.
     pub siblings: bool,
-    /// The tag of this version, for [`Client::put_if`].
+    /// The ETag of this version, for [`Client::put_if`].
     pub tag: String,
 }
 
@@ -48,7 +49,7 @@ pub struct Written {
 pub enum Attempt {
     /// The write was made.
     Done(Written),
-    /// The key has these values instead, or does not exist.
+    /// The condition failed. Contains the key's current values, or `None` if it does not exist.
     Holds(Option<Found>),
 }
 
@@ -103,14 +104,14 @@ pub struct Client {
     pub(super) servers: Servers,
     /// The metadata of the last answer.
     seen: Value,
-    /// Whether errors include advice for people. Programs compare the text, so it is off by
-    /// default.
+    /// Whether errors include the server's advice. Off by default, because programs match on the
+    /// exact error text.
     explains: bool,
 }
 
 impl Client {
-    /// Creates a client of the replicas at these addresses, each as `HOST:PORT` of `--http`. It
-    /// uses the first one until that fails.
+    /// Creates a client for these replicas, each given as the `HOST:PORT` of its `--http` option.
+    /// The client starts with the first replica and fails over to the others.
     pub fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
         let servers = addresses.into_iter().map(|address| Server::Tcp(address.into()));
         Self { servers: Servers::new(servers.collect()), seen: Value::Null, explains: false }
@@ -136,22 +137,22 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// If it has characters that a token cannot have.
+    /// If the token contains characters that are invalid in an HTTP header.
     pub fn token(mut self, token: &str) -> Result<Self, ClientError> {
         self.servers.show(token)?;
         Ok(self)
     }
 
-    /// Sets how long to try until a replica answers. With zero, each is asked once. The default is
-    /// 10 s.
+    /// Sets how long a request is retried. With zero, each replica is tried once. The default is 10
+    /// s.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
         self.servers.patience = patience;
         self
     }
 
-    /// Forgets what this client has seen. It then counts as having seen all that the next replica
-    /// has.
+    /// Clears this client's causal metadata. The next request is treated as if the client had seen
+    /// everything in the replica that serves it.
     pub fn forget(&mut self) {
         self.seen = Value::Null;
     }
@@ -184,8 +185,8 @@ impl Client {
         Ok(self.put_with(key, value.into(), None).await?.done()?.written())
     }
 
-    /// Writes a value that expires after this time. Write it again before that to keep it, as for the
-    /// session of a client.
+    /// Writes a value that expires after `ttl`. To keep it alive, as for a login session, write it
+    /// again before then.
     ///
     /// # Errors
     ///
@@ -201,10 +202,10 @@ impl Client {
         Ok(self.store(Method::PUT, &path_of(key), body, None).await?.done()?.written())
     }
 
-    /// Writes a value if the key still has the versions of this tag, or without a tag if it does
-    /// not exist. One replica checks that when it writes. So a client does not overwrite a value
-    /// that it has not read. But this is not a lock: another client may succeed at another replica
-    /// at the same time.
+    /// Writes a value only if the key's ETag still equals `tag`. With `None`, writes only if the
+    /// key does not exist. This prevents overwriting a value that the client has not read. It is
+    /// not a lock: only the serving replica checks, so another client may succeed concurrently at
+    /// another replica.
     ///
     /// # Errors
     ///
@@ -239,7 +240,8 @@ impl Client {
         self.store(Method::PUT, &path_of(key), body, condition).await
     }
 
-    /// Deletes what this client has seen of a key. Returns false if there is no such key.
+    /// Deletes the values of a key that this client has seen. Returns false if there is no such
+    /// key.
     ///
     /// # Errors
     ///
@@ -298,7 +300,7 @@ impl Client {
     }
 
     /// Sends any other request, such as `GET /members`. Null stands for an empty body. Returns the
-    /// answer as JSON, or as a string if it is none.
+    /// answer as JSON, or as a string if it is not valid JSON.
     ///
     /// # Errors
     ///
@@ -345,8 +347,9 @@ impl Client {
                 seen.insert(name.clone(), count.clone());
             }
         }
-        // Fields with `#` name single writes of a replica, and those with `^` a minimum. Both are
-        // redundant once the count of all its writes is as large.
+        // A field with `#` names a single write (`Seen::extra`), and one with `^` a required
+        // minimum (`Seen::floor`). Drop those that the replica's version vector entry already
+        // covers.
         let counts: Map<String, Value> = seen
             .iter()
             .filter(|(name, _)| !name.contains(['#', '^']))
@@ -359,7 +362,7 @@ impl Client {
         self.seen = Value::Object(seen);
     }
 
-    /// Sends a request to the store with what this client has seen.
+    /// Sends a request to the store with this client's causal metadata.
     async fn store(
         &mut self,
         method: Method,
@@ -373,8 +376,8 @@ impl Client {
         let body = if body.is_empty() { String::new() } else { Value::Object(body).to_string() };
         let mut answer =
             self.send(ApiRequest { method: &method, path, body: &body, header }).await?;
-        // Other errors may describe values that the caller does not get. If they counted as seen,
-        // the next write would replace them.
+        // Keep metadata only from a success, 404 or 412. Other errors may cover values that the
+        // caller never receives. If those counted as seen, the next write would replace them.
         let is_told = answer.status.is_success()
             || matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED);
         let seen = answer.body.get_mut(METADATA);
@@ -420,7 +423,7 @@ pub(crate) fn path_of(key: &str) -> String {
     }
 }
 
-/// Encodes a text for a path or a query.
+/// Percent-encodes a string for a URL path or query.
 pub(crate) fn encoded(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -438,15 +441,15 @@ pub(crate) fn encoded(text: &str) -> String {
 pub struct Change {
     /// The key.
     pub key: String,
-    /// Its present values, the one to show first. Empty if the key was deleted.
+    /// The key's current values, in the order of `Found::siblings`. Empty if it was deleted.
     pub values: Vec<Value>,
     metadata: Value,
 }
 
 /// A stream of the changes of keys.
 ///
-/// A program is notified when it has missed changes, for example because another replica continued
-/// after the first was lost. That works even if the program drops calls before they end.
+/// The stream reports missed changes, for example after a failover to another replica. This holds
+/// even if the caller cancels calls to `next`.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
@@ -455,8 +458,8 @@ pub struct Watch {
     events: Option<Events>,
     /// The index of the followed replica, and the id of its last event.
     last: (usize, String),
-    /// Connects again. This is a separate task, because a program may drop each call of
-    /// [`Watch::next`] before a replica has answered.
+    /// The reconnect in progress. It runs as a separate task, so that it survives a cancelled
+    /// [`Watch::next`].
     resuming: JoinSet<Result<Resumed, ClientError>>,
 }
 
@@ -465,7 +468,7 @@ pub struct Watch {
 struct Resumed {
     client: Client,
     events: Events,
-    /// Whether it has all changes since.
+    /// Whether the new stream resumes right after the last event received.
     is_whole: bool,
 }
 
@@ -483,17 +486,18 @@ impl Client {
         Ok(Watch { client, path, events, last, resuming: JoinSet::new() })
     }
 
-    /// Counts a change as seen. Later reads of this client are no older, and its writes replace
-    /// that change.
+    /// Marks a change as seen. Later reads by this client return that change or something newer,
+    /// and its writes replace it.
     pub fn saw(&mut self, change: &Change) {
         self.learn(&change.metadata);
     }
 }
 
 impl Watch {
-    /// Waits for the next change. `None` if changes were missed, because this client was too slow
-    /// or lost its replica. Then read again what matters, and continue. Nothing is lost if the call
-    /// is dropped, and a replica that hangs is given up just as early.
+    /// Waits for the next change. Returns `None` if changes were missed, because this client was
+    /// too slow or lost its replica. In that case, reread the keys you need and call `next` again.
+    ///
+    /// Cancel safe: dropping the future loses no change and does not reset the replica's timeout.
     ///
     /// # Errors
     ///
@@ -539,7 +543,8 @@ impl Watch {
     }
 }
 
-/// Follows from the last event on, or from now on if that event is unknown.
+/// Reopens the stream after event `last` if the same replica answers. Otherwise the new stream
+/// starts from now.
 async fn resumed(
     mut client: Client,
     path: String,
@@ -551,8 +556,7 @@ async fn resumed(
             return Ok(Resumed { client, events, is_whole: true });
         }
     }
-    // The id is unknown to another replica, which would send everything that it has kept. So the
-    // stream starts without it.
+    // Omit the id. A different replica would not recognise it and would replay its whole buffer.
     let events = client.follow(&path, None).await?;
     Ok(Resumed { client, events, is_whole: false })
 }
