@@ -1,4 +1,5 @@
-//! CONFIG, the list of seeds, the HTTP token, and the arguments of the programs (docs/CONTRACT.md).
+//! Program configuration: arguments, the seed list file (CONFIG), and the key and token files
+//! (docs/CONTRACT.md).
 //!
 //! Every mistake that can be found before a node starts is found here. It is reported in one line
 //! that says what is wrong and what to do, and the program ends with exit code 2.
@@ -22,8 +23,8 @@ use crate::proto::commands::ConfiguredSeeds;
 use crate::proto::config::Network;
 use crate::proto::message::{Addr, BadAddr, Identity};
 
-/// Maximum size of CONFIG in bytes: room for ten thousand seeds with a comment each. It also ends
-/// the reading of `/dev/zero`.
+/// Maximum size of CONFIG in bytes: room for ten thousand seeds with a comment each. The limit also
+/// guards against endless files such as `/dev/zero`.
 pub const MAX_CONFIG: u64 = 1024 * 1024;
 
 /// Maximum number of characters of a faulty line that an error shows.
@@ -43,7 +44,7 @@ pub enum ConfigError {
         line: usize,
         /// The line, quoted and shortened.
         text: String,
-        /// The mistake and its correction.
+        /// What is wrong and how to fix it.
         why: &'static str,
     },
     #[error("{}:{line}: the seed {seed} is listed a second time, first on line {first}; remove one", path.display())]
@@ -74,7 +75,7 @@ pub struct ListedSeed {
     pub line: usize,
 }
 
-/// Reads the network of the listed seeds.
+/// Builds a `Network` from the seeds listed in the file.
 ///
 /// # Errors
 ///
@@ -88,7 +89,7 @@ pub fn read_network(name: &str, path: &Path) -> Result<Network, ConfigError> {
     }))
 }
 
-/// Reads the listed seeds and the file's time, for a running node.
+/// Reloads CONFIG for a running node. Returns the seeds and the file's modification time.
 ///
 /// # Errors
 ///
@@ -155,7 +156,7 @@ pub fn parse_seeds(path: &Path, text: &str) -> Result<Vec<ListedSeed>, ConfigErr
     Ok(seeds)
 }
 
-/// Parses a line: the address and perhaps the identity of a seed.
+/// Parses one line: a seed's address, optionally followed by its identity.
 fn parse_seed(entry: &str) -> Result<(Addr, Option<Identity>), &'static str> {
     let mut words = entry.split_whitespace();
     let address = Addr::listed(words.next().unwrap_or_default()).map_err(|BadAddr(why)| why)?;

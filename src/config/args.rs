@@ -52,7 +52,7 @@ pub enum ArgsError {
     /// Other hosts cannot reach the advertised address.
     #[error("--advertise {0} is no address that others can reach; name this machine's own IP")]
     BadAdvertise(IpAddr),
-    /// CONFIG lists a seed with its port, so a seed cannot take any free one.
+    /// A seed cannot use port 0, because it must listen on the port that CONFIG lists.
     #[error("a seed cannot take port 0; name the port that {} lists for it", .0.display())]
     SeedPort(PathBuf),
     #[error("{}: does not list {me}; add it there, or start the seed with an address of the list", config.display())]
@@ -68,28 +68,28 @@ pub enum ArgsError {
         /// The peer's address, as others know it.
         me: Addr,
     },
-    /// A network has either seeds or peers that decide about membership.
+    /// Both CONFIG and `--peers` were given, but `--peers` is only for networks without seeds.
     #[error(
         "CONFIG and --peers (or RUMORMILL_PEERS) are two kinds of network; leave one of them out"
     )]
     SeedsAndPeers,
     #[error("name CONFIG, the list of seeds, or --peers IP:PORT,... for a network without seeds")]
     NobodyNamed,
-    /// Neighbours that get a ping less often than they may be silent would be suspected all the
-    /// time.
+    /// The ping interval is not below the suspect timeout, so healthy neighbours would be
+    /// suspected.
     #[error(
         "--ping-interval {} is not below --suspect-timeout {}; lower the one or raise the other, or leave --ping-interval out for a third of the timeout",
         humantime::format_duration(*ping), humantime::format_duration(*suspect)
     )]
     Ping { ping: Duration, suspect: Duration },
-    /// A peer would open more links than it keeps.
+    /// `--links` exceeds `--max-links`.
     #[error(
         "--max-links {max_links} is less than --links {links}; raise the one or lower the other"
     )]
     Links {
         /// Links that the peer opens.
         links: usize,
-        /// Links that the peer keeps.
+        /// Maximum number of links.
         max_links: usize,
     },
 }
@@ -233,11 +233,11 @@ impl Common {
     }
 
     /// Returns the directory of this process's durable state, if it listens on `port`. `None` with
-    /// `--ephemeral`. The IP that is listened on names it, because the advertised address may
-    /// change with each start.
+    /// `--ephemeral`. The directory is named after the listen IP, because the advertised address
+    /// may change with each start.
     pub fn state_dir(&self, program: &str, port: u16) -> Option<PathBuf> {
         let dir = |ip: IpAddr| self.data_dir.join(format!("{program}-{ip}-{port}"));
-        // Earlier builds named it after the advertised address. Such a directory is still used.
+        // Earlier builds named the directory after the advertised IP. Fall back to it if it exists.
         let former = self.advertise.map(dir).filter(|dir| dir.is_dir());
         let (dir, ephemeral) = (dir(self.ip), self.ephemeral);
         (!ephemeral).then(|| if dir.is_dir() { dir } else { former.unwrap_or(dir) })
@@ -302,8 +302,8 @@ pub struct SeedArgs {
 }
 
 impl SeedArgs {
-    /// Returns the seed's settings. If CONFIG has names that may be this seed's, `me` is the given
-    /// address, and the caller replaces it once a name leads there.
+    /// Returns the seed's settings, with its IP address as `me`. If CONFIG lists the seed by host
+    /// name, the caller replaces `me` once that name resolves.
     ///
     /// # Errors
     ///
@@ -331,7 +331,8 @@ impl SeedArgs {
     }
 }
 
-/// Whether the list may have a seed at this address: by the address itself, or by a host name.
+/// Whether `at` could be a listed seed: either it is listed, or a listed host name has the same
+/// port.
 pub fn may_list(network: &Network, at: Addr) -> bool {
     let is_it = |seed: &Addr| *seed == at || (seed.is_of_name() && seed.port() == at.port());
     network.seeds().iter().any(is_it)
@@ -558,8 +559,8 @@ impl PeerArgs {
     }
 }
 
-/// Lets the value of a switch follow, as in `--ephemeral=false`. So the command line can also turn off
-/// what the environment has turned on.
+/// Lets a flag take an optional value, as in `--ephemeral=false`. This allows the command line to
+/// turn off a flag that the environment has set.
 fn switch(arg: Arg) -> Arg {
     if !matches!(arg.get_action(), ArgAction::SetTrue) || arg.get_env().is_none() {
         return arg;
@@ -578,8 +579,8 @@ fn switch(arg: Arg) -> Arg {
 /// Default interval of pings.
 const PING: Duration = Duration::from_secs(5);
 
-/// Returns the interval of pings: the given one, or the default one, but at most a third of the
-/// suspect timeout. So one lost ping makes nobody a suspect.
+/// Returns the ping interval. If none is given, the default is capped at a third of the suspect
+/// timeout. One lost ping then causes no suspicion.
 fn ping(
     given: Option<Duration>,
     usual: Duration,
@@ -589,22 +590,22 @@ fn ping(
     if ping < suspect { Ok(ping) } else { Err(ArgsError::Ping { ping, suspect }) }
 }
 
-/// Parses a number of links or of partners: at least one, and a plausible one.
+/// Parses a link count or fanout, from 1 to `MOST_LINKS`.
 fn few() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..=MOST_LINKS)
 }
 
-/// Parses a number of members. Peers would refuse a longer list.
+/// Parses a member limit of at most 2^20. Peers would refuse a longer member list.
 fn members() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..=1 << 20)
 }
 
-/// Parses the length of a key. All replicas accept keys up to the maximum.
+/// Parses a key length limit of at most `MAX_KEY`, the longest key that every replica accepts.
 fn key_length() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..=u64::try_from(MAX_KEY).unwrap_or(u64::MAX))
 }
 
-/// A host has no more ports, so a larger number is mistyped.
+/// Upper bound for link counts. A host has only this many ports, so a larger value must be a typo.
 const MOST_LINKS: u64 = 65_535;
 
 const PEER_USAGE: &str = "\
@@ -683,7 +684,7 @@ impl AttachArgs {
     }
 }
 
-/// Parses the address of HTTP, also as a browser shows it.
+/// Parses `HOST:PORT`, or a URL of the form `http://HOST:PORT/`.
 fn address(text: &str) -> Result<String, String> {
     const HOW: &str = "write HOST:PORT, such as 127.0.0.1:8000";
     let text = text.trim();

@@ -13,7 +13,7 @@ const PLANTED: &str = "RUMORMILL_PLANTED_";
 const SIMILAR: f64 = 0.7;
 
 /// Returns the definition of a program's arguments. An empty variable counts as unset, because
-/// files of variables and templates of containers often have some.
+/// environment files and container templates often leave variables empty.
 pub fn command<A: CommandFactory>() -> Command {
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
     A::command().mut_args(|arg| match arg.get_env().is_some_and(is_empty) {
@@ -46,7 +46,7 @@ fn unknown(commands: &[Command], set: impl Iterator<Item = (String, String)>) ->
 }
 
 fn advice(name: &str, known: &[&str]) -> String {
-    // The common prefix does not count.
+    // Compare names without the `RUMORMILL_` prefix, which they all share.
     let end = |name: &str| name.strip_prefix(START).unwrap_or(name).to_owned();
     let similar = known.iter().map(|known| (strsim::jaro(&end(known), &end(name)), known));
     match similar.max_by(|(one, _), (other, _)| one.total_cmp(other)) {
@@ -58,8 +58,8 @@ fn advice(name: &str, known: &[&str]) -> String {
     }
 }
 
-/// Whether Kubernetes has set the variable, as it does in each pod for a service whose name begins
-/// like this crate's.
+/// Whether this is a Kubernetes service variable. A service named `rumormill` gives each pod
+/// variables such as `RUMORMILL_SERVICE_HOST`.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let is_port = ["_TCP", "_UDP", "_SCTP"].iter().any(|protocol| name.contains(protocol));
     is_port || name.contains("_SERVICE_") || (name.ends_with("_PORT") && value.contains("://"))

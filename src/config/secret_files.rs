@@ -34,8 +34,7 @@ pub enum KeyFileError {
 pub fn read_keys(path: &Path) -> Result<NetworkKeys, KeyFileError> {
     let unreadable = |source| KeyFileError::Unreadable { path: path.to_owned(), source };
     let file = File::open(path).map_err(unreadable)?;
-    // The permissions of the open file are checked, because its path may belong to another file by
-    // now.
+    // Check the open file rather than the path, which may point to a different file by now.
     let metadata = file.metadata().map_err(unreadable)?;
     if exposes_given(&metadata) {
         let mode = metadata.permissions().mode() & 0o777;
@@ -47,13 +46,13 @@ pub fn read_keys(path: &Path) -> Result<NetworkKeys, KeyFileError> {
         .map_err(|wrong| KeyFileError::Bad { path: path.to_owned(), wrong })
 }
 
-/// Minimum number of characters of a token. Attempts are not counted, so a shorter one could be
-/// guessed.
+/// Minimum token length in characters. Failed attempts are not rate-limited, so a shorter token
+/// could be guessed.
 const MIN_TOKEN: usize = 16;
 /// Maximum number of characters of a token. Clients send it in a header of each request.
 const MAX_TOKEN: usize = 1_024;
-/// Maximum size of the file in bytes: a token with blanks around it. It also ends the reading of
-/// `/dev/zero`.
+/// Maximum size of the token file in bytes: a token plus whitespace. The limit also guards against
+/// endless files such as `/dev/zero`.
 const MAX_FILE: u64 = 4_096;
 
 /// A token for HTTP.
@@ -73,7 +72,7 @@ impl fmt::Debug for Token {
     }
 }
 
-/// A mistake in the file of the token.
+/// Why the token file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
     #[error("{}: cannot read the HTTP token: {source}; name a readable file that holds it", path.display())]
@@ -94,8 +93,7 @@ pub enum TokenError {
 pub fn read_token(path: &Path) -> Result<Token, TokenError> {
     let unreadable = |source| TokenError::Unreadable { path: path.to_owned(), source };
     let file = File::open(path).map_err(unreadable)?;
-    // The permissions of the open file are checked, because its path may belong to another file by
-    // now.
+    // Check the open file rather than the path, which may point to a different file by now.
     let metadata = file.metadata().map_err(unreadable)?;
     let mut bytes = Vec::new();
     file.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)?;
@@ -131,11 +129,11 @@ fn token_of(text: &str) -> Result<Token, &'static str> {
     }
 }
 
-/// The marks at the start of a file in UTF-16.
+/// The UTF-16 byte order marks.
 const WIDE: [[u8; 2]; 2] = [[0xff, 0xfe], [0xfe, 0xff]];
 
-/// Returns the text without a byte order mark. An invalid byte becomes a character that no setting
-/// has, so that the error names its line.
+/// Decodes a file as UTF-8 and strips any byte order mark. Invalid bytes become U+FFFD, which no
+/// setting accepts, so the parser can report the offending line.
 ///
 /// # Errors
 ///

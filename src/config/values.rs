@@ -10,14 +10,14 @@ use crate::proto::message::Addr;
 /// Shortest interval or timeout. With a shorter one, a process would only handle timers.
 const SHORTEST: Duration = Duration::from_millis(1);
 
-/// Shortest interval of pings. A hundred a second to each neighbour are already a load.
+/// Shortest ping interval. Even this means 100 pings per second to each neighbour.
 const SHORTEST_PING: Duration = Duration::from_millis(10);
 
-/// Shortest suspect timeout. With a shorter one, a busy machine would suspect all members again and
+/// Shortest suspect timeout. With a shorter one, a busy host would suspect all members again and
 /// again.
 const SHORTEST_SILENCE: Duration = Duration::from_millis(100);
 
-/// Longest interval or timeout. A longer one has the wrong unit.
+/// Longest interval or timeout. A larger value probably has a mistyped unit.
 const LONGEST: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Parses an IP address, with or without brackets. Host names are refused.
