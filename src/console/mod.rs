@@ -1,8 +1,8 @@
 //! The console (docs/reference/console.md): one command a line, and its answer.
 //!
 //! `command` parses a line, `answer` runs it over HTTP and formats the result, and `prompt` is the
-//! line editor. The console of a peer uses connections within the process. That of `peer
-//! --attach` connects to any process.
+//! line editor. A peer's own console uses in-process connections. `peer --attach` connects to any
+//! node over TCP.
 //!
 //! On a terminal, lines can be edited and recalled, and the log of a peer appears above the prompt.
 //! Through a pipe, commands and answers are plain lines, and the log goes elsewhere. Each command
@@ -39,15 +39,15 @@ use crate::node::PeerHandle;
 
 /// The prompt on a terminal.
 const PROMPT: &str = "> ";
-/// Longest time that the first command waits for the peer to be ready. It is then served anyway,
-/// because a replica is always writable.
+/// Longest time that the first command waits for the peer to be ready. After that the command runs
+/// anyway, because a replica is always writable.
 const JOINING: Duration = Duration::from_secs(2);
 /// Maximum length of a command in bytes: room for the largest value.
 const MAX_LINE: u64 = 2 << 20;
 
 /// Where commands come from.
 pub enum Commands {
-    /// A terminal with a line editor, and its previous modes.
+    /// A terminal with a line editor, and the terminal settings to restore at exit.
     Terminal(Box<Prompt>, Termios),
     /// Plain lines.
     Lines,
@@ -60,22 +60,22 @@ fn is_at_terminal() -> bool {
     stdin.is_terminal()
         && match tcgetpgrp(&stdin) {
             Ok(front) => front == getpgrp(),
-            // This process does not belong to the terminal's session. If another session owns the
-            // terminal, this is a daemon, and leaves the terminal alone. Otherwise a program has
-            // created the terminal for this process.
+            // Stdin is not this process's controlling terminal. If another session owns it, this
+            // process is a daemon and must not read it. Otherwise a program created the terminal
+            // for this process.
             Err(_) => !is_somebodys(),
         }
 }
 
-/// Whether a session owns the terminal on stdin. Only Linux reports that. On other systems the
-/// answer is yes.
+/// Whether stdin is the controlling terminal of any session. This needs Linux's `/proc`, and
+/// returns true on other systems.
 fn is_somebodys() -> bool {
     let terminal = fs::metadata("/proc/self/fd/0").map(|terminal| terminal.rdev());
     let (Ok(terminal), Ok(processes)) = (terminal, fs::read_dir("/proc")) else { return true };
     let is_there = |process: fs::DirEntry| {
         let stat = fs::read_to_string(process.path().join("stat")).ok()?;
-        // The fields after the name, which may contain anything: state, parent, group, session,
-        // terminal.
+        // Skip the process name, which may contain any character. The fields after it are state,
+        // parent, group, session and terminal.
         let at: u64 = stat.rsplit_once(')')?.1.split_whitespace().nth(4)?.parse().ok()?;
         Some(at == terminal)
     };
@@ -95,8 +95,8 @@ pub fn prepare(wanted: Option<bool>) -> (Option<Commands>, Screen) {
     {
         return (Some(Commands::Terminal(Box::new(editor), modes)), Screen::Prompt(log));
     }
-    // A user who asked for a console reads answers from stdout. Otherwise stdout may be redirected
-    // to a file for the log.
+    // With an explicit `--console`, stdout is reserved for answers. Otherwise keep the log on
+    // stdout, which the user may have redirected to a log file.
     let screen = if wanted == Some(true) { Screen::Stderr } else { Screen::Stdout };
     (Some(Commands::Lines), screen)
 }
@@ -146,7 +146,8 @@ impl Foreground {
             () = ended.notified() => None,
         };
         if !goes_on.swap(false, Ordering::Relaxed) && done.is_some() {
-            // Ctrl-C arrived just as the command was done. It must not end the next one.
+            // Ctrl-C arrived just as the command finished. Consume the notification, or it would
+            // cancel the next command.
             ended.notified().await;
         }
         done
@@ -206,8 +207,8 @@ impl Console {
 }
 
 impl Drop for Console {
-    /// Restores the terminal, which the thread cannot do in the middle of a line. Also ends a
-    /// running stream, which has no runtime any more.
+    /// Restores the terminal settings, because the console thread may be blocked reading a line.
+    /// Also cancels any streaming command, since the runtime is shutting down.
     fn drop(&mut self) {
         self.foreground.end();
         if let Some(modes) = &self.modes {
@@ -216,7 +217,7 @@ impl Drop for Console {
     }
 }
 
-/// Runs the commands of this console at another process until there are no more.
+/// Runs a console against another process (`peer --attach`) until `quit` or the end of input.
 ///
 /// # Errors
 ///
@@ -231,7 +232,7 @@ pub fn attached(runtime: Handle, client: Client, style: Style) -> io::Result<()>
         signal(SignalKind::interrupt())?
     };
     runtime.spawn(async move {
-        // While a line is edited, Ctrl-C is a normal key and no signal.
+        // While a line is being edited, Ctrl-C arrives as a key press, not as SIGINT.
         while interrupts.recv().await.is_some() {
             ends.end();
         }
@@ -272,8 +273,8 @@ struct CommandLoop {
     foreground: Foreground,
     /// The peer for which the first command waits.
     peer: Option<PeerHandle>,
-    /// Whether the commands run at another process. Then Ctrl-C ends any of them. Otherwise it ends
-    /// a stream, or else the peer.
+    /// True for `peer --attach`, where Ctrl-C cancels any command. In a peer's own console, Ctrl-C
+    /// cancels a streaming command, and otherwise stops the peer.
     is_guest: bool,
 }
 
@@ -311,7 +312,7 @@ impl CommandLoop {
         };
         let mut stdout = io::stdout();
         if let Err(Failure { text, .. }) = done {
-            // The text may quote any input.
+            // Escape control characters, because the error may quote arbitrary input.
             writeln!(stdout, "error: {}", printable(&text))?;
         }
         stdout.flush()?;
@@ -323,7 +324,7 @@ impl CommandLoop {
         if *command != Command::Help
             && let Some(peer) = peer.take()
         {
-            // A user who starts a peer and asks it at once expects the data of the network, not an
+            // Wait for the initial sync, so that a command right after startup does not see an
             // empty replica.
             let _ = runtime.block_on(async { timeout(JOINING, peer.ready()).await });
         }

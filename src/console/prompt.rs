@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 
 pub type Prompt = Editor<Completion, MemHistory>;
 
-/// Creates the editor. Returns it with the previous modes of the terminal.
+/// Creates the line editor. Also returns the original terminal settings.
 pub fn prompt() -> rustyline::Result<(Prompt, Termios)> {
     let modes = termios::tcgetattr(io::stdin()).map_err(io::Error::from)?;
     let config = Config::builder()
@@ -39,7 +39,7 @@ pub fn prompt() -> rustyline::Result<(Prompt, Termios)> {
     Ok((Editor::with_history(config, history)?, modes))
 }
 
-/// Completes words with data of the process.
+/// Tab completion. Member addresses and keys are fetched from the node.
 pub struct Completion {
     client: Client,
     runtime: Handle,
@@ -50,7 +50,7 @@ impl Completion {
         Self { client: client.patience(Duration::ZERO), runtime }
     }
 
-    /// Requests a list. An answer that is not immediate gives no suggestions.
+    /// Fetches the array in field `name` from `path`. Empty if the request fails or times out.
     fn ask(&self, path: &str, name: &str) -> Vec<Value> {
         let mut client = self.client.clone();
         let asked =
@@ -77,7 +77,8 @@ impl Completion {
     }
 }
 
-/// Finds the last word of a line: its start and its index. A string in quotes is one word.
+/// Returns the byte offset of a line's last word, and the number of words before it. A quoted
+/// string counts as one word.
 fn last_word(line: &str) -> (usize, usize) {
     let (mut begins, mut place, mut is_quoted, mut before) = (0, 0, false, ' ');
     for (at, letter) in line.char_indices() {
