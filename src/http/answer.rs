@@ -1,5 +1,4 @@
-//! The answers of the API as JSON, errors as `{"error": "..."}`, and the checks that each request
-//! passes before its route.
+//! JSON responses, errors as `{"error": "..."}`, and the checks that run before each route handler.
 //!
 //! A request with an undocumented body, parameter or field gets an error and changes nothing
 //! (docs/reference/http.md).
@@ -27,27 +26,26 @@ use crate::proto::limits::Limit;
 
 /// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
 pub const MAX_BODY: usize = 1 << 20;
-/// Bytes beyond the limit of a body that are still read before the error is sent, and the time for
-/// that.
+/// Byte and time limits for draining an oversized body before the error is sent.
 const MAX_DRAINED: usize = 32 << 20;
 const DRAIN_PATIENCE: Duration = Duration::from_secs(2);
 /// Time that a client has to send the body of its request.
 const BODY_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Counts requests and connections that a limit keeps out.
+/// Callback that counts a request or connection rejected because of a limit.
 pub type OverLimit = Arc<dyn Fn(Limit) + Send + Sync>;
 
-/// Returns a function that counts for a node.
+/// Returns an `OverLimit` callback that reports to this node's log and metrics.
 pub fn over_limits_of<M: Hosted>(node: &Handle<M>) -> OverLimit {
     let log = node.log().clone();
     Arc::new(move |limit| log.over_limit(limit, None))
 }
 
-/// Returns a JSON answer. A client may soon repeat what this node cannot do now.
+/// Builds a JSON response. A 503 gets `Retry-After: 1`, because the condition is temporary.
 pub fn json_of(status: StatusCode, body: &Value) -> Response {
     // Writing a JSON value to memory cannot fail.
     let mut text = serde_json::to_vec(body).unwrap_or_default();
-    // At a terminal, the prompt then begins on a line of its own.
+    // End with a newline, so that the shell prompt after `curl` starts on its own line.
     text.push(b'\n');
     let kind = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
     let again = (status == StatusCode::SERVICE_UNAVAILABLE).then_some([(header::RETRY_AFTER, "1")]);
@@ -59,13 +57,13 @@ pub fn ok(body: &Value) -> Response {
     json_of(StatusCode::OK, body)
 }
 
-/// Formats a tag for a header.
+/// Formats the value of an `ETag` header.
 pub fn etag(tag: ETag) -> HeaderValue {
-    // Hexadecimal digits and quotes can stand in a header, so this cannot fail.
+    // Hexadecimal digits and quotes are valid in a header, so this cannot fail.
     HeaderValue::try_from(format!("\"{tag}\"")).unwrap_or(HeaderValue::from_static("\"\""))
 }
 
-/// Answers that the process runs. Load balancers may add any parameters or fields.
+/// The liveness check. It ignores parameters and body fields, which load balancers may add.
 pub async fn health() -> &'static str {
     "OK"
 }
@@ -87,7 +85,7 @@ pub struct ApiError {
     status: StatusCode,
     /// The field `error`, and any further ones.
     body: Map<String, Value>,
-    /// The tag of the versions in the body, if it shows any.
+    /// The ETag of the versions in the body, if it shows any.
     tag: Option<ETag>,
 }
 
@@ -112,7 +110,7 @@ impl ApiError {
         self.body.get(name)
     }
 
-    /// Adds the tag of the versions in the body.
+    /// Adds the ETag of the versions in the body.
     #[must_use]
     pub fn tagged(mut self, tag: ETag) -> Self {
         self.tag = Some(tag);
@@ -138,7 +136,7 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// An error about a request that no repetition would help.
+/// A 400 Bad Request error.
 pub fn bad(what: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, what)
 }
@@ -146,26 +144,26 @@ pub fn bad(what: impl Into<String>) -> ApiError {
 /// The result of a handler.
 pub type Served = Result<Response, ApiError>;
 
-/// Answers for an unknown path.
+/// Fallback handler for unknown paths (404).
 pub async fn no_such_path() -> ApiError {
     ApiError::new(StatusCode::NOT_FOUND, "no such path")
 }
 
-/// Answers for a known path with another method.
+/// Fallback handler for a method that the path does not support (405).
 pub async fn wrong_method() -> ApiError {
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take that method")
 }
 
-/// The path of the import. Its body has no limit, and is read as it arrives.
+/// The path for importing a backup. The request body is streamed and has no size limit.
 pub const IMPORT: &str = "/kvs/import";
 
-/// Whether the body is a backup, which may be longer than any other.
+/// Whether the request imports a backup, and so is exempt from `MAX_BODY`.
 pub fn is_import(request: &Request) -> bool {
     request.uri().path() == IMPORT && request.method() == Method::POST
 }
 
-/// Reads the whole body before anything else, except that of an import. A body that is too long or
-/// too slow ends the request here.
+/// Buffers the whole request body, except for imports. Fails if the body is too long or arrives too
+/// slowly.
 pub async fn with_whole_body(
     over_limit: &OverLimit,
     request: Request,
@@ -221,7 +219,7 @@ pub async fn discard(body: &mut BodyDataStream) {
     let _ = timeout(DRAIN_PATIENCE, read).await;
 }
 
-/// Splits a request from its body, which [`with_whole_body`] has read.
+/// Returns the request and a copy of its body, which [`with_whole_body`] has already buffered.
 ///
 /// # Errors
 ///
@@ -233,7 +231,8 @@ pub async fn split_body(request: Request) -> Result<(Request, Bytes), ApiError> 
 }
 
 /// Refuses parameters and bodies that a path does not take. An unknown name is most likely
-/// misspelt. If it were ignored, the request would do something else than the client intended.
+/// misspelt. If it were ignored, the request would do something other than what the client
+/// intended.
 pub async fn as_documented(request: Request, next: Next) -> Response {
     match without_unknown(request).await {
         Ok(request) => next.run(request).await,
@@ -316,7 +315,7 @@ pub fn without_mark(text: &[u8]) -> &[u8] {
 ///
 /// # Errors
 ///
-/// 400 if it is not JSON, if a number or name would be lost, or if a field is not in `known`.
+/// 400 if it is not JSON, if `json::exactly` rejects it, or if a field is not in `known`.
 pub fn body_of(bytes: &Bytes, known: &[&str]) -> Result<Value, ApiError> {
     let text = without_mark(bytes);
     if text.is_empty() {

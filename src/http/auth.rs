@@ -1,9 +1,9 @@
-//! Authentication, and protection against other sites. Each request is checked here before its body
-//! is read.
+//! Authentication, and protection against cross-site requests. Each request is checked here before
+//! its body is read.
 //!
-//! If there is a token, requests without it only get an answer to `GET /health`. No page of another
-//! site can make a browser read or write data of this node. Browsers send requests for any open
-//! page from the user's own machine, so a loopback address alone is no protection.
+//! If a token is configured, everything but `GET /health` requires it. By default, web pages from
+//! other sites cannot read or write this node's data. Listening on loopback would not ensure that,
+//! because any open page can make the user's browser send requests to localhost.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -27,13 +27,13 @@ use super::answer::{ApiError, MAX_BODY};
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 const FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
-/// Longest pause between parts of a refused request's body that are still read, up to [`MAX_BODY`]
-/// bytes and [`DISCARDING`]. If the connection were closed with unread bytes, the system would
-/// reset it, and a client that still sends would never see the answer.
+/// Idle timeout while draining the body of a refused request. Draining also stops after
+/// [`MAX_BODY`] bytes or [`DISCARDING`]. Closing with unread bytes would reset the connection, and
+/// a client that is still sending would never see the response.
 const DISCARD_PAUSE: Duration = Duration::from_millis(50);
 const DISCARDING: Duration = Duration::from_secs(1);
 
-/// The rules for requests.
+/// Access rules for HTTP requests.
 #[derive(Clone)]
 pub struct Gate {
     /// SHA-256 of the token that requests need.
@@ -44,16 +44,16 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Creates the rules for a token. Without a token all requests that reach `listen` are allowed.
-    /// On a loopback address, though, `Host` has to be an IP address or `localhost`. Otherwise a
-    /// page could point its own name to 127.0.0.1 (DNS rebinding) and count as the same site.
+    /// Creates the access rules. Without a token all requests that reach `listen` are allowed. On a
+    /// loopback address, though, `Host` has to be an IP address or `localhost`. Otherwise a page
+    /// could point its own name to 127.0.0.1 (DNS rebinding) and count as the same site.
     pub fn new(token: Option<&str>, listen: IpAddr) -> Self {
         let token = token.map(|token| Sha256::digest(token).into());
         let local_names = token.is_none() && listen.to_canonical().is_loopback();
         Self { local_names, token, origins: Origins::default() }
     }
 
-    /// Allows pages of these sites.
+    /// Allows cross-origin requests from these origins.
     #[must_use]
     pub fn open_to(mut self, origins: Origins) -> Self {
         self.origins = origins;
@@ -78,8 +78,9 @@ impl Gate {
         check_kind(request.headers(), request.body())
     }
 
-    /// Checks the token. Load balancers have none, and may request `/health`. A browser adds stored
-    /// credentials for any page, so those count only for pages of this site.
+    /// Checks the token. `/health` is exempt, because load balancers have no token. Basic
+    /// credentials count only for same-origin requests (`is_own`), because browsers attach them
+    /// automatically for any page.
     fn check_token(&self, request: &Request, is_own: bool) -> Result<(), ApiError> {
         let Some(expected) = &self.token else { return Ok(()) };
         let (method, path) = (request.method(), request.uri().path());
@@ -102,8 +103,8 @@ fn forbidden(what: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::FORBIDDEN, what)
 }
 
-/// Returns the token in a request. If a browser has asked its user for a name and a password, the
-/// password is the token.
+/// Extracts the token from the `Authorization` header: a Bearer token or, if `takes_basic`, the
+/// Basic password.
 fn shown(headers: &HeaderMap, takes_basic: bool) -> Option<Vec<u8>> {
     let mut all = headers.get_all(header::AUTHORIZATION).iter();
     let (Some(only), None) = (all.next(), all.next()) else { return None };
@@ -130,8 +131,8 @@ fn is_same(one: &[u8; 32], other: &[u8; 32]) -> bool {
     one.iter().zip(other).fold(0, |differs, (one, other)| differs | (one ^ other)) == 0
 }
 
-/// Refuses a request that does not have exactly one `Host` (RFC 9112, section 3.2). A proxy in
-/// front might have used another one.
+/// Refuses a request that does not have exactly one `Host` (RFC 9112, section 3.2). With several, a
+/// reverse proxy and this server might each use a different one.
 fn check_host(request: &Request) -> Result<(), ApiError> {
     let what = match request.headers().get_all(header::HOST).iter().count() {
         0 if request.version() < Version::HTTP_11 => return Ok(()),
@@ -142,8 +143,8 @@ fn check_host(request: &Request) -> Result<(), ApiError> {
     Err(ApiError::new(StatusCode::BAD_REQUEST, what))
 }
 
-/// Refuses a `Host` name that another site could have chosen. A request without `Host` does not
-/// come from a browser, so it is allowed.
+/// Guards against DNS rebinding: `Host` must be an IP address or `localhost`. A request without
+/// `Host` does not come from a browser, so it is allowed.
 fn check_name(headers: &HeaderMap) -> Result<(), ApiError> {
     let is_local = |host: &HeaderValue| {
         let host = host.to_str().ok().and_then(|text| text.parse::<Authority>().ok());
@@ -178,8 +179,8 @@ fn check_site(request: &Request) -> Result<(), ApiError> {
     };
     let follows_a_link = *request.method() == Method::GET
         && says(&FETCH_MODE, &["navigate"])
-        // A page in a frame is refused, because the page around the frame could cover parts of it.
-        // Browsers mark only whole pages as documents.
+        // Refuse frames, to prevent clickjacking. Browsers send `Sec-Fetch-Dest: document` only for
+        // top-level pages.
         && (!headers.contains_key(&FETCH_DEST) || says(&FETCH_DEST, &["document"]));
     if says(&FETCH_SITE, &["cross-site", "same-site"]) && !follows_a_link {
         return Err(forbidden(
@@ -198,8 +199,8 @@ fn usual_port(scheme: &str) -> Option<&'static str> {
     }
 }
 
-/// Whether a page belongs to this site: its origin has the name and port of `Host`. Behind a proxy,
-/// one of them may be encrypted and the other not.
+/// Whether `Origin` has the same host and port as `Host`. Both `http` and `https` are accepted,
+/// because a proxy may terminate TLS.
 fn is_own(origin: &HeaderValue, host: Option<&HeaderValue>) -> bool {
     let text = |value: &HeaderValue| value.to_str().ok().map(str::to_ascii_lowercase);
     let (Some(origin), Some(host)) = (text(origin), host.and_then(text)) else { return false };
@@ -219,8 +220,8 @@ fn may_be_of_a_page(headers: &HeaderMap) -> bool {
 }
 
 /// Refuses a body from a browser that is not declared as JSON. Browsers send forms and plain text
-/// to other sites without a preflight, but not JSON. Other clients may declare any type: many send
-/// JSON as a form, because their library or `curl -d` does so.
+/// to other sites without a preflight, but not JSON. Other clients may declare any type: `curl -d`
+/// and many libraries label JSON as form data by default.
 fn check_kind(headers: &HeaderMap, body: &Body) -> Result<(), ApiError> {
     let is_json = |kind: &HeaderValue| {
         let kind = kind.to_str().unwrap_or_default();
@@ -276,7 +277,7 @@ async fn refuse(request: Request, failure: ApiError) -> Response {
     response
 }
 
-/// Discards the part of a body that arrives without a pause.
+/// Drains a body until it ends, stalls for `DISCARD_PAUSE`, or exceeds `MAX_BODY`.
 async fn discard(body: Body) {
     let mut body = body.into_data_stream();
     let mut left = MAX_BODY;
@@ -287,17 +288,17 @@ async fn discard(body: Body) {
     }
 }
 
-/// Methods that pages may use.
+/// Methods allowed in cross-origin requests.
 const METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, DELETE");
 const HEADERS: HeaderValue = HeaderValue::from_static(
     "authorization, causal-metadata, content-type, if-match, if-none-match, last-event-id",
 );
-/// Headers that pages may read.
+/// Response headers exposed to cross-origin pages.
 const SHOWN: HeaderValue = HeaderValue::from_static("causal-metadata, etag, retry-after");
 /// Seconds for which a browser remembers a preflight.
 const REMEMBERED: HeaderValue = HeaderValue::from_static("600");
 
-/// A site as browsers name it: `https://name` or `http://name:port`. `*` stands for any site.
+/// A web origin: `https://name` or `http://name:port`. `*` stands for any site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin(String);
 
@@ -337,11 +338,10 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The other sites whose pages the operator allows (`--http-allow-origin`). The default is none.
+/// The origins allowed by CORS (`--http-allow-origin`). The default is none.
 ///
-/// Before such a page sends anything, the browser asks this server with a request of its own, a
-/// preflight. It shows the page only answers that allow its site. Sites that are not allowed get
-/// neither.
+/// The browser first checks a cross-origin request with a preflight. It then exposes the response
+/// to the page only if the response allows that origin. For unlisted origins, both steps fail.
 #[derive(Clone, Debug, Default)]
 pub struct Origins(Vec<Origin>);
 
@@ -350,8 +350,8 @@ impl Origins {
         Self(all.into_iter().collect())
     }
 
-    /// Returns the allowed origin for an answer. `None` if its site is not allowed, or if the
-    /// request does not come from a page.
+    /// Returns the value for `Access-Control-Allow-Origin`. `None` if the request's `Origin` is
+    /// missing or not allowed.
     pub fn allow(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let asking = headers.get(header::ORIGIN)?;
         if self.0.iter().any(|origin| origin.0 == "*") {
@@ -362,7 +362,7 @@ impl Origins {
         self.0.iter().any(is_asking).then(|| asking.clone())
     }
 
-    /// Adds the headers that let a browser show the answer to the page.
+    /// Adds the CORS headers to a response.
     pub fn mark(&self, response: &mut Response, allowed: Option<HeaderValue>) {
         if self.0.is_empty() {
             return;

@@ -34,9 +34,9 @@ fn tags_of(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, ApiEr
     while !rest.is_empty() {
         let quoted = rest.strip_prefix("W/").unwrap_or(rest).strip_prefix('"').ok_or_else(wrong)?;
         let (tag, after) = quoted.split_once('"').ok_or_else(wrong)?;
-        // A proxy that compresses answers changes their tags: nginx puts `W/` before them, Apache
-        // `-gzip` behind. They still name the same versions, because this store makes only strong
-        // tags. A tag of any other form names none.
+        // Compressing proxies alter ETags: nginx prepends `W/`, and Apache appends `-gzip`. This
+        // store issues only strong ETags, so both can be stripped safely. An ETag in any other form
+        // matches no version.
         let own = tag.split('-').next().unwrap_or(tag);
         tags.extend(own.parse::<ETag>().ok());
         let after = after.trim_start();

@@ -1,5 +1,6 @@
-//! Answers with many keys, sent in pieces. The whole text of a large store would take many times
-//! the store's memory. Together the pieces are one JSON object from one moment.
+//! Streams responses with many keys in chunks. Building the JSON of a large store at once would
+//! take many times the store's memory. The chunks form one JSON object, taken from a single
+//! snapshot.
 
 use std::convert::Infallible;
 use std::iter::once;
@@ -16,7 +17,7 @@ use crate::proto::kv::clock::Seen;
 use crate::proto::kv::snapshot::Snapshot;
 use crate::proto::kv::store::Entry;
 
-/// Approximate size of a piece in bytes.
+/// Approximate size of a chunk in bytes.
 const PIECE: usize = 64 << 10;
 
 type Entries = Arc<Vec<Entry>>;
@@ -55,13 +56,13 @@ pub fn answer_list(entries: Vec<Entry>, values: bool, seen: Option<&Seen>) -> Re
     in_pieces(parts)
 }
 
-/// The value that is shown first.
+/// Formats `"key":value` with the key's first version.
 fn value((key, versions): &Entry) -> Option<String> {
     let text = versions.first()?.value.text();
     Some(named(key, &String::from_utf8_lossy(text)))
 }
 
-/// All values of a key with several.
+/// Formats `"key":[values]` if the key has more than one version.
 fn siblings((key, versions): &Entry) -> Option<String> {
     let values = || versions.iter().map(|version| version.value.json()).collect::<Json>();
     (versions.len() > 1).then(|| named(key, &values().to_string()))

@@ -28,34 +28,34 @@ use crate::proto::message::Role;
 /// Maximum number of events that wait for one client. Each can be as large as a value. Older ones
 /// wait in a buffer that all clients share.
 const WAITING: usize = 16;
-/// Time after which a client is disconnected that reads nothing while events wait. It may resume.
+/// How long a client's queue may stay full before it is disconnected. The client can then resume.
 const SLOW: Duration = Duration::from_secs(10);
-/// Maximum number of clients that follow the log or the store. They keep connections for as long as
-/// they like, so some have to remain for others.
+/// Maximum number of clients that follow the log or the store. Streams stay open indefinitely, so
+/// without a limit they could use up all HTTP connections.
 const MAX_FOLLOWERS: usize = 128;
-/// Interval of comments while nothing happens. They keep proxies from closing the connection. A
-/// client that is gone frees its slot with the second comment; before that it might only have
-/// closed its sending side.
+/// Interval of keep-alive comments, which stop proxies from closing an idle stream. A disconnected
+/// client's slot is freed at the second comment. Until that write fails, the connection might only
+/// be half-closed.
 const COMMENT: Duration = Duration::from_secs(5);
 /// nginx buffers an answer unless it has this header.
 const UNBUFFERED: [(HeaderName, HeaderValue); 1] =
     [(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"))];
 
-/// The clients that follow something at one node.
+/// Limits the number of open event streams at one node.
 #[derive(Clone)]
 pub struct Followers {
     places: Arc<Semaphore>,
     over_limit: OverLimit,
 }
 
-/// Returns the number of the last event that a resuming client has received. If the id is from
-/// another run, or is not a number, returns a number that no event has.
+/// Parses the `Last-Event-ID` of a resuming client. A malformed id becomes `u64::MAX`, which
+/// matches no event, like an id from another run.
 pub fn last_of(headers: &HeaderMap) -> Option<u64> {
     let id = headers.get("last-event-id").filter(|id| !id.is_empty())?;
     Some(id.to_str().ok().and_then(|id| id.parse().ok()).unwrap_or(u64::MAX))
 }
 
-/// An event with the number of missed events. `None` if that is unknown.
+/// Builds a `missed` event. `count` is `None` if the number of missed events is unknown.
 pub fn missed_event(count: Option<u64>) -> Event {
     Event::default().event("missed").data(json!({ "missed": count }).to_string())
 }
@@ -138,13 +138,14 @@ async fn events(
 ) -> Served {
     let earlier = parameters_of(&uri)?.remove("last").map(|many| many.parse::<u64>());
     let earlier = earlier.transpose().map_err(|_| bad("last is a number of lines"))?;
-    // The follower starts before the answer is sent, so that the client misses no line after it.
+    // Subscribe before responding, so that the client gets every line logged after the response.
     let follower = match (last_of(&headers), earlier) {
         (None, Some(many)) => log.follow_newest(many),
         (last, _) => log.follow(last),
     };
     followers.answer(follower, None, |News { missed, items }| {
-        // A client from another run of this node gets all lines that are kept of this one.
+        // `Unknown` means that the client's id is from another run. It gets all buffered lines of
+        // this run, without a `missed` event.
         let missed = match missed {
             Missed::Some(count) => Some(missed_event(Some(count))),
             Missed::Nothing | Missed::Unknown => None,

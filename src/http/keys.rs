@@ -24,7 +24,8 @@ use crate::proto::kv::replica::{Edit, Edited, KeyChange, Request};
 use crate::proto::kv::request::{Condition, ETag};
 use crate::proto::kv::store::{Entry, Listing};
 
-/// Time after which each write that was listed is on disk, and its change was reported.
+/// How long a watch remembers its initial keys. By then every listed write is on disk, and its
+/// change event has been emitted.
 const SETTLED: Duration = Duration::from_secs(30);
 
 /// The query of `GET /kvs`.
@@ -80,8 +81,9 @@ pub async fn read(
     Ok(told(dump::answer_list(entries, values, shown), seen.to_json()))
 }
 
-/// The keys with which a watch began, until a change of each has come. A change that was not on disk
-/// yet when they were listed comes again, and would be told twice.
+/// ETags of the keys sent at the start of a watch, each kept until the key's first change event.
+/// The listing may include a write that is not on disk yet. Its change event arrives later, and
+/// would be a duplicate.
 struct InitialKeys {
     tags: HashMap<Arc<str>, ETag>,
     since: Instant,
@@ -93,7 +95,7 @@ impl InitialKeys {
         Self { tags: entries.iter().map(tag).collect(), since: Instant::now() }
     }
 
-    /// Whether the client was told exactly these versions at the beginning.
+    /// Whether the initial listing already contained exactly these versions.
     fn were_told(&mut self, KeyChange { key, versions, .. }: &KeyChange) -> bool {
         if self.since.elapsed() > SETTLED {
             self.tags = HashMap::new();
@@ -103,7 +105,7 @@ impl InitialKeys {
 }
 
 /// Answers with an event for each change of a key with this prefix. If `initial` is set, the keys
-/// that exist come first. A client that resumes has had them.
+/// that exist come first. They are skipped for a resuming client, which already has them.
 async fn watch(
     peer: &PeerHandle,
     followers: &Followers,
@@ -123,7 +125,8 @@ async fn watch(
         let change = KeyChange { key, versions, seen: seen.clone() };
         Event::default().data(change_json(&change).to_string())
     });
-    // With this number a client can resume even if it loses its connection before the first change.
+    // Send an event id now, so that a client can resume even if it disconnects before the first
+    // change.
     let start = Event::default().id((follower.number() - 1).to_string());
     followers.answer(follower, first.chain([start]), move |News { missed, items }| {
         let missed = match missed {
@@ -144,7 +147,8 @@ fn change_json(KeyChange { key, versions, seen }: &KeyChange) -> Value {
     Value::Object(change)
 }
 
-/// Parses the condition of one of several writes. It has the names and values of the headers.
+/// Parses the `if-match` and `if-none-match` fields of one write in a batch. They have the same
+/// syntax as the HTTP headers.
 fn condition_in(write: &Value) -> Result<Condition, String> {
     let mut headers = HeaderMap::new();
     for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
@@ -156,7 +160,7 @@ fn condition_in(write: &Value) -> Result<Condition, String> {
     condition_of(&headers).map_err(|_| "has a condition that is neither * nor an ETag".to_owned())
 }
 
-/// Parses one of several writes.
+/// Parses one write of a batch.
 fn edit_of(write: &Value) -> Result<(Edit, Condition), String> {
     let Some(fields) = write.as_object() else { return Err("is no JSON object".to_owned()) };
     let known = |name: &&String| {

@@ -1,9 +1,9 @@
 //! Causal metadata: what each client of the store has seen. It is read from requests and added to
 //! every answer.
 //!
-//! A request has it in the body, in a header, or in the query. Pages in browsers need the last two,
-//! because they cannot send a GET with a body. Every answer has the header and every error the
-//! field, because clients send what they received last.
+//! A request may carry it in the body, a header or the query. Browsers need the last two, because
+//! they cannot send a GET with a body. Clients send back the metadata they last received. So
+//! responses carry it in a header, and errors also in a body field.
 
 use std::fmt::Write;
 
@@ -52,7 +52,8 @@ impl RequestMetadata {
         Ok(brought)
     }
 
-    /// Combines it with metadata from the body.
+    /// Reconciles this metadata with `other`, from elsewhere in the request. Fails if both are
+    /// present and differ.
     fn beside(&self, other: Value) -> Result<Option<Value>, ApiError> {
         match &self.0 {
             Some(brought) if !other.is_null() && *brought != other => Err(bad(format!(
@@ -64,12 +65,13 @@ impl RequestMetadata {
         }
     }
 
-    /// Parses the body of a request, which may have the fields `known`, and adds the metadata from
-    /// wherever it was.
+    /// Parses a request body that may contain only the `known` fields. Metadata from the header or
+    /// the query is inserted into the result.
     ///
     /// # Errors
     ///
-    /// As [`body_of`], and if the body has other metadata than the header or the query.
+    /// As [`body_of`], and if the body has metadata that differs from that in the header or the
+    /// query.
     pub fn with_body(&self, bytes: &Bytes, known: &[&str]) -> Result<Value, ApiError> {
         let mut body = body_of(bytes, known)?;
         match (&mut body, &self.0) {
@@ -79,7 +81,7 @@ impl RequestMetadata {
                 let metadata = self.beside(fields.remove(METADATA).unwrap_or_default())?;
                 fields.insert(METADATA.to_owned(), metadata.unwrap_or_default());
             }
-            // A body that is no object is refused later, by `seen_of` and `clock_of`.
+            // A body that is not an object is refused later, by `seen_of` and `clock_of`.
             _ => {}
         }
         Ok(body)
@@ -104,7 +106,7 @@ pub fn told(mut response: Response, seen: Value) -> Response {
     response
 }
 
-/// Returns an answer whose body has the metadata.
+/// Builds a JSON response, and passes the metadata in `body` on to the response header.
 pub fn answer(status: StatusCode, body: &Value) -> Response {
     told(json_of(status, body), body.get(METADATA).cloned().unwrap_or_default())
 }
@@ -127,7 +129,7 @@ fn header_of(metadata: &Value) -> Option<HeaderValue> {
     (text.len() <= MAX_HEADER).then(|| HeaderValue::try_from(text).ok())?
 }
 
-/// Parses what a client has seen.
+/// Parses the causal metadata in a request body.
 pub async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Seen>, ApiError> {
     let metadata = match body {
         Value::Null => return Ok(None),
@@ -175,8 +177,8 @@ impl From<StoreError> for ApiError {
             }
             StoreError::Unseen { versions, seen } | StoreError::Changed { versions, seen } => {
                 let mut shown = shown(&versions, &seen);
-                // A single value is listed here as well, because the client has to look at all
-                // values.
+                // Include `siblings` even for a single value, because the client must review all
+                // values to resolve the conflict.
                 shown.insert("siblings".to_owned(), values_of(&versions));
                 shown
                     .into_iter()
@@ -219,7 +221,7 @@ pub async fn explained(peer: &PeerHandle, error: StoreError, key: &str) -> ApiEr
     }
 }
 
-/// Formats the versions of a key, and what a client has seen once it has received them.
+/// Formats a key's values for a response, with the client's updated causal metadata.
 pub fn shown(versions: &[Version], seen: &Seen) -> Map<String, Value> {
     let mut shown = Map::new();
     let first = versions.first().map(|version| version.value.json());
@@ -234,13 +236,13 @@ pub fn shown(versions: &[Version], seen: &Seen) -> Map<String, Value> {
     shown
 }
 
-/// Adds `causal-metadata` to each answer as a header, and to each error as a field. An answer
-/// without newer metadata gets the client's own, because clients send what they received last.
+/// Adds `causal-metadata` to each answer as a header, and to each error as a field. If the handler
+/// sets none, the request's metadata is echoed, because clients send back what they last received.
 pub async fn with_metadata<F: Future<Output = Response>>(
     request: Request,
     next: impl FnOnce(Request) -> F,
 ) -> Response {
-    // A backup has no metadata of its own.
+    // Do not buffer the body of an import. A backup contains no causal metadata.
     let split = match is_import(&request) {
         true => Ok((request, Bytes::new())),
         false => split_body(request).await,

@@ -1,8 +1,8 @@
 //! The OpenAPI 3.1 description of this API, in `openapi.json` beside this file. Requests are
 //! checked against it, so it cannot differ from what the API takes.
 //!
-//! It has every route with every status that it returns, and nothing else. `tests/http/openapi.rs`
-//! checks each answer against it.
+//! The description lists every route with each of its status codes, and nothing else.
+//! `tests/http/openapi.rs` checks each answer against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -24,7 +24,7 @@ pub fn description(role: Role) -> Value {
     let mut document = document();
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
     let tag = if role == Role::Seed { "seed" } else { "peer" };
-    // Common responses with a status as their name apply to all requests.
+    // Shared responses that are named after a status code apply to every operation.
     let common = document["components"]["responses"].as_object().into_iter().flatten();
     let common: Vec<String> =
         common.map(|(name, _)| name.clone()).filter(|name| name.parse::<u16>().is_ok()).collect();
@@ -77,13 +77,14 @@ static OPERATIONS: LazyLock<BTreeMap<String, BTreeMap<String, OperationInput>>> 
                 };
                 (method.to_uppercase(), takes)
             });
-            // A key may contain slashes. The description has no notation for that.
+            // Keys may contain slashes, so the router uses a wildcard, which OpenAPI cannot
+            // express.
             (path.replace("{key}", "{*key}"), inputs.collect())
         });
         all.collect()
     });
 
-/// Returns the input of an operation. The path has the form of the routes.
+/// Returns the input that an operation accepts. `path` is a route pattern, such as `/kvs/{*key}`.
 pub fn takes(method: &Method, path: &str) -> Option<&'static OperationInput> {
     // HEAD is GET without a body.
     let method = if *method == Method::HEAD { &Method::GET } else { method };

@@ -72,7 +72,7 @@ fn value_of(body: &Value) -> Result<value::Value, ApiError> {
     }
 }
 
-/// Adds the tag of the versions in an answer.
+/// Sets the `ETag` header of a response.
 fn tagged(mut response: Response, tag: ETag) -> Response {
     response.headers_mut().insert(header::ETAG, etag(tag));
     response
@@ -88,8 +88,8 @@ async fn write(
     let body = brought.with_body(&body, &["value", TTL, METADATA])?;
     let value = value_of(&body)?;
     let (key, condition) = (path_of(key)?, condition_of(&headers)?);
-    // This refuses only keys that no peer takes. The machine checks the length that this peer
-    // allows.
+    // Check only the global limit `MAX_KEY` here. The machine enforces this peer's
+    // `--max-key-bytes`.
     if let Err(error) = check_new_key(&key, MAX_KEY) {
         return Err(explained(&peer, error, &key).await);
     }
@@ -125,7 +125,8 @@ async fn read(
     if key == EXPORT && accepted.is_some_and(|kind| kind == backup::KIND) {
         return backup::export(&peer).await;
     }
-    // A client that brings metadata, or accepts only JSON, asks for a key.
+    // `/kvs/export` is both the backup path and a valid key. A client that sends metadata or
+    // accepts only JSON means the key.
     let may_export = key == EXPORT
         && seen.is_none()
         && accepted.is_none_or(|kind| !kind.as_bytes().starts_with(b"application/json"));
@@ -149,7 +150,8 @@ async fn read(
     Ok(tagged(answer(StatusCode::OK, &Value::Object(body)), tag))
 }
 
-/// Reads a backup. Only the path `/kvs/import` takes a POST. With the other methods it is a key.
+/// Imports a backup. Among key paths, only `/kvs/import` accepts POST. For other methods, `import`
+/// is an ordinary key.
 async fn import(state: State<PeerHandle>, uri: Uri, body: Body) -> Served {
     match uri.path() {
         IMPORT => backup::import(state, body).await,
@@ -236,7 +238,7 @@ fn check_cid(
     Err(bad(reason))
 }
 
-/// Parses the key of a relayed write. It may be longer than this peer allows its clients.
+/// Parses the key of a relayed write. It may exceed this peer's `--max-key-bytes`.
 fn relayed_key_of(key: KeyPath) -> Result<String, ApiError> {
     let key = path_of(key)?;
     check_key(&key, MAX_KEY).map_err(StoreError::from)?;
