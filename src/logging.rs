@@ -4,9 +4,9 @@
 //! Each record is one line, written in one `write`, however many processes write. Neither a full
 //! disk nor a stuck reader of the console stops the node.
 //!
-//! A node passes its lines to a [`Sink`]. The two programs have one. Without it, lines go to the
-//! logger that the embedding program has installed for the `log` crate, under [`TARGET`]. A record
-//! that no logger wants is not formatted.
+//! A node passes its lines to a [`Sink`]. `seed` and `peer` install their own. By default, lines go
+//! to the logger that the embedding program has installed for the `log` crate, under [`TARGET`].
+//! Records that the logger filters out are never formatted.
 
 use std::fmt;
 
@@ -36,9 +36,9 @@ pub const AT: &str = "at";
 
 /// Receives the log lines of nodes.
 pub trait Sink: fmt::Debug + Send + Sync {
-    /// Writes events of the node `me`, in this order and with this time of the wall clock. They
-    /// have to be written when this returns, because other processes may then see their
-    /// consequences.
+    /// Writes events of the node `me` in order, with the wall-clock time `at`. The write must
+    /// finish before this returns, because other processes may see the events' effects right
+    /// afterwards.
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]);
 }
 

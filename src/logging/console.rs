@@ -1,9 +1,9 @@
 //! The log on the console: a terminal, or a pipe that may have no active reader.
 //!
 //! A separate thread writes from a bounded queue, because a write to a pipe with a stuck reader
-//! never returns. It writes several lines together, but no more bytes than one line may have. If
-//! the reader is too slow, lines are dropped from the console. The file has all of them. The thread
-//! ends when the reader has closed the pipe.
+//! never returns. Each write batches lines up to `CONSOLE_LINE_LIMIT` bytes. If the reader is too
+//! slow, lines are dropped from the console. The file has all of them. The thread ends when the
+//! reader has closed the pipe.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use super::{CONSOLE_LINE_LIMIT, Screen, line_format};
 
-/// Maximum number of bytes that wait for the console, some thousand lines. The thread may have as
-/// many again.
+/// Capacity of the console queue in bytes, roughly a thousand lines. The writer thread may hold the
+/// same amount in its own buffer.
 const QUEUE: usize = 128 * 1_024;
 
 /// Maximum number of bytes in one write. Beyond `PIPE_BUF` (4,096), another process could write to
@@ -25,7 +25,7 @@ const TOGETHER: usize = CONSOLE_LINE_LIMIT;
 /// Size in bytes of the thread's stack. It needs little.
 const STACK: usize = 64 * 1024;
 
-/// Pause before the next attempt to write to a full console that does not block.
+/// Retry delay when a non-blocking console returns `WouldBlock`.
 const RETRY: Duration = Duration::from_millis(10);
 
 /// The queue in front of the console.
@@ -92,7 +92,7 @@ impl ConsoleOutput {
         waited.unwrap_or_else(|poisoned| poisoned.into_inner()).0
     }
 
-    /// Writes lines until the reader has closed the pipe. This is the thread's work.
+    /// Main loop of the writer thread. Runs until the reader closes the pipe.
     fn write_all_lines(&self, mut to: impl Write) {
         const FOREVER: Duration = Duration::from_secs(3_600);
         let mut lines = String::new();
@@ -135,7 +135,7 @@ impl ConsoleOutput {
         }
     }
 
-    /// Queues lines. Without room, they are dropped.
+    /// Queues lines, dropping those that do not fit.
     pub(super) fn write(&self, lines: &str) {
         let mut state = self.lock();
         if state.closed || lines.is_empty() {
@@ -146,7 +146,7 @@ impl ConsoleOutput {
                 state.lines.push_str(line);
             }
         }
-        // Only a waiting thread is woken, because each call costs a system call.
+        // Notify the thread only if it is idle, because each notification costs a system call.
         let wake = state.idle;
         drop(state);
         if wake {
@@ -154,7 +154,7 @@ impl ConsoleOutput {
         }
     }
 
-    /// Waits until all lines are written, at most for `timeout`. Returns whether they are.
+    /// Waits until all lines are written, at most for `timeout`. Returns false on timeout.
     pub(super) fn flush(&self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let mut state = self.lock();
@@ -171,7 +171,7 @@ impl ConsoleOutput {
     }
 }
 
-/// Writes whole lines together, up to the size that a pipe takes in one piece.
+/// Writes batches of whole lines, each small enough for an atomic pipe write.
 fn write_lines(to: &mut impl Write, mut lines: &[u8]) -> io::Result<()> {
     while !lines.is_empty() {
         let most = lines.get(..TOGETHER).unwrap_or(lines);

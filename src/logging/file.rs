@@ -1,7 +1,7 @@
 //! The log in a file, to which any number of processes append.
 //!
-//! Each line is whole, in one `write`. If a full disk takes only half a line, that half is removed
-//! or gets its own end, so that it never runs into the next line.
+//! Each line is written in a single `write`. If a full disk leaves a partial line, it is removed or
+//! terminated with a newline. So it never merges with the next line.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, Write};
@@ -21,9 +21,10 @@ pub(super) struct LogFile<W = File> {
 #[derive(Debug)]
 struct OpenFile<W> {
     to: W,
-    /// Whether the last write failed or was short. This is reported once.
+    /// Whether a write has failed or been short since the file was opened. Only the first failure
+    /// is reported.
     failed: bool,
-    /// Whether the file ends with half a line. Then the next record starts with a newline.
+    /// Whether the file ends with a partial line. Then the next record starts with a newline.
     torn: bool,
 }
 
@@ -40,18 +41,19 @@ impl LogFile {
     }
 }
 
-/// A file for lines that can remove half a line again.
+/// A writer that can undo a partially written line.
 pub(super) trait LineWriter: Write {
-    /// Removes the last `bytes` of the last write, which are half a line. Returns false if they
-    /// stay.
+    /// Undoes the partial line in the last `bytes` bytes written. Returns false on failure.
     fn take_back(&mut self, path: &Path, bytes: usize) -> bool;
 }
 
 impl LineWriter for File {
-    /// In append mode the position is the end of the last write. If it is still the end of the
-    /// file, no other process has written since, and the half line is cut off. Another process
-    /// could write between check and cut, but its disk is just as full. Otherwise the last byte of
-    /// the half line becomes a newline, so that the line after it is whole.
+    /// Truncates the partial line if it is still at the end of the file. In append mode, the file
+    /// position marks the end of this process's last write. Another process could append between
+    /// the check and the truncation, but the disk is full for it too.
+    ///
+    /// If another process has already appended, the partial line's last byte is overwritten with a
+    /// newline. That keeps the following line intact.
     fn take_back(&mut self, path: &Path, bytes: usize) -> bool {
         let (Ok(end), Ok(here)) = (self.stream_position(), self.metadata()) else { return false };
         let Some(begin) = u64::try_from(bytes).ok().and_then(|bytes| end.checked_sub(bytes)) else {
@@ -60,7 +62,7 @@ impl LineWriter for File {
         if here.len() == end {
             return self.set_len(begin).is_ok();
         }
-        // A descriptor in append mode ignores the position.
+        // Open the file again, because a descriptor in append mode cannot write at an offset.
         let Ok(again) = OpenOptions::new().write(true).open(path) else { return false };
         let same =
             again.metadata().is_ok_and(|it| (it.dev(), it.ino()) == (here.dev(), here.ino()));
@@ -82,7 +84,7 @@ impl<W: LineWriter> LogFile<W> {
 
     /// Appends a record to `lines` in the file's format.
     pub(super) fn line(&self, record: &str, lines: &mut String) {
-        // One byte remains for the newline that ends a torn line before it.
+        // Reserve one byte, in case a newline must first terminate a partial line in the file.
         line_format::line(record, FILE_LINE_LIMIT - 1, lines);
     }
 
@@ -104,7 +106,8 @@ impl<W: LineWriter> LogFile<W> {
                     let whole = done.last().is_none_or(|last| *last == b'\n');
                     if !whole {
                         let half = done.iter().rev().take_while(|byte| **byte != b'\n').count();
-                        // The end of an older torn line, which was written first, stays.
+                        // Undo only this partial line. Keep any newline that terminated an earlier
+                        // one.
                         open.torn = !open.to.take_back(&self.path, half);
                     } else if n > 0 {
                         open.torn = false;
@@ -112,9 +115,9 @@ impl<W: LineWriter> LogFile<W> {
                     if rest.is_empty() {
                         return;
                     }
-                    // If a line was cut, the rest of it is not repeated, because another process
-                    // may have written in between. If nothing was written, the first line is left
-                    // out for the same reason. All later lines are written again.
+                    // Skip the rest of a partial line, because another process may have appended
+                    // since. If nothing was written, skip the first line. Then retry the remaining
+                    // lines.
                     lines = if done.is_empty() || !whole { after_a_line(rest) } else { rest };
                     io::Error::from(io::ErrorKind::StorageFull)
                 }

@@ -1,12 +1,12 @@
-//! Formats a record as one line within its limit: replaces control characters, and cuts a long line
-//! with `...(+N more)`.
+//! Formats a record as one line of limited length. Control characters are replaced, and long lines
+//! are truncated with `...(+N more)`.
 
 use std::borrow::Cow;
 
 /// Appends the record to `to` as one line of at most `limit` bytes, newline included.
 ///
-/// A cut within a list (`key=a,b,c`) is between two elements, and N is the number of elements left
-/// out. Any other cut is between two characters, and N is a number of bytes.
+/// A list (`key=a,b,c`) is truncated between elements, and N counts the omitted elements. Other
+/// text is truncated between characters, and N counts the omitted bytes.
 pub(super) fn line(record: &str, limit: usize, to: &mut String) {
     let record = printable(record);
     let room = limit.saturating_sub(1); // the newline
@@ -46,8 +46,8 @@ fn floor_char_boundary(text: &str, at: usize) -> usize {
     (0..=at.min(text.len())).rev().find(|&i| text.is_char_boundary(i)).unwrap_or(0)
 }
 
-/// Returns the start of the list around position `at`: the unquoted value of `key=a,b,c`. `None` if
-/// there is none.
+/// If byte offset `at` is inside an unquoted list, returns the offset of the list's first element.
+/// In `key=a,b,c`, that is the offset of `a`.
 fn list_around(record: &str, at: usize) -> Option<usize> {
     let (start, end) = word_around(record, at)?;
     let value = start + record.get(start..end)?.find('=')? + 1;
@@ -75,7 +75,8 @@ fn word_around(record: &str, at: usize) -> Option<(usize, usize)> {
     Some((start, record.len()))
 }
 
-/// Returns the last end of an element at or before `at`, and the number of elements after it.
+/// Finds where to truncate the list that begins at `start`: the last element boundary at or before
+/// `at`. Returns that offset and the number of elements omitted.
 fn between_elements(record: &str, start: usize, at: usize) -> (usize, usize) {
     let list = record.get(start..).unwrap_or_default();
     let list = list.split(' ').next().unwrap_or_default();
@@ -110,7 +111,7 @@ mod tests {
     #[test]
     fn a_list_is_cut_between_elements_and_counts_elements() {
         // There is room for 60 - 1 - "...(+91 more)" = 46 bytes, one byte short of the end of the
-        // fourth.
+        // fourth address.
         let record = format!("x peers={} incarnation=7", ["127.0.0.1"; 8].join(","));
         assert_eq!(line(&record, 60), "x peers=127.0.0.1,127.0.0.1,127.0.0.1...(+5 more)\n");
         assert_eq!(

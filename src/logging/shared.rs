@@ -15,12 +15,12 @@ use crate::proto::event::Event;
 use crate::proto::message::{Addr, Role};
 use crate::proto::time::Time;
 
-/// Maximum length in bytes of a line in the file, newline included. A local file system writes far
-/// more in one piece.
+/// Maximum length in bytes of a line in the file, newline included. Local file systems append far
+/// more than this atomically.
 pub const FILE_LINE_LIMIT: usize = 8_000;
 
-/// Maximum length in bytes of a line on the console, newline included. A pipe takes 4,096 in one
-/// piece.
+/// Maximum length in bytes of a line on the console, newline included. Pipe writes are atomic up to
+/// 4,096 bytes.
 pub const CONSOLE_LINE_LIMIT: usize = 1_000;
 
 /// Where people read the log, in addition to the file.
@@ -79,8 +79,8 @@ impl LogHandle {
         self.sinks.file.reopen()
     }
 
-    /// Waits until the console has all lines, at most for `timeout`. Returns whether it has. The
-    /// file always has them.
+    /// Waits up to `timeout` for the console queue to drain. Returns false on timeout. The file is
+    /// written synchronously and needs no flush.
     pub fn flush(&self, timeout: Duration) -> bool {
         self.sinks.console.flush(timeout)
     }
@@ -129,8 +129,8 @@ pub fn init(options: LogOptions) -> Result<LogHandle, LogError> {
     Ok(handle)
 }
 
-/// Creates a logger for records under [`TARGET`] of this level. It adds time and level, and passes
-/// the text to `record`.
+/// Creates a logger for records under [`TARGET`] at `level` or above. It adds time and level, and
+/// passes the text to `record`.
 fn dispatch(
     level: log::LevelFilter,
     record: impl Fn(&str) + Send + Sync + 'static,
@@ -140,7 +140,7 @@ fn dispatch(
         .level_for(TARGET, level)
         .filter(|metadata| metadata.target() == TARGET)
         .format(|out, message, record| {
-            // Clients that follow the events of a node get the same time.
+            // Use the event's own timestamp, so that the log and `GET /events` show the same time.
             let at = record.key_values().get(AT.into()).and_then(|at| at.to_i64());
             let at = at.and_then(DateTime::from_timestamp_micros).unwrap_or_else(Utc::now);
             let time = at.to_rfc3339_opts(chrono::SecondsFormat::Micros, true);
@@ -155,9 +155,9 @@ fn dispatch(
 /// more likely to be torn than single ones.
 const TOGETHER: usize = 4_096;
 
-/// The file and the console, and the lines of one turn that wait for them. They are written together,
-/// and each line is whole in one `write`. With a `write` for each line, logging took a tenth of the
-/// seeds' time for a registration.
+/// The file and console outputs, with the buffered lines of the current turn. Lines are written in
+/// batches, and no line is split across writes. One `write` per line took a tenth of the seeds'
+/// time per registration.
 #[derive(Debug)]
 pub(super) struct Sinks {
     pub file: Arc<LogFile>,
