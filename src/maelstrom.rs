@@ -1,13 +1,13 @@
 //! A Maelstrom node: the peer's machine on stdin and stdout (docs/reference/maelstrom.md).
 //!
-//! [`Node`] is as pure as the machines: it takes lines and the time, and returns lines, so that
-//! whole networks run in simulated time. It answers clients, and transports the messages of its
-//! machine: `links` opens connections, and `delivery` repeats what the network loses. Only the
-//! machine decides what to send.
+//! [`Node`] does no I/O, like the protocol machines: it takes lines and the time, and returns
+//! lines, so that whole networks run in simulated time. It answers clients, and transports the
+//! messages of its machine: `links` opens connections, and `delivery` retransmits lost messages.
+//! Only the machine decides what to send.
 //!
-//! [`run`] is its host: one thread reads lines, and another one owns the node. stdout has only
-//! messages, with consecutive `msg_id`. Complaints and the log go to stderr. No line of input stops the
-//! node.
+//! [`run`] does the I/O: one thread reads stdin, and another owns the node. Stdout carries only
+//! messages, with consecutive `msg_id`s. Input errors and the log go to stderr. Invalid input never
+//! stops the node.
 
 use std::io::{self, BufRead, Write};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -25,11 +25,12 @@ mod workload;
 pub use self::node::{DEFAULT_BATCH, Node, Options, Out};
 pub use self::workload::Workload;
 
-/// Maximum number of waiting lines. Then the reader waits, and Maelstrom with it.
+/// Capacity of the input queue in lines. When it is full, the reader blocks, which blocks
+/// Maelstrom.
 const WAITING: usize = 4_096;
 /// Maximum length of a line in bytes: room for the longest message, in hex.
 const MAX_LINE: u64 = 64 << 20;
-/// Time that a node without a timer sleeps.
+/// How long the node waits for input when no timer is set.
 const IDLE: Duration = Duration::from_secs(3_600);
 
 /// Runs a node until its input has ended and all its output is written.
@@ -57,7 +58,7 @@ pub fn run(options: Options, rng_seed: u64, least: Severity) -> io::Result<()> {
         }
         write(&node, &mut out, least)?;
     }
-    // Collected gossip is still sent when it is due. Then the node ends.
+    // Stdin has ended. Before exiting, send the batched gossip as it becomes due.
     let mut last = now() + patience;
     while !node.end(now(), &mut out) && now() < last || node.has_unsaid() {
         write(&node, &mut out, least)?;
@@ -84,7 +85,7 @@ fn read_lines() -> io::Result<mpsc::Receiver<io::Result<String>>> {
             let read = io::Read::take(&mut stdin, MAX_LINE).read_until(b'\n', &mut line);
             let line = match read {
                 Ok(0) => return,
-                // Invalid UTF-8 is not JSON either, and leads to a complaint.
+                // Replace invalid UTF-8. If the result is not JSON, the parser reports it.
                 Ok(_) => Ok(String::from_utf8_lossy(&line).into_owned()),
                 Err(error) => Err(error),
             };

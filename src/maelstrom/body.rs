@@ -1,5 +1,5 @@
-//! Parses and checks the bodies of requests. A line that is not a message leads to a complaint, and
-//! an unsupported message to an error with Maelstrom's code (docs/reference/maelstrom.md).
+//! Parses and validates request bodies. A line that is not a message is reported on stderr. An
+//! unsupported message gets a reply with Maelstrom's error code (docs/reference/maelstrom.md).
 
 use std::fmt::Display;
 
@@ -13,7 +13,7 @@ type Body = Map<String, Value>;
 /// Maelstrom's code for a request that a node does not serve.
 const UNSUPPORTED: u32 = 10;
 
-/// Maximum number of characters of a faulty line in a complaint.
+/// Maximum number of characters of an invalid line that an error quotes.
 const SHOWN: usize = 200;
 
 /// A parsed request.
@@ -46,7 +46,7 @@ pub(super) enum Call {
         to: String,
         bodies: Vec<Value>,
     },
-    /// Several bodies at once, from the sender or from a node for which it passes them on.
+    /// A batch of bodies from node `from`, sent directly or through a relay.
     Relayed {
         from: String,
         bodies: Vec<Value>,
@@ -59,9 +59,10 @@ pub(super) enum Call {
 pub(super) struct Frames {
     pub frames: Vec<Value>,
     pub mark: Option<DeliveryMark>,
-    /// Whether the sender requests a confirmation even if nothing is lost.
+    /// Whether the sender requests an acknowledgement even if nothing is lost.
     pub asks: bool,
-    /// The number of the newest message that the sender has of each node, the oldest node first.
+    /// For each node, in address order, the number of its newest message that the sender received
+    /// directly.
     pub held: Vec<u64>,
 }
 
@@ -99,9 +100,9 @@ pub(super) struct Envelope {
     pub body: Body,
 }
 
-/// Parses a line. Returns a complaint if it is not a message.
+/// Parses a line. Returns an error text for stderr if it is not a message.
 pub(super) fn letter(line: &str) -> Result<Envelope, String> {
-    // Escaped, so that a complaint is one line.
+    // Escaped, so that the error stays on one line.
     let shown = || line.trim().escape_debug().take(SHOWN).collect::<String>();
     let value: Value = serde_json::from_str(line)
         .map_err(|error| format!("not JSON, skipped: {error}: {}", shown()))?;
@@ -229,7 +230,7 @@ impl Fields<'_> {
         let counts = match workload {
             Some(Workload::GSet) => false,
             Some(Workload::GCounter | Workload::PnCounter) => true,
-            // Without a known workload the fields decide.
+            // If the workload is unknown, infer it from the fields.
             _ => !self.body.contains_key("element") && self.body.contains_key("delta"),
         };
         if !counts {

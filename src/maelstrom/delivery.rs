@@ -1,16 +1,20 @@
 //! Makes delivery between nodes reliable, because Maelstrom's network loses messages and the
 //! machine expects links like TCP.
 //!
-//! Each body of frames has a number, and confirms the bodies that have arrived from the other node.
-//! As long as nothing is lost this costs no message. A node that notices a loss reports it. For a
-//! while both sides then confirm each body and repeat unconfirmed ones.
+//! Each message body carries frames, a sequence number, and an acknowledgement (ack) of the bodies
+//! received. Acks are piggybacked, so they normally cost no extra message. A node that detects a
+//! loss reports it, and both sides enter recovery mode for a while. In that mode they ack every
+//! body and retransmit unacknowledged ones.
 //!
-//! A partition may separate two nodes while a third one still reaches both. So repeated bodies also
-//! go over other nodes, each of which forwards them once. The first answer over one of them reveals
-//! a detour. All bodies take that detour until something arrives directly again.
+//! A partition may separate two nodes while a third still reaches both. So retransmissions are also
+//! sent through the other nodes, which relay them one hop. The first relay that brings a reply
+//! becomes the detour. All bodies use it until a message arrives directly again.
 //!
-//! Each body is passed to the machine once, however often it arrives. A node that is cut off costs
-//! the others a bounded number of messages and of stored bodies.
+//! Duplicates are never passed to the machine. An unreachable node costs the others a bounded
+//! number of messages and buffered bodies.
+//!
+//! A node counts as older if it has a lower address. With batching, the oldest node is the hub,
+//! which forwards the gossip of all others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,48 +23,49 @@ use serde_json::{Value, json};
 
 use crate::proto::time::{Time, backoff};
 
-/// Maximum delay of a body after a later one has arrived. If it is missing for longer, it is lost.
+/// Reordering window. A body counts as lost if it is still missing this long after a later one
+/// arrived.
 const OVERTAKEN: Duration = Duration::from_millis(400);
-/// Time after which a body counts as lost, if messages of the other node still do not confirm it.
+/// Ack timeout. A body counts as lost if the other node's messages still do not ack it after this
+/// time.
 const ROUND_TRIP: Duration = Duration::from_secs(1);
-/// Time after a loss in which bodies are confirmed and repeated.
+/// How long recovery mode lasts after a loss.
 const CAREFUL: Duration = Duration::from_secs(60);
-/// Time within which a body is confirmed that requests it, even if nothing is lost. Together with
-/// the time of both directions this is less than [`ROUND_TRIP`].
+/// Maximum delay of an explicitly requested ack. This delay plus the network latency in both
+/// directions must be less than [`ROUND_TRIP`].
 const ACKNOWLEDGE: Duration = Duration::from_millis(600);
-/// Pause before all other nodes are tried again as detours to the same node.
+/// Minimum interval between searches for a detour to one node. Each search tries all other nodes.
 const DETOUR: Duration = Duration::from_secs(3);
-/// Time for which each frame counts as load on a route.
+/// Amount that each frame adds to `Route::load`.
 const PACE: Duration = Duration::from_millis(100);
-/// Load above which the hub requests no confirmations, because they would add up. They are not
-/// needed then: a node that constantly gets messages of the hub notices a partition when these
-/// stop.
+/// Load above which the hub stops requesting acks, to save messages. A node that receives steady
+/// traffic from the hub detects a partition anyway, when the traffic stops.
 const BUSY: Duration = Duration::from_secs(5);
-/// Delay of a confirmation, so that it can go with other frames.
+/// Delay of an ack in recovery mode, so that it can be piggybacked on other frames.
 const CONFIRM: Duration = Duration::from_millis(100);
-/// First and longest pause before a body is repeated.
+/// Initial and maximum retransmission backoff.
 const REPEAT: (Duration, Duration) = (ROUND_TRIP, Duration::from_secs(2));
-/// Maximum number of bodies, the oldest ones, that are repeated in one message.
+/// Maximum number of bodies retransmitted in one message, oldest first.
 const TOGETHER: usize = 24;
-/// Time after which a body is given up. The machine has found another path by then.
+/// Time after which an unacknowledged body is dropped. The machine has found another path by then.
 const KEPT: Duration = Duration::from_secs(30);
-/// Maximum number of unconfirmed bodies for one node. One more replaces the oldest.
+/// Maximum number of unacknowledged bodies per node. Beyond it, the oldest is dropped.
 const MAX_OPEN: usize = 1_024;
-/// Maximum number of bodies after a missing one that are remembered and confirmed.
+/// Maximum number of out-of-order bodies that are tracked and selectively acknowledged.
 const MAX_BEYOND: usize = 256;
 
-/// The number of a body, and the bodies that its sender has received.
+/// The delivery header of a body: its sequence number and the sender's acks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DeliveryMark {
-    /// The sender's run. Another run starts to count again.
+    /// The sender's run id. Sequence numbers restart with each run.
     life: u64,
-    /// The body's number, from 1. 0 if it has no frames and needs no confirmation.
+    /// The sequence number, from 1. 0 marks a bare ack, which is not itself acknowledged.
     number: u64,
-    /// The receiver's run, as far as the sender has seen it.
+    /// The receiver's run id, as last seen by the sender.
     of: u64,
-    /// All bodies of that run up to this number have arrived.
+    /// Cumulative ack: all bodies of run `of` up to this number have arrived.
     up_to: u64,
-    /// Later ones that have arrived.
+    /// Selective acks: bodies after `up_to` that have arrived.
     beyond: BTreeSet<u64>,
 }
 
@@ -80,46 +85,46 @@ impl DeliveryMark {
     }
 }
 
-/// An unconfirmed body.
+/// A body that was sent but not yet acknowledged.
 #[derive(Debug)]
 struct Unconfirmed {
     frames: Vec<Value>,
-    /// Whether it requested a confirmation within [`ACKNOWLEDGE`].
+    /// Whether it requested an ack within [`ACKNOWLEDGE`].
     asks: bool,
     sent: Time,
     again: Time,
     repeats: u32,
 }
 
-/// The bodies to and from one other node.
+/// Delivery state for one other node, in both directions.
 #[derive(Debug, Default)]
 struct Route {
     sent: u64,
     open: BTreeMap<u64, Unconfirmed>,
     heard: DeliveryMark,
-    /// Since when bodies are missing before later ones, and how often this node has reported that.
+    /// When a gap in the received sequence numbers appeared, and how often it has been reported.
     gap: Option<(Time, u32)>,
-    /// Losses are repaired until then.
+    /// When recovery mode ends.
     careful: Time,
-    /// When to send a confirmation if no other frames go before.
+    /// When to send a bare ack because of a loss or gap, unless it can be piggybacked earlier.
     confirm: Option<Time>,
-    /// When to send a confirmation that a body has requested although nothing is missing.
+    /// When to send an ack that the other node explicitly requested.
     acknowledge: Option<Time>,
     /// Whether the other node is older, and so may be the hub.
     is_older: bool,
     /// When the last message arrived directly.
     heard_at: Time,
-    /// The node that passes on bodies while no message arrives directly.
+    /// The relay node to use while no message arrives directly.
     detour: Option<String>,
-    /// When the last message arrived over that node.
+    /// When the last message arrived through the relay.
     detour_at: Time,
-    /// When all other nodes may be tried as detours.
+    /// Earliest time for the next detour search.
     detours_from: Time,
-    /// Load on this route, as a time in the future. Each frame moves it on by [`PACE`].
+    /// Load as a leaky bucket: the time at which it will be empty. Each frame adds [`PACE`].
     load: Time,
 }
 
-/// Bodies for a node, and other nodes that should pass them on as well.
+/// Bodies to send directly to node `to`, and also through each relay in `over`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Parcel {
     pub to: String,
@@ -133,13 +138,13 @@ impl Route {
         now.since(self.heard_at) >= ROUND_TRIP
     }
 
-    /// Notes that a body arrived directly, or over another node.
+    /// Records that a body arrived, either directly or through the relay `over`.
     fn came(&mut self, now: Time, over: Option<&str>) {
         match over {
             None => {
                 if self.is_silent(now) && self.is_careful(now) {
-                    // The partition is over. Repeat lost bodies now, because the next planned
-                    // repetition may be seconds away.
+                    // The partition has healed. Retransmit now, because the next scheduled attempt
+                    // may be seconds away.
                     let lost = self.open.values_mut().filter(|open| open.sent + OVERTAKEN <= now);
                     lost.for_each(|open| open.again = now);
                 }
@@ -147,12 +152,13 @@ impl Route {
                 self.detour = None;
             }
             Some(node) if now.since(self.heard_at) >= OVERTAKEN => self.go_over(now, node),
-            // This is a copy of a body that has also arrived directly.
+            // The direct path worked a moment ago, so do not switch to the relay.
             Some(_) => {}
         }
     }
 
-    /// Switches to a detour. All unconfirmed bodies go there at once.
+    /// Uses `node` as the relay. If there was none before, retransmits all unacknowledged bodies
+    /// now.
     fn go_over(&mut self, now: Time, node: &str) {
         if self.detour.is_none() {
             self.lost(now);
@@ -162,22 +168,22 @@ impl Route {
         self.detour_at = now;
     }
 
-    /// Whether the other node gets frames of this one all the time.
+    /// Adds `frames` to the route's load, and returns whether the load exceeds `BUSY`.
     fn is_busy(&mut self, now: Time, frames: usize) -> bool {
         let more = PACE * u32::try_from(frames).unwrap_or(u32::MAX);
         self.load = (self.load.max(now) + more).min(now + BUSY * 2);
         self.load > now + BUSY
     }
 
-    /// Plans the confirmation of a new body that requests one with `asks`. The hub confirms each in
-    /// time, and under load with the frames that it forwards. Other nodes confirm only the last of
-    /// several.
+    /// Schedules the ack for a new body, if it `asks` for one. The hub keeps the earliest deadline,
+    /// and under load piggybacks the ack on forwarded frames. Other nodes restart the timer with
+    /// each body, so they ack only the last of a burst.
     fn is_asked(&mut self, now: Time, asks: bool) {
         let at = asks.then_some(now + ACKNOWLEDGE);
         self.acknowledge = if self.is_older { at } else { self.acknowledge.or(at) };
     }
 
-    /// Returns when an unconfirmed body counts as lost without a report.
+    /// Returns when a requested ack times out, so that its body counts as lost.
     fn overdue_at(&self) -> Option<Time> {
         let open = match self.is_older {
             true => self.open.values().find(|open| open.asks),
@@ -190,8 +196,8 @@ impl Route {
         now < self.careful
     }
 
-    /// Starts to repair losses. A body may have arrived although its confirmation is still missing.
-    /// So the confirmation gets some time first.
+    /// Enters or extends recovery mode. The first retransmission is delayed, because a body may
+    /// have arrived while its ack is still pending.
     fn lost(&mut self, now: Time) {
         if !self.is_careful(now) {
             self.open.values_mut().for_each(|open| open.again = now + REPEAT.0);
@@ -203,7 +209,7 @@ impl Route {
         self.confirm = Some(self.confirm.map_or(at, |confirm| confirm.min(at)));
     }
 
-    /// Whether a body arrives for the first time.
+    /// Records a received sequence number. Returns false for a duplicate or a bare ack.
     fn is_new(&mut self, now: Time, mark: &DeliveryMark) -> bool {
         let heard = &mut self.heard;
         if heard.of != mark.life {
@@ -212,7 +218,7 @@ impl Route {
         let is_known = mark.number <= heard.up_to || heard.beyond.contains(&mark.number);
         if mark.number == 0 || is_known {
             if mark.number > 0 {
-                // The body was repeated, so the other node got no confirmation.
+                // A duplicate means that the other node did not get the ack.
                 self.lost(now);
                 self.confirm_by(now + CONFIRM);
             }
@@ -221,11 +227,11 @@ impl Route {
         heard.beyond.insert(mark.number);
         while heard.beyond.remove(&heard.up_to.saturating_add(1)) {
             heard.up_to += 1;
-            // Bodies that are still missing were sent later.
+            // Any remaining gap is more recent, so restart the gap timer.
             self.gap = None;
         }
         while heard.beyond.len() > MAX_BEYOND {
-            // The oldest missing ones are given up.
+            // Give up on the oldest missing bodies.
             heard.up_to = heard.beyond.pop_first().unwrap_or(heard.up_to);
         }
         self.gap = self.gap.or(Some((now, 0))).filter(|_| !self.heard.beyond.is_empty());
@@ -239,7 +245,8 @@ impl Route {
         true
     }
 
-    /// Reports missing bodies. The other node gives up those that are missing for long as well.
+    /// If there is a gap, enters recovery mode and schedules the next report of it. A gap older
+    /// than `KEPT` is skipped, because the sender has dropped those bodies too.
     fn complain(&mut self, now: Time) {
         let Some((since, complaints)) = &mut self.gap else { return };
         if now.since(*since) >= KEPT {
@@ -288,8 +295,8 @@ pub(super) struct Deliveries {
 }
 
 impl Deliveries {
-    /// `run` is a number that no other run of this node has. `others` are all other nodes, the
-    /// oldest first. The first `older` are older than this one.
+    /// `life` is a unique id for this run of the node. `others` lists all other nodes, oldest
+    /// first. `older` is how many of them are older than this node.
     pub fn new(life: u64, others: Vec<String>, older: usize) -> Self {
         // Programs that transport these messages may read numbers as floating point, which keeps 53
         // bits.
@@ -301,8 +308,8 @@ impl Deliveries {
         self.ways.entry(to.to_owned()).or_insert_with(|| Route { is_older, ..Route::default() })
     }
 
-    /// Creates the body with frames for a node. With `asks` the other node confirms it even if
-    /// nothing is lost, unless this one is busy.
+    /// Wraps frames for node `to` in a numbered body. `asks` requests an ack even outside recovery
+    /// mode. The hub omits that request on a busy route.
     pub fn send(&mut self, now: Time, to: &str, frames: Vec<Value>, asks: bool) -> Parcel {
         let life = self.life;
         let way = self.way(to);
@@ -330,8 +337,8 @@ impl Deliveries {
     }
 
     fn body(life: u64, way: &mut Route, number: u64, frames: Vec<Value>, asks: bool) -> Value {
-        // This confirms everything that has arrived. Missing bodies may be on their way, or may be
-        // lost again.
+        // This body carries an ack, so no bare ack is needed. If there is a gap, keep the timer,
+        // because the missing bodies may never arrive.
         if way.gap.is_none() {
             way.confirm = None;
         }
@@ -344,8 +351,8 @@ impl Deliveries {
         body
     }
 
-    /// Handles the mark of a body that arrived directly or over another node, and whether it
-    /// requests a confirmation. Returns whether its frames are new.
+    /// Processes the delivery header of a body, received directly or through the relay `over`.
+    /// `asks` means that the sender requests an ack. Returns whether the frames are new.
     pub fn hear(
         &mut self,
         now: Time,
@@ -366,9 +373,8 @@ impl Deliveries {
         is_new
     }
 
-    /// Handles a report that another node has had a message of `from` for a while that did not
-    /// arrive at this node. If nothing arrives from `from` at all, this node confirms over the
-    /// other one which bodies have arrived.
+    /// Called when node `over` has a message from node `from` that is overdue here. If `from` has
+    /// also gone silent, sends it an ack through `over`, which reveals the loss.
     pub fn lacks(&mut self, now: Time, from: &str, over: &str) {
         let way = self.way(from);
         if way.is_silent(now) {
@@ -378,8 +384,8 @@ impl Deliveries {
         }
     }
 
-    /// Returns how long to wait for an answer that should take `within`. Where messages are lost,
-    /// question and answer may each have to be repeated.
+    /// Returns the reply timeout for node `to`, normally `within`. It is longer in recovery mode,
+    /// where both request and reply may need retransmitting.
     pub fn patience(&self, now: Time, to: &str, within: Duration) -> Duration {
         match self.ways.get(to) {
             Some(way) if way.is_careful(now) => within.max(REPEAT.1 * 2),
@@ -387,12 +393,12 @@ impl Deliveries {
         }
     }
 
-    /// Returns when something has to be confirmed or repeated.
+    /// Returns when the next ack or retransmission is due.
     pub fn wake_at(&self) -> Option<Time> {
         self.ways.values().filter_map(Route::wake_at).min()
     }
 
-    /// Returns the bodies to confirm or repeat now.
+    /// Returns the acks and retransmissions that are due.
     pub fn due(&mut self, now: Time) -> Vec<Parcel> {
         let mut due = Vec::new();
         for (to, way) in &mut self.ways {
@@ -406,7 +412,7 @@ impl Deliveries {
                 && way.detours_from <= now
                 && (is_overdue || way.is_silent(now));
             if is_overdue || (tries_others && way.open.values().any(is_late)) {
-                // Messages sent since then are probably lost as well.
+                // Bodies sent after the overdue one are probably lost too.
                 way.lost(now);
                 way.open.values_mut().for_each(|open| open.again = now);
             }
@@ -465,7 +471,7 @@ mod tests {
         (new(1, "other", 0), new(2, "one", 1))
     }
 
-    /// Sends a body without a request for confirmation.
+    /// Sends a body without requesting an ack.
     fn send(from: &mut Deliveries, now: Time, to: &str, number: u64) -> Value {
         from.send(now, to, frames(number), false).bodies.remove(0)
     }
@@ -602,7 +608,7 @@ mod tests {
         node.hear(now + ACKNOWLEDGE, ("hub", Some("b")), &mark(&answer.bodies[0]), false);
         let next = node.send(now + ACKNOWLEDGE, "hub", frames(2), true);
         assert_eq!(next.over, ["b"]);
-        // Once something arrives directly, the cut is over.
+        // Once something arrives directly, the partition has healed.
         node.hear(now + ROUND_TRIP, ("hub", None), &mark(&answer.bodies[0]), false);
         assert!(node.send(now + ROUND_TRIP, "hub", frames(3), true).over.is_empty());
     }

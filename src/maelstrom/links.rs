@@ -1,13 +1,13 @@
 //! Connections between nodes over Maelstrom's messages.
 //!
-//! A body of type `frames` has everything that waits for one node. Each frame names a connection by
-//! the number that its opener chose. A frame opens the connection, answers that, carries a message,
-//! or closes the connection. The bytes are those of `net::codec`, in hex.
+//! A body of type `frames` carries all frames queued for one node. Each frame names a connection by
+//! the number that its opener chose. A frame opens the connection, answers the open request,
+//! carries a message, or closes the connection. The bytes are those of `net::codec`, in hex.
 //!
 //! A node that gets a frame for an unknown connection answers that it is closed. Otherwise the
 //! other side would use it for ever.
 //!
-//! All nodes run the same program, so they use its highest version.
+//! All nodes run the same program, so they use its highest protocol version.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,11 +28,12 @@ const MAX_LINES: usize = 16_384;
 /// Delay of a message that is not urgent, so that it can be sent together with others to the same
 /// node.
 const PATIENCE: Duration = Duration::from_millis(350);
-/// Delay of a question of anti-entropy. It cannot be longer, because question and answer have to
-/// arrive before the question is repeated.
+/// Batching delay for an anti-entropy digest. It must be short enough for the reply to arrive
+/// before the digest is resent.
 const QUESTION: Duration = Duration::from_millis(400);
 
-/// The other node, the number of the connection at its opener, and whether this node opened it.
+/// Identifies a connection: the other node, the number chosen by the opener, and whether this node
+/// is the opener.
 type ConnName = (String, Conn, bool);
 
 /// The connections of a node.
@@ -43,13 +44,13 @@ pub(super) struct NodeLinks {
     addresses: BTreeMap<String, Addr>,
     lines: BTreeMap<Conn, ConnName>,
     conns: BTreeMap<ConnName, Conn>,
-    /// Connections that are being opened, and when each is given up.
+    /// Connections that are being opened, with their deadlines.
     opening: BTreeMap<Conn, Time>,
     incoming_used: Conn,
     queues: BTreeMap<String, FrameQueue>,
     company: Duration,
     delivery: Deliveries,
-    /// Missing messages that other nodes have, if each node sends its own messages to all.
+    /// Detects lost gossip in a full mesh. `None` if there is a hub.
     sightings: Option<Sightings>,
     /// The sender of the last frames, if they arrived directly.
     last: Option<Addr>,
@@ -59,16 +60,18 @@ pub(super) struct NodeLinks {
 #[derive(Debug)]
 struct FrameQueue {
     frames: Vec<Value>,
-    /// Whether the machine would be disturbed if one of the frames were noticed as lost only late.
+    /// Whether the queue holds gossip or a digest, whose loss must be detected quickly.
     matters: bool,
-    /// When to send them at the latest.
+    /// Deadline for sending the frames.
     due: Time,
 }
 
 impl NodeLinks {
-    /// Creates the connections of the node at `me`. `life` is a number that no other run of any
-    /// node has. `company` is the delay of gossip to an older node. `has_hub` if one node forwards
-    /// the messages of all.
+    /// Creates the connection table of the node at `me`.
+    ///
+    /// `life` is a globally unique id for this run. `company` is how long gossip to an older node
+    /// (one with a lower address) is held for batching. `has_hub` is true if one node forwards all
+    /// gossip, and false in a full mesh.
     pub fn new(
         (me, life): (Addr, u64),
         all: impl Iterator<Item = (String, Addr)>,
@@ -113,8 +116,8 @@ impl NodeLinks {
         late.into_iter().map(failed).collect()
     }
 
-    /// Returns the bodies to send. They have the frames that have waited long enough, or all frames
-    /// with `all`. Repeated bodies are included.
+    /// Returns the bodies to send now: queued frames that are due, acks and retransmissions. If
+    /// `all` is set, every queue is flushed regardless of its deadline.
     pub fn due(&mut self, now: Time, all: bool) -> Vec<Parcel> {
         for (origin, at) in self.sightings.as_mut().map(|all| all.lost(now)).unwrap_or_default() {
             if let Some(name) = self.names.get(&origin) {
@@ -141,22 +144,22 @@ impl NodeLinks {
         parcels
     }
 
-    /// Notes that the machine has delivered a message from the last frames.
+    /// Records that the machine delivered a gossip message from the most recently received frames.
     pub fn holds(&mut self, origin: Addr, number: u64) {
         if let Some(sightings) = &mut self.sightings {
             sightings.holds((origin, number), self.last == Some(origin));
         }
     }
 
-    /// Replaces the addresses, which only this program uses, by the names of nodes.
+    /// Replaces the synthetic addresses in `text` with Maelstrom's node names.
     pub fn with_names(&self, text: &str) -> String {
         let name =
             |text: String, (addr, name): (&Addr, &String)| text.replace(&addr.to_string(), name);
         self.names.iter().fold(text.to_owned(), name)
     }
 
-    /// Carries out an effect of the machine on its connections. Returns an input that follows at
-    /// once.
+    /// Carries out an effect of the machine on its connections. Returns an input for the machine if
+    /// the effect fails immediately.
     pub fn perform<C, R, K>(&mut self, now: Time, effect: Effect<R, K>) -> Option<Input<C>> {
         match effect {
             Effect::Open { conn, to, hello, within } => {
@@ -214,17 +217,17 @@ impl NodeLinks {
         }
     }
 
-    /// Returns how long a message may wait for others to the same node.
+    /// Returns how long a message may be held for batching with others to the same node.
     fn wait(&self, conn: Conn, message: &Message) -> Duration {
         match message {
             Message::Broadcast(Broadcast::Gossip(_)) => {
-                // The hub has gathered its gossip before, so it does not wait again. Older nodes
-                // have lower addresses.
+                // Delay only gossip to an older node (lower address), which may be the hub. Gossip
+                // from the hub has already been batched.
                 let to = self.lines.get(&conn).and_then(|(name, ..)| self.addresses.get(name));
                 if to.is_some_and(|to| *to < self.me) { self.company } else { Duration::ZERO }
             }
-            // These are urgent. A step of a comparison follows only if two nodes differ, and the
-            // first question over a new link heals a cut.
+            // These repair missing messages, so they are urgent. `Ranges` is sent only if two nodes
+            // differ, and the first digest on a new link starts the repair after a partition.
             Message::Broadcast(Broadcast::Want(_))
             | Message::AntiEntropy(AntiEntropy::Ranges(_))
             | Message::AntiEntropy(AntiEntropy::Digest { fresh: true, .. }) => Duration::ZERO,
@@ -235,7 +238,7 @@ impl NodeLinks {
 
     fn queue(&mut self, now: Time, conn: Conn, what: &str, bytes: &[u8], wait: Duration) {
         let Some((name, number, mine)) = self.lines.get(&conn).cloned() else { return };
-        // The length prefix is left out, because the text has its own length.
+        // Strip the length prefix, because the JSON string already delimits the frame.
         let bytes = bytes.get(4..).unwrap_or(&[]);
         self.put(now, name, json!([number, mine, what, Hex(bytes).to_string()]), wait);
     }
@@ -276,8 +279,8 @@ impl NodeLinks {
         Ok(self.incoming_used)
     }
 
-    /// Handles frames that arrived directly or `over` another node, unless they arrived before.
-    /// Malformed frames are skipped, and the last one leads to a complaint.
+    /// Turns frames into machine inputs, ignoring duplicate bodies. `over` is the relay, if any.
+    /// Malformed frames are skipped, and the error for the last one is returned.
     pub fn frames<C>(
         &mut self,
         now: Time,
@@ -293,7 +296,8 @@ impl NodeLinks {
         let mut inputs = Vec::new();
         let mut complaint = None;
         self.last = over.is_none().then_some(from);
-        // Only a node whose messages arrive directly can forward messages of others.
+        // Record sightings only from a directly reachable sender, since it may have to act as a
+        // relay.
         if let Some(sightings) = self.sightings.as_mut().filter(|_| over.is_none()) {
             let origins = self.names.keys().copied().zip(body.held.iter().copied());
             for sighting in origins.filter(|(origin, _)| *origin != self.me && *origin != from) {
@@ -356,7 +360,7 @@ impl NodeLinks {
                 Some(Input::Received { conn, message })
             }
             ("close", Some(conn)) => Some(self.closed(conn)),
-            // This node has closed the connection, and the other one has not got that frame yet.
+            // The connection is closed here, but the other node still uses it. Send `close` again.
             ("say" | "answer", None) => {
                 let gone = json!([number, !theirs, "close", ""]);
                 let now = Time::default();
@@ -369,7 +373,8 @@ impl NodeLinks {
     }
 }
 
-/// Splits a frame into its number, its side, its kind and its bytes.
+/// Splits a frame into its connection number, whether the sender is the opener, its kind and its
+/// bytes.
 fn parts(frame: &Value) -> Result<(u64, bool, &str, Vec<u8>), String> {
     let parts = frame.as_array().map(Vec::as_slice);
     let Some(
@@ -383,16 +388,16 @@ fn parts(frame: &Value) -> Result<(u64, bool, &str, Vec<u8>), String> {
     Ok((number, *theirs, what, bytes))
 }
 
-/// Maximum delay of a message after another node has reported it. Then it counts as lost.
+/// A message counts as lost if it is still missing this long after another node reported having it.
 const LATE: Duration = Duration::from_millis(400);
 
-/// The newest message of each origin, at this node and at others. This is for overlays in which each
-/// node sends its own messages to all.
+/// Detects lost gossip in a full mesh, by comparing each origin's newest message here and at other
+/// nodes.
 ///
-/// Confirming each message would double the cost of a broadcast. So each body has the number of the
-/// newest message that its sender has got directly from every node. If this node lacks one of them
-/// for a while, it may be cut off from the origin of that message, while the sender of the body
-/// reaches both.
+/// Acknowledging each message would double the cost of a broadcast. Instead, each body lists, per
+/// origin, the newest message that its sender received directly. If that message does not arrive
+/// here soon, this node may be cut off from the origin. The body's sender reaches both, so it can
+/// relay.
 #[derive(Debug, Default)]
 pub(super) struct Sightings {
     /// The number of the newest message that this node has.
@@ -428,12 +433,12 @@ impl Sightings {
         }
     }
 
-    /// Returns when a message counts as lost.
+    /// Returns the earliest time at which a missing message will count as lost.
     pub fn wake_at(&self) -> Option<Time> {
         self.ahead.values().map(|(_, since, _)| *since + LATE).min()
     }
 
-    /// Returns the origins of lost messages, each with a node that has one.
+    /// Returns the origins of lost messages, each with a node that received the message.
     pub fn lost(&mut self, now: Time) -> Vec<(Addr, String)> {
         let mut lost = Vec::new();
         self.ahead.retain(|origin, (_, since, at)| {

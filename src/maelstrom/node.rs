@@ -2,7 +2,7 @@
 //!
 //! It answers nothing before `init` has named it; earlier requests wait. It sends nothing to other
 //! nodes before it has received a message other than `init`. Maelstrom adds its nodes one after
-//! another, and ignores a node that sends to one that does not exist yet.
+//! another, and ignores any node that sends to a destination not yet added.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
@@ -30,7 +30,7 @@ use crate::proto::time::Time;
 /// Maximum number of messages that wait for `init`. Further ones are refused, with a line on
 /// stderr.
 const MAX_HELD: usize = 1_024;
-/// Length of a digest in hex: the cost of a comparison that would otherwise send lists.
+/// Length of a hex digest in bytes. The statistics subtract it from the bytes that a digest saves.
 const DIGEST_HEX: u64 = 64;
 
 /// The options of `peer --maelstrom`.
@@ -41,13 +41,14 @@ pub struct Options {
     pub batch: Duration,
     /// The workload, if it is known in advance.
     pub workload: Option<Workload>,
-    /// The peer's settings. `init` gives its address and the members, and `batch` the overlay.
+    /// The peer's settings. Its address and the members come from `init`, and `batch` determines
+    /// the overlay.
     pub peer: PeerConfig,
 }
 
 impl Options {
-    /// Creates options with this batch. The others have the defaults of this mode, for partitions
-    /// of seconds and links of a tenth of a second.
+    /// Creates options with this batching delay. The other defaults are tuned for Maelstrom:
+    /// partitions that last seconds, and 100 ms of latency.
     pub fn new(batch: Duration) -> Self {
         let nobody = (Ipv4Addr::UNSPECIFIED, 0).into();
         let peer = PeerConfig::new(nobody, Network::without_seeds("maelstrom"))
@@ -56,14 +57,14 @@ impl Options {
             .suspect_timeout(Duration::from_secs(6))
             .sync_interval(Duration::from_secs(3))
             .gossip_count(0)
-            // The workloads use no keys.
+            // No workload uses the key-value store.
             .replicates(false);
         Self { batch, workload: None, peer }
     }
 }
 
-/// Default batch. With 25 nodes and links of 100 ms, a broadcast takes less than two messages a
-/// node, and the median latency is below 300 ms.
+/// Default batching delay. With 25 nodes and links of 100 ms, a broadcast takes fewer than two
+/// messages per node, and the median latency is below 300 ms.
 pub const DEFAULT_BATCH: Duration = Duration::from_millis(170);
 
 /// A line to write.
@@ -71,7 +72,7 @@ pub const DEFAULT_BATCH: Duration = Duration::from_millis(170);
 pub enum Out {
     /// A message, for stdout.
     Message(String),
-    /// A complaint about the input, for stderr.
+    /// An error about invalid input, for stderr.
     Complaint(String),
     /// An event of the machine, for stderr.
     Event(Event),
@@ -82,7 +83,7 @@ pub struct Node {
     options: Options,
     rng: SmallRng,
     next_msg_id: u64,
-    /// The name that the last sender before `init` used for this node.
+    /// The `dest` of the last message before `init`. It serves as this node's name until then.
     called: Option<String>,
     /// Senders and bodies that arrived before `init`.
     held: VecDeque<(String, String)>,
@@ -90,22 +91,23 @@ pub struct Node {
     out: Vec<Out>,
 }
 
-/// The part of a node that needs its name.
+/// The node state that exists only after `init`.
 #[derive(Debug)]
 struct RunningNode {
     name: String,
     others: Vec<String>,
-    /// Whether all nodes run, and the machine has started.
+    /// Whether the machine has started. It starts on the first message other than `init`, when all
+    /// nodes exist.
     runs: bool,
     machine: PeerMachine,
     links: NodeLinks,
     effects: Vec<EffectOf<PeerMachine>>,
     inputs: VecDeque<Input<PeerCommand>>,
-    /// Texts that are not gossiped yet, in order.
+    /// Payloads waiting to be gossiped, in order.
     unsaid: Outbox,
     elements: Elements,
     counter: Counter,
-    /// A number that no other run of any node has. It is part of each identifier.
+    /// A globally unique id for this run. It is part of every id that `generate` returns.
     life: u64,
     generated: u64,
     stats: Stats,
@@ -113,7 +115,7 @@ struct RunningNode {
     drops: Drops,
 }
 
-/// Counters of client requests, which the machine does not have.
+/// Statistics for sync rounds that clients request. The machine counts only its own rounds.
 #[derive(Debug, Default)]
 struct Stats {
     rounds: u64,
@@ -171,14 +173,14 @@ impl Node {
         self.started.as_ref().map_or(0, |node| node.elements.len())
     }
 
-    /// Ends the input, and writes the waiting frames. Returns false while gossip is still being
-    /// collected. The caller then has to wait.
+    /// Flushes all queued frames at the end of input. Returns false while gossip is still being
+    /// batched. The caller must then wait and call again.
     pub fn end(&mut self, now: Time, out: &mut Vec<Out>) -> bool {
         self.finish(now, true, out);
         self.started.as_ref().is_none_or(|node| !node.machine.rumors().is_gathering())
     }
 
-    /// Whether texts are waiting that arrived faster than other nodes accept them.
+    /// Whether any payloads are still held back by the gossip rate limit.
     pub fn has_unsaid(&self) -> bool {
         self.started.as_ref().is_some_and(|node| !node.unsaid.is_empty())
     }
@@ -223,7 +225,7 @@ impl Node {
         }
     }
 
-    /// Starts the machine, unless it runs.
+    /// Starts the machine, unless it is already running.
     fn run(&mut self, now: Time) {
         if let Some(node) = self.started.as_mut().filter(|node| !node.runs) {
             node.runs = true;
@@ -254,8 +256,8 @@ impl Node {
         };
         let config = self.config_of(me, &addresses);
         let batch = self.options.batch;
-        // A longer batch than usual saves messages. Gossip to the hub then waits longer, too: a
-        // quarter of the additional time.
+        // A batching delay above the default trades latency for fewer messages. In that case, also
+        // delay gossip to the hub, by a quarter of the excess.
         let company = batch.saturating_sub(DEFAULT_BATCH) / 4;
         let life = self.rng.random();
         let nodes = all.iter().cloned().zip(addresses);
@@ -387,7 +389,7 @@ impl Node {
         reply
     }
 
-    /// Passes frames to the machine that arrived directly or over another node.
+    /// Passes received frames to the machine. `from` is the sender and the relay, if any.
     fn frames(&mut self, now: Time, from: (&str, Option<&str>), body: &Frames) {
         let Some(node) = &mut self.started else { return };
         let (inputs, complaint) = node.links.frames(now, from, body);
@@ -402,7 +404,7 @@ impl Node {
         self.started.as_ref().map_or(text.clone(), |node| node.links.with_names(&text))
     }
 
-    /// Passes the waiting inputs to the machine, and those that follow.
+    /// Feeds the machine all queued inputs, including those that its effects produce.
     fn run_machine(&mut self, now: Time) {
         let Some(node) = &mut self.started else { return };
         while let Some(input) = node.inputs.pop_front().or_else(|| node.unsaid.next(now)) {
@@ -476,7 +478,8 @@ impl RunningNode {
         let (field, value) = match self.elements.kind() {
             Some(Workload::GSet) => ("value", Value::Array(self.elements.all())),
             Some(Workload::GCounter | Workload::PnCounter) => ("value", self.sum()?),
-            // The workload is unknown. Sending both fields would crash Maelstrom's clients.
+            // Assume `broadcast` if the workload is unknown. Sending both `value` and `messages`
+            // would crash Maelstrom's clients.
             _ => ("messages", Value::Array(self.elements.all())),
         };
         Ok(json!({"type": "read_ok", field: value}))
@@ -524,7 +527,7 @@ impl RunningNode {
         sum.map(Value::from).map_err(|_| MaelstromError::crash("the sum does not fit 64 bits"))
     }
 
-    /// Handles gossip: a total or an element.
+    /// Handles gossip: a counter total or a set element.
     fn receive(&mut self, gossip: &Gossip) {
         self.links.holds(gossip.origin, gossip.number);
         if self.counter.receive(gossip) {
@@ -554,7 +557,7 @@ impl RunningNode {
     }
 
     fn stats(&self) -> Value {
-        // The savings are relative to lists of all identities, of 32 bytes each.
+        // `saved` counts bytes saved compared with sending all message ids, at 32 bytes each.
         let counters = self.machine.counters();
         json!({
             "type": "stats_ok",
@@ -566,7 +569,7 @@ impl RunningNode {
     }
 }
 
-/// Refuses elements that no other node would accept, before any is in the set.
+/// Rejects elements that are too long to gossip. Called before any of them is added to the set.
 fn check_length(elements: &[Value]) -> Result<(), MaelstromError> {
     let is_long = |element: &Value| workload::payload(None, element).len() > MAX_PAYLOAD;
     match elements.iter().any(is_long) {
@@ -577,18 +580,17 @@ fn check_length(elements: &[Value]) -> Result<(), MaelstromError> {
     }
 }
 
-/// Returns the address of a node for the machine. Any address would do, since no process connects
-/// to it.
+/// Returns a synthetic address for the node with this number. Any address would do, since no
+/// process connects to it.
 fn address(number: u32) -> Addr {
     (Ipv4Addr::from(u32::from(Ipv4Addr::new(10, 0, 0, 0)).saturating_add(number)), 1).into()
 }
 
-/// Pause after the machine has refused a text.
+/// Retry delay after the machine refuses a payload as `Busy`.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Texts that this node has acknowledged to clients and not gossiped yet. Clients may add texts
-/// faster than other nodes accept messages of one origin. No text is lost, and they are sent in
-/// order.
+/// Payloads that were acknowledged to clients but not yet gossiped. Clients may add them faster
+/// than the per-origin rate limit allows. They are sent in order, and none is dropped.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     payloads: VecDeque<Bytes>,
@@ -597,7 +599,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Adds a text at the end.
+    /// Queues a payload.
     pub fn push(&mut self, payload: Bytes) {
         self.payloads.push_back(payload);
     }
@@ -606,13 +608,14 @@ impl Outbox {
         self.payloads.is_empty()
     }
 
-    /// Returns the command to gossip the first text. It has to be answered before the next call.
+    /// Returns the command that publishes the first payload. Call `answered` before calling this
+    /// again.
     pub fn next(&self, now: Time) -> Option<Input<PeerCommand>> {
         let payload = self.payloads.front().filter(|_| self.pauses_until <= now)?;
         Some(Input::Command(PeerCommand::Publish { token: 0, payload: payload.clone() }))
     }
 
-    /// Handles the machine's answer for the first text.
+    /// Handles the result of publishing the first payload.
     pub fn answered(&mut self, now: Time, error: Option<PublishError>) {
         if error == Some(PublishError::Busy) {
             self.pauses_until = now + PAUSE;
@@ -621,7 +624,7 @@ impl Outbox {
         }
     }
 
-    /// Returns when the next text may be gossiped.
+    /// Returns when the next payload may be gossiped.
     pub fn wake_at(&self) -> Option<Time> {
         (!self.payloads.is_empty()).then_some(self.pauses_until)
     }

@@ -23,7 +23,7 @@ pub enum Workload {
     Echo,
 }
 
-/// Sorts numbers by size, and then everything else by its JSON text. Elements with equal keys are
+/// Sorts numbers by value, and then everything else by its JSON text. Elements with equal keys are
 /// equal.
 type SortKey = (u8, i128, String);
 
@@ -75,7 +75,7 @@ impl Elements {
     }
 
     /// Returns the SHA-256, in hex, of the JSON texts of the sorted elements, separated by commas.
-    /// For the empty set it is that of no bytes.
+    /// The empty set hashes the empty string.
     pub fn digest(&self) -> String {
         let mut hash = Sha256::new();
         for (place, element) in self.all.values().enumerate() {
@@ -88,7 +88,7 @@ impl Elements {
     }
 }
 
-/// Returns the text with which an element is gossiped.
+/// Encodes an element for gossip: one character for the workload, then the JSON.
 pub(super) fn payload(kind: Option<Workload>, element: &Value) -> String {
     let mark = match kind {
         Some(Workload::Broadcast) => 'm',
@@ -123,13 +123,13 @@ const MARK: char = 'c';
 /// earlier ones of that run, and a duplicated, late or lost message does no harm if a later one
 /// arrives.
 ///
-/// A run is a random number. A node that has lost its total starts a new one, and its earlier total
+/// Each run has a random id. A node that has lost its total starts a new run, and its earlier total
 /// still counts.
 #[derive(Debug)]
 pub(super) struct Counter {
     life: u64,
     mine: i64,
-    /// For each other run, its total and the number of the newest message with one.
+    /// For each other run: the number of its newest message, and the total in that message.
     others: BTreeMap<u64, (u64, i64)>,
 }
 
