@@ -1,6 +1,6 @@
 //! Converts messages to bytes and back. No other module depends on the format.
 //!
-//! The format is bincode 2 through serde, in frames with a length of four bytes
+//! The format is bincode 2 through serde, in frames with a four-byte length prefix
 //! (docs/design/security.md). Decoding never allocates more than a limit. A frame is consumed to
 //! its last byte, or refused. The golden vectors in `tests/fixtures` pin the format.
 //!
@@ -25,27 +25,27 @@ use crate::proto::message::{Answer, Hello, Identity, Message, Records, ToPeer};
 #[doc(hidden)]
 pub use self::{ProtocolVersion as Version, VersionRange as Versions};
 
-/// Longest frame after the opening, in bytes. It has room for the longest payload or value, and for
-/// the metadata around it. A write also has the dots that it replaces, and two clocks that it
-/// depends on. A part of a snapshot also has the clock of the whole snapshot.
+/// Maximum frame size after the handshake, in bytes. It fits the largest payload or value plus
+/// metadata. For a write, the metadata includes the dots it replaces and two clocks it depends on.
+/// A snapshot chunk also carries the clock of the whole snapshot.
 pub const MAX_FRAME: usize = MAX_PAYLOAD + 3 * MAX_CLOCK + (256 << 10);
-/// Longest frame in an opening, in bytes. It is short, so that a stranger cannot make this process
-/// hold more.
+/// Maximum frame size during the handshake, in bytes. It is small, to limit the memory that an
+/// unauthenticated caller can tie up.
 pub const MAX_OPENING: usize = 1_024;
 /// First bytes of a hello.
 pub const MAGIC: [u8; 4] = *b"RMIL";
-/// First bytes of an opening that requests encryption.
+/// First bytes of an encrypted handshake.
 pub const SEALED_MAGIC: [u8; 4] = *b"RMIX";
-/// First byte of the second message in an encrypted opening. No answer begins with it, so the
+/// First byte of the second message in an encrypted handshake. No answer begins with it, so the
 /// dialling side can distinguish that message from a refusal.
 const SEALED_REPLY: u8 = 0xff;
-/// Bytes of the length in front of a frame.
+/// Size in bytes of a frame's length prefix.
 pub const HEADER: usize = 4;
-/// The answer, as a frame, to a process without a common version. It names no version, and never
-/// changes: processes from before version ranges use these bytes, and understand no others.
+/// The refusal frame sent when there is no common protocol version. It must never change, because
+/// builds that predate version ranges understand only these bytes.
 pub const NO_VERSION: [u8; HEADER + 3] = [0, 0, 0, 3, 1, 0, 0];
-/// Minimum bytes of a piece of a frame that queues share instead of copying. Copying a smaller one
-/// is cheaper than counting its users, and takes less memory.
+/// Minimum size in bytes at which send queues share part of a frame instead of copying it. Below
+/// this size, copying takes less time and memory than reference counting.
 pub const SHARED: usize = 4_096;
 
 type Format = Configuration<LittleEndian, Varint, Limit<MAX_FRAME>>;
@@ -56,7 +56,7 @@ const FORMAT: Format = bincode::config::standard().with_limit::<MAX_FRAME>();
 /// Why bytes are not a message.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// The format cannot decode them.
+    /// bincode cannot decode the bytes.
     #[error("not a valid message: {0}")]
     Format(String),
     /// The frame holds more than the message.
@@ -79,7 +79,7 @@ pub enum DecodeError {
 /// Why a message cannot be sent.
 #[derive(Debug, thiserror::Error)]
 pub enum EncodeError {
-    /// The format cannot encode it.
+    /// bincode cannot encode the message.
     #[error("cannot encode: {0}")]
     Format(String),
     /// The message does not fit into a frame.
@@ -90,12 +90,12 @@ pub enum EncodeError {
     Version(ProtocolVersion),
 }
 
-/// A frame decoder for open links.
+/// A frame decoder for established links.
 pub fn frames() -> LengthDelimitedCodec {
     framing(MAX_FRAME)
 }
 
-/// A frame decoder for the opening of a link.
+/// A frame decoder for the handshake of a link.
 pub fn opening_frames() -> LengthDelimitedCodec {
     framing(MAX_OPENING)
 }
@@ -134,15 +134,15 @@ pub fn encode(
     frame(buffer, |buffer| put_message(message, version, buffer))
 }
 
-/// A message as a frame, in pieces. A large piece can be shared by all connections that send the
-/// same.
+/// An encoded frame in three pieces. The large middle piece can be shared by all connections that
+/// send it.
 #[derive(Debug)]
 pub struct Frame<'a> {
     /// The bytes before the shared piece, or all of them.
     pub before: &'a [u8],
     /// The piece that may be shared. Empty if no piece is large enough.
     pub shared: Bytes,
-    /// The bytes behind the shared piece.
+    /// The bytes after the shared piece.
     pub after: &'a [u8],
 }
 
@@ -154,12 +154,12 @@ impl Frame<'_> {
     }
 }
 
-/// Encodes messages one after another. Peers that register together are sent the same list, so the
-/// encoded records of the last list are kept and reused.
+/// Encodes messages one after another. Peers that register together are sent the same member list,
+/// so the encoded records of the last list are kept and reused.
 #[derive(Debug, Default)]
 pub struct Encoder {
     buffer: Vec<u8>,
-    /// The records of the last list, and their bytes in that version.
+    /// The records of the last member list, the protocol version used, and their encoding.
     list: Option<(Records, ProtocolVersion, Bytes)>,
 }
 
@@ -203,15 +203,16 @@ impl Encoder {
                 let mut bytes = Vec::new();
                 put(records, &mut bytes)?;
                 let bytes = Bytes::from(bytes);
-                // The records are in use elsewhere, so they may be sent again.
+                // Cache the encoding only if the records have another owner, which may send them
+                // again.
                 let again = Arc::strong_count(records) > 1;
                 self.list = again.then(|| (Arc::clone(records), version, bytes.clone()));
                 bytes
             }
         };
-        // The bytes before and after the records are those of an empty list. Only the length of the
-        // records differs. In an empty list it takes one byte, which is left out. One byte follows
-        // the records.
+        // Encode the message with an empty list, then splice in the shared records. That encoding
+        // ends with two bytes: the record count (0) and `more`. The shared bytes include their own
+        // count, so they replace the 0.
         let around = Message::ToPeer(ToPeer::List { request, records: Arc::default(), more });
         self.buffer.put_u32(0);
         put_message(&around, version, &mut self.buffer)?;
@@ -228,7 +229,7 @@ impl Encoder {
 }
 
 /// Appends a hello as a frame: magic, the versions that the caller speaks, then the rest. It is
-/// sent before both sides know their version, so it has the same form in all versions.
+/// sent before both sides have agreed on a version, so it has the same form in all versions.
 ///
 /// # Errors
 ///
@@ -245,16 +246,15 @@ pub fn encode_hello(
     })
 }
 
-/// Bytes that both sides of an encrypted link mix into their handshake: the beginning of the
-/// opening, as it was sent and as it was received. An attacker in between may change the version
-/// range in it, to make the two sides use an older version. Then the handshake fails. The chosen
-/// version is in the answer, which is encrypted.
+/// The Noise prologue: the magic and version range from the first frame. Both sides mix it into the
+/// handshake. So the handshake fails if an attacker alters the range to force a downgrade. The
+/// chosen version is in the answer, which is encrypted.
 pub fn prologue(speaks: VersionRange) -> [u8; 6] {
     let ([a, b, c, d], [lowest, highest]) = (SEALED_MAGIC, speaks.bytes());
     [a, b, c, d, lowest, highest]
 }
 
-/// The first message of an encrypted opening as a frame.
+/// The first message of an encrypted handshake as a frame.
 ///
 /// # Errors
 ///
@@ -263,7 +263,7 @@ pub fn encode_sealed_opening(message: &[u8], speaks: VersionRange) -> Result<Vec
     framed(&prologue(speaks), message)
 }
 
-/// The second message of an encrypted opening as a frame.
+/// The second message of an encrypted handshake as a frame.
 ///
 /// # Errors
 ///
@@ -272,7 +272,7 @@ pub fn encode_sealed_reply(message: &[u8]) -> Result<Vec<u8>, EncodeError> {
     framed(&[SEALED_REPLY], message)
 }
 
-/// The third message of an encrypted opening as a frame.
+/// The third message of an encrypted handshake as a frame.
 ///
 /// # Errors
 ///
@@ -291,7 +291,7 @@ fn framed(before: &[u8], message: &[u8]) -> Result<Vec<u8>, EncodeError> {
     Ok(buffer)
 }
 
-/// The content of an encrypted opening: the caller's identity, and its hello.
+/// The content of an encrypted handshake: the caller's identity, and its hello.
 ///
 /// # Errors
 ///
@@ -319,7 +319,8 @@ pub fn encode_answer(
     })
 }
 
-/// The first version that has a message. A process of an earlier one would close the link for it.
+/// The first protocol version that supports this message. An older process would close the link on
+/// receiving it.
 fn first_version(message: &Message) -> ProtocolVersion {
     if matches!(message, Message::Claims(_) | Message::Calls(_) | Message::Tags(_)) {
         HIGHEST
@@ -328,12 +329,12 @@ fn first_version(message: &Message) -> ProtocolVersion {
     }
 }
 
-/// First version in which the times to live of values follow a message about the store. In earlier
-/// ones a value expires because the replica that has written it deletes it.
+/// First version that appends the values' TTLs to store messages. In earlier versions, a value
+/// expires only when the replica that wrote it deletes it.
 const FIRST_WITH_TTL: ProtocolVersion = HIGHEST;
 
-/// Writes a message in the form that it has in this version. By default that is the form of its
-/// type. A message with another form has an arm of its own here.
+/// Serialises a message for this protocol version. The default is the type's serde encoding. A
+/// message whose encoding depends on the version gets its own match arm.
 fn put_message(
     message: &Message,
     version: ProtocolVersion,
@@ -358,7 +359,7 @@ fn put<T: Serialize>(value: &T, buffer: &mut Vec<u8>) -> Result<(), EncodeError>
     written.map(|_| ()).map_err(|error| EncodeError::Format(error.to_string()))
 }
 
-/// The length in front of a frame of this size.
+/// The length prefix for a frame of this size.
 fn header(length: usize) -> Result<[u8; HEADER], EncodeError> {
     match u32::try_from(length) {
         Ok(header) if length <= MAX_FRAME => Ok(header.to_be_bytes()),
@@ -443,7 +444,7 @@ pub fn decode_opening(frame: &[u8]) -> Result<Opening<'_>, DecodeError> {
     Ok(Opening { speaks: VersionRange::named(*lowest, *highest), is_sealed, said })
 }
 
-/// Decodes the content of an encrypted opening: the caller's identity, and its hello.
+/// Decodes the content of an encrypted handshake: the caller's identity, and its hello.
 ///
 /// # Errors
 ///
@@ -453,21 +454,21 @@ pub fn decode_inner_hello(bytes: &[u8]) -> Result<(Identity, Hello), DecodeError
     Ok((Identity(*identity), whole(hello)?))
 }
 
-/// Takes the identity of the answering process from the bytes before its answer. None if there are
-/// too few.
+/// Removes and returns the responder's identity, which precedes its answer. None if `bytes` is too
+/// short.
 pub fn take_identity(bytes: &mut BytesMut) -> Option<Identity> {
     let identity = Identity(*bytes.first_chunk()?);
     bytes.advance(identity.0.len());
     Some(identity)
 }
 
-/// The message in the second frame of an encrypted opening. None if the frame is an [`Answer`].
+/// The message in the second frame of an encrypted handshake. None if the frame is an [`Answer`].
 pub fn sealed_reply(frame: &[u8]) -> Option<&[u8]> {
     frame.split_first().filter(|(first, _)| **first == SEALED_REPLY).map(|(_, message)| message)
 }
 
-/// Decodes the answer to a hello, and the version that the other side has chosen from those that
-/// this one `speaks`.
+/// Decodes the answer to a hello, and the version that the other side chose from the range
+/// `speaks`.
 ///
 /// # Errors
 ///
@@ -485,7 +486,7 @@ pub fn decode_answer(
     Ok((version, whole(answer)?))
 }
 
-/// Decodes what a frame begins with, and returns the rest.
+/// Decodes a value from the start of a frame. Also returns the remaining bytes.
 fn take<T: DeserializeOwned>(frame: &[u8]) -> Result<(T, &[u8]), DecodeError> {
     let (value, consumed) = bincode::serde::decode_from_slice(frame, FORMAT)
         .map_err(|error| DecodeError::Format(error.to_string()))?;
@@ -501,10 +502,10 @@ fn whole<T: DeserializeOwned>(frame: &[u8]) -> Result<T, DecodeError> {
 
 /// Lowest version that this build speaks.
 pub const LOWEST: ProtocolVersion = ProtocolVersion(9);
-/// Highest version that this build speaks. In it, messages have the form of their types.
+/// Highest version that this build speaks. The message types describe this version.
 pub const HIGHEST: ProtocolVersion = ProtocolVersion(10);
 
-/// First version whose opening names a range. Earlier openings name one version in one byte.
+/// First version whose handshake names a range. Earlier handshakes name one version in one byte.
 const FIRST_OF_RANGES: u8 = 8;
 
 /// A protocol version that this process speaks.
@@ -512,13 +513,13 @@ const FIRST_OF_RANGES: u8 = 8;
 pub struct ProtocolVersion(u8);
 
 impl ProtocolVersion {
-    /// Its number, as in the answer to a hello.
+    /// The version number, as sent in the answer to a hello.
     pub const fn number(self) -> u8 {
         self.0
     }
 
-    /// A byte in front of each message, which only versions for tests have. It keeps other versions
-    /// from reading their messages.
+    /// A prefix byte for each message, used only by test versions above `HIGHEST`. It makes their
+    /// messages unreadable in other versions.
     pub(super) fn mark(self) -> Option<u8> {
         (self > HIGHEST).then_some(self.0)
     }
@@ -532,7 +533,7 @@ impl fmt::Display for ProtocolVersion {
 
 /// The versions that a process speaks: all from the lowest to the highest. Two processes use the
 /// highest version that both speak. Both sides compute the same one, whichever of them dials. A
-/// process from before version ranges is refused with bytes that it understands.
+/// process that predates version ranges is refused with bytes that it understands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {
     lowest: u8,
@@ -553,8 +554,8 @@ impl VersionRange {
         Self { lowest, highest }
     }
 
-    /// The range in the two bytes behind the magic of an opening. In an opening from before version
-    /// ranges, the second byte has another meaning.
+    /// Parses the two version bytes after the magic. Builds that predate version ranges send only
+    /// one version byte, so their second byte is ignored.
     pub(super) const fn named(lowest: u8, highest: u8) -> Self {
         if lowest < FIRST_OF_RANGES {
             Self::new(lowest, lowest)
@@ -563,7 +564,7 @@ impl VersionRange {
         }
     }
 
-    /// The two bytes behind the magic of an opening.
+    /// The two version bytes that follow the magic.
     pub(super) const fn bytes(self) -> [u8; 2] {
         [self.lowest, self.highest]
     }
@@ -590,8 +591,8 @@ impl fmt::Display for VersionRange {
     }
 }
 
-/// The range that a test has set for this process, such as `9-10`. Only a build for the tests reads
-/// it. Two processes with different ranges stand for two builds.
+/// The range that a test has set for this process, such as `9-10`. Only test builds read it, to
+/// simulate a mix of releases.
 #[cfg(feature = "planted")]
 static PLANTED: std::sync::LazyLock<Option<VersionRange>> = std::sync::LazyLock::new(|| {
     let range = std::env::var("RUMORMILL_PLANTED_VERSIONS").ok()?;

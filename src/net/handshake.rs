@@ -1,10 +1,10 @@
-//! The opening of a link. One side sends a hello ([`open`]), and the other side answers
-//! ([`accept`]). Both have deadlines. So a stranger can hold a connection only for a limited time,
-//! and with a limited number of bytes, before its hello is complete.
+//! The handshake that opens a link. One side sends a hello ([`open`]), and the other side answers
+//! ([`accept`]). Both have deadlines. So an unauthenticated caller can tie up only limited time and
+//! memory.
 //!
-//! A failure reports no more about the called side than is certain. If no process listens there, the
-//! process is dead. A connection that ends proves nothing, and neither does a lack of local
-//! resources.
+//! Dial errors feed failure detection, so they claim only what is certain. If nothing listens on
+//! the port, the remote process is dead. A dropped connection proves nothing, and neither does a
+//! lack of local resources.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,25 +27,25 @@ use crate::proto::message::{Addr, Answer, Hello, Identity, Purpose, Refusal, Ref
 #[cfg(feature = "encryption")]
 mod sealed;
 
-/// Time that a stranger has to send its hello.
+/// Time that a caller has to send its hello.
 pub const HELLO_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Pause before a process is dialled again that closed the connection without an answer.
+/// Delay before redialling a process that closed the connection without answering.
 const REDIAL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Maximum number of addresses of one name that are dialled, because each takes a descriptor.
 const MAX_ADDRESSES: usize = 16;
 
 /// Time without an answer after which the next address of a name is dialled (RFC 8305, section 8).
-/// It is shorter if the time for all addresses is short.
+/// It is reduced if needed to try every address before the deadline.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
-/// A connection after its opening: the stream, and the bytes that arrived behind the opening.
+/// A connection that has completed its handshake, with any bytes already read beyond it.
 #[derive(Debug)]
 pub struct Opened {
     /// The open connection.
     pub stream: TcpStream,
-    /// Bytes that arrived behind the opening, decrypted.
+    /// Bytes received after the handshake, already decrypted.
     pub rest: BytesMut,
     /// If the link is encrypted: its session, and bytes that are not decrypted yet.
     pub session: Option<Box<(Session, BytesMut)>>,
@@ -53,7 +53,7 @@ pub struct Opened {
     pub version: ProtocolVersion,
 }
 
-/// The settings of a process for each opening.
+/// This process's handshake settings.
 #[derive(Clone, Copy)]
 struct Terms<'a> {
     /// The versions of the protocol that it speaks.
@@ -93,8 +93,8 @@ pub enum AcceptError {
         /// The caller's address, if the hello had it in a readable form.
         by: Option<Addr>,
     },
-    /// The hello belongs to another network, another seed list or another key. The second value is
-    /// the caller, if its address could be read.
+    /// The hello was refused, for example for a wrong network or key. The second field is the
+    /// caller's address, if it could be read.
     #[error("{}", .0.words())]
     Refused(Refused, Option<Addr>),
     /// The other side does not have the secret of the identity that it claims.
@@ -113,7 +113,7 @@ impl AcceptError {
     }
 }
 
-/// A connection during its opening.
+/// A connection during its handshake.
 struct Incomplete {
     pub stream: TcpStream,
     /// Bytes that were read and not processed yet.
@@ -129,8 +129,8 @@ async fn read_opening(
     let mut frames = codec::opening_frames();
     let mut is_frame = false;
     loop {
-        // Check this before the codec, which removes the length of a frame as soon as that has
-        // arrived. The bytes after it do not identify the protocol.
+        // Check before the codec consumes the length prefix, because only those first bytes
+        // identify the protocol.
         if !is_frame && let Some(stranger) = other_protocol(buffer) {
             return Err(AcceptError::NoLink(stranger));
         }
@@ -173,8 +173,9 @@ fn other_protocol(bytes: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Whether a connection is a link. A hello is short, so the first byte of its length is 0. A silent
-/// connection also counts as a link, so that [`accept`] reports its fault.
+/// Whether a connection on a shared port speaks the link protocol. A hello is short, so its length
+/// prefix starts with 0. A silent connection also counts as a link, so that [`accept`] reports the
+/// error.
 pub async fn is_link(stream: &TcpStream) -> bool {
     let mut first = [0; 1];
     match timeout(HELLO_PATIENCE, stream.peek(&mut first)).await {
@@ -266,7 +267,8 @@ impl Incomplete {
             return self.refuse(version, refused, Some(hello.from), session).await;
         }
         let Self { stream, rest, .. } = self;
-        // A probe needs no `nodelay`: only the answer is sent, and nothing delays that.
+        // A probe needs no `TCP_NODELAY`: only the answer is sent, and Nagle's algorithm does not
+        // delay it.
         if hello.purpose != Purpose::Probe {
             stream.set_nodelay(true)?;
         }
@@ -298,7 +300,7 @@ impl Incomplete {
     }
 }
 
-/// Why every process of this network would refuse a hello.
+/// Returns a refusal if the hello names a different network.
 fn objection(hello: &Hello, network: &Network) -> Option<Refused> {
     (hello.network != network.name).then_some(Refused::Network)
 }
@@ -309,9 +311,9 @@ fn objection(hello: &Hello, network: &Network) -> Option<Refused> {
 ///
 /// # Errors
 ///
-/// The reason for the failure, as the machine needs it. [`OpenError::Local`] is a lack of local
-/// resources, and [`OpenError::Unresolved`] a name without an address. Both prove nothing about the
-/// other side.
+/// The failure, classified for the machine. [`OpenError::Local`] is a lack of local resources, and
+/// [`OpenError::Unresolved`] a name without an address. Neither proves anything about the other
+/// side.
 pub async fn open(
     to: Addr,
     hello: &Hello,
@@ -339,8 +341,8 @@ async fn open_by_name(
     timeout_at(end, first).await.unwrap_or(Err(OpenError::TimedOut))
 }
 
-/// Dials one address after another, without waiting for a silent one. The first answer counts. If
-/// there is none, returns the error with the strongest evidence.
+/// Dials the addresses concurrently, with staggered starts. The first success wins. If all fail,
+/// returns the error with the highest `evidence_rank`.
 async fn open_first(
     (to, mut addresses): (Addr, Vec<SocketAddr>),
     hello: &Hello,
@@ -361,8 +363,7 @@ async fn open_first(
                     .await
             });
         }
-        // Both branches may be cancelled, because a dial that has ended stays in the set until it
-        // is taken.
+        // Both branches are cancel safe: a finished dial stays in the set until it is joined.
         let ended = tokio::select! {
             ended = dials.join_next() => ended,
             () = tokio::time::sleep(pause), if addresses.len() > 0 => continue,
@@ -376,8 +377,9 @@ async fn open_first(
     }
 }
 
-/// Rank of an error as evidence about a process with several addresses. The process is certainly
-/// dead only if no process listens at any of them.
+/// Decides which error to report for a host with several addresses: the highest rank wins.
+/// `Unreachable` ranks low, because the process is certainly dead only if no address has a
+/// listener.
 const fn evidence_rank(error: &OpenError) -> u8 {
     match error {
         OpenError::Local | OpenError::Unresolved => 0,
@@ -388,9 +390,9 @@ const fn evidence_rank(error: &OpenError) -> u8 {
     }
 }
 
-/// Dials until there is an answer of some kind. A connection that ends without an answer proves
-/// nothing, because both a dying process and an overloaded one end it. The next attempt
-/// distinguishes them: if the process has died, none listens there.
+/// Redials as long as the connection closes without an answer. Both a dying process and an
+/// overloaded one may close it. The next attempt tells them apart, because a dead process no longer
+/// listens.
 async fn dial_until_answered(
     to: (Addr, SocketAddr),
     hello: &Hello,
@@ -402,7 +404,7 @@ async fn dial_until_answered(
             Err(DialError::Final(error)) => return Err(error),
             Ok(opened) => return Ok(opened),
         }
-        // No event shows when the other side can answer, so this waits for a short time.
+        // Pause briefly, since nothing signals when the other side is ready again.
         tokio::time::sleep(REDIAL_PAUSE).await;
     }
 }
@@ -439,7 +441,7 @@ impl From<AcceptError> for DialError {
 
 const GARBAGE: DialError = DialError::Final(OpenError::Garbage);
 
-/// Dials once. The first address identifies the process, and the second is the one to connect to.
+/// Dials once. `to` identifies the process, and `at` is the socket address to connect to.
 #[cfg_attr(
     not(feature = "encryption"),
     expect(unused_variables, reason = "no identity is checked")
@@ -455,7 +457,7 @@ async fn dial(
         false => TcpStream::connect(at).await,
     };
     let stream = connected.map_err(|error| evidence_of(&error, has_network))?;
-    // A probe sends only one message at a time. Nothing delays it, so it needs no `nodelay`.
+    // A probe has only one message in flight at a time, so it needs no `TCP_NODELAY`.
     if !probe {
         stream.set_nodelay(true)?;
     }
@@ -486,7 +488,8 @@ fn refusal_of(reason: Refused) -> OpenError {
     OpenError::Refused(Refusal { reason, others: Vec::new() })
 }
 
-/// The process that has accepted this one, and the version that it has chosen.
+/// Decodes the answer to a hello into the chosen version and the welcome. A refusal becomes an
+/// error.
 fn welcomed(frame: &[u8], speaks: VersionRange) -> Result<(ProtocolVersion, Welcome), DialError> {
     match codec::decode_answer(frame, speaks) {
         Ok((version, Answer::Welcome(welcome))) => Ok((version, welcome)),
@@ -496,9 +499,8 @@ fn welcomed(frame: &[u8], speaks: VersionRange) -> Result<(ProtocolVersion, Welc
     }
 }
 
-/// Connects for one message and one answer. Acknowledgements are sent along with the next data
-/// instead of in packets of their own. This saves two packets of eight, which matters because a
-/// seed probes every newcomer.
+/// Connects for one message and one answer. TCP ACKs are delayed, so that they are piggybacked on
+/// data. This saves two of eight packets, which matters because a seed probes every newcomer.
 async fn connect_for_probe(to: SocketAddr) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     #[cfg(target_os = "linux")]
@@ -507,8 +509,8 @@ async fn connect_for_probe(to: SocketAddr) -> io::Result<TcpStream> {
     socket.connect(to).await
 }
 
-/// Classifies each kind of error that connect(2) can return as evidence. `has_network` returns
-/// whether this host has an address beyond loopback.
+/// Classifies a connect(2) error by what it proves about the remote process. `has_network` returns
+/// whether this host has a non-loopback address.
 fn evidence_of(error: &io::Error, has_network: impl Fn() -> bool) -> DialError {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => DialError::Final(OpenError::Unreachable),
@@ -530,8 +532,8 @@ fn evidence_of(error: &io::Error, has_network: impl Fn() -> bool) -> DialError {
     }
 }
 
-/// Whether an interface of this host is up and has an address beyond loopback. If that cannot be
-/// determined, the host counts as connected.
+/// Whether an interface of this host is up and has an address other than loopback or IPv6
+/// link-local. If that cannot be determined, the host counts as connected.
 fn has_network() -> bool {
     use nix::net::if_::InterfaceFlags;
     let Ok(mut interfaces) = nix::ifaddrs::getifaddrs() else { return true };

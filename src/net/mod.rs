@@ -1,4 +1,4 @@
-//! Links: messages as bytes and the protocol versions (`codec`), the opening of a link
+//! Links: messages as bytes and the protocol versions (`codec`), the handshake of a link
 //! (`handshake`), and host names (`names`). `secure` encrypts links, with the feature `encryption`.
 
 pub mod codec;

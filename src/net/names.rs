@@ -16,13 +16,13 @@ use tokio::sync::watch;
 use crate::proto::machine::OpenError;
 use crate::proto::message::Addr;
 
-/// Maximum number of names that are looked up at the same time, each in a thread of its own. It is
-/// more than a network needs seeds. Any further name counts as not found, and is looked up when it
-/// is dialled again.
+/// Maximum number of names that are looked up at the same time, each in a thread of its own. This
+/// exceeds any practical number of seeds. Any further name counts as not found, and is looked up
+/// when it is dialled again.
 const MAX_LOOKUPS: usize = 64;
 
-/// Maximum age of an answer that arrived after its dial had ended. A later dial looks the name up
-/// again.
+/// How long a lookup result stays usable if its dial has already ended. After that, the name is
+/// resolved again.
 const MAX_ANSWER_AGE: Duration = Duration::from_secs(10);
 
 /// Time and result of a lookup.
@@ -45,7 +45,7 @@ static LOOKUPS: Lookups = Lookups::new(|name, port| {
 /// # Errors
 ///
 /// [`OpenError::Unresolved`] if the name has no address now, or was never given to this process.
-/// [`OpenError::Local`] if the system starts no more threads.
+/// [`OpenError::Local`] if the lookup thread cannot be spawned.
 pub async fn look_up(to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
     LOOKUPS.look_up(to).await
 }
@@ -57,7 +57,7 @@ impl Lookups {
 
     async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
         let mut answer = self.begin(to)?;
-        // If this is dropped while it waits, the answer stays for the next dial.
+        // If this future is cancelled, the result is kept for the next dial.
         let found = answer.wait_for(Option::is_some).await;
         let found = found.ok().and_then(|found| found.clone());
         self.of.lock().unwrap_or_else(PoisonError::into_inner).remove(&to);

@@ -1,5 +1,5 @@
-//! Replaces `secure` in a build without encryption. [`Never`] has no values, so the code of links is
-//! the same in all builds. `secure` documents the functions.
+//! Replaces `secure` in a build without encryption. [`Never`] is an uninhabited stand-in for its
+//! types, so the link code compiles unchanged. `secure` documents the functions.
 
 use std::convert::Infallible;
 
@@ -26,7 +26,7 @@ pub struct Session {
 }
 
 impl Never {
-    /// The result of code that no process can reach, because it would need such a value.
+    /// Marks code as unreachable: no value of `Never` exists, so this cannot be called.
     pub fn unreachable<T>(&self) -> T {
         match self.0 {}
     }

@@ -1,4 +1,4 @@
-//! The opening of an encrypted link, at both sides.
+//! Both sides of the handshake for an encrypted link.
 
 use std::io;
 
@@ -101,8 +101,9 @@ impl Incomplete {
         self.check_identity((to, purpose), (identity, plain), session, security)
     }
 
-    /// Whether a frame of the opening comes next, and not an encrypted record. The length of such a
-    /// frame begins with two zeros. That of a record never does, because no record is short enough.
+    /// Whether the next bytes are a plain handshake frame rather than an encrypted record. A
+    /// handshake frame's four-byte length starts with two zero bytes. A record's two-byte length is
+    /// never zero.
     async fn is_plain_frame_next(&mut self) -> Result<bool, AcceptError> {
         while self.rest.len() < 2 {
             read_more(&mut self.stream, &mut self.rest).await?;
@@ -151,8 +152,8 @@ impl Incomplete {
     }
 }
 
-/// The meaning of a plain answer where an encrypted one was expected. Any attacker on the path
-/// could have sent it. So only those reasons count that a process can never send encrypted.
+/// Interprets a plaintext answer where an encrypted one was expected. An on-path attacker could
+/// have forged it. So only refusals that can never be sent encrypted are believed.
 fn unsealed(frame: &[u8], speaks: VersionRange) -> DialError {
     match welcomed(frame, speaks) {
         Err(DialError::Final(OpenError::Refused(Refusal {

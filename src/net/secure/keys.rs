@@ -1,5 +1,5 @@
-//! The pre-shared keys of a network, the key of a process, which proves its identity, and the
-//! identities of the seeds.
+//! Key material: the network's pre-shared keys, this process's private key, and the seeds'
+//! identities.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -23,14 +23,14 @@ use crate::proto::signature::{Signature, Statement};
 /// Bytes of a key (Noise, section 9: a pre-shared key has 32 bytes).
 pub const KEY: usize = 32;
 
-/// Bytes of a key hint. They are enough to distinguish all keys.
+/// Size in bytes of a key hint, long enough to avoid collisions between keys.
 pub(super) const HINT: usize = 16;
 
-/// Maximum number of keys in one file. Two are enough to change a key without a stop. Each further
-/// one costs one more hash for each stranger that connects.
+/// Maximum number of keys in one file. Two are enough to rotate a key without downtime. Each extra
+/// key adds one hash per unauthenticated connection.
 pub const MAX_KEYS: usize = 16;
 
-/// One pre-shared key. Each process that has it belongs to the network, so it is never shown.
+/// One pre-shared key. It grants access to the network, so `Debug` hides it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NetworkKey([u8; KEY]);
 
@@ -45,7 +45,7 @@ impl NetworkKey {
     ///
     /// # Errors
     ///
-    /// If the system gives no randomness.
+    /// If the system's random number generator fails.
     pub fn fresh() -> Result<Self, rand::rngs::SysError> {
         let mut key = [0; KEY];
         SysRng.try_fill_bytes(&mut key)?;
@@ -61,8 +61,8 @@ impl NetworkKey {
         &self.0
     }
 
-    /// A hint that this key is used, which precedes the first message of a handshake. A process
-    /// that has the key recognises the hint. To any other process, each hint looks random.
+    /// A hash that identifies this key, sent before the first handshake message. A process that has
+    /// the key recognises the hint. To any other process, each hint looks random.
     pub(super) fn hint(&self, message: &[u8]) -> [u8; HINT] {
         let mut hash = Sha256::new();
         hash.update(b"rumormill key hint");
@@ -95,11 +95,11 @@ pub enum BadKeys {
 pub struct NetworkKeys(Vec<NetworkKey>);
 
 impl NetworkKeys {
-    /// Reads keys, one a line. Blank lines are skipped, and `#` starts a comment.
+    /// Reads keys, one per line. Blank lines are skipped, and `#` starts a comment.
     ///
     /// # Errors
     ///
-    /// If a line is no key, or there is none or too many.
+    /// If a line is not a valid key, or there are no keys or too many.
     pub fn parse(text: &str) -> Result<Self, BadKeys> {
         let mut keys = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
@@ -135,7 +135,7 @@ impl NetworkKeys {
     }
 }
 
-/// The private half of an identity. It is never shown.
+/// The private key of an identity. `Debug` shows only the public key.
 ///
 /// It is an Ed25519 key (RFC 8032), so that the process can sign with it. Noise needs an X25519
 /// key. That is the same point in Montgomery form, so one key file and one identity are enough for
@@ -165,7 +165,7 @@ impl Secret {
     ///
     /// # Errors
     ///
-    /// If the system gives no randomness.
+    /// If the system's random number generator fails.
     pub fn fresh() -> Result<Self, rand::rngs::SysError> {
         let mut seed = [0; 32];
         SysRng.try_fill_bytes(&mut seed)?;
@@ -212,14 +212,14 @@ pub(super) fn dh_key_of(identity: &Identity) -> Option<[u8; 32]> {
 /// The identity of a seed could not be written to disk.
 pub type NotKept = io::Error;
 
-/// Writes the first identity of a seed to disk.
+/// Persists a seed's identity when it is first seen.
 type PersistFn = Box<dyn FnMut(Addr, &Identity) -> Result<(), NotKept> + Send>;
 
 /// The identities of seeds, by address.
 ///
 /// CONFIG may name the identity of a seed. Otherwise the first identity seen at the seed's address
-/// is remembered, as SSH does with the keys of hosts. Once the identity of a seed is remembered, a
-/// process with another one is refused.
+/// is remembered, as with SSH host keys (trust on first use). Once the identity of a seed is
+/// remembered, a process with another one is refused.
 pub struct KnownSeeds(Mutex<KnownIdentities>);
 
 struct KnownIdentities {
@@ -266,9 +266,9 @@ impl KnownSeeds {
         self.lock().of.iter().filter_map(known).collect()
     }
 
-    /// Whether the process that has answered at the address of a seed is that seed, judged by its
-    /// identity. The first identity is remembered. If it cannot be persisted the process is
-    /// refused, because another one could be accepted after a restart.
+    /// Checks the identity that answered at a seed's address, and pins it if none is known yet.
+    /// Returns false on a mismatch. Also returns false if a new identity cannot be persisted,
+    /// because a restart could then accept a different one.
     pub fn answered(&self, seed: Addr, identity: &Identity) -> bool {
         let mut known = self.lock();
         let KnownIdentities { of, keep } = &mut *known;
@@ -285,11 +285,11 @@ impl KnownSeeds {
     }
 }
 
-/// Permissions of a file that has a secret. A file that any other user can read is refused. A group of
-/// the process may read it, because Kubernetes gives files to such a group.
+/// Permission masks for secret files. A file that other users can access is refused. The process's
+/// own groups may have access, because Kubernetes grants access by group.
 const OTHERS: u32 = 0o007;
 const GROUP: u32 = 0o070;
-/// The permissions of the group that allow more than reading.
+/// The group's write and execute bits.
 const GROUP_CHANGES: u32 = 0o030;
 
 /// The user and the groups of a process.
@@ -307,28 +307,28 @@ impl Process {
         Self { user: geteuid().as_raw(), groups }
     }
 
-    /// Whether others can use a file that this process has made.
+    /// Whether other users can access a file that this process created.
     fn exposes_made(&self, group: u32, mode: u32) -> bool {
         mode & OTHERS != 0 || (mode & GROUP != 0 && !self.groups.contains(&group))
     }
 
-    /// Whether others can use a file that a user has written for this process.
+    /// Whether other users can access a file that the operator supplied.
     fn exposes_given(&self, owner: u32, group: u32, mode: u32) -> bool {
         let is_open = mode & (if owner == self.user { GROUP } else { GROUP_CHANGES }) != 0;
         is_open || self.exposes_made(group, mode)
     }
 }
 
-/// Whether others can use a file that a process of this user has made. A group of the process may
-/// use it. At each start of a pod with `fsGroup`, Kubernetes gives that group permissions to all
-/// files of a volume.
+/// Whether other users can access a file that this program created. Access by one of the process's
+/// groups is allowed. With `fsGroup`, Kubernetes grants that group access to all files in a volume
+/// at each pod start.
 pub fn exposes_made(file: &Metadata) -> bool {
     Process::this().exposes_made(file.gid(), file.mode())
 }
 
-/// Whether others can use a file that a user has written for this process. A group of the process
-/// may read the file of another user. Kubernetes mounts a secret in this way for a pod with
-/// `fsGroup`.
+/// Whether other users can access a file that the operator supplied. One of the process's groups
+/// may have read access, but only if another user owns the file. That is how Kubernetes mounts a
+/// secret in a pod with `fsGroup`.
 pub fn exposes_given(file: &Metadata) -> bool {
     Process::this().exposes_given(file.uid(), file.gid(), file.mode())
 }

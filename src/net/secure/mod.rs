@@ -63,8 +63,8 @@ impl Security {
         self.0.keys.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether the process that answered at this address can be the seed there. If it was `called`
-    /// as a seed, the first identity is remembered, unless CONFIG has one.
+    /// Whether `identity` belongs to the seed at this address. `called` means that the address was
+    /// dialled as a seed. Only then is the identity pinned, if none is known yet.
     pub fn is_the_seed(&self, address: Addr, identity: &Identity, called: bool) -> bool {
         if called {
             self.0.seeds.answered(address, identity)
@@ -73,9 +73,9 @@ impl Security {
         }
     }
 
-    /// Why a caller cannot be the process that it claims to be, or why that is not certain.
-    /// Identities are never learned from callers, because a member could claim to be a seed that
-    /// was never reached. A probe needs no identity.
+    /// Refuses a caller that claims to be a seed but has the wrong identity. An unknown identity is
+    /// refused only for seed-to-seed sessions, so probes pass. Identities are never learned from
+    /// callers, because a member could impersonate a seed that was never reached.
     pub fn objection_to(&self, hello: &Hello, identity: &Identity) -> Option<Refused> {
         if hello.role == Role::Peer {
             return None;
@@ -98,8 +98,8 @@ impl Signer for Security {
 
     fn has_signed(&self, who: &Identity, statement: &Statement, signature: &Signature) -> bool {
         if *who == self.identity() {
-            // This process checks its own signature by signing again. That is faster than a
-            // check, and the same statement always gets the same signature.
+            // This process checks its own signature by signing again. That is faster than
+            // verifying, and the same statement always gets the same signature.
             return self.sign(statement) == *signature;
         }
         signatures::has_signed(who, statement, signature)

@@ -1,10 +1,13 @@
 //! The handshake of an encrypted link, and its records.
 //!
 //! The dialling side sends the first message, receives the second, and sends its hello in the
-//! third. The answer is in the first record. A hint at the network key precedes the first message,
-//! so that a stranger is refused before the expensive part of the handshake. A record has a length
-//! of two bytes, and at most [`MAX_RECORD`] bytes that Noise has encrypted. Both sides number the
-//! records. So a record that is lost, repeated, changed or swapped ends the link.
+//! third. The answer is in the first record. A hint that identifies the network key precedes the
+//! first message, so that a caller without the key is refused before the expensive part of the
+//! handshake.
+//!
+//! A record is a two-byte length prefix followed by at most [`MAX_RECORD`] bytes that Noise has
+//! encrypted. Both sides number the records. So a record that is lost, replayed, altered or
+//! reordered ends the link.
 
 use std::sync::Arc;
 
@@ -19,20 +22,20 @@ use super::short_probe::ShortProbe;
 use super::signatures::has_signed;
 use crate::proto::message::Identity;
 
-/// The name of the protocol in Noise. Processors have AES and SHA-256 in hardware. With
+/// The Noise protocol name. AES and SHA-256 were chosen for their hardware support. With
 /// ChaCha20-Poly1305, a record of 200 bytes takes six times as long, and a delivery would cost 50 %
 /// more.
 const PROTOCOL: &str = "Noise_XXpsk3_25519_AESGCM_SHA256";
 /// Position of the pre-shared key in the pattern.
 const PSK_PLACE: u8 = 3;
-/// Bytes of the length in front of a record.
+/// Size in bytes of a record's length prefix.
 const HEADER: usize = 2;
 /// Longest message of Noise, in bytes (section 3).
 const MAX_NOISE_MESSAGE: usize = 65_535;
 /// Maximum bytes in one record: the longest message of Noise without its tag.
 pub const MAX_RECORD: usize = MAX_NOISE_MESSAGE - TAG;
-/// Longest message of a handshake, in bytes. It is the third one, with a hello of the length that
-/// `net::codec` allows, the caller's key and two tags.
+/// Maximum size of a handshake message in bytes. The third is the largest: it holds a hello of up
+/// to `MAX_OPENING` bytes, the caller's key and two authentication tags.
 const MAX_HANDSHAKE_MESSAGE: usize = crate::net::codec::MAX_OPENING + 128;
 
 /// Why a handshake or a record is refused.
@@ -117,8 +120,8 @@ impl Dialling {
         Ok((Self { state, question }, [&key.hint(&message)[..], &message].concat()))
     }
 
-    /// Takes the answer to the short probe out of `sealed`. Returns the identity and the answer in
-    /// one piece, and a session that has ended. None if the answer is not complete yet.
+    /// Takes the answer to the short probe out of `sealed`. Returns the plaintext (the identity,
+    /// then the answer) and a closed session. None if the answer is not complete yet.
     ///
     /// # Errors
     ///
@@ -153,7 +156,7 @@ pub struct Accepting(HandshakeState);
 pub enum Heard {
     /// The other side sends a short probe: its hello, and a session for the one answer.
     Question(Vec<u8>, Session),
-    /// The second message.
+    /// The handshake continues: its state, and the second message to send.
     Reply(Accepting, Vec<u8>),
 }
 
@@ -188,7 +191,7 @@ impl Accepting {
     ///
     /// # Errors
     ///
-    /// If the other side does not have the key of its hint.
+    /// If the other side does not have the network key that its hint named.
     pub fn finish(mut self, message: &[u8]) -> Result<(Vec<u8>, Session), NoiseError> {
         let hello = read_message(&mut self.0, message)?;
         Ok((hello, Session::of(self.0)?))
@@ -198,7 +201,7 @@ impl Accepting {
 /// An encrypted link whose handshake is over.
 #[derive(Debug)]
 pub struct Session {
-    /// The public key of the other side, if that has proven to own it.
+    /// The other side's public key, if the handshake authenticated it.
     other: Option<[u8; 32]>,
     /// Encrypts the messages of this side.
     pub sealer: Sealer,
@@ -259,7 +262,7 @@ impl Sealer {
     ///
     /// # Errors
     ///
-    /// If they are too many, or the link has reached its maximum number of records.
+    /// If `plain` is too long, or the link has reached its maximum number of records.
     pub fn seal(&mut self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), NoiseError> {
         let state = match &self.with {
             Sealing::Link(state) => state,
@@ -301,7 +304,7 @@ impl Opener {
     ///
     /// # Errors
     ///
-    /// If the record is not the next one of the other side.
+    /// If the record is malformed, altered or out of sequence.
     pub fn open(
         &mut self,
         sealed: &mut BytesMut,

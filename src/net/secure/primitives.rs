@@ -1,8 +1,9 @@
 //! The cipher, the key agreement and the signatures of encrypted links.
 //!
-//! `snow` and ed25519-dalek have all three. But graviola, which is formally verified assembler, is
-//! faster: its X25519 takes a third of the time. So graviola is used on the processors that it
-//! supports, and the other two on all others. The bytes that are sent are the same.
+//! `snow` and ed25519-dalek implement all three. But graviola, which is formally verified
+//! assembler, is faster: its X25519 takes a third of the time. So graviola is used on the
+//! processors that it supports, with those two crates as the fallback. The bytes that are sent are
+//! the same.
 
 use std::sync::Arc;
 
@@ -189,7 +190,8 @@ mod fast {
             &self.secret
         }
 
-        /// Also returns an error if the other key is one of the few whose secret is public.
+        /// Also fails if the other key is a low-order point, which would make the shared secret
+        /// predictable.
         fn dh(&self, public: &[u8], out: &mut [u8]) -> Result<(), Error> {
             let other = public.first_chunk().ok_or(Error::Dh)?;
             let shared = self.key().diffie_hellman(&PublicKey::from_array(other));

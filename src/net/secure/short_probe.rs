@@ -4,9 +4,9 @@
 //! A probe needs one answer, and most of the work of a handshake goes into keys for a longer
 //! conversation. So the caller puts its hello into the first message of the handshake, encrypted
 //! with the network key. The called process answers at once, and signs the answer. This takes one
-//! signature and one check instead of six key agreements. It matters because a seed probes every
-//! newcomer and every dead member. A process that does not support short probes ignores the hello,
-//! and the handshake continues.
+//! signature and one verification instead of six key agreements. It matters because a seed probes
+//! every newcomer and every dead member. A process that does not support short probes ignores the
+//! hello, and the handshake continues.
 //!
 //! An answer is valid for one request only, and its signature proves which process gave it. The
 //! identity of the caller is not proven. Nothing else is sent in this way: an attacker who records
@@ -24,15 +24,15 @@ use super::primitives::{TAG, resolver};
 use crate::proto::message::Identity;
 use crate::proto::signature::{SIGNATURE, Signature, Statement};
 
-/// Bytes of the random number, which is different for each request.
+/// Size in bytes of each request's random nonce.
 const NONCE: usize = 32;
-/// The last bytes of that number. A request with other last bytes is ignored.
+/// Fixed last bytes of the nonce. A request without this suffix is ignored.
 const NONCE_SUFFIX: [u8; 4] = *b"each";
 
 /// A request that this process has sent, or has to answer.
 #[derive(Clone)]
 pub(super) struct ShortProbe {
-    /// SHA-256 over the network key, the beginning of the opening, and the number of the request.
+    /// SHA-256 over the network key, the request's nonce and the handshake prologue.
     secret: [u8; 32],
 }
 
@@ -59,8 +59,8 @@ impl ShortProbe {
         Self { secret: hash.finalize().into() }
     }
 
-    /// A request with this hello, and the bytes that the first message of the handshake carries for
-    /// it. None without randomness.
+    /// Creates a request for this hello, and the payload for the first handshake message. None if
+    /// the random number generator fails.
     pub fn ask(key: &NetworkKey, prologue: &[u8], hello: &[u8]) -> Option<(Self, Vec<u8>)> {
         let mut nonce = [0; NONCE];
         let (random, mark) = nonce.split_last_chunk_mut()?;
@@ -89,9 +89,9 @@ impl ShortProbe {
         })
     }
 
-    /// Encrypts the answer, behind the signature that `sign` makes. The signature is part of the
-    /// encryption key. An attacker can send a recorded request again, and two answers must not be
-    /// encrypted with the same key.
+    /// Returns the signature from `sign`, followed by the encrypted answer. The signature is mixed
+    /// into the encryption key. Otherwise a replayed request could get two different answers
+    /// encrypted with the same key and nonce.
     pub fn answer(
         &self,
         answer: &[u8],
@@ -125,7 +125,7 @@ impl ShortProbe {
         Some(cipher)
     }
 
-    /// Each key encrypts one message, so the cipher's own counter stays at 0.
+    /// Each key encrypts one message, so the AES-GCM nonce can always be 0.
     fn seal(&self, way: Direction, apart: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         let mut sealed = vec![0; plain.len() + TAG];
         let length = self.cipher(way, apart)?.encrypt(0, &[], plain, &mut sealed);

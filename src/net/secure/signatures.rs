@@ -1,12 +1,12 @@
-//! Checks Ed25519 signatures, with a table for each key that signs often.
+//! Verifies Ed25519 signatures, using precomputed tables for frequently seen keys.
 //!
-//! A signature has a point R and a number s. Key A has made it if `R = s B - k A`. B is the base
-//! point, and k a hash over R, A and the statement (RFC 8032, section 5.1.7). The two products are
-//! most of the cost. Precomputed multiples of A and B replace most of their steps.
+//! A signature has a point R and a scalar s. It is valid for key A if `R = s B - k A`. B is the
+//! base point, and k a hash over R, A and the statement (RFC 8032, section 5.1.7). The two products
+//! are most of the cost. Precomputed multiples of A and B replace most of their steps.
 //!
-//! With or without a table, exactly the signatures pass that pass `verify_strict` of ed25519-dalek.
-//! So no signer can make two processes disagree about a message. All inputs are public, so the time
-//! of a check reveals no secret.
+//! With or without a table, this accepts exactly the same signatures as ed25519-dalek's
+//! `verify_strict`. So no signer can make two processes disagree about a message. All inputs are
+//! public, so the time of a check reveals no secret.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -22,17 +22,19 @@ use crate::proto::signature::{Signature, Statement};
 /// Maximum number of keys with a table for checking signatures, at 80 KiB each. Checks of further
 /// keys take longer.
 const MAX_TABLES: usize = 64;
-/// Number of checks after which they are counted anew, and unused tables are dropped.
+/// Number of verifications per period. After each period, usage counts are reset and rarely used
+/// tables are dropped.
 const PERIOD: u32 = 4_096;
-/// Number of checks in one period from which a key gets a table. Building it costs about three checks.
+/// Verifications per period at which a key gets a table. Building one costs about three
+/// verifications.
 const FREQUENT: u32 = 16;
 
 /// The tables depend on public keys alone, so all nodes of a process share them.
 static TABLES: LazyLock<Mutex<KeyTables>> = LazyLock::new(Mutex::default);
 static BASE: LazyLock<Multiples> = LazyLock::new(|| Multiples::of(ED25519_BASEPOINT_POINT));
 
-/// Whether this is the signature of that process under the statement. Identities whose secret is
-/// public are refused.
+/// Whether `signature` is a valid signature of `statement` by `who`. Weak (low-order) keys are
+/// rejected.
 pub(super) fn has_signed(who: &Identity, statement: &Statement, signature: &Signature) -> bool {
     let signature = ed25519_dalek::Signature::from_bytes(&signature.to_bytes());
     let table = TABLES.lock().unwrap_or_else(PoisonError::into_inner).count_check(who);
@@ -42,8 +44,7 @@ pub(super) fn has_signed(who: &Identity, statement: &Statement, signature: &Sign
     }
 }
 
-/// The public key of an identity. None if that is not a point of the curve, or one of the few whose
-/// secret is public.
+/// The public key of an identity. None if it is not on the curve, or is a weak (low-order) point.
 pub(super) fn key_of(identity: &Identity) -> Option<VerifyingKey> {
     VerifyingKey::from_bytes(&identity.0).ok().filter(|key| !key.is_weak())
 }
@@ -67,7 +68,7 @@ fn check_with(
     r.compress().as_bytes() == signature.r_bytes() && !r.is_small_order()
 }
 
-/// The number k of a signature with the point `r`.
+/// The challenge scalar k for a signature with the point `r`.
 fn challenge(r: &[u8; 32], who: &Identity, statement: &Statement) -> Scalar {
     let hash = Sha512::new().chain_update(r).chain_update(who.0).chain_update(statement.0);
     Scalar::from_bytes_mod_order_wide(&hash.finalize().into())
@@ -75,9 +76,10 @@ fn challenge(r: &[u8; 32], who: &Identity, statement: &Statement) -> Scalar {
 
 /// Multiples of a point P, for the comb method (Lim and Lee, CRYPTO 1994).
 ///
-/// A factor is read as sixteen words of sixteen bits. Word `i` counts multiples of `2^(16 i) P`. For
-/// each half of the words, the table has all 256 sums of their eight points. So one addition handles
-/// one bit of eight words. Larger tables save additions, but lose that time in cache misses.
+/// A scalar is split into sixteen 16-bit words, where word `i` multiplies the point `2^(16 i) P`.
+/// The words form two groups of eight. For each group, the table holds all 256 subset sums of its
+/// eight points. So one addition handles the same bit of eight words. Larger tables save additions,
+/// but lose that time in cache misses.
 struct Multiples([Vec<EdwardsPoint>; 2]);
 
 impl Multiples {
@@ -95,7 +97,7 @@ impl Multiples {
         }))
     }
 
-    /// The point to add for this bit of the words in one half of a factor.
+    /// Looks up the table entry selected by bit `bit` of the eight words in one half of `factor`.
     fn term(&self, factor: &Scalar, half: usize, bit: u32) -> &EdwardsPoint {
         let words = &factor.as_bytes().as_chunks().0[8 * half..][..8];
         let bits = words.iter().map(|word| usize::from(u16::from_le_bytes(*word) >> bit & 1));
@@ -103,9 +105,9 @@ impl Multiples {
     }
 }
 
-/// Multiplies two points by their factors, and adds the products.
+/// Computes `s P + k Q` from the tables for P and Q.
 fn sum_of_products([(s, p), (k, q)]: [(&Scalar, &Multiples); 2]) -> EdwardsPoint {
-    // All terms are copied before the first addition, so that the waits for memory overlap.
+    // All terms are copied before the first addition, so that the cache misses overlap.
     let mut terms: Vec<EdwardsPoint> = Vec::with_capacity(64);
     for bit in (0..u16::BITS).rev() {
         terms.extend([p.term(s, 0, bit), p.term(s, 1, bit), q.term(k, 0, bit), q.term(k, 1, bit)]);
@@ -171,7 +173,7 @@ mod tests {
         (who, ed25519_dalek::Signature::from_components(r, s.to_bytes()).to_bytes())
     }
 
-    /// The result of a check with a table, which has to be that of the library.
+    /// Verifies with a table, and asserts that ed25519-dalek agrees.
     fn passes(who: &Identity, statement: &Statement, signature: &[u8; 64]) -> bool {
         let signature = ed25519_dalek::Signature::from_bytes(signature);
         let strict = VerifyingKey::from_bytes(&who.0)
