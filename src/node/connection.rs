@@ -36,8 +36,8 @@ const READ_SIZE: usize = 32 << 10;
 /// Maximum number of messages that are given to the machine at once.
 const BATCH: usize = 256;
 /// Maximum number of batches of one connection that wait for the machine. Further messages wait in
-/// the socket of the connection. Otherwise a connection that brings many messages, or slow ones,
-/// would delay all others.
+/// the socket of the connection. Otherwise a connection with many or expensive messages would delay
+/// all others.
 const BATCHES: usize = 2;
 /// Maximum time for writing the last messages, and then for the other side to close as well.
 /// Closing while bytes are unread would reset the connection, and could lose the last messages.
@@ -60,7 +60,7 @@ pub(super) enum Flushed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SentSoFar {
     Nothing,
-    /// The answer to the opening, and nothing else.
+    /// The answer to the handshake, and nothing else.
     Answer,
     More,
 }
@@ -75,19 +75,20 @@ pub(super) struct Connection<M: Hosted> {
     /// Set while the socket is blocked. This task notifies the host when the socket accepts bytes
     /// again.
     blocked: Option<AbortOnDropHandle<()>>,
-    /// A frame found no room and is lost. The next flush reports the connection as broken.
+    /// Set when a frame was dropped because the queue was full. The next flush reports the
+    /// connection as broken.
     overfull: bool,
     inbox: mpsc::Sender<Inbound<M>>,
-    /// The read half, and the bytes that arrived behind the opening, until a reader takes them.
+    /// The read half and any bytes received after the handshake, held until the reader task starts.
     unread: Option<(ByteSource, BytesMut)>,
     /// Dropping this ends the reader, because its messages are no longer needed.
     reader: Option<oneshot::Sender<()>>,
     said: SentSoFar,
-    /// The connection's slots in the limits for its address and its identity. They are only held,
-    /// never read.
+    /// Guards that count this connection against the per-address and per-identity limits until
+    /// dropped.
     _slots: ConnectionSlots,
     dirty: bool,
-    /// The address that the other side gave for itself, for the log.
+    /// The other side's self-reported address, for the log.
     pub peer: Option<Addr>,
     /// The protocol version of the connection.
     pub version: ProtocolVersion,
@@ -142,7 +143,7 @@ impl<M: Hosted> Connection<M> {
         !std::mem::replace(&mut self.dirty, true)
     }
 
-    /// Bytes that wait for the other side to read.
+    /// Number of bytes in the send queue.
     pub fn waiting(&self) -> usize {
         self.queue.len()
     }
@@ -158,8 +159,8 @@ impl<M: Hosted> Connection<M> {
         self.said = SentSoFar::More;
         let fits = |queue: &SendQueue| queue.len() + frame.len() <= MAX_QUEUE;
         if self.is_full_for(frame) {
-            // The queue may only be full because the turn is long. Then the socket can accept some
-            // of it now.
+            // A long turn can fill the queue even if the other side reads promptly. Try writing to
+            // the socket before giving up.
             let failed = self.blocked.is_none() && self.write_out().is_err();
             self.overfull = failed || !fits(&self.queue);
         }
@@ -168,11 +169,10 @@ impl<M: Hosted> Connection<M> {
         }
     }
 
-    /// Queues the answer to the opening. `welcome` is whether it accepts the caller.
+    /// Queues the answer to the handshake. `welcome` is whether it accepts the caller.
     pub fn queue_answer(&mut self, answer: &[u8], welcome: bool) {
-        // A refused caller may be a stranger that has sent more than its opening. Those bytes have
-        // to be read before the connection closes. Otherwise it would be reset, and the caller
-        // would lose the answer.
+        // A refused caller may have sent more than its hello. Those bytes have to be read before
+        // the connection closes. Otherwise it would be reset, and the caller would lose the answer.
         self.said = if welcome { SentSoFar::Answer } else { SentSoFar::More };
         self.queue.push_bytes(answer);
     }
@@ -210,7 +210,7 @@ impl<M: Hosted> Connection<M> {
 
     /// Notifies the host when the connection accepts bytes again.
     fn wait_until_writable(&mut self) {
-        // The connection may wait for long, so the memory of sent bytes is freed.
+        // The socket may stay blocked for a long time, so free the bytes already sent.
         self.queue.compact();
         let (conn, inbox, write) = (self.conn, self.inbox.clone(), Arc::clone(&self.write));
         let waiting = async move {
@@ -232,8 +232,8 @@ impl<M: Hosted> Connection<M> {
         self.said == SentSoFar::Nothing
     }
 
-    /// Ends the connection after the queue is sent. What cannot be done at once is left to the
-    /// returned task. That task ends when it is done, or after a time limit.
+    /// Closes the connection after sending the queue. If that cannot finish immediately, returns a
+    /// future that completes it within a time limit.
     pub fn close(mut self) -> Option<impl Future<Output = ()> + Send + 'static> {
         let (mut rest, write) = (std::mem::take(&mut self.queue), self.write);
         match rest.write_to(&write) {
@@ -243,16 +243,14 @@ impl<M: Hosted> Connection<M> {
         let unread = self.unread.take().map(|(source, _)| source.read);
         let said = self.said;
         if rest.len() == 0 && said != SentSoFar::More {
-            // With a reader, the other side is notified by the end of the write half, and the
-            // reader lingers. Without one, this was a probe. Then the other side has sent nothing
-            // after its opening. So there are no unread bytes that could reset the connection
-            // before the other side has read the answer.
+            // If a reader task is running, dropping the write half sends FIN and the reader drains
+            // the socket. Otherwise this was a probe, and the other side sent nothing after the
+            // handshake. So no unread bytes can trigger a reset that would lose the answer.
             if let Some(read) = unread {
                 if said == SentSoFar::Nothing {
-                    // This side was the caller, and has its answer. A reset ends the connection at
-                    // once. After a normal end, the system of one side would keep the connection
-                    // for another minute. Seeds dial every newcomer, and would keep most of these
-                    // connections.
+                    // This side sent the probe and has its answer, so close with a reset. A normal
+                    // close would leave a socket in TIME_WAIT for a minute. Those would pile up at
+                    // the seeds, which probe every newcomer.
                     let _ = read.as_ref().set_zero_linger();
                 }
                 if let Some(write) = Arc::into_inner(write) {
@@ -285,7 +283,7 @@ async fn write_all(write: &OwnedWriteHalf, rest: &mut SendQueue) -> io::Result<(
 #[derive(Debug)]
 struct ByteSource {
     read: OwnedReadHalf,
-    /// If the link is encrypted: its decryption, and bytes that are not decrypted yet.
+    /// If the link is encrypted: its decryptor, and bytes that are not decrypted yet.
     sealed: Option<(Opener, BytesMut)>,
     /// The protocol version of its messages.
     version: ProtocolVersion,
@@ -293,8 +291,7 @@ struct ByteSource {
 
 impl ByteSource {
     /// Appends the next bytes to the buffer. Returns their number, or zero if the connection has
-    /// ended. If this is dropped while it waits, no byte is lost, because an unfinished read has
-    /// taken none.
+    /// ended. Cancel safe: a pending read has consumed no bytes.
     async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
         let Some((opener, sealed)) = &mut self.sealed else {
             make_room(buffer);
@@ -316,7 +313,8 @@ impl ByteSource {
 
 /// Makes room for the next read.
 fn make_room(buffer: &mut BytesMut) {
-    // An empty buffer starts again at its beginning, which is still in the processor's cache.
+    // On an empty buffer, `reserve` can reuse the start of the allocation, which is still in the
+    // CPU cache.
     if buffer.is_empty() || buffer.capacity() - buffer.len() < READ_SIZE / 4 {
         buffer.reserve(READ_SIZE);
     }
@@ -329,8 +327,8 @@ async fn run_reader<M: Hosted>(
     inbox: mpsc::Sender<Inbound<M>>,
     mut closed: oneshot::Receiver<()>,
 ) {
-    // Both branches may be cancelled: an unfinished read has taken no bytes, and the channel
-    // carries no values.
+    // Both branches are cancel safe: an unfinished read has taken no bytes, and the channel carries
+    // no values.
     let reason = tokio::select! {
         reason = read_messages(conn, &mut source, &mut buffer, &inbox) => reason,
         _ = &mut closed => {
@@ -359,7 +357,8 @@ async fn read_messages<M: Hosted>(
                 Ok(Some(frame)) => match codec::decode(&frame, source.version) {
                     Ok(message) => {
                         if messages.is_empty() {
-                            // The frames that follow are probably as long as the first one.
+                            // Estimate the batch size, assuming that all frames are as long as the
+                            // first.
                             let more = buffer.len().div_ceil(codec::HEADER + frame.len());
                             messages.reserve_exact(BATCH.min(1 + more));
                         }
@@ -391,7 +390,7 @@ async fn read_messages<M: Hosted>(
             Ok(0) if buffer.is_empty() => return None,
             Ok(0) => return Some("closed in the middle of a frame".to_owned()),
             Ok(_) => {}
-            // The bytes arrived, but are not a record of this link.
+            // `Other` means that a record failed to decrypt.
             Err(error) if error.kind() == io::ErrorKind::Other => return Some(error.to_string()),
             Err(_) => return None,
         }
@@ -423,7 +422,7 @@ mod tests {
         (Connection::new(1, opened, inbox, ConnectionSlots::default()), other, inbound)
     }
 
-    /// Reads until the connection ends in order; returns the number of bytes.
+    /// Reads until the connection closes cleanly; returns the number of bytes.
     async fn read_all(mut other: TcpStream) -> io::Result<usize> {
         let mut all = Vec::new();
         timeout(LINGER * 10, other.read_to_end(&mut all)).await.unwrap()?;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::proto::message::Identity;
 
-/// The owner of connections.
+/// What a connection is counted against: an IP address or an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Caller {
     Address(IpAddr),
@@ -25,7 +25,7 @@ pub(super) struct CountedConnection {
     of: Caller,
 }
 
-/// The slots of a connection: one for its address and, if it has proven an identity, one for that.
+/// A connection's slots: one for its IP address, and one for its identity if it is authenticated.
 pub(super) type ConnectionSlots = Vec<CountedConnection>;
 
 impl ConnectionCounter {

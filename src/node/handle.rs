@@ -26,7 +26,7 @@ use crate::proto::message::Addr;
 #[cfg(feature = "durable")]
 use crate::storage::StorageError;
 
-/// The reason that is reported if a node has ended by itself and the actual one is unknown.
+/// Fallback error message for when the node's task panicked or was aborted.
 const ENDED: &str = "the node has stopped by itself; the end of the log says why";
 
 /// The node has stopped.
@@ -78,7 +78,7 @@ impl<M: Hosted> Handle<M> {
         &self.log
     }
 
-    /// Calls a function with the machine, between two inputs.
+    /// Runs a read-only closure on the state machine, between two of its inputs.
     ///
     /// # Errors
     ///
@@ -95,7 +95,7 @@ impl<M: Hosted> Handle<M> {
         self.call(look).await
     }
 
-    /// Gives the host an input that has an answer, and waits for that.
+    /// Sends the host an input that carries a reply channel, and waits for the reply.
     async fn call<T>(
         &self,
         input: impl FnOnce(oneshot::Sender<T>) -> Inbound<M>,
@@ -105,8 +105,7 @@ impl<M: Hosted> Handle<M> {
         answered.await.map_err(|_| Stopped)
     }
 
-    /// Number of bytes that wait for each open connection, because the other side has not read them
-    /// yet.
+    /// Number of bytes in each open connection's send queue.
     ///
     /// # Errors
     ///
@@ -116,8 +115,8 @@ impl<M: Hosted> Handle<M> {
         self.call(Inbound::Waiting).await
     }
 
-    /// Passes a CONFIG that was read again to the node. A seed proposes the list in it if the file
-    /// is newer than the list in force, and differs from that by one seed.
+    /// Passes a reloaded CONFIG to the node. A seed proposes the file's list if it is newer than
+    /// the current seed list and differs by one seed.
     ///
     /// # Errors
     ///
@@ -127,8 +126,8 @@ impl<M: Hosted> Handle<M> {
         self.inbox.send(Inbound::Ask(configure)).await.map_err(|_| Stopped)
     }
 
-    /// Sends a request, and waits for the answer. `ask` enters the caller among those that wait, and
-    /// returns the command for the machine, if there is one.
+    /// Sends a request, and waits for the answer. `ask` registers the reply channel in `Waiters`,
+    /// and returns the command for the machine, if there is one.
     pub(super) async fn ask<T: Send + 'static>(
         &self,
         ask: impl FnOnce(&mut M::Waiters, oneshot::Sender<T>) -> Option<M::Command> + Send + 'static,
@@ -163,7 +162,7 @@ impl<M: Hosted> fmt::Debug for Node<M> {
     }
 }
 
-/// The two reports of a disk's writer to its host: a batch is durable, or the disk has failed.
+/// The disk writer's two callbacks: one for a durable batch, and one for a disk failure.
 #[cfg(feature = "durable")]
 pub(super) type DiskReports = (Box<dyn FnMut(u64) + Send>, Box<dyn FnOnce(String) + Send>);
 
@@ -185,7 +184,7 @@ impl<M: Hosted> Node<M> {
     ///
     /// # Errors
     ///
-    /// If the writer of the disk cannot be started.
+    /// If the disk writer cannot be started.
     #[cfg(feature = "durable")]
     pub(super) fn run_durable<K, E>(
         machine: M,
@@ -221,12 +220,12 @@ impl<M: Hosted> Node<M> {
         self.handle.clone()
     }
 
-    /// Aborts the node's task.
+    /// Returns a handle that can abort the node's task.
     pub(super) fn abort_handle(&self) -> AbortHandle {
         self.task.abort_handle()
     }
 
-    /// Waits until the node has stopped by itself.
+    /// Sends the stop command, and waits for the node's task to finish.
     pub(super) async fn end(self) {
         let stop = Box::new(|_: &mut M::Waiters| Some(M::stop()));
         let _ = self.handle.inbox.send(Inbound::Ask(stop)).await;

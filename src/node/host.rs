@@ -1,11 +1,11 @@
-//! Runs one machine on tokio: passes inputs to it, and performs its effects. It decides nothing.
+//! Runs one machine on tokio: passes inputs to it, and performs its effects. It contains no
+//! protocol logic.
 //!
 //! One task owns the machine and the queues of all its connections. It takes all waiting inputs,
 //! and lets the machine handle them. Only then does it write the queue of each connection. Under
 //! load, writes are most of the cost of a delivery, so one write has to carry many messages.
 //!
-//! An event may become visible to other processes by a message or an answer. Its log line is always
-//! written before that.
+//! An event is always logged before any message or reply can reveal it to another process.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
@@ -34,17 +34,17 @@ use crate::proto::machine::{Batch, Conn, Effect, EffectOf, Input, OpenError};
 use crate::proto::message::{Addr, Answer, Hello, Message, Purpose, Welcome};
 use crate::proto::time::Time;
 
-/// Maximum number of batches of input that wait. When the inbox is full, the readers wait, and then
-/// the senders at the other end.
+/// Capacity of the inbox, in batches. When it is full, the reader tasks block, and TCP backpressure
+/// slows the remote senders.
 const INBOX: usize = 1_024;
 /// Maximum number of batches that one turn handles before the queues are flushed.
 const MAX_TURN_BATCHES: usize = 64;
-/// Maximum time by which an alarm may be too early without being set again. After a request was
-/// answered, its alarm is often left behind. One unneeded wake-up costs less than setting the alarm
-/// for each message.
+/// How early the timer may fire before it is worth rescheduling. An answered request often leaves
+/// the timer set for a timeout that no longer applies. One spurious wake-up is cheaper than
+/// rescheduling for each message.
 const ALARM_SLACK: Duration = Duration::from_millis(250);
-/// Minimum change of the wall clock that is reported to the machine, in microseconds. A time
-/// service changes the clock by less between two turns.
+/// Minimum change of the wall clock that is reported to the machine, in microseconds. Gradual NTP
+/// adjustments between two turns are smaller.
 const CLOCK_STEP: u64 = 10_000;
 /// Maximum time for sending the last messages to all connections once the machine has stopped.
 const FAREWELL_TIME: Duration = Duration::from_millis(300);
@@ -73,10 +73,10 @@ impl<C: fmt::Debug + Send + 'static> DiskWriter<C> for crate::storage::Writer<C>
 /// A running machine.
 pub(super) struct Host<M: Hosted> {
     machine: M,
-    /// Callers in this process that wait for an answer, and those that follow events.
+    /// In-process callers waiting for replies, and event subscribers.
     waiters: M::Waiters,
     clock: Clock,
-    /// By how much the wall clock was ahead at the last report to the machine.
+    /// The wall-clock offset last reported to the machine, in microseconds.
     ahead: i64,
     log: HostLog,
     inbox: mpsc::Receiver<Inbound<M>>,
@@ -85,7 +85,8 @@ pub(super) struct Host<M: Hosted> {
     effects: Vec<EffectOf<M>>,
     /// Inputs that result from effects. The machine handles them next.
     follow_up: VecDeque<Input<M::Command>>,
-    /// Writes changes to disk before they are reported as durable. Without it they are dropped.
+    /// Writes changes to disk before they are reported as durable. If `None`, changes are reported
+    /// as durable at once and not stored.
     pub writer: Option<Box<dyn DiskWriter<M::Change>>>,
     /// Changes that wait for the end of the turn. They are written in one commit, because each commit
     /// is expensive. They reach the disk in the order in which the machine requested them.
@@ -93,7 +94,7 @@ pub(super) struct Host<M: Hosted> {
     /// The last batch that was given to the writer, and the last one that is known to be on disk.
     submitted: u64,
     durable: u64,
-    /// Set once the machine has stopped, or something has failed that the host needs, for this reason.
+    /// `Ok` once the machine has stopped, or `Err` with the reason after a fatal failure.
     ended: Option<Result<(), String>>,
 }
 
@@ -133,7 +134,7 @@ impl<M: Hosted> Host<M> {
     ///
     /// # Errors
     ///
-    /// The reason, if something has failed that the machine needs.
+    /// The reason for a fatal failure, such as a disk error.
     pub async fn run(mut self) -> Result<(), String> {
         let mut now = self.clock.now();
         self.handle(now, Input::Start);
@@ -148,13 +149,12 @@ impl<M: Hosted> Host<M> {
             if let Some(at) = wake
                 && (at < alarm || alarm <= now || at > alarm + ALARM_SLACK)
             {
-                // An alarm that is slightly too early is left as it is. Setting it again for each
-                // message would cost more than the message. When it fires too early, it is set
-                // again.
+                // Reschedule only if the timer has fired, or would fire too late or much too early.
+                // Doing so for each message would cost more than handling the message.
                 alarm = at;
                 sleep.as_mut().reset(self.clock.instant(at).into());
             }
-            // Both branches may be cancelled: the messages stay in the inbox, and the alarm stays
+            // Both branches are cancel safe: the messages stay in the inbox, and the timer stays
             // set.
             tokio::select! {
                 biased;
@@ -178,7 +178,8 @@ impl<M: Hosted> Host<M> {
     /// the first reader that wakes it. Without this pause, each write would carry only that reader's
     /// messages.
     async fn gather(&mut self, batch: &mut Vec<Inbound<M>>) {
-        // `yield_now` would also wait for tasks that wake up later, and poll the sockets.
+        // Yield by hand, because `yield_now` would also poll the sockets and wait for tasks that
+        // wake later.
         let mut has_yielded = false;
         poll_fn(|task| {
             if std::mem::replace(&mut has_yielded, true) {
@@ -192,7 +193,7 @@ impl<M: Hosted> Host<M> {
         batch.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()).take(room));
     }
 
-    /// Notifies the machine if the wall clock was set.
+    /// Notifies the machine if the wall clock has jumped.
     fn follow_clock(&mut self, now: Time) {
         let ahead = self.clock.ahead();
         if ahead.abs_diff(self.ahead) >= CLOCK_STEP {
@@ -205,9 +206,8 @@ impl<M: Hosted> Host<M> {
     async fn end(mut self) -> Result<(), String> {
         self.listener.abort();
         self.conns.close_all(&mut self.log);
-        // The writer of the disk may wait for room in the inbox, to report what is durable. Closing
-        // the inbox ends that wait. Otherwise the writer and this function would wait for each
-        // other for ever.
+        // The disk writer may be blocked on a full inbox, trying to report a durable batch. Close
+        // the inbox first, or waiting for the writer would deadlock.
         self.inbox.close();
         let writer = self.writer.take();
         let finish = move || writer.is_some_and(|writer| writer.finish());
@@ -222,8 +222,8 @@ impl<M: Hosted> Host<M> {
         self.ended.take().unwrap_or(Ok(()))
     }
 
-    /// Handles a batch. Its log lines are written before this returns. So they are written before
-    /// the queues of the connections, and before any other effect becomes visible.
+    /// Handles a batch of inputs, then flushes the log. So log lines are written before the send
+    /// queues are flushed or any other effect becomes visible.
     fn turn(&mut self, now: Time, batch: &mut Vec<Inbound<M>>) {
         for inbound in batch.drain(..) {
             self.on_inbound(now, inbound);
@@ -359,8 +359,8 @@ impl<M: Hosted> Host<M> {
         }
     }
 
-    /// Gives the waiting changes to the writer. If the first one of a turn were written alone, there
-    /// would be twice as many commits.
+    /// Submits all pending changes to the writer as one group. Submitting a turn's first change
+    /// immediately would double the number of commits.
     fn write_changes(&mut self) {
         if let (Some(writer), Some((last, _))) = (&self.writer, self.unwritten.last()) {
             self.submitted = *last;
@@ -385,8 +385,8 @@ impl<M: Hosted> Host<M> {
                     self.on_connection_lost(now, conn, reason);
                 }
             }
-            // Lines about this connection are written before bytes on the next one can show the
-            // same event.
+            // Log these events now, before flushing the next connection can reveal them to another
+            // process.
             self.log.flush();
         }
         self.write_changes();
@@ -409,13 +409,14 @@ impl<M: Hosted> Host<M> {
     }
 }
 
-/// Whether inputs arrive faster than the host handles them. A single one is handled without a pause.
+/// Whether the batch has more than one input, a sign that the host is under load. A lone input is
+/// handled without yielding first.
 fn has_several_inputs<M: Hosted>(batch: &[Inbound<M>]) -> bool {
     batch.len() > 1 || matches!(batch, [Inbound::Messages { messages, .. }] if messages.len() > 1)
 }
 
 impl<M: Hosted> Drop for Host<M> {
-    /// Stops listening. Dropping a running host has to end all of it, including its socket.
+    /// Aborts the listener task, so that dropping a running host also releases its port.
     fn drop(&mut self) {
         self.listener.abort();
     }
@@ -424,8 +425,8 @@ impl<M: Hosted> Drop for Host<M> {
 /// The connections of a host, by number: those that are open, those that are being opened, and
 /// incoming ones that the machine has not answered yet.
 ///
-/// The log is written before a connection is closed, or written to before the end of a turn. An
-/// operator at the other side may then look for the reason in the log.
+/// The log is flushed before closing a connection or writing to one in mid-turn. An operator who
+/// sees the effect at the other end then finds the reason already logged.
 struct Conns<M: Hosted> {
     inbox: mpsc::Sender<Inbound<M>>,
     /// Set if links are encrypted.
@@ -440,12 +441,12 @@ struct Conns<M: Hosted> {
     /// Open connections to be flushed at the end of the turn.
     dirty: Vec<Conn>,
     encoder: Encoder,
-    /// Connections that are closed and still send their last messages.
+    /// Tasks that send the remaining messages of closed connections.
     farewells: JoinSet<()>,
 }
 
 impl<M: Hosted> Conns<M> {
-    /// Begins without connections. Their readers put messages into the inbox.
+    /// Creates an empty connection table. Reader tasks will deliver their messages to `inbox`.
     pub fn new(inbox: mpsc::Sender<Inbound<M>>, security: Option<Security>, most: usize) -> Self {
         Self {
             inbox,
@@ -477,7 +478,7 @@ impl<M: Hosted> Conns<M> {
         self.open.get(&conn).and_then(|connection| connection.peer)
     }
 
-    /// Bytes that wait for each open connection.
+    /// Number of bytes in each open connection's send queue.
     pub fn waiting(&self) -> BTreeMap<Conn, usize> {
         self.open.iter().map(|(conn, connection)| (*conn, connection.waiting())).collect()
     }
@@ -500,8 +501,8 @@ impl<M: Hosted> Conns<M> {
         Some(conn)
     }
 
-    /// Ends an attempt to open a connection. Returns the input for the machine. None if the machine
-    /// has given up the attempt.
+    /// Handles the result of a dial. Returns the input for the machine. None if the machine has
+    /// given up the attempt.
     pub fn dialled(
         &mut self,
         conn: Conn,
@@ -558,8 +559,8 @@ impl<M: Hosted> Conns<M> {
         }
     }
 
-    /// Queues one message for several connections. It is encoded once for each protocol version
-    /// among them, which is nearly always one.
+    /// Queues one message for several connections. It is encoded once for each protocol version in
+    /// use, so nearly always just once.
     ///
     /// # Errors
     ///
@@ -578,7 +579,7 @@ impl<M: Hosted> Conns<M> {
                 continue;
             }
             let frame = match self.encoder.encode(message, version) {
-                // Processes of that version do not take part in what the message is about.
+                // This protocol version does not support the message, so skip its connections.
                 Err(EncodeError::Version(_)) => continue,
                 frame => frame?,
             };
@@ -641,15 +642,15 @@ impl<M: Hosted> Conns<M> {
     /// Drops a connection that has ended. Returns false if it was not open.
     pub fn remove_ended(&mut self, log: &mut HostLog, conn: Conn) -> bool {
         let Some(connection) = self.open.remove(&conn) else { return false };
-        // An operator at the other side may notice the end, and look for the reason in the log.
+        // Flush first, so that the reason is logged by the time the other side sees the close.
         log.flush();
         drop(connection);
         true
     }
 
     fn close_after_queue(&mut self, log: &mut HostLog, connection: Connection<M>) {
-        // An operator at the other side may notice the end, and look for the reason in the log. A
-        // silent connection was a probe, whose end is normal.
+        // Flush first, so that the reason is logged by the time the other side sees the close. A
+        // connection that sent nothing was a probe, whose close needs no explanation.
         if !connection.is_silent() {
             log.flush();
         }
@@ -658,7 +659,7 @@ impl<M: Hosted> Conns<M> {
         }
     }
 
-    /// Forgets the closed connections whose last messages are sent.
+    /// Reaps the finished tasks of closed connections.
     pub fn forget_farewells(&mut self) {
         while self.farewells.try_join_next().is_some() {}
     }

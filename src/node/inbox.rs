@@ -29,19 +29,19 @@ pub enum Inbound<M: Hosted> {
     Ask(AskFn<M>),
     /// A function that reads the machine between two inputs.
     Look(LookFn<M>),
-    /// A request for the number of bytes that wait for each connection.
-    #[cfg_attr(not(feature = "http"), allow(dead_code))] // nobody else asks
+    /// A request for the size in bytes of each connection's send queue.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))] // only the HTTP API sends this
     Waiting(oneshot::Sender<BTreeMap<Conn, usize>>),
     /// All batches up to this one are on disk.
-    #[cfg_attr(not(feature = "durable"), allow(dead_code))] // nothing else says so
+    #[cfg_attr(not(feature = "durable"), allow(dead_code))] // only the disk writer sends this
     Durable(u64),
     /// The disk failed.
     #[cfg_attr(not(feature = "durable"), allow(dead_code))]
     DiskFailed(String),
 }
 
-/// A function that enters its caller among those that wait, and returns the command for the machine.
-/// None if only the callers have to change.
+/// A closure that registers its caller in `Waiters` and returns the command for the machine. It
+/// returns None if it only updates `Waiters`, as when subscribing.
 pub type AskFn<M> =
     Box<dyn FnOnce(&mut <M as Hosted>::Waiters) -> Option<<M as Machine>::Command> + Send>;
 
@@ -55,7 +55,7 @@ pub trait Hosted: Machine<Command: Send, Reply: Send, Change: Send> + Send + 'st
     /// The role of the process.
     const ROLE: Role;
 
-    /// The callers that wait for an answer, and those that follow events.
+    /// In-process callers waiting for replies, and event subscribers.
     type Waiters: Default + Send + 'static;
 
     /// The command that ends the machine.
@@ -65,6 +65,6 @@ pub trait Hosted: Machine<Command: Send, Reply: Send, Change: Send> + Send + 'st
     fn configure(read: ConfiguredSeeds) -> Self::Command;
 
     /// Passes a reply to the caller that waits for it. Log lines about the same event are written
-    /// before.
+    /// first.
     fn on_reply(waiting: &mut Self::Waiters, log: &mut HostLog, reply: Self::Reply);
 }

@@ -1,8 +1,8 @@
 //! Accepts connections, and reads the hello of each.
 //!
 //! The number of connections without a hello is limited. When the limit is reached, the connection
-//! that has been silent for longest is closed. Otherwise silent strangers could block all others.
-//! Then a probe would fail, and a living peer would be voted dead.
+//! that has been silent for longest is closed. Otherwise idle connections could lock out all other
+//! callers. Then a probe would fail, and a living peer would be voted dead.
 //!
 //! One port may serve links and another protocol, such as HTTP. A link begins with the length of
 //! its hello, whose first byte is 0. No text protocol begins with that byte.
@@ -31,31 +31,31 @@ use crate::proto::log_dedup::LogDedup;
 use crate::proto::message::{Addr, Hello, Purpose, Refused};
 
 /// Maximum number of connections whose hello has not arrived. It is low, because such a connection
-/// costs a stranger nothing. An honest caller sends its hello within a round trip.
+/// costs an attacker nothing. An honest caller sends its hello within a round trip.
 const MAX_HALF_OPEN: usize = 512;
-/// Maximum number of open connections from one address, without probes. A test may run a thousand
+/// Maximum number of open connections from one address, excluding probes. A test may run a thousand
 /// peers on one machine, and they have to fit.
 const MAX_CONNECTIONS_PER_ADDRESS: usize = 4_096;
-/// Maximum number of open connections of one identity, without probes. A process has one link or
-/// one session with this one. While it examines many deaths, it also opens some short sessions.
+/// Maximum number of open connections per identity, excluding probes. A remote process normally
+/// needs one link or session. It opens some short extra sessions while checking many suspected
+/// deaths.
 const MAX_CONNECTIONS_PER_IDENTITY: usize = 64;
-/// Maximum number of open connections in all. Further ones are closed, except probes. It equals the
-/// maximum number of members of one source, because each member has one connection to each seed.
+/// Maximum number of open connections in total. Further ones are closed, except probes. It equals
+/// `MAX_MEMBERS_PER_SOURCE`, because each member has one connection to each seed.
 const MAX_CONNECTIONS: usize = 16_384;
-/// Interval at which a lack of descriptors is logged. It usually lasts for a while, and more lines
-/// would add nothing.
+/// Minimum interval between log lines about running out of file descriptors. The shortage usually
+/// persists, so more lines would add nothing.
 const ACCEPT_ERROR_INTERVAL: Duration = Duration::from_secs(60);
 /// Pause before the next attempt to accept when the system has no more file descriptors.
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Maximum number of lines a second about connections that have failed. Further lines are only
-/// counted.
+/// Maximum log lines per second about failed connections. Further lines are only counted.
 const LINES_A_SECOND: u32 = 500;
 
-/// Time in which seeds that start together reach each other.
+/// Grace period after startup in which seeds are still learning each other's identities.
 const STARTUP_TIME: Duration = Duration::from_secs(5);
 
-/// Maximum number of connections that wait for the other protocol on this port: as many as HTTP
-/// serves at the same time.
+/// Maximum number of non-link connections queued on a shared port. It matches the HTTP server's
+/// connection limit.
 const MAX_OTHERS: usize = 1_024;
 
 /// The maximum numbers of connections that a node accepts. A probe is always accepted. It only
@@ -162,26 +162,26 @@ impl RefusalLog {
         Self { log, budget, told, started: Instant::now() }
     }
 
-    /// Whether this text about a process is new, and not a repetition.
+    /// Whether to log this text about `from`. False if it was logged recently.
     fn is_news(&self, what: &'static str, from: Addr, words: &str) -> bool {
         let (clock, told) = &mut *lock(&self.told);
         told.should_log(clock.now(), what, from, words)
     }
 
-    /// Logs why a connection from this address was closed during its opening. A refusal is logged
-    /// once a minute for each caller. If the caller has not sent its address, the limit applies to
-    /// its host, because its port differs each time.
+    /// Logs why a connection from this address was closed during its handshake. A refusal is logged
+    /// once a minute for each caller. A caller that has not sent its listen address is tracked by
+    /// IP, because its source port changes.
     fn log_refusal(&self, from: Addr, error: &AcceptError) {
         let host = Addr::from(SocketAddr::new(from.ip(), 0));
         let (severity, what, from, reason) = match error {
             AcceptError::Refused(refused, who) => {
                 let (what, reason) = ("link refused", refused.words());
                 let severity = match refused {
-                    // The reason is part of the key. Otherwise several callers on one host that are
-                    // refused for different reasons would get a new line each time.
+                    // Deduplicate by reason as well as by caller. Otherwise callers on one host
+                    // with alternating reasons would be logged every time.
                     _ if !self.is_news(reason, who.unwrap_or(host), "") => Severity::Debug,
-                    // Seeds that start together refuse each other for this reason. By the next
-                    // attempt, this process has reached the caller.
+                    // Expected at startup: a seed learns another seed's identity only by dialling
+                    // it. This seed will have done so by the time the caller retries.
                     Refused::UnknownIdentity if self.started.elapsed() < STARTUP_TIME => {
                         Severity::Debug
                     }
@@ -252,8 +252,7 @@ pub(super) async fn run<M: Hosted>(
                 if let Some(reason) = failures.count(Instant::now(), &error) {
                     door.notes.note(Severity::Warn, "accept failed", None, reason);
                 }
-                // No event shows when a descriptor becomes free, so the loop tries again after a
-                // pause.
+                // Nothing signals that a file descriptor is free again, so retry after a pause.
                 tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
                 continue;
             }
@@ -262,8 +261,8 @@ pub(super) async fn run<M: Hosted>(
             return;
         }
         door.make_room();
-        // The lock is held until the task is listed. Otherwise the task could end before that, and its
-        // entry would stay.
+        // Hold the lock until the task is in `half_open`. Otherwise the task could finish before
+        // the insert and leave a stale entry.
         let mut half_open = lock(&door.half_open);
         let opening = Arc::clone(&door).open(number, stream, from.into());
         half_open.insert(number, tokio::spawn(opening).abort_handle());
@@ -284,7 +283,7 @@ struct Acceptor<M: Hosted> {
 }
 
 impl<M: Hosted> Acceptor<M> {
-    /// Makes room for one more connection without a hello. The oldest one is closed for it.
+    /// Closes the oldest half-open connection if `MAX_HALF_OPEN` is reached.
     fn make_room(&self) {
         let mut half_open = lock(&self.half_open);
         let oldest = if half_open.len() >= MAX_HALF_OPEN { half_open.pop_first() } else { None };
@@ -295,7 +294,8 @@ impl<M: Hosted> Acceptor<M> {
         }
     }
 
-    /// Reads the beginning of a connection, and passes it on.
+    /// Runs the handshake on a new connection, or hands it to the other protocol if it is not a
+    /// link.
     async fn open(self: Arc<Self>, number: u64, stream: TcpStream, from: Addr) {
         if self.other.is_some() && !handshake::is_link(&stream).await {
             lock(&self.half_open).remove(&number);
@@ -306,7 +306,8 @@ impl<M: Hosted> Acceptor<M> {
         self.admit(from, said).await;
     }
 
-    /// The slots of a connection from this address, or the limit that it exceeds.
+    /// Counts a connection against the per-address and per-identity limits. Fails with the limit
+    /// that it exceeds.
     fn acquire_slots(&self, from: Addr, hello: &Hello) -> Result<ConnectionSlots, Limit> {
         if hello.purpose == Purpose::Probe {
             return Ok(ConnectionSlots::default());
@@ -336,7 +337,7 @@ impl<M: Hosted> Acceptor<M> {
 
     /// Passes a connection that is not a link to the server of the other protocol.
     fn pass_on(&self, from: Addr, stream: TcpStream) {
-        // The receiver may have more connections waiting than it can serve, or has ended.
+        // Sending fails if that server's queue is full or the server has stopped.
         if self.other.as_ref().is_none_or(|other| other.try_send(stream).is_err()) {
             self.notes.log.over_limit(Limit::Unserved, Some(from));
         }

@@ -34,7 +34,7 @@ impl Default for Dropped {
 }
 
 impl Dropped {
-    /// The line for an event: [`Event::counted`].
+    /// Counts the event and returns it, unless it is throttled. See [`Event::counted`].
     fn count(&self, event: &Event) -> Option<Event> {
         let (clock, drops) = &*self.0;
         let now = clock.now();
@@ -98,7 +98,8 @@ impl NodeLog {
         self.write(&[event]);
     }
 
-    /// Counts something that was dropped because of a limit. Writes a line if it is time for one.
+    /// Counts something that was dropped because of a limit. Logs at most one line per limit per
+    /// hour.
     pub fn over_limit(&self, limit: Limit, from: Option<Addr>) {
         self.write_one(Event::OverLimit { limit, from, times: 1 });
     }
@@ -115,8 +116,8 @@ impl NodeLog {
     }
 }
 
-/// The log of a node, which gathers the lines of a turn. Writing each line by itself took a tenth
-/// of the seeds' time for a registration.
+/// Buffers a node's log lines during a turn. Writing each line separately took a tenth of the
+/// seeds' time per registration.
 #[derive(Debug)]
 pub struct HostLog {
     to: NodeLog,
@@ -124,7 +125,7 @@ pub struct HostLog {
 }
 
 impl HostLog {
-    /// Gathers lines for that log.
+    /// Creates an empty buffer that flushes to `to`.
     pub(super) fn new(to: NodeLog) -> Self {
         Self { to, waiting: Vec::new() }
     }
@@ -134,7 +135,8 @@ impl HostLog {
         self.waiting.push(event);
     }
 
-    /// Writes the waiting lines, because other processes are about to see some of these events.
+    /// Writes the buffered lines. Call this before their events can become visible to other
+    /// processes.
     pub(super) fn flush(&mut self) {
         if !self.waiting.is_empty() {
             self.to.write(&self.waiting);

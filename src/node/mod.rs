@@ -1,4 +1,4 @@
-//! The tokio hosts that run a machine over TCP. They decide nothing.
+//! The tokio hosts that run a machine over TCP. They contain no protocol logic.
 //!
 //! `host` runs either machine, `connection` is one of its connections, and `listener` accepts new
 //! ones. Programs use a [`Peer`] or a [`Seed`].
@@ -53,8 +53,8 @@ const BACKLOG: u32 = 1_024;
 /// If the address cannot be used, for example because the port is taken.
 pub async fn bind(listen: SocketAddr) -> io::Result<TcpListener> {
     let socket = if listen.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // A restarted node has to get its port while connections of its previous run are still closing.
-    // On Linux this does not allow two processes on one port.
+    // A restarted node must be able to bind its port while connections of its previous run are
+    // still closing. On Linux this does not allow two processes on one port.
     socket.set_reuseaddr(true)?;
     socket.bind(listen)?;
     socket.listen(BACKLOG)
@@ -62,7 +62,7 @@ pub async fn bind(listen: SocketAddr) -> io::Result<TcpListener> {
 
 /// The seed for the random numbers of a machine.
 pub(crate) fn random_seed() -> u64 {
-    // Without the system's randomness any number will do. Only jitter and choices depend on it, and
-    // no secret does.
+    // If the system's generator fails, any number will do. It drives only jitter and random
+    // choices, never secrets.
     SysRng.try_next_u64().unwrap_or_else(|_| u64::from(std::process::id()))
 }

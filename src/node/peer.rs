@@ -1,8 +1,8 @@
 //! A running peer in a program: start it, publish, receive messages, query it, and leave.
 //!
 //! [`Peer`] is the running node, and a [`PeerHandle`] queries it from any task. Both only pass
-//! requests to the machine. If a program does not take its messages, the peer is not slowed down.
-//! The program then gets the number of messages that it has missed.
+//! requests to the machine. A slow subscriber never blocks the peer. It misses messages instead,
+//! and receives a count of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,10 +31,10 @@ use crate::proto::tags::TagMap;
 #[cfg(feature = "durable")]
 use crate::storage::{NeighboursFile, OpenReplica};
 
-/// Maximum number of messages that wait for a program. Further ones are only counted.
+/// Maximum number of messages queued for a subscriber. Further messages are dropped and counted.
 const MAX_UNTAKEN: usize = 65_536;
 
-/// First and longest pause between two checks whether a peer is ready.
+/// Initial and maximum interval for polling a peer's readiness.
 const READY_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
 
 /// Maximum time that leaving takes (docs/CONTRACT.md).
@@ -59,7 +59,7 @@ pub struct PeerStatus {
     pub neighbours: Vec<Addr>,
     /// Number of gossip messages that it holds.
     pub messages: usize,
-    /// Its counters of gossip.
+    /// Its gossip counters.
     pub counters: Counters,
 }
 
@@ -116,7 +116,7 @@ impl TagChanges {
     }
 }
 
-/// Publishes at a peer from any task. Cheap to clone.
+/// Publishes messages through a peer from any task. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Publisher(PeerHandle);
 
@@ -150,14 +150,14 @@ impl Publisher {
         Ok(self.publish(payload).await?)
     }
 
-    /// Publishes without waiting for the message's identity.
+    /// Publishes without waiting for the message's id.
     ///
     /// # Errors
     ///
-    /// If the payload is too long, the peer has stopped, or too many requests wait for it already.
-    /// Then nothing was published, and the caller may try again. Above the rate that
-    /// [`PublishError::Busy`] describes, a message is dropped and counted
-    /// (`rumormill_dropped_total`), without an error here.
+    /// If the payload is too long, the peer has stopped, or its inbox is full. Then nothing was
+    /// published, and the caller may try again. Above the rate that [`PublishError::Busy`]
+    /// describes, a message is dropped and counted (`rumormill_dropped_total`), without an error
+    /// here.
     pub fn post(&self, payload: impl Into<Bytes>) -> Result<(), PublishError> {
         let payload = payload.into();
         if payload.len() > MAX_PAYLOAD {
@@ -174,7 +174,7 @@ impl Publisher {
 }
 
 impl PeerHandle {
-    /// A handle that publishes at this peer.
+    /// A handle that publishes through this peer.
     pub fn publisher(&self) -> Publisher {
         Publisher(self.clone())
     }
@@ -184,7 +184,7 @@ impl PeerHandle {
         Store::new(self.clone())
     }
 
-    /// Returns membership events from now on.
+    /// Subscribes to future membership events.
     ///
     /// # Errors
     ///
@@ -199,7 +199,7 @@ impl PeerHandle {
         Ok(MemberEvents(receiver))
     }
 
-    /// Returns the changes of tags from now on.
+    /// Subscribes to future changes of members' tags.
     ///
     /// # Errors
     ///
@@ -237,7 +237,8 @@ impl PeerHandle {
     /// If the peer has stopped.
     pub async fn operate(&self, order: OperatorCommand) -> Result<OperatorReply, Stopped> {
         self.ask(|waiting, answer| {
-            // A request to another program may never get a reply, and its caller gives up.
+            // Remove callers that have given up, because a request to another program may never get
+            // a reply.
             waiting.operated.retain(|_, answer| !answer.is_closed());
             let token = waiting.next_token();
             waiting.operated.insert(token, answer);
@@ -253,7 +254,7 @@ impl PeerHandle {
     /// If the tags are too long.
     pub async fn set_tags(&self, tags: TagMap) -> Result<(), InvalidConfig> {
         check_tags(&tags)?;
-        // A peer that has stopped has no tags.
+        // Ignore `Stopped`: the tags of a stopped peer no longer matter.
         let _ = self.tell(|_| Some(PeerCommand::Tag(tags))).await;
         Ok(())
     }
@@ -306,8 +307,8 @@ async fn keep_neighbours(peer: PeerHandle, file: NeighboursFile) -> Result<(), S
 }
 
 impl Peer {
-    /// Starts a peer on the current tokio runtime. `config.me` is its address for other processes.
-    /// That is the address of the port, unless the port listens on all addresses.
+    /// Starts a peer on the current tokio runtime. `config.me` is the address that other processes
+    /// dial. It equals the listen address, unless that is a wildcard such as `0.0.0.0`.
     ///
     /// # Errors
     ///
@@ -323,12 +324,12 @@ impl Peer {
         Ok(Self::run(machine, port, me, network))
     }
 
-    /// Starts a peer that keeps its replica of the store on disk, and continues with the content of
-    /// the disk.
+    /// Starts a peer that keeps its replica of the store on disk, and resumes from the stored
+    /// state.
     ///
     /// # Errors
     ///
-    /// If a peer cannot run with these settings, or the writer of the disk cannot be started.
+    /// If a peer cannot run with these settings, or the disk writer cannot be started.
     ///
     /// # Panics
     ///
@@ -355,7 +356,7 @@ impl Peer {
         Ok(peer)
     }
 
-    /// Publishes a payload to all peers, and returns the message's identity.
+    /// Publishes a payload to all peers, and returns the message's id.
     ///
     /// # Errors
     ///
@@ -364,8 +365,8 @@ impl Peer {
         self.publisher().publish(payload).await
     }
 
-    /// Publishes a payload under a topic. All peers relay it, and programs get it that ask for the
-    /// topic ([`Peer::messages_of`]).
+    /// Publishes a payload under a topic. All peers relay it, but only subscribers to the topic
+    /// receive it ([`Peer::messages_of`]).
     ///
     /// # Errors
     ///
@@ -378,7 +379,7 @@ impl Peer {
         self.publisher().publish_to(topic, payload).await
     }
 
-    /// A handle that publishes at this peer.
+    /// A handle that publishes through this peer.
     pub fn publisher(&self) -> Publisher {
         self.handle().publisher()
     }
@@ -388,7 +389,7 @@ impl Peer {
         self.handle().store()
     }
 
-    /// Returns messages without a topic, from now on.
+    /// Subscribes to future messages that have no topic.
     ///
     /// # Errors
     ///
@@ -397,7 +398,7 @@ impl Peer {
         self.subscribe(None).await
     }
 
-    /// Returns the messages of a topic, from now on.
+    /// Subscribes to future messages with this topic.
     ///
     /// # Errors
     ///
@@ -416,7 +417,7 @@ impl Peer {
         Ok(Messages(receiver))
     }
 
-    /// Returns membership events from now on.
+    /// Subscribes to future membership events.
     ///
     /// # Errors
     ///
@@ -435,8 +436,8 @@ impl Peer {
         self.handle().ready().await
     }
 
-    /// Replaces the tags of this peer: short texts by name, such as `role` and `web`. All members get
-    /// the change. Names and values together may have 512 bytes.
+    /// Replaces the tags of this peer: short name-value pairs such as `role=web`. All members get
+    /// the change. Names and values together are limited to 512 bytes.
     ///
     /// # Errors
     ///
@@ -454,8 +455,8 @@ impl Peer {
         self.handle().status().await
     }
 
-    /// Leaves the network and stops. This takes at most 2 s, even if the farewell has not reached
-    /// all neighbours.
+    /// Leaves the network and stops. This takes at most 2 s, even if the leave announcement has not
+    /// reached all neighbours.
     pub async fn leave(self) {
         let abort = self.abort_handle();
         if timeout(LEAVE_LIMIT, self.end()).await.is_err() {
@@ -464,10 +465,10 @@ impl Peer {
     }
 }
 
-/// Maximum number of requests that wait for a program. Those beyond get no reply.
+/// Maximum number of incoming requests queued for the program. Further requests get no reply.
 const MAX_REQUESTS: usize = 1_024;
-/// Longest wait for a reply. The peer itself gives up after 5 s, and a program at the same peer may
-/// never reply.
+/// Fallback timeout for a reply. The machine times out remote requests after 5 s. This also covers
+/// a request to the local program, which may never reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Why a request has no reply.
@@ -485,7 +486,7 @@ pub enum RequestError {
     Stopped,
 }
 
-/// A request of the program at another member, or of this program itself.
+/// A request sent by the program at another member, or by this program to itself.
 #[derive(Debug)]
 pub struct Request {
     /// The member that sent it.
@@ -512,7 +513,7 @@ impl Request {
     }
 }
 
-/// The requests that a program takes.
+/// A stream of incoming requests.
 #[derive(Debug)]
 pub struct Requests {
     requests: mpsc::Receiver<(Conn, Addr, Bytes)>,
@@ -520,7 +521,8 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// The next request. None once the peer has stopped, or another part of the program takes them.
+    /// The next request. None once the peer has stopped, or a later call to `requests` has replaced
+    /// this stream.
     pub async fn next(&mut self) -> Option<Request> {
         let (conn, from, payload) = self.requests.recv().await?;
         Some(Request { from, payload, conn, peer: self.peer.clone() })
@@ -569,8 +571,8 @@ impl PeerHandle {
 }
 
 impl Peer {
-    /// Sends a request to the program at another member, and returns its reply. Both may have up to
-    /// 1 MiB. The log and `GET /events` do not mention them.
+    /// Sends a request to the program at another member, and returns its reply. Each may be up to 1
+    /// MiB. The log and `GET /events` do not mention them.
     ///
     /// # Errors
     ///
@@ -583,7 +585,7 @@ impl Peer {
         self.handle().request(to, payload).await
     }
 
-    /// Takes the requests of other members from now on. Only the latest caller gets them.
+    /// Subscribes to requests from other members. Each call replaces the previous subscription.
     ///
     /// # Errors
     ///

@@ -1,8 +1,8 @@
 //! The bytes that wait to be written to one connection.
 //!
-//! Small frames are copied one behind the other. A large frame that goes to many connections, such
-//! as a list of a thousand members, is shared by their queues. When many peers register, copies of
-//! it would take more memory than all other messages.
+//! Small frames are copied into a contiguous buffer. A large frame that goes to many connections,
+//! such as a list of a thousand members, is shared by their queues. When many peers register,
+//! copies of it would take more memory than all other messages.
 //!
 //! Frames wait in two lanes. Messages about liveness and membership overtake data. Otherwise a
 //! neighbour that reads slowly would seem dead, because its pong waits behind megabytes. Within
@@ -18,8 +18,8 @@ use tokio::net::tcp::OwnedWriteHalf;
 use crate::net::codec::{Frame, SHARED};
 use crate::net::secure::{MAX_RECORD, Sealer};
 
-/// Maximum number of pieces written at once: enough for a list between two small frames, and a few
-/// more.
+/// Maximum number of buffers in one vectored write. It covers a shared member list between two
+/// small frames, with room to spare.
 const MAX_PIECES: usize = 8;
 /// Bytes of memory that an empty lane keeps.
 const KEPT_CAPACITY: usize = 64 << 10;
@@ -27,9 +27,10 @@ const KEPT_CAPACITY: usize = 64 << 10;
 /// Bytes that wait in one lane.
 #[derive(Debug, Default)]
 struct Lane {
-    /// Complete pieces, the oldest first. The part of the first one that was sent is cut off.
+    /// Finished buffers, oldest first. Bytes already sent are removed from the front.
     pieces: VecDeque<Bytes>,
-    /// Small frames behind the pieces, and how many of their bytes were sent.
+    /// The buffer that collects small frames, sent after `pieces`. `sent` counts its bytes already
+    /// written.
     last: Vec<u8>,
     sent: usize,
     len: usize,
@@ -181,8 +182,7 @@ impl SendQueue {
     /// again. None if nothing waits.
     fn next(&self) -> Option<(Priority, usize)> {
         if self.urgent.len > 0 {
-            // A data frame has to be finished first. The other side could not recognise a frame in
-            // the middle of another one.
+            // Finish a partly written data frame first, because frames cannot be interleaved.
             let begun = self.frame_left > 0;
             Some(if begun {
                 (Priority::Data, self.frame_left)
@@ -295,7 +295,7 @@ mod tests {
         assert_eq!((queue.len(), queue.data.last.len()), (1_000 * (SHARED + 5), queue.len()));
     }
 
-    /// Frames of all kinds arrive as they were queued, also at a slow reader.
+    /// Frames of all kinds arrive as they were queued, even with a slow reader.
     #[tokio::test]
     async fn what_is_queued_arrives_in_order() {
         let (write, mut other) = pair().await;

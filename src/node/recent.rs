@@ -1,9 +1,10 @@
-//! The latest items of a node, such as the lines of its log, numbered for programs that follow them.
+//! A bounded buffer of a node's recent items, such as log lines. Subscribers, called followers,
+//! read them by sequence number.
 //!
-//! Each item has a number of its own, and the numbers have no gaps. So a follower that resumes gets
-//! every item that is still kept, gets none twice, and can compute how many it has missed. Each run
-//! of a node uses other numbers. So if a follower resumes at another replica or after a restart, it
-//! is notified that it may have missed items.
+//! Items are numbered consecutively. So a follower that resumes gets every item that is still kept,
+//! gets none twice, and can compute how many it has missed. Each run of a node starts at a
+//! different, random number. So if a follower resumes at another replica or after a restart, it is
+//! notified that it may have missed items.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,24 +18,25 @@ use crate::proto::time::Time;
 
 #[derive(Debug)]
 struct RecentItems<T> {
-    /// Numbers, sizes and items.
+    /// Each entry is (sequence number, size in bytes, item).
     items: VecDeque<(u64, usize, Arc<T>)>,
     bytes: usize,
     most: usize,
     most_bytes: usize,
 }
 
-/// Upper bound of the first number in a run of the node, which is random. Two runs share a number
-/// only if their first numbers differ by less than a few million. All numbers stay below 2^53, so
+/// Upper bound of the random sequence number at which each run starts. Two runs share a number only
+/// if their first numbers differ by less than a few million. All numbers stay below 2^53, so
 /// programs that read them as doubles read them exactly.
 const FIRST_NUMBER_LIMIT: u64 = 1 << 52;
 
-/// Maximum bytes of items that a follower gets at once, except for a single larger item. Items that
-/// wait for a slow follower only take memory.
+/// Maximum bytes of items that a follower gets at once, except for a single larger item. Larger
+/// batches would only tie up memory while a slow follower reads them.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
 impl<T> RecentItems<T> {
-    /// The items from this number on, up to a number of bytes. A single item may be larger.
+    /// Returns items from number `first` on, up to `most_bytes` in total. The first item is
+    /// included even if it is larger.
     fn from(&self, first: u64, most_bytes: usize) -> Vec<(u64, Arc<T>)> {
         let place = self.items.partition_point(|(number, ..)| *number < first);
         let mut bytes = 0;
@@ -48,7 +50,7 @@ impl<T> RecentItems<T> {
 }
 
 fn lock<T>(kept: &Mutex<RecentItems<T>>) -> MutexGuard<'_, RecentItems<T>> {
-    // No thread can panic in the middle of a change while it holds the lock.
+    // Poisoning is safe to ignore, because no update under this lock can panic halfway.
     kept.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -93,7 +95,8 @@ impl<T> Recent<T> {
         self.newest.send_replace(number);
     }
 
-    /// Counts items that are not kept. Followers are notified of them only with the next item.
+    /// Skips `count` sequence numbers for items that were never stored. Followers see the gap when
+    /// the next item arrives.
     pub fn skip(&self, count: u64) {
         let _kept = lock(&self.kept);
         self.newest.send_modify(|newest| *newest += count);
@@ -118,7 +121,7 @@ impl<T> Recent<T> {
         self.follow_from(if is_lost { self.first } else { next }, is_lost)
     }
 
-    /// Follows the items from now on, and begins with the latest ones, at most `many` of them.
+    /// Follows the items, starting with up to `many` of the most recent.
     pub fn follow_newest(&self, many: u64) -> Follower<T> {
         let kept = lock(&self.kept);
         let now = self.next();
@@ -168,8 +171,8 @@ impl<T> Follower<T> {
         self.next
     }
 
-    /// Waits for new items. None once the node has stopped. Nothing is lost if this is dropped
-    /// while it waits.
+    /// Waits for new items. None once the node has stopped. Cancel safe: dropping the future loses
+    /// nothing.
     pub async fn next(&mut self) -> Option<News<T>> {
         if !self.is_lost {
             let next = self.next;
@@ -211,7 +214,7 @@ pub struct EventLog {
 }
 
 impl Default for EventLog {
-    /// Keeps the lines that are logged by default.
+    /// Keeps lines at `Info` and above, the default log level.
     fn default() -> Self {
         Self::new(Severity::Info)
     }
@@ -246,7 +249,7 @@ impl EventLog {
         self.lines.follow(last)
     }
 
-    /// Follows the log from now on, and begins with the latest lines, at most `many` of them.
+    /// Follows the log, starting with up to `many` of the most recent lines.
     pub fn follow_newest(&self, many: u64) -> Follower<Logged> {
         self.lines.follow_newest(many)
     }
@@ -289,7 +292,7 @@ mod tests {
         let last = recent.next();
         (0..3).for_each(|item| recent.add(item, 0));
         assert_eq!(told(&mut recent.follow(Some(last))).await, (Missed::Nothing, vec![1, 2]));
-        // The second is the time in microseconds, with which the numbers of older versions began.
+        // The second value is a time in microseconds, where older versions started numbering.
         for other in [0, 1_798_000_000_000_000, u64::MAX] {
             let mut follower = recent.follow(Some(other));
             assert_eq!(told(&mut follower).await, (Missed::Unknown, vec![0, 1, 2]), "{other}");

@@ -1,7 +1,7 @@
 //! A running seed in a program: start it, query it, and stop it.
 //!
 //! [`Seed`] is the running node, and a [`SeedHandle`] queries it from any task. A program can
-//! inspect its seed and stop it, and can change nothing that the seeds decide.
+//! inspect its seed and stop it, but cannot change what the seeds decide.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -68,12 +68,13 @@ fn signing(machine: SeedMachine, port: &Port) -> SeedMachine {
 }
 
 impl Seed {
-    /// Starts a seed on the current tokio runtime. `config.me` is its address for other processes,
-    /// and has to be one of the network's seeds.
+    /// Starts a seed on the current tokio runtime. `config.me` is the address that other processes
+    /// dial, and has to be one of the network's seeds.
     ///
     /// # Errors
     ///
-    /// If a seed cannot run with these settings, above all if `config.me` is not one of the seeds.
+    /// If a seed cannot run with these settings, in particular if `config.me` is not one of the
+    /// seeds.
     ///
     /// # Panics
     ///
@@ -85,11 +86,11 @@ impl Seed {
         Ok(Self::run(machine, port, me, network))
     }
 
-    /// Starts a seed that keeps its registry on disk, and continues with the content of the disk.
+    /// Starts a seed that keeps its registry on disk, and resumes from the stored state.
     ///
     /// # Errors
     ///
-    /// If a seed cannot run with these settings, or the writer of the disk cannot be started.
+    /// If a seed cannot run with these settings, or the disk writer cannot be started.
     ///
     /// # Panics
     ///

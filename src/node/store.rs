@@ -15,16 +15,15 @@ use crate::proto::kv::store::{Entry, Listing, Version};
 use crate::proto::kv::value::Value;
 use crate::proto::peer::PeerMachine;
 
-/// Maximum number of changes of the store that are kept for followers that resume, and their
-/// maximum bytes.
+/// Maximum count and total bytes of the store changes buffered for resuming followers.
 const MAX_CHANGES: (usize, usize) = (16_384, 16 << 20);
 
 /// The store at one peer. Cheap to clone.
 ///
-/// Each operation takes the writes that the client has seen so far, and returns those that it has
-/// seen now. The client passes that value to its next operation, at any peer. So it never reads an
-/// older state than before (causal consistency). `None` stands for everything that this peer has.
-/// If the peer has a disk, a write is durable before it is answered.
+/// Each operation takes a `Seen`, the writes that the client has observed, and returns an updated
+/// one. The client passes that value to its next operation, at any peer. So it never reads an older
+/// state than before (causal consistency). `None` treats the client as having seen all of this
+/// peer's writes. If the peer has a disk, a write is durable before it is answered.
 ///
 /// If the client has seen a write that has not reached this peer, the operation waits for it, at
 /// most for [`PeerConfig::causal_wait`](crate::proto::config::PeerConfig::causal_wait). Then it
@@ -42,17 +41,17 @@ pub struct Written {
     /// Identifies the version that was written. A later write can use it as a condition: it then
     /// fails if the key has changed.
     pub tag: ETag,
-    /// The writes that the client has seen now.
+    /// The client's updated causal context, to pass to its next operation.
     pub seen: Seen,
 }
 
 /// The values of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// At least one version. There are several if clients wrote them concurrently. The first one is
-    /// the one to show.
+    /// At least one version. There are several if clients wrote them concurrently. Use the first if
+    /// you need a single value.
     pub versions: Vec<Version>,
-    /// The writes that the client has seen now.
+    /// The client's updated causal context, to pass to its next operation.
     pub seen: Seen,
 }
 
@@ -61,7 +60,7 @@ impl Store {
         Self(peer)
     }
 
-    /// Executes the request of a client that has seen `seen`.
+    /// Executes a client request with the causal context `seen`.
     pub(crate) async fn ask(
         &self,
         request: Request,
@@ -75,7 +74,7 @@ impl Store {
         self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?
     }
 
-    /// Writes a value. It replaces everything that the client has seen of the key.
+    /// Writes a value. It replaces all values of the key that the client has seen.
     ///
     /// # Errors
     ///
@@ -127,7 +126,7 @@ impl Store {
     }
 
     /// Reads a key like [`Store::find`], but a missing key is an error. That error contains the
-    /// writes that the client has seen, among them the delete of the key.
+    /// client's updated `Seen`, which covers any delete of the key.
     ///
     /// # Errors
     ///
@@ -141,8 +140,7 @@ impl Store {
         Ok(Found { versions, seen })
     }
 
-    /// Deletes everything that the client has seen of a key. Returns the writes that the client has
-    /// seen now.
+    /// Deletes the values of a key that the client has seen. Returns the updated `Seen`.
     ///
     /// # Errors
     ///
@@ -171,10 +169,10 @@ impl Store {
         Ok(self.ask(Request::Edit(edit, condition), seen).await?.seen)
     }
 
-    /// Writes and deletes several keys, each of them once: all at once, or none. Returns the result
-    /// for each key, and the writes that the client has seen now.
+    /// Writes and deletes several distinct keys atomically. Returns the result for each key, and
+    /// the updated `Seen`.
     ///
-    /// All or none holds for this peer and its disk. Other peers apply the writes one after
+    /// Atomicity holds only for this peer and its disk. Other peers apply the writes one after
     /// another, in this order. A peer that serves the client later has all of them.
     ///
     /// # Errors
@@ -190,8 +188,8 @@ impl Store {
         Ok((edited, seen))
     }
 
-    /// Lists keys in order, with their versions if they are requested. Also returns the writes that
-    /// the client has seen now.
+    /// Lists keys in order, with their versions if they are requested. Also returns the updated
+    /// `Seen`.
     ///
     /// # Errors
     ///
@@ -222,8 +220,8 @@ impl Store {
         self.0.ask(follow).await
     }
 
-    /// Applies a write or a delete that a replica of another program relays, with the clock that it
-    /// has there.
+    /// Applies a write or delete relayed by a replica of another implementation. `clock` is the
+    /// write's version vector at that replica.
     ///
     /// # Errors
     ///
@@ -249,7 +247,7 @@ mod tests {
     use crate::proto::kv::replica::StoreChange;
     use crate::proto::machine::Batch;
 
-    /// A disk that has written all changes only when the node ends.
+    /// A disk that completes its writes only when the node stops.
     #[derive(Debug)]
     struct Slow;
 
