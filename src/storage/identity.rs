@@ -1,9 +1,9 @@
 //! The identity of this process, and those of its seeds, in two small text files of the data
 //! directory.
 //!
-//! `identity` has the secret of the process, and `known-seeds` a line for each seed whose identity
-//! was learned. A secret is made once. It is complete on disk before it is used, and no other user
-//! can read it.
+//! `identity` holds the process's private key (its secret). `known-seeds` has a line for each seed
+//! whose identity was learned. The secret is generated once. It is complete on disk before it is
+//! used, and no other user can read it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -30,11 +30,11 @@ pub fn has_secret(dir: &Path) -> bool {
     dir.join(SECRET).exists()
 }
 
-/// Opens the secret in a data directory. Makes the directory and the file if they are missing.
+/// Opens the secret in a data directory. Creates the directory and the file if they are missing.
 ///
 /// # Errors
 ///
-/// If the file cannot be read or made, is not a secret, or can be read by others.
+/// If the file cannot be read or created, is not a secret, or can be read by others.
 pub fn open_secret(dir: &Path) -> Result<Secret, StorageError> {
     let directory = |source| StorageError::Directory { dir: dir.to_owned(), source };
     fs::create_dir_all(dir).map_err(directory)?;
@@ -50,8 +50,8 @@ pub fn open_secret(dir: &Path) -> Result<Secret, StorageError> {
     Secret::parse(&text).map_err(|error| StorageError::Damaged { file, what: error.to_string() })
 }
 
-/// Makes a secret under a temporary name, so that a process that is killed leaves no incomplete
-/// one.
+/// Generates a secret and writes it under a temporary name first, so that a crash cannot leave a
+/// partial file.
 fn make_secret(unfinished: &Path, file: &Path) -> io::Result<()> {
     let secret = Secret::fresh().map_err(io::Error::other)?;
     match fs::remove_file(unfinished) {
@@ -80,7 +80,7 @@ fn read(file: &Path) -> io::Result<String> {
 ///
 /// # Errors
 ///
-/// If the file cannot be read, or a line is not a seed as CONFIG lists it and its identity.
+/// If the file cannot be read, or a line is not of the form `ADDRESS IDENTITY`.
 pub fn open_known_seeds(dir: &Path, network: &Network) -> Result<KnownSeeds, StorageError> {
     let file = dir.join(KNOWN_SEEDS);
     let learned = match read(&file) {
@@ -89,7 +89,8 @@ pub fn open_known_seeds(dir: &Path, network: &Network) -> Result<KnownSeeds, Sto
         Ok(text) => parse(&text)
             .map_err(|line| StorageError::Damaged { file: file.clone(), what: bad_line(line) })?,
     };
-    // The last line of a seed counts. The file may have a seed that CONFIG does not list yet.
+    // If a seed has several lines, the last one wins. The file may have a seed that CONFIG does not
+    // list yet.
     let mut seeds: BTreeMap<Addr, Option<Identity>> =
         learned.into_iter().map(|(seed, identity)| (seed, Some(identity))).collect();
     for seed in network.seeds() {
@@ -103,7 +104,7 @@ fn bad_line(line: usize) -> String {
     format!("line {line} is not a seed's address and its identity")
 }
 
-/// The pairs in a text, or the number of the first line that is not a pair.
+/// Parses `ADDRESS IDENTITY` lines. Fails with the number of the first invalid line.
 fn parse(text: &str) -> Result<Vec<(Addr, Identity)>, usize> {
     let pair = |line: &str| {
         let (seed, identity) = line.trim().split_once(' ')?;
@@ -162,11 +163,11 @@ mod tests {
         assert!(open_known_seeds(dir.path(), &with_name).unwrap().answered(named, &id(4)));
         let known = open_known_seeds(dir.path(), &with_name).unwrap();
         assert_eq!((known.known(&named), known.answered(named, &id(5))), (Some(id(4)), false));
-        // The seeds have accepted another one, and CONFIG is as it was.
+        // A new seed has joined, but CONFIG does not list it yet.
         assert!(open_known_seeds(dir.path(), &network).unwrap().answered(addr(9), &id(6)));
         let known = open_known_seeds(dir.path(), &network).unwrap();
         assert!(!known.answered(addr(9), &id(7)), "nobody else is taken for it after a restart");
-        // The settings count more than a learned identity.
+        // The settings override a learned identity.
         let network = network.with_identity(addr(2), id(3));
         let known = open_known_seeds(dir.path(), &network).unwrap();
         assert_eq!(known.known(&addr(2)), Some(id(3)));

@@ -1,12 +1,12 @@
-//! A journal in front of a database.
+//! A write-ahead journal for a database.
 //!
-//! A commit of the database writes many pages and waits for the disk several times. The journal appends
-//! one record and waits once. The database gets the content of many records in one commit later, and
-//! remembers the number of the last one. After a crash, the records that it lacks are read from here.
+//! A database commit writes many pages and syncs several times. The journal appends one record and
+//! syncs once. Later, a checkpoint applies many records to the database in one commit, and stores
+//! the last record's number. After a crash, the records beyond that number are replayed.
 //!
-//! Once the database has everything, the journal is written again from its beginning. So the file keeps
-//! its length, which makes it faster to sync. Records have consecutive numbers, which show where the new
-//! ones end.
+//! After a checkpoint, the journal is overwritten from the start. The file keeps its length, which
+//! makes syncing faster. Records are numbered consecutively, so a break in the sequence marks the
+//! end of the new ones.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
-/// Bytes before a record: its length, its number, and a checksum of both and of the record.
+/// Size in bytes of a record header: the length, the record number, and a checksum over the number
+/// and content.
 const HEADER: usize = 4 + 8 + CHECKSUM;
 const CHECKSUM: usize = 8;
 
@@ -31,8 +32,8 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal of a database, and makes it if it is missing. Returns the records after the
-    /// one with the number `known`, which the database has.
+    /// Opens the journal, creating it if needed. Returns the records after number `known`, the last
+    /// one that the database contains.
     pub fn open(path: &Path, known: u64) -> io::Result<(Self, Vec<Vec<u8>>)> {
         let is_new = !path.try_exists()?;
         let mut options = OpenOptions::new();
@@ -46,7 +47,7 @@ impl Journal {
         let (mut records, mut first, mut last) = (Vec::new(), None, None);
         let mut rest = &content[..];
         while let Some((number, record, next)) = take(rest) {
-            // A record of an earlier round follows the last one.
+            // A break in the numbering marks a stale record from before the last rewind.
             if last.is_some_and(|last| number != last + 1) {
                 break;
             }
@@ -94,20 +95,20 @@ impl Journal {
         Ok(())
     }
 
-    /// Begins anew, over the old records. The database has to have them.
+    /// Makes the next append overwrite the old records. They must already be in the database.
     pub fn rewind(&mut self) {
         self.length = 0;
     }
 
-    /// Removes all records. The database has to have them.
+    /// Removes all records. They must already be in the database.
     pub fn clear(&mut self) -> io::Result<()> {
         self.rewind();
         self.file.set_len(0)
     }
 }
 
-/// Takes the first record, with its number and the bytes after it. None if there is none, or only a part
-/// of one: the process was killed while it wrote that.
+/// Parses the first record into its number, its content and the remaining bytes. None if there is
+/// no intact record, as after a crash in mid-write.
 fn take(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (number, rest) = rest.split_first_chunk()?;

@@ -1,6 +1,6 @@
 //! Durable state: a seed's registry and a peer's replica, each in a redb file under `--data-dir`.
 //!
-//! A writer reports a change as durable only when it is on disk. All changes that wait share one
+//! A writer reports a change as durable only when it is on disk. All pending changes share one
 //! commit. A file that is damaged, foreign or in use is refused, and never overwritten. Each writer
 //! has a thread of its own, because the task that runs the protocol must never wait for the disk.
 
@@ -38,7 +38,7 @@ const CACHE: usize = 128 << 10;
 /// Why the state on disk cannot be opened or used.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// The data directory cannot be made.
+    /// The data directory cannot be created.
     #[error("cannot make the data directory {}: {source}; choose another with --data-dir", dir.display())]
     Directory {
         /// The data directory.
@@ -83,7 +83,7 @@ pub enum StorageError {
     Thread(std::io::Error),
 }
 
-/// Advice for the operator about an error of the disk.
+/// Advice for the operator about a disk error.
 fn what_to_do(error: &std::io::Error) -> &'static str {
     use std::io::ErrorKind::{FileTooLarge, PermissionDenied, QuotaExceeded, StorageFull};
     match error.kind() {
@@ -95,7 +95,7 @@ fn what_to_do(error: &std::io::Error) -> &'static str {
     }
 }
 
-/// Decides whether an error of redb is a fault of the file, or of the disk under it.
+/// Classifies a redb error as a locked file, a disk failure or a damaged file.
 fn classify_error(file: &Path, error: redb::Error) -> StorageError {
     use std::io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
     let file = file.to_owned();
@@ -110,13 +110,13 @@ fn classify_error(file: &Path, error: redb::Error) -> StorageError {
     }
 }
 
-/// Suffix of a file's name while the file is being made.
+/// Suffix of a file's name while the file is being created.
 const UNFINISHED: &str = ".new";
 
-/// Opens a database in a directory. Makes either of them if it is missing.
+/// Opens a database in `dir`, creating the directory and the file if needed.
 ///
-/// A new database has a temporary name until it is complete. With its final name, a process that is
-/// killed while making it would leave an incomplete file, and no later process could start.
+/// A new database has a temporary name until it is complete. Otherwise a crash during creation
+/// would leave a partial file that blocks every later start.
 fn open(dir: &Path, name: &str) -> Result<(Database, PathBuf), StorageError> {
     let directory = |source| StorageError::Directory { dir: dir.to_owned(), source };
     fs::create_dir_all(dir).map_err(directory)?;
@@ -124,9 +124,10 @@ fn open(dir: &Path, name: &str) -> Result<(Database, PathBuf), StorageError> {
     let unfinished = dir.join(format!("{name}{UNFINISHED}"));
     let mut builder = Database::builder();
     // All pages are read and compared with their checksums. Without this, redb trusts a file that
-    // was closed properly. If such a file was damaged later, redb panics at some point, and two
-    // panics at once end the process. One case is still not detected: the process was killed, and a
-    // page of the very last commit is damaged as well. Then redb treats that commit as unfinished.
+    // was closed properly. If such a file was damaged later, redb panics at some point, and a
+    // second panic during unwinding aborts the process. One case is still not detected: the process
+    // was killed, and a page of the very last commit is damaged as well. Then redb treats that
+    // commit as unfinished.
     builder.set_cache_size(CACHE).set_check_integrity_on_open(true);
     let wrong = |error: DatabaseError| classify_error(&file, error.into());
     let failed = |source| StorageError::Disk { file: file.clone(), source };
@@ -141,8 +142,8 @@ fn open(dir: &Path, name: &str) -> Result<(Database, PathBuf), StorageError> {
         drop(database);
     }
     let database = builder.open(&file).map_err(wrong)?;
-    // This process has the lock, so no other one is making a database. A process that was killed
-    // has left this file behind.
+    // This process holds the lock, so no other is creating the database. Any temporary file is a
+    // leftover and can be removed.
     match fs::remove_file(&unfinished) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
         _ => Ok((database, file)),
@@ -150,9 +151,9 @@ fn open(dir: &Path, name: &str) -> Result<(Database, PathBuf), StorageError> {
 }
 
 /// Runs an operation on a database file, and turns a panic of redb into an error. redb checks most
-/// of the data that it reads, but panics if pages contradict each other. That happens after a fault
-/// of the disk, or if another program has written to them. The error names the file, as for any
-/// other damage.
+/// of the data that it reads, but panics if pages are inconsistent. That happens after a disk
+/// fault, or if another program has written to them. The error names the file, as for any other
+/// damage.
 fn catch_panic<T, E>(
     work: impl FnOnce() -> Result<T, E>,
     damaged: impl FnOnce(String) -> E,
@@ -161,9 +162,9 @@ fn catch_panic<T, E>(
     done.unwrap_or_else(|_| Err(damaged("its pages contradict each other".to_owned())))
 }
 
-/// An open database. redb writes when it closes a file, and panics if pages contradict each other
-/// there. Dropping this value catches that panic, even if redb has panicked before. The next start
-/// reports the damage.
+/// An open database that is safe to drop. redb writes when it closes a file, and panics if it finds
+/// inconsistent pages. `Drop` catches that panic, even after an earlier one. The next start reports
+/// the damage.
 #[derive(Debug)]
 struct OpenDatabase(Option<Database>);
 
@@ -194,7 +195,7 @@ struct FileFormat {
     version: u64,
     /// Older versions that released programs wrote. They are read, and brought up to `version`.
     older: &'static [u64],
-    /// Makes the tables that are missing.
+    /// Creates the tables that are missing.
     make_tables: fn(&WriteTransaction) -> Result<(), redb::Error>,
 }
 
@@ -219,8 +220,8 @@ fn open_of<T>(
     catch_panic(work, |what| StorageError::Damaged { file: dir.join(format.name), what })
 }
 
-/// Returns the version of a database, and makes its tables. A database of a version that this
-/// program does not read is left unchanged.
+/// Upgrades a new or supported older database and creates missing tables. Returns the resulting
+/// format version. A database with an unsupported version is left unchanged.
 fn upgrade(database: &Database, format: &FileFormat) -> Result<u64, redb::Error> {
     let transaction = database.begin_write()?;
     let version = {
@@ -241,13 +242,13 @@ fn upgrade(database: &Database, format: &FileFormat) -> Result<u64, redb::Error>
     Ok(version)
 }
 
-/// Makes an empty database, in place of any file that a killed process left under this name.
+/// Creates an empty database, in place of any file that a killed process left under this name.
 fn make(builder: &Builder, file: &Path) -> Result<Database, DatabaseError> {
     match builder.create(file) {
         Err(DatabaseError::DatabaseAlreadyOpen) => return Err(DatabaseError::DatabaseAlreadyOpen),
         // The file may be new, or incomplete, or complete but without its final name. It may also
-        // be a second name of a database that the operator has moved away. These cases cannot be
-        // distinguished, so the file is deleted and made again.
+        // be a hard link to a database that the operator has moved away. These cases cannot be
+        // distinguished, so the file is deleted and recreated.
         made => drop(made),
     }
     fs::remove_file(file).map_err(redb::StorageError::from)?;
@@ -267,24 +268,22 @@ fn put_in_place(unfinished: &Path, file: &Path) -> io::Result<()> {
     fs::File::open(dir)?.sync_all()
 }
 
-/// Minimum number of free bytes that make it worthwhile to shrink a file. Fewer are soon used
-/// again.
+/// Minimum free bytes for which a file is compacted. Smaller amounts are soon reused anyway.
 const MIN_FREED: u64 = 16 << 20;
-/// Minimum ratio between the size of a file and that of its content for which the file is shrunk.
-/// The content has to be moved, at some 40 MB a second, and no change becomes durable meanwhile.
+/// Minimum ratio of file size to live data for compaction. Compaction moves about 40 MB per second,
+/// and blocks all commits while it runs.
 const SPARSE: u64 = 4;
-/// Maximum bytes of content that are moved while clients wait for the disk. This takes a second or
-/// two. More is left to the next start.
+/// Maximum bytes of live data to compact while clients may be waiting. That takes a second or two.
+/// Larger files are compacted at the next start.
 const MAX_MOVED_WHILE_RUNNING: u64 = 64 << 20;
 
-/// Whether it is worthwhile to shrink a file of this length with this content.
+/// Whether a file of `length` bytes with `content` bytes of live data is worth compacting.
 fn is_sparse(content: u64, length: u64) -> bool {
     length.saturating_sub(content) >= MIN_FREED && content.saturating_mul(SPARSE) <= length
 }
 
-/// Frees the disk space of deleted data, if that is most of the file and the content takes at most
-/// `most` bytes. If the process is killed meanwhile, nothing is lost, because the content is moved
-/// by normal commits.
+/// Compacts the file if it is mostly free space and its live data does not exceed `most` bytes.
+/// Compaction uses normal commits, so a crash loses nothing.
 fn shrink(database: &mut Database, file: &Path, most: u64) -> Result<(), redb::Error> {
     let length = fs::metadata(file)?.len();
     if !is_sparse(0, length) {
@@ -301,7 +300,7 @@ fn shrink(database: &mut Database, file: &Path, most: u64) -> Result<(), redb::E
     Ok(())
 }
 
-/// Time without changes after which a writer does the work that it has put off.
+/// Idle time after which a writer does its deferred work.
 const IDLE: Duration = Duration::from_secs(1);
 
 /// How one kind of store writes its changes.
@@ -314,12 +313,12 @@ trait Backend<T>: Send + 'static {
         group: &[Batch<T>],
     ) -> Result<(), redb::Error>;
 
-    /// Whether there is work that was put off, because nobody waits for it.
+    /// Whether there is deferred work, such as journal records to apply to the database.
     fn has_rest(&self) -> bool {
         false
     }
 
-    /// Does what was put off, if there is much of it. If nothing else is to be done, does all of it.
+    /// Does the deferred work if enough has accumulated or the writer is idle.
     fn write_rest(&mut self, _: &Database, _is_idle: bool) -> Result<(), redb::Error> {
         Ok(())
     }
@@ -347,16 +346,16 @@ impl<T: Send + 'static> Writer<T> {
         mut durable: impl FnMut(u64) + Send + 'static,
         failed: impl FnOnce(String) + Send + 'static,
     ) -> Result<Self, StorageError> {
-        // The channel has no bound. With one, the host could wait for room in it while the writer
-        // waits for the host, and neither would continue. Instead, the machines limit the changes
-        // that wait for the disk. A seed limits the number of simultaneous votes, and a replica has
-        // `MAX_UNWRITTEN`.
+        // The channel is unbounded to avoid a deadlock: the host could block on it while the writer
+        // blocks on the host's inbox. Instead, the machines limit the changes that wait for the
+        // disk. A seed limits the number of simultaneous votes, and a replica has `MAX_UNWRITTEN`.
         let (sender, batches) = mpsc::channel::<Vec<Batch<T>>>();
         let path = file.clone();
         let mut write_all = move || {
             let mut is_over = false;
             loop {
-                // If this fails because of the disk, the next write fails too, and reports it.
+                // Ignore compaction errors. If the disk is at fault, the next write fails too and
+                // reports it.
                 let tidy = || backend.tidy(database.get_mut()?, &file);
                 let _ = catch_panic(tidy, redb::Error::Corrupted);
                 if is_over {
@@ -456,7 +455,7 @@ mod tests {
         transaction.commit().unwrap();
         drop(database);
         // The process was killed after it had put the file in place, and before it removed the
-        // first name.
+        // temporary name.
         fs::hard_link(&file, unfinished).unwrap();
         fs::rename(&file, dir.path().join("away")).unwrap();
         let (database, _) = open(dir.path(), NAME).unwrap();
@@ -506,7 +505,7 @@ mod tests {
     }
 
     /// Makes a file of this format, closes it this many times, and changes some of its bytes. The
-    /// place of each byte depends on how often a file was closed.
+    /// file's layout depends on how often it was closed.
     fn spoiled(format: &FileFormat, closed: usize, bytes: &[(usize, u8)]) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         let (database, file) = open(dir.path(), format.name).unwrap();

@@ -1,4 +1,5 @@
-//! The neighbours of a peer without seeds, in a text file of its data directory.
+//! The neighbours of a peer in a network without seeds, stored in a text file in its data
+//! directory.
 //!
 //! A restarted peer dials them, because they may have newer writes than its disk. Otherwise it
 //! would serve old data until they dial it, which takes seconds.
@@ -12,9 +13,9 @@ use crate::proto::message::Addr;
 
 /// Name of the file.
 const FILE: &str = "neighbours";
-/// Maximum number of neighbours that are kept. One that answers is enough.
+/// Maximum number of neighbours stored. A restarted peer needs only one of them to answer.
 const MAX_NEIGHBOURS: usize = 16;
-/// Maximum bytes that are read of the file. All addresses in it take less.
+/// Maximum bytes read from the file, enough for `MAX_NEIGHBOURS` addresses.
 const MAX_FILE_BYTES: u64 = 4 << 10;
 
 /// The file with the neighbours of one peer.
@@ -27,8 +28,8 @@ impl NeighboursFile {
         Self(dir.join(FILE))
     }
 
-    /// The neighbours that were stored last. A missing or damaged file counts as empty. It only
-    /// costs the seconds until other peers dial this one.
+    /// The neighbours that were stored last. A missing or damaged file counts as empty. The peer
+    /// then just waits a few seconds for others to dial it.
     pub fn read(&self) -> Vec<Addr> {
         let mut text = String::new();
         let read = File::open(&self.0)

@@ -1,4 +1,5 @@
-//! A seed's registry on disk: its records, its standing and the marks of its founding.
+//! A seed's registry on disk: member records, seed lists, claims and bootstrap state (`Standing`
+//! and founder marks).
 //!
 //! Records have the same order of precedence on disk as in memory. Batches may have several records
 //! of one peer, so the writer compares each record with the stored one.
@@ -21,14 +22,15 @@ use crate::proto::signature::{SIGNATURE, Signature};
 /// Name of the file in the data directory.
 const FILE: &str = "registry.redb";
 const RECORDS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("records");
-/// Marks of the seeds that founded this registry.
+/// Founder marks: a unique number for each seed that founded this registry.
 const FOUNDERS: TableDefinition<'_, u64, ()> = TableDefinition::new("founders");
-/// Seed lists by number, as JSON, because they are few. Number 0 has the seed's promises for the
-/// next one.
+/// Seed lists by number. There are few, so they are stored as JSON. Key 0 holds the Paxos acceptor
+/// state for the next list.
 const LISTS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("lists");
-/// The seed's votes on names, by name, as JSON. Files of earlier releases do not have this table.
+/// The seed's votes on claims, as JSON, keyed by the claimed name. Files of earlier releases do not
+/// have this table.
 const CLAIMS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("claims");
-/// Key of the acceptor's state in the table of lists.
+/// Key of the Paxos acceptor state in `LISTS`.
 const VOW: u64 = 0;
 /// Format of the file.
 pub(super) const FORMAT: FileFormat = FileFormat {
@@ -45,7 +47,7 @@ pub(super) const FORMAT: FileFormat = FileFormat {
 };
 /// Key of the seed's standing. A file without this key and without records belongs to a fresh seed.
 const STANDING_KEY: &str = "standing";
-/// Key of the time at which the CONFIG that the seed read last was written, in Unix milliseconds.
+/// Key in `META` for the modification time of the last CONFIG read, in Unix milliseconds.
 const CONFIG_KEY: &str = "config";
 
 /// The handle for the writer of the registry.
@@ -64,7 +66,7 @@ pub struct OpenStore {
 }
 
 impl OpenStore {
-    /// Opens the registry in a directory and reads all of it. Makes the directory and the file if
+    /// Opens the registry in a directory and reads all of it. Creates the directory and the file if
     /// they are missing.
     ///
     /// # Errors
@@ -81,17 +83,17 @@ impl OpenStore {
         self.standing
     }
 
-    /// Marks of the seeds that founded this registry.
+    /// The founder marks: a unique number for each seed that founded this registry.
     pub fn founders(&self) -> &[u64] {
         &self.founders
     }
 
-    /// The stored seed lists, and the promises of the seed for the next one.
+    /// The stored seed lists, and the Paxos acceptor state for the next list.
     pub fn lists(&self) -> &KeptLists {
         &self.lists
     }
 
-    /// The stored votes on names.
+    /// The stored votes on claims.
     pub fn claims(&self) -> &[NamedClaim] {
         &self.claims
     }
@@ -106,7 +108,7 @@ impl OpenStore {
     ///
     /// # Errors
     ///
-    /// If the system starts no more threads.
+    /// If the writer thread cannot be spawned.
     pub fn start(
         self,
         durable: impl FnMut(u64) + Send + 'static,
@@ -196,11 +198,11 @@ fn write(database: &Database, changes: &[&SeedChange]) -> Result<(), redb::Error
     Ok(())
 }
 
-/// The table of records while it is written to.
+/// The records table within a write transaction.
 type RecordTable<'a> = redb::Table<'a, &'static str, &'static [u8]>;
 
-/// Stores a record, unless the stored one takes precedence. If two changes are about one peer, the
-/// later one need not take precedence.
+/// Stores a record, unless the stored one takes precedence. Records of one peer may arrive out of
+/// precedence order.
 fn merge(table: &mut RecordTable<'_>, peer: &Addr, record: &Record) -> Result<(), redb::Error> {
     let key = peer.to_string();
     let kept = table.get(key.as_str())?.and_then(|kept| decode(kept.value()));
@@ -225,8 +227,8 @@ fn forget(
     Ok(())
 }
 
-/// Copies the whole registry into another file, from which a seed can be started. The file gets its
-/// final name only once it is complete, because an operator may rely on it.
+/// Copies the registry, without its claims, into another file, from which a seed can be started.
+/// The file gets its final name only once it is complete, because an operator may rely on it.
 fn set_aside(database: &Database, file: &Path) -> Result<(), redb::Error> {
     let unfinished = file.with_extension("new");
     // A process that was killed may have left an unfinished file.
@@ -266,7 +268,7 @@ fn copy(database: &Database, file: &Path) -> Result<(), redb::Error> {
 
 type StoredRegistry = (Standing, Vec<u64>, Vec<(Addr, Record)>, KeptLists, Vec<NamedClaim>);
 
-/// A list or the acceptor's state as JSON. Neither has anything that JSON cannot express.
+/// Serialises a seed list, acceptor state or claim as JSON. This cannot fail for those types.
 fn json(kept: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(kept).unwrap_or_default()
 }
@@ -347,19 +349,19 @@ fn decode_standing(kept: u64) -> Option<Standing> {
         .find(|standing| encode_standing(*standing) == kept)
 }
 
-/// Set in the byte of the status if an identity follows the time.
+/// Set in the status byte if an identity follows the time.
 const HAS_IDENTITY: u8 = 0x80;
 
-/// Set in the byte of the status if the voters' signatures follow the voters.
+/// Set in the status byte if the voters' signatures follow the voters.
 const HAS_SIGNATURES: u8 = 0x40;
-/// Set in the byte of the status if the number of the seed list follows the time. Otherwise it is
-/// the first list.
+/// Set in the status byte if the number of the seed list follows the time. Otherwise the list
+/// number is 1.
 const HAS_LIST: u8 = 0x20;
 /// Bytes of a voter's number.
 const VOTER: usize = 2;
 
 /// Encodes a record for the disk, little-endian: incarnation, status, time, number of the seed
-/// list, identity, the voters, and then a signature for each voter or none.
+/// list, identity, the voters, and, if the record is signed, one signature per voter.
 fn encode(record: &Record) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(
         17 + IDENTITY + VOTER * record.voters.len() + SIGNATURE * record.signatures.len(),

@@ -1,11 +1,11 @@
 //! A peer's replica of the key-value store, on disk.
 //!
-//! A write and the context that counts it as seen become durable together. So after a crash, the
-//! context names exactly the writes that the replica holds. The replica never gives the same dot to two
-//! writes.
+//! A write and its update to the context (the version vector) become durable together. So after a
+//! crash, the context names exactly the writes that the replica holds. The replica never gives the
+//! same dot to two writes.
 //!
-//! Changes are first written to a journal ([`super::journal`]), which is faster. The database gets many
-//! of them at a time.
+//! Changes are first written to a journal ([`super::journal`]), which is faster. They are applied
+//! to the database later, in bulk.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,24 +28,24 @@ use crate::proto::machine::Batch;
 
 /// Name of the file in the data directory.
 const FILE: &str = "store.redb";
-/// By key: its versions, as JSON.
+/// Maps each key to its versions, as JSON.
 const VERSIONS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("versions");
-/// By replica: the number of its writes that were seen. Incarnations that a seal has ended are left
-/// out.
+/// The version vector: maps each replica to the number of its writes seen. Incarnations that a seal
+/// has ended are left out.
 const CONTEXT: TableDefinition<'_, &str, u64> = TableDefinition::new("context");
-/// By a number and the name of the sealing replica: seals, as JSON. The numbers rise in the order
-/// in which the seals arrived, so that a seal is read after those that it depends on.
+/// Seals as JSON, keyed by arrival order and the name of the sealing replica. This order ensures
+/// that a seal is read after the seals it depends on.
 const SEALS: TableDefinition<'_, (u64, &str), &[u8]> = TableDefinition::new("seals");
 /// The replica's name.
 const NAME: TableDefinition<'_, &str, &str> = TableDefinition::new("name");
 const NAME_KEY: &str = "name";
 const LAMPORT_KEY: &str = "lamport";
-/// Key of the number of the last record of the journal that the tables include.
+/// Key in `META` for the number of the last journal record applied to the database.
 const JOURNAL_KEY: &str = "journal";
 /// Name of the journal in the data directory.
 const JOURNAL: &str = "store.journal";
-/// Length of the journal in bytes at which the database gets its content. Clients wait meanwhile, so it
-/// is small.
+/// Journal size in bytes at which its records are applied to the database. It is small, because
+/// that commit blocks client writes.
 const MAX_JOURNAL: u64 = 1 << 20;
 /// Format of the file. Version 2 had no seals, and version 3 no journal.
 pub(super) const FORMAT: FileFormat = FileFormat {
@@ -71,12 +71,12 @@ pub struct OpenReplica {
     file: PathBuf,
     journal: Journal,
     store: StoreState,
-    /// Whether the file seems to be mostly free.
+    /// Whether the file seems to be mostly free space.
     is_sparse: bool,
 }
 
 impl OpenReplica {
-    /// Opens the replica in a directory and reads all of it. Makes the directory and the file if
+    /// Opens the replica in a directory and reads all of it. Creates the directory and the file if
     /// they are missing.
     ///
     /// # Errors
@@ -110,7 +110,7 @@ impl OpenReplica {
         self.file.parent().unwrap_or(Path::new("."))
     }
 
-    /// Takes the stored replica out, so that memory holds it only once.
+    /// Moves the loaded state out, to avoid keeping a second copy in memory.
     pub fn take_store(&mut self) -> StoreState {
         std::mem::replace(&mut self.store, StoreState::new("".into()))
     }
@@ -120,7 +120,7 @@ impl OpenReplica {
     ///
     /// # Errors
     ///
-    /// If the system starts no more threads.
+    /// If the writer thread cannot be spawned.
     pub fn start(
         self,
         durable: impl FnMut(u64) + Send + 'static,
@@ -136,12 +136,12 @@ impl OpenReplica {
     }
 }
 
-/// Writes changes to the journal, and many at a time to the database.
+/// Writes changes to the journal, and later applies them to the database in bulk.
 struct ReplicaWriter {
     journal: Journal,
-    /// Changes that only the journal has.
+    /// Changes that are in the journal but not yet in the database.
     rest: Vec<Entry>,
-    /// Number of keys that were deleted since the space in the file was last counted.
+    /// Number of keys deleted since the file's free space was last measured.
     deleted: u64,
     has_started: bool,
 }
@@ -185,9 +185,10 @@ impl Backend<StoreChange> for ReplicaWriter {
     }
 
     fn tidy(&mut self, database: &mut Database, file: &Path) -> Result<(), redb::Error> {
-        // At the start, no client waits for the disk.
+        // At startup no client is waiting, so compaction has no size limit.
         let is_start = !std::mem::replace(&mut self.has_started, true);
-        // The time for counting grows with the number of keys, so it has to be rare.
+        // Measuring free space takes time proportional to the key count, so do it only after many
+        // deletes.
         if self.rest.is_empty() && self.deleted > 0 && self.deleted / SPARSE >= keys_of(database)? {
             self.deleted = 0;
             shrink(database, file, if is_start { u64::MAX } else { MAX_MOVED_WHILE_RUNNING })?;
@@ -196,7 +197,7 @@ impl Backend<StoreChange> for ReplicaWriter {
     }
 }
 
-/// A change as the journal has it.
+/// A change as stored in the journal.
 #[derive(Debug, Serialize, Deserialize)]
 enum Entry {
     Named(Replica),
@@ -232,7 +233,7 @@ impl Entry {
         }
     }
 
-    /// Sets the times to live, which the binary form of a value lacks.
+    /// Copies `ttls` back into the values, whose binary encoding omits the time to live.
     fn restored(mut self) -> Self {
         if let Self::Versions { versions, ttls, .. } = &mut self {
             for (version, ttl) in versions.iter_mut().zip(ttls) {
@@ -245,13 +246,13 @@ impl Entry {
     }
 }
 
-/// Number of the last record of the journal that the tables include.
+/// Number of the last journal record applied to the database.
 fn last_known(database: &Database) -> Result<u64, redb::Error> {
     let meta = database.begin_read()?.open_table(META)?;
     Ok(meta.get(JOURNAL_KEY)?.map_or(0, |kept| kept.value()))
 }
 
-/// Writes the records that only the journal has to the database.
+/// Replays journal records into the database, then clears the journal.
 fn take_over(
     database: &Database,
     journal: &mut Journal,
@@ -276,8 +277,8 @@ fn keys_of(database: &Database) -> Result<u64, redb::Error> {
     Ok(database.begin_read()?.open_table(VERSIONS)?.len()?)
 }
 
-/// Reads the replica, and the bytes that its versions take in the file. If a part of the file is
-/// unreadable, returns that part instead.
+/// Reads the replica, and the size in bytes of its stored versions. The inner error describes any
+/// unreadable entry.
 fn read_all(database: &Database) -> Result<Result<(StoreState, u64), String>, redb::Error> {
     let transaction = database.begin_read()?;
     let name = transaction.open_table(NAME)?.get(NAME_KEY)?.map(|name| name.value().to_owned());
@@ -315,8 +316,8 @@ fn read_all(database: &Database) -> Result<Result<(StoreState, u64), String>, re
     Ok(Ok((store, content)))
 }
 
-/// Writes changes to the database in one commit. `last` is the number of the last record of the journal
-/// that has them.
+/// Writes changes to the database in one commit. `last` is the number of the last journal record
+/// included.
 fn commit(database: &Database, entries: &[Entry], last: u64) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     {
@@ -335,7 +336,8 @@ fn commit(database: &Database, entries: &[Entry], last: u64) -> Result<(), redb:
                     lamport = lamport.max(*at);
                 }
                 Entry::Seal(write) => {
-                    // A seal ends replicas by their counts up to here.
+                    // Write the pending counts first, because they decide which replicas the seal
+                    // removes from the context.
                     write_counts(&mut context, &mut counts)?;
                     let Dot { replica, count } = &write.dot;
                     context.insert(&**replica, count)?;
@@ -455,7 +457,7 @@ mod tests {
         assert_eq!(again.store().count("127.0.0.1:6001@8"), 1);
     }
 
-    /// Copies of both files stand for what a killed process leaves.
+    /// Copying both files while the writer runs simulates a crash.
     #[test]
     fn what_is_on_disk_is_there_after_a_kill_whichever_file_has_it() {
         let dir = tempfile::tempdir().unwrap();
