@@ -1,12 +1,11 @@
-//! The clock of a host, which gives its machine the time. That time never goes back, even if the
-//! wall clock is set back.
+//! The time source for state machines. It is monotonic, even if the wall clock is set back.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::proto::time::Time;
 
-/// The wall clock at the start plus a stopwatch. The stopwatch continues while the computer sleeps,
-/// so a process notices that it has slept.
+/// The wall-clock time at startup plus the monotonic time since then. On Linux this includes system
+/// suspend, so a process notices that it was suspended.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     wall: Time,
@@ -29,8 +28,8 @@ impl Clock {
         wall.cast_signed().saturating_sub(now.cast_signed())
     }
 
-    /// Converts a time to the instant of a timer. Instants stand still while the computer sleeps,
-    /// so such a timer fires late. The machine notices the delay.
+    /// Converts a `Time` to an `Instant` for a timer. `Instant` does not advance during system
+    /// suspend, so the timer then fires late. The state machine detects the delay.
     pub fn instant(&self, time: Time) -> Instant {
         Instant::now() + time.since(self.now())
     }
@@ -45,7 +44,8 @@ pub(crate) fn wall_clock() -> Time {
 #[cfg(target_os = "linux")]
 fn stopwatch() -> Duration {
     use nix::time::{ClockId, clock_gettime};
-    // Linux has this clock since 2.6.39. Where a sandbox forbids it, the stopwatch excludes sleep.
+    // `CLOCK_BOOTTIME` exists since Linux 2.6.39, but a sandbox may forbid it. The fallback does
+    // not count time in suspend.
     match clock_gettime(ClockId::CLOCK_BOOTTIME) {
         Ok(time) => Duration::from(time),
         Err(_) => since_first_use(),

@@ -1,5 +1,5 @@
-//! JSON for HTTP and the console, and a strict parser. Accepted JSON comes back with the same
-//! numbers and names.
+//! JSON formatting for HTTP and the console, and a strict parser that rejects JSON that would not
+//! survive a round trip.
 
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ pub fn rfc3339(micros: u64) -> Option<String> {
 /// The fields of a member, in the order of the console's tables. `openapi.json` has their types.
 pub const MEMBER_FIELDS: [&str; 5] = ["address", "status", "incarnation", "joined", "gone"];
 
-/// Formats the record of a member, or of a past one.
+/// Formats the record of a current or former member.
 pub fn member(member: &MemberView) -> Value {
     let record = &member.record;
     let at = rfc3339(record.at.saturating_mul(1_000));
-    // The record of a past member has the time of its end instead of the time of joining.
+    // For a former member, `at` is when it left or died, not when it joined.
     let (joined, gone) = if record.status == Status::Alive { (at, None) } else { (None, at) };
     let status = if member.suspected { json!("suspect") } else { json!(record.status) };
     let values =
@@ -40,7 +40,7 @@ pub fn tags(tags: &TagMap) -> Value {
     tags.iter().map(|(name, value)| (name.to_string(), json!(value))).collect::<Map<_, _>>().into()
 }
 
-/// Formats the list of seeds in force, with the state of each.
+/// Formats the current seed list, with the state of each.
 pub fn seeds(view: &SeedsView) -> Value {
     let seed = |seed: &SeedView| {
         json!({
@@ -93,7 +93,7 @@ pub fn format_ttl(ttl: Duration) -> Value {
 ///
 /// # Errors
 ///
-/// Why it cannot be stored.
+/// If the value cannot be stored or the time to live is invalid.
 pub fn parse_value(json: &Value, ttl: Option<&Value>) -> Result<value::Value, String> {
     const HOW: &str = "ttl has to be a time to live with its unit, such as \"30s\" or \"12h\"";
     let value = value::Value::new(json).map_err(|error| error.to_string())?;
@@ -128,26 +128,26 @@ pub fn clock(clock: &VersionVector) -> Value {
     Value::Object(entries.collect::<Map<_, _>>())
 }
 
-/// Why a text is refused.
+/// Why `exactly` rejects its input.
 #[derive(Debug, thiserror::Error)]
 pub enum NotExactly {
-    /// The text is not JSON, or an object in it has a name twice.
+    /// The text is not JSON, or an object in it has a duplicate key.
     #[error("is not JSON: {0}")]
     NotJson(serde_json::Error),
-    /// A number would come back as a different one.
+    /// A number would change in a round trip.
     #[error("has the number {0}, which would come back as {1}; write it as a text")]
     Number(String, String),
 }
 
-/// Parses JSON, and refuses any that would lose something: a whole number that would change, a
-/// number that would become 0, or a name that an object has twice.
+/// Parses JSON, rejecting input that would lose data. That means an integer that would be rounded,
+/// a number that would underflow to 0, or a duplicate object key.
 ///
 /// # Errors
 ///
 /// If the text is not JSON, or would lose something.
 pub fn exactly(text: &[u8]) -> Result<Value, NotExactly> {
     let Literal(value) = serde_json::from_slice(text).map_err(NotExactly::NotJson)?;
-    // In valid JSON, everything outside of strings that begins like a number is one.
+    // The text is valid JSON, so outside strings a digit or `-` always starts a number.
     let mut rest = text;
     while let Some((first, after)) = rest.split_first() {
         match first {
@@ -178,9 +178,9 @@ fn after_string(mut text: &[u8]) -> &[u8] {
     text
 }
 
-/// Checks a number. One with a fraction or an exponent becomes the nearest double, as usual in JSON
-/// (RFC 8259, section 6), because programs write doubles with more digits than necessary. A whole
-/// number may be an identifier and has to stay exact.
+/// Checks that a number survives parsing. Integers must stay exact, because they may be
+/// identifiers. A number with a fraction or exponent may round to the nearest double (RFC 8259,
+/// section 6). Programs often print doubles with more digits than necessary.
 fn check_number(text: &str) -> Result<(), NotExactly> {
     let number: Number = serde_json::from_str(text).map_err(NotExactly::NotJson)?;
     let back = number.to_string();

@@ -48,8 +48,8 @@
 //! | `logging`, and with the feature `programs` `config` and `cli` | the log; arguments and exit codes of the programs |
 
 #![forbid(unsafe_code)]
-// Only the modules below that warn of it document each item. The others comment what a name does not
-// say.
+// Only modules marked `#[warn(missing_docs)]` below document every item. The others omit comments
+// that would only repeat a name.
 #![allow(missing_docs)]
 
 #[cfg(feature = "programs")]

@@ -16,7 +16,7 @@ use crate::proto::signature::Signature;
 use crate::proto::tags::TagMap;
 use crate::proto::time::Time;
 
-/// A member, or a past one.
+/// A current or former member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberView {
     pub address: Addr,
@@ -25,7 +25,7 @@ pub struct MemberView {
     pub suspected: bool,
     /// Whether this peer has a link to it.
     pub neighbour: bool,
-    /// Its tags. A seed does not have them.
+    /// The member's tags. Always empty at a seed, which does not track tags.
     pub tags: TagMap,
 }
 
@@ -41,7 +41,7 @@ impl MemberView {
     }
 }
 
-/// A message of gossip.
+/// A gossip message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageView {
     pub id: MessageId,
@@ -71,7 +71,7 @@ impl MessageView {
     }
 }
 
-/// Copies all records of a peer, those of past members included.
+/// Copies a peer's member list, including former members.
 pub fn members(machine: &PeerMachine) -> Vec<MemberView> {
     let neighbours = machine.neighbours();
     let views = machine.members().iter().map(|(address, record)| MemberView {
@@ -117,7 +117,7 @@ pub fn registry(machine: &SeedMachine) -> Vec<MemberView> {
     machine.registry().iter().map(MemberView::of_record).collect()
 }
 
-/// A seed of the list in force.
+/// A seed in the current seed list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeedView {
     /// Its address, or the name of its host.
@@ -126,11 +126,11 @@ pub struct SeedView {
     pub identity: Option<Identity>,
     /// Whether it is connected. A seed always reaches itself.
     pub reachable: bool,
-    /// Number of the list in force at that seed, as it last sent it.
+    /// Number of the seed list that this seed last reported using.
     pub number: Option<u64>,
 }
 
-/// The list of seeds in force.
+/// The current seed list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeedsView {
     /// Its number. 0 if the process has only its CONFIG.
@@ -139,7 +139,7 @@ pub struct SeedsView {
 }
 
 impl SeedView {
-    /// `number` is that of the list in force at the seed, if the seed is connected.
+    /// `number` is the seed list number that the seed reported, or `None` if it is not connected.
     fn of(address: Addr, identity: Option<Identity>, number: Option<u64>) -> Self {
         Self { address, identity, reachable: number.is_some(), number }
     }
@@ -159,7 +159,7 @@ pub fn seeds_of_peer(machine: &PeerMachine) -> SeedsView {
     SeedsView { number: network.told_number(), seeds }
 }
 
-/// The records of a seed about one address.
+/// A seed's record and decision history for one member.
 #[derive(Clone, Debug)]
 pub struct HistoryView {
     pub member: MemberView,
@@ -188,10 +188,10 @@ pub fn history(machine: &SeedMachine, address: &Addr) -> Option<HistoryView> {
 /// Maximum number of open proposals that are shown.
 const SHOWN_PROPOSALS: usize = 64;
 
-/// The state of all seeds, as last reported to one of them.
+/// One seed's view of all registries and of recent votes.
 #[derive(Clone, Debug)]
 pub struct VotesView {
-    /// The state of each seed at the last comparison.
+    /// Each seed's record count and root hash, as last reported.
     pub held: Vec<(Addr, Held)>,
     /// The open proposals of this seed.
     pub open: Vec<Decision>,
