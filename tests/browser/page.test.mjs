@@ -203,6 +203,21 @@ test('each view is readable by everybody: axe finds nothing, wide and narrow, li
   }
 });
 
+test('held names are shown, and are unknown while the seeds are down', async (t) => {
+  const small = await Network.start({ seeds: 1, peers: 1 });
+  t.after(() => small.stop());
+  const { token } = await ask(small.peers[0], 'claims/leader?wait=10s', 'PUT');
+  const page = await open(small.peers[0], 'overlay');
+  await page.locator('#claims tr', { hasText: 'leader' }).getByText(String(token)).waitFor();
+  const before = wrong.length;
+  small.seeds[0].child.kill('SIGKILL');
+  await page.locator('#claims').getByText(/^Unknown: .*seeds/).waitFor();
+  await page.getByText('live', { exact: true }).waitFor();
+  await page.screenshot({ path: join(shots, 'no-quorum.png'), fullPage: true });
+  await page.context().close();
+  assert.ok(wrong.splice(before).every((what) => /status of 503/.test(what)));
+});
+
 test('nothing went wrong in any page, and nobody else was asked', async () => {
   const page = await open(network.peers[0], 'messages');
   assert.equal(await page.evaluate(() => window.hacked), undefined);

@@ -60,7 +60,7 @@ function list() {
 const claims = new Snapshot('claims', 5000, ({ claims: all }) => {
   const rows = all.map(({ name, holder, token }) => [name, link(holder), String(token)]);
   byId('claims').replaceChildren(...rows.length ? [el('h2', {}, 'Held names'), ...[table(['name', 'holder', 'token'], rows)].flat()] : []);
-});
+}, (reason) => byId('claims').replaceChildren(el('h2', {}, 'Held names'), el('p', { class: 'quiet' }, `Unknown: ${reason}`)));
 
 /** The decisions of the seeds about a member, with each vote. */
 export function decision({ change, committed, time, proposer, reporters, votes, peer }) {

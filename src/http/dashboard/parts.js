@@ -43,7 +43,7 @@ export async function ask(path, method = 'GET', body) {
   const answer = await fetch(path, options);
   const text = await answer.text();
   const said = text.startsWith('{') ? JSON.parse(text, kept) : text;
-  if (!answer.ok) throw new Error(said.error ?? answer.statusText);
+  if (!answer.ok) throw new Error(said.error ?? answer.statusText, { cause: answer.status });
   return said;
 }
 
@@ -72,10 +72,13 @@ export function gently(work, pause = 250) {
 export const shown = new Set();
 const LONGEST = 10_000; // pause between two requests for a snapshot
 
-/** Refreshes the data of a path while it is shown, and earlier after `soon`. */
+/**
+ * Refreshes the data of a path while it is shown, and earlier after `soon`. With `showUnavailable`, a 503 counts
+ * as an answer, and that function gets its reason.
+ */
 export class Snapshot {
-  constructor(path, pause, show) {
-    Object.assign(this, { path, pause, show, at: 0, next: pause, failed: '' });
+  constructor(path, pause, show, showUnavailable) {
+    Object.assign(this, { path, pause, show, showUnavailable, at: 0, next: pause, failed: '' });
   }
   start() {
     if (shown.has(this)) return;
@@ -113,6 +116,10 @@ export class Snapshot {
       this.failed = '';
     } catch (error) {
       this.failed = error.message;
+      if (error.cause === 503 && this.showUnavailable) {
+        this.showUnavailable(error.message);
+        [this.at, this.failed] = [Date.now(), ''];
+      }
     }
     this.loading = false;
     // In a large network requests are rarer, so that the page costs the node little time.
