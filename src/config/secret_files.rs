@@ -41,7 +41,11 @@ pub fn read_keys(path: &Path) -> Result<NetworkKeys, KeyFileError> {
         return Err(KeyFileError::Exposed { path: path.to_owned(), mode });
     }
     let mut bytes = Vec::new();
-    file.take(LONGEST).read_to_end(&mut bytes).map_err(unreadable)?;
+    file.take(LONGEST + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() as u64 > LONGEST {
+        let reason = format!("it has more than {LONGEST} bytes; is it the key file?");
+        return Err(unreadable(io::Error::new(io::ErrorKind::FileTooLarge, reason)));
+    }
     NetworkKeys::parse(&text_of(&bytes).map_err(unreadable)?)
         .map_err(|wrong| KeyFileError::Bad { path: path.to_owned(), wrong })
 }
@@ -176,6 +180,9 @@ mod tests {
         fs::write(&path, "no key\n").unwrap();
         let error = read_keys(&path).unwrap_err().to_string();
         assert!(error.contains("line 1 is no key") && !error.contains("no key\n"), "{error}");
+        fs::write(&path, key.line() + &"\n".repeat(70_000)).unwrap();
+        let error = read_keys(&path).unwrap_err().to_string();
+        assert!(error.contains("more than 65536 bytes"), "{error}");
     }
 
     #[test]

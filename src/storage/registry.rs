@@ -261,6 +261,11 @@ fn copy(database: &Database, file: &Path) -> Result<(), redb::Error> {
             let (number, list) = entry?;
             lists.insert(number.value(), list.value())?;
         }
+        let mut claims = to.open_table(CLAIMS)?;
+        for entry in from.open_table(CLAIMS)?.iter()? {
+            let (name, claim) = entry?;
+            claims.insert(name.value(), claim.value())?;
+        }
     }
     to.commit()?;
     Ok(())
@@ -523,8 +528,9 @@ mod tests {
             2,
             vec![SeedChange::Standing(Standing::Voting), SeedChange::Founders(vec![7, 9])],
         );
-        store.submit(3, vec![SeedChange::SetAside(5)]);
-        store.submit(4, keep(6002, 1, Status::Alive));
+        store.submit(3, vec![SeedChange::Claim(forgotten_claims(42))]);
+        store.submit(4, vec![SeedChange::SetAside(5)]);
+        store.submit(5, keep(6002, 1, Status::Alive));
         drop(store);
         let again = OpenStore::open(dir.path()).unwrap();
         assert_eq!((again.records().len(), again.founders()), (2, &[7, 9][..]));
@@ -533,6 +539,7 @@ mod tests {
         let aside = OpenStore::open(other.path()).unwrap();
         assert_eq!((aside.records().len(), aside.founders()), (1, &[7, 9][..]));
         assert_eq!(aside.standing(), Standing::Voting);
+        assert_eq!(aside.claims(), [forgotten_claims(42)]);
     }
 
     #[test]
