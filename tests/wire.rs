@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use rumormill::net::codec::{self, DecodeError, HIGHEST, ProtocolVersion, VersionRange};
-use rumormill::proto::claims::{ClaimVote, Claims, NamedClaim};
+use rumormill::proto::claims::{ClaimVote, Claims, NamedClaim, TableRow};
 use rumormill::proto::kv::clock::{Dot, Seen, VersionVector};
 use rumormill::proto::kv::store::{MAX_KEY, Write};
 use rumormill::proto::kv::value::{MAX_VALUE, Value};
@@ -267,13 +267,18 @@ fn later() -> Vec<Message> {
         Claims::Answer { name: name(), token, sent, vote: held },
         Claims::Answer { name: name(), token, sent, vote: ClaimVote::Low(300) },
         Claims::Answer { name: name(), token, sent, vote: ClaimVote::Unready },
-        Claims::Release { name: name(), token },
+        Claims::Release { name: name(), token, held: true },
         Claims::Free { name: name(), place: 1 },
         Claims::List { request: 4 },
-        Claims::Held { request: 4, claims: vec![claim.clone()] },
+        Claims::Held { request: 4, claims: vec![claim] },
         Claims::Table {
             floor: 3,
-            claims: vec![claim, NamedClaim { name: name(), token, holder: None, lease: 0 }],
+            rows: vec![TableRow {
+                name: name(),
+                last: token,
+                ended: 8,
+                votes: vec![(addr(6000), token, 5_000)],
+            }],
         },
     ];
     let calls = [

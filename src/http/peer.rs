@@ -24,7 +24,7 @@ use super::server::ClientReader;
 use super::{dashboard, metrics, store};
 use crate::clock::wall_clock;
 use crate::json;
-use crate::node::{Claim, EventLog, PeerHandle};
+use crate::node::{EventLog, PeerHandle};
 use crate::proto::claims::{ClaimError, ClaimRequest, DEFAULT_LEASE, NamedClaim};
 use crate::proto::commands::TopicError;
 use crate::proto::gossip::MessageId;
@@ -276,17 +276,17 @@ async fn claim(
             .map_err(|error| bad(format!("{name} is a time such as 30s: {error}"))),
     };
     let (wait, lease) = (time_of("wait", Duration::ZERO)?, time_of("lease", DEFAULT_LEASE)?);
-    let granted = |claim: Claim| ok(&json!({ "token": claim.keep() }));
-    let mut request = ClaimRequest { name: path_of(name)?.into(), lease, wait };
-    if let Some(client) = client.filter(|_| !wait.is_zero()) {
-        tokio::select! {
-            claim = peer.claim_with(request.clone()) => return Ok(granted(claim?)),
-            // A client that has given up would never release the name. It may also have closed only
-            // its sending side, so it gets the answer to a claim that does not wait.
-            () = client.closed() => request.wait = Duration::ZERO,
-        }
+    let request = ClaimRequest { name: path_of(name)?.into(), lease, wait };
+    let hung_up = async {
+        client.filter(|_| !wait.is_zero())?.closed().await;
+        Some(())
+    };
+    tokio::select! {
+        biased;
+        // A client that has given up would never release the name.
+        Some(()) = hung_up => Err(bad("the wait was cancelled; keep both sides of the connection open until the answer")),
+        claim = peer.claim_with(request) => Ok(ok(&json!({ "token": claim?.keep() }))),
     }
-    Ok(granted(peer.claim_with(request).await?))
 }
 
 /// Releases a name that this peer holds.

@@ -60,7 +60,7 @@ fn a_client_that_hangs_up_no_longer_waits() {
     let mut waiting = start_waiting(other);
     assert_eq!(claim(other, "?wait=100ms").0, 409);
     waiting.shutdown(std::net::Shutdown::Write).unwrap();
-    assert_eq!(status_of(&mut waiting), "409");
+    assert_eq!(status_of(&mut waiting), "400");
     assert_eq!(release(holder), 200);
     assert_eq!(claim(holder, "").0, 200);
 }

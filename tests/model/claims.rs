@@ -27,13 +27,12 @@ fn rivals() -> Scenario {
     }
 }
 
-/// Each peer has its first vote, and seed 0 may lose the one that it gave.
+/// Seed 0 has voted for the first peer, and may lose that vote.
 fn with_a_lost_disk() -> Scenario {
     Scenario {
         name: "a vote may be lost",
         before: |world, scenario| {
             world.perform(scenario, 0);
-            world.perform(scenario, 6);
         },
         faults: faults(1, &[(Fault::DiskLost, 1)]),
         ..rivals()

@@ -221,3 +221,34 @@ fn the_tags_of_a_restarted_peer_arrive_with_its_join() {
         assert!(peers.all(|peer| peer.tags_of(&peer_addr(0)).is_some()), "number {number}");
     }
 }
+
+/// Lets a peer take the name with a lease that outlasts the test. Returns the token.
+fn take(world: &mut World, peer: NodeId) -> u64 {
+    let request = ClaimRequest { name: "job".into(), lease: LEASE * 100, wait: LEASE };
+    world.command(peer, PeerCommand::Claim { token: 1, request });
+    token_after(world, LEASE).expect("the name is free")
+}
+
+#[test]
+fn a_seed_that_has_missed_a_release_does_not_revive_the_claim() {
+    let (mut world, seeds, peers) = calm_network(0, 2);
+    let token = take(&mut world, peers[0]);
+    world.crash(seeds[0]);
+    world.command(peers[0], PeerCommand::Release { name: "job".into(), token });
+    world.run_for(LEASE);
+    world.start(seeds[0]);
+    world.run_for(LEASE);
+    world.crash(seeds[1]);
+    assert!(take(&mut world, peers[1]) > token);
+}
+
+#[test]
+fn a_release_also_ends_the_claim_from_before_the_holders_restart() {
+    let (mut world, _, peers) = calm_network(0, 2);
+    let token = take(&mut world, peers[0]);
+    world.crash(peers[0]);
+    world.start(peers[0]);
+    let second = take(&mut world, peers[0]);
+    world.command(peers[0], PeerCommand::Release { name: "job".into(), token: second });
+    assert!(take(&mut world, peers[1]) > token);
+}

@@ -21,6 +21,7 @@ use crate::proto::event::Severity;
 use crate::proto::message::{Addr, Breach};
 use crate::proto::peer::context::{Authority, Context, PeerEvent, Timer};
 use crate::proto::time::Time;
+use crate::proto::timers::Timers;
 
 /// Share of the lease after which the holder gives a name up. The rest allows for clocks that do not
 /// run equally fast.
@@ -92,10 +93,48 @@ impl Claim {
 
     /// Ends an attempt, so that rivals can get its votes. The next one follows after a random pause.
     fn withdraw(&mut self, cx: &mut Context, name: &Arc<str>) {
-        send_to_seeds(cx, &Claims::Release { name: Arc::clone(name), token: self.token });
+        send_to_seeds(
+            cx,
+            &Claims::Release { name: Arc::clone(name), token: self.token, held: false },
+        );
         (self.token, self.list) = (0, 0);
         (self.granted, self.unconfirmed, self.refused) = Default::default();
         self.next = cx.now + cx.rng.random_range(Duration::ZERO..self.patience);
+    }
+
+    /// Sends the next request if it is due. `latest` is the greatest known token.
+    fn request(&mut self, cx: &mut Context, name: &Arc<str>, latest: &mut u64) {
+        let (now, list) = (cx.now, cx.config.network.told_number());
+        if now < self.next && (self.list == list || self.list == 0) {
+            return;
+        }
+        if self.is_split(cx.quorum()) {
+            // The remaining seeds may be down. Rivals that kept their votes would block each other.
+            self.withdraw(cx, name);
+            self.patience = (self.patience * 2).min(ANSWER_TIMEOUT);
+            return;
+        }
+        // The seeds of another list may have granted a greater token meanwhile.
+        if !self.is_held && self.list != list {
+            *latest = (*latest + 1).max(cx.wall().millis());
+            self.token = *latest;
+        }
+        if self.list != list {
+            // Votes under another seed list do not count.
+            (self.granted, self.unconfirmed, self.refused) = Default::default();
+            self.list = list;
+        }
+        self.next = now + if self.is_held { self.lease / RENEWALS } else { ASK_AGAIN };
+        let request = Claims::Request {
+            name: Arc::clone(name),
+            token: self.token,
+            lease: u64::try_from(self.lease.as_millis()).unwrap_or(u64::MAX),
+            list,
+            sent: now.micros(),
+            waits: now < self.wait_until && !self.is_held,
+            holds: self.is_held,
+        };
+        send_to_seeds(cx, &request);
     }
 }
 
@@ -110,9 +149,10 @@ struct ListRequest {
 /// All claims of this peer.
 #[derive(Debug, Default)]
 pub(in crate::proto) struct PeerClaims {
-    claims: BTreeMap<Arc<str>, Claim>,
-    /// Further claims of names that this peer holds or wants already, oldest first.
-    queued: Vec<(Arc<str>, Claim)>,
+    /// The claims of each name, oldest first. Only the first one is sent to the seeds.
+    claims: BTreeMap<Arc<str>, Vec<Claim>>,
+    /// The next request or deadline of each name.
+    timers: Timers<Arc<str>>,
     /// The greatest token that any seed has named.
     latest: u64,
     lists: BTreeMap<u64, ListRequest>,
@@ -121,13 +161,13 @@ pub(in crate::proto) struct PeerClaims {
 impl PeerClaims {
     /// The token with which this peer holds a name.
     pub fn token_of(&self, name: &str) -> Option<u64> {
-        self.claims.get(name).filter(|claim| claim.is_held).map(|claim| claim.token)
+        self.claims.get(name)?.first().filter(|claim| claim.is_held).map(|claim| claim.token)
     }
 
     /// The names that this peer holds now, with their tokens.
     pub fn held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, u64)> {
-        let held =
-            self.claims.iter().filter(move |(_, claim)| claim.is_held && now < claim.held_until);
+        let firsts = self.claims.iter().filter_map(|(name, queue)| Some((name, queue.first()?)));
+        let held = firsts.filter(move |(_, claim)| claim.is_held && now < claim.held_until);
         held.map(|(name, claim)| (name, claim.token))
     }
 
@@ -170,58 +210,63 @@ impl PeerClaims {
             held_until: Time::default(),
             next: cx.now,
         };
-        self.queued.push((name, claim));
+        self.claims.entry(Arc::clone(&name)).or_default().push(claim);
+        self.advance(cx, &name, |_| false);
         self.wake(cx);
     }
 
     /// Gives up the name that was granted with this token.
     pub fn release(&mut self, cx: &mut Context, name: &Arc<str>, token: u64) {
-        self.give_up(cx, |of, claim| of == name && claim.is_held && claim.token == token);
+        self.advance(cx, name, |claim| claim.is_held && claim.token == token);
+        self.wake(cx);
     }
 
     /// Ends the claim of this command, whether it holds its name or still waits.
     pub fn cancel(&mut self, cx: &mut Context, command: u64) {
-        self.give_up(cx, |_, claim| claim.command == command);
+        self.give_up(cx, |claim| claim.command == command);
     }
 
     /// Gives all names up, because this peer leaves.
     pub fn leave(&mut self, cx: &mut Context) {
-        self.give_up(cx, |_, _| true);
+        self.give_up(cx, |_| true);
     }
 
-    fn give_up(&mut self, cx: &mut Context, is_meant: impl Fn(&Arc<str>, &Claim) -> bool) {
-        self.end_where(cx, |name, claim| is_meant(name, claim).then_some(ClaimError::Leaving));
+    fn give_up(&mut self, cx: &mut Context, is_given_up: impl Fn(&Claim) -> bool) {
+        let affected = self.claims.iter().filter(|(_, queue)| queue.iter().any(&is_given_up));
+        let names: Vec<Arc<str>> = affected.map(|(name, _)| Arc::clone(name)).collect();
+        for name in names {
+            self.advance(cx, &name, &is_given_up);
+        }
         self.wake(cx);
     }
 
-    /// Ends the claims for which `error_of` returns an error.
-    fn end_where(
-        &mut self,
-        cx: &mut Context,
-        error_of: impl Fn(&Arc<str>, &Claim) -> Option<ClaimError>,
-    ) {
-        let mut stays = |name: &Arc<str>, claim: &Claim| {
-            error_of(name, claim).map(|error| end(cx, name, claim, error)).is_none()
-        };
-        self.claims.retain(|name, claim| stays(name, claim));
-        self.queued.retain(|(name, claim)| stays(name, claim));
-    }
-
-    /// Starts each queued claim that is now the first one of its name at this peer.
-    fn start_queued(&mut self, cx: &Context) {
-        for (name, mut claim) in std::mem::take(&mut self.queued) {
-            if let Some(first) = self.claims.get(&name) {
-                claim.rival = if first.is_held { Some(cx.me()) } else { first.rival };
-                self.queued.push((name, claim));
-            } else {
-                if claim.rival.take().is_some() {
-                    // Other peers that wait get a head start, so that this one cannot keep the name for ever.
-                    claim.next = cx.now + SPLIT_PAUSE;
-                    claim.answer_by = claim.answer_by.max(cx.now + ANSWER_TIMEOUT);
-                }
-                self.claims.insert(name, claim);
-            }
+    /// Ends the claims of a name that are given up or overdue, and continues with the first one left.
+    fn advance(&mut self, cx: &mut Context, name: &Arc<str>, is_given_up: impl Fn(&Claim) -> bool) {
+        let Some(queue) = self.claims.get_mut(name) else { return };
+        let now = cx.now;
+        let is_over = |claim: &Claim| is_given_up(claim) || now >= claim.deadline();
+        let first_ends = queue.first().is_some_and(is_over);
+        for claim in queue.extract_if(.., |claim| is_over(claim)) {
+            let error = if is_given_up(&claim) { ClaimError::Leaving } else { claim.refusal() };
+            end(cx, name, &claim, error);
         }
+        let Some((first, later)) = queue.split_first_mut() else {
+            self.claims.remove(name);
+            self.timers.cancel(name);
+            return;
+        };
+        if first_ends && first.rival.take().is_some() {
+            // Other waiting peers get a head start, so that this one cannot keep the name for ever.
+            first.next = now + SPLIT_PAUSE;
+            first.answer_by = first.answer_by.max(now + ANSWER_TIMEOUT);
+        }
+        first.request(cx, name, &mut self.latest);
+        let mut next = first.next.min(first.deadline());
+        for claim in later {
+            claim.rival = if first.is_held { Some(cx.me()) } else { first.rival };
+            next = next.min(claim.deadline());
+        }
+        self.timers.set(Arc::clone(name), next);
     }
 
     /// Requests the list of all names that are held.
@@ -248,12 +293,14 @@ impl PeerClaims {
             Claims::Answer { name, token, sent, vote } => {
                 self.voted(seed, (&name, token, Time::from_micros(sent)), vote);
                 self.count(cx, &name);
+                self.advance(cx, &name, |_| false);
             }
             Claims::Free { name, place } => {
-                let claim = self.claims.get_mut(&name);
+                let claim = self.claims.get_mut(&name).and_then(|queue| queue.first_mut());
                 if let Some(claim) = claim.filter(|claim| !claim.is_held) {
                     // Waiting peers retry in the order of the seed's queue.
                     claim.next = claim.next.min(cx.now + SPLIT_PAUSE * place);
+                    self.timers.set_earlier(name, claim.next);
                 }
             }
             Claims::Held { request, claims } => self.listed(cx, seed, request, claims),
@@ -280,8 +327,8 @@ impl PeerClaims {
 
     /// Notes the vote of a seed on the claim with this token.
     fn voted(&mut self, seed: Addr, (name, token, sent): (&Arc<str>, u64, Time), vote: ClaimVote) {
-        let claim = self.claims.get_mut(name).filter(|claim| claim.token == token);
-        let Some(claim) = claim else { return };
+        let claim = self.claims.get_mut(name).and_then(|queue| queue.first_mut());
+        let Some(claim) = claim.filter(|claim| claim.token == token) else { return };
         match vote {
             ClaimVote::Granted => {
                 let latest = claim.granted.entry(seed).or_insert(sent);
@@ -309,8 +356,8 @@ impl PeerClaims {
         let (quorum, seeds) = (cx.quorum(), cx.config.network.seeds().len());
         // Votes under one seed list never count with the quorum of another.
         let list = cx.config.network.told_number();
-        let claim = self.claims.get_mut(name).filter(|claim| claim.list == list);
-        let Some(claim) = claim else { return };
+        let claim = self.claims.get_mut(name).and_then(|queue| queue.first_mut());
+        let Some(claim) = claim.filter(|claim| claim.list == list) else { return };
         if claim.is_held && cx.now >= claim.held_until {
             // Another peer may have held the name meanwhile, with a greater token.
             return;
@@ -351,41 +398,9 @@ impl PeerClaims {
 
     /// Sends the requests that are due, and ends the claims whose time is over.
     pub fn wake(&mut self, cx: &mut Context) {
-        let (now, list) = (cx.now, cx.config.network.told_number());
-        self.end_where(cx, |_, claim| (now >= claim.deadline()).then(|| claim.refusal()));
-        self.start_queued(cx);
-        for (name, claim) in &mut self.claims {
-            if now < claim.next && (claim.list == list || claim.list == 0) {
-                continue;
-            }
-            if claim.is_split(cx.quorum()) {
-                // The remaining seeds may be down. Rivals that kept their votes would block each other.
-                claim.withdraw(cx, name);
-                claim.patience = (claim.patience * 2).min(ANSWER_TIMEOUT);
-                continue;
-            }
-            // The seeds of another list may have granted a greater token meanwhile.
-            if !claim.is_held && claim.list != list {
-                self.latest = (self.latest + 1).max(cx.wall().millis());
-                claim.token = self.latest;
-            }
-            if claim.list != list {
-                // Votes under another seed list do not count.
-                (claim.granted, claim.unconfirmed, claim.refused) = Default::default();
-                claim.list = list;
-            }
-            let pause = if claim.is_held { claim.lease / RENEWALS } else { ASK_AGAIN };
-            claim.next = now + pause;
-            let request = Claims::Request {
-                name: Arc::clone(name),
-                token: claim.token,
-                lease: u64::try_from(claim.lease.as_millis()).unwrap_or(u64::MAX),
-                list,
-                sent: now.micros(),
-                waits: now < claim.wait_until && !claim.is_held,
-                holds: claim.is_held,
-            };
-            send_to_seeds(cx, &request);
+        let now = cx.now;
+        while let Some((_, name)) = self.timers.due(now) {
+            self.advance(cx, &name, |_| false);
         }
         self.lists.retain(|command, list| {
             if now >= list.deadline {
@@ -396,11 +411,8 @@ impl PeerClaims {
             }
             now < list.deadline
         });
-        let active = self.claims.values().map(|claim| claim.next.min(claim.deadline()));
-        let queued = self.queued.iter().map(|(_, claim)| claim.deadline());
         let lists = self.lists.values().map(|list| list.deadline);
-        // A timer in the past would look as if this process had been asleep.
-        match active.chain(queued).chain(lists).min().map(|next| next.max(now)) {
+        match lists.chain(self.timers.next()).min() {
             Some(next) => cx.timers.set(Timer::Claims, next),
             None => cx.timers.cancel(&Timer::Claims),
         }
@@ -419,7 +431,7 @@ fn end(cx: &mut Context, name: &Arc<str>, claim: &Claim, error: ClaimError) {
         false => PeerReply::Claimed { token: claim.command, result: Err(error) },
     });
     if token != 0 {
-        send_to_seeds(cx, &Claims::Release { name: Arc::clone(name), token });
+        send_to_seeds(cx, &Claims::Release { name: Arc::clone(name), token, held: claim.is_held });
     }
 }
 

@@ -64,8 +64,20 @@ pub struct NamedClaim {
     pub token: u64,
     /// None once the name is free again.
     pub holder: Option<Addr>,
-    /// The lease in milliseconds. In a table it is the time that is left.
+    /// The lease in milliseconds. In a list of held names it is the time that is left.
     pub lease: u64,
+}
+
+/// The state of one name, as a seed sends it to the other seeds.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TableRow {
+    pub name: Arc<str>,
+    /// The greatest token of any vote.
+    pub last: u64,
+    /// All claims up to this token are over.
+    pub ended: u64,
+    /// The unexpired votes: holder, token and milliseconds left.
+    pub votes: Vec<(Addr, u64, u64)>,
 }
 
 /// The greatest token of all names that a seed has forgotten, as an entry without a name.
@@ -106,8 +118,8 @@ pub enum Claims {
     },
     /// The answer of a seed.
     Answer { name: Arc<str>, token: u64, sent: u64, vote: ClaimVote },
-    /// A peer gives a name up.
-    Release { name: Arc<str>, token: u64 },
+    /// A peer gives a name up. `held` is false if it only withdraws a request.
+    Release { name: Arc<str>, token: u64, held: bool },
     /// A seed reports that a name is free. `place` is the peer's place among those that wait.
     Free { name: Arc<str>, place: u32 },
     /// A peer requests all names that a seed has.
@@ -115,5 +127,5 @@ pub enum Claims {
     /// The names that are held.
     Held { request: u64, claims: Vec<NamedClaim> },
     /// All names of a seed, for another seed. It precedes each comparison of registries.
-    Table { floor: u64, claims: Vec<NamedClaim> },
+    Table { floor: u64, rows: Vec<TableRow> },
 }

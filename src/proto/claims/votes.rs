@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ClaimVote, Claims, LEASES, MAX_NAME, NamedClaim, forgotten_claims};
+use super::{ClaimVote, Claims, LEASES, MAX_NAME, NamedClaim, TableRow, forgotten_claims};
 use crate::proto::limits::Limit;
 use crate::proto::machine::Conn;
 use crate::proto::message::{Addr, Breach};
@@ -42,8 +42,11 @@ struct Vote {
 /// The votes for one name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct NameVotes {
-    /// The greatest token that this seed has heard of.
+    /// The greatest token of any known vote.
     last: u64,
+    /// All claims up to this token are over: its holder has released it, or a greater one was held.
+    /// This ends the votes of a seed that has missed a release.
+    ended: u64,
     own: Option<Vote>,
     /// Votes of other seeds. While they last, this seed votes for nobody else.
     others: Vec<Vote>,
@@ -59,8 +62,36 @@ impl NameVotes {
         self.own.iter().chain(&self.others).filter(move |vote| now < vote.expires)
     }
 
+    fn has_vote_for(&self, peer: Addr, token: u64) -> bool {
+        self.own.iter().chain(&self.others).any(|vote| (vote.holder, vote.token) == (peer, token))
+    }
+
     fn is_free(&self, now: Time) -> bool {
         self.present(now).next().is_none()
+    }
+
+    /// Drops the votes that are over, and notifies the waiting peers if the name is free. Returns
+    /// the time at which this has to be done again.
+    fn expire(&mut self, cx: &mut SeedContext<'_>, name: &Arc<str>) -> Option<Time> {
+        let (now, ended, released) = (cx.turn.now, self.ended, &self.released);
+        let is_over = |vote: &Vote| {
+            vote.expires <= now
+                || vote.token <= ended
+                || released.contains(&(vote.holder, vote.token))
+        };
+        self.others.retain(|vote| !is_over(vote));
+        if let Some(Vote { token, lease, .. }) = self.own.take_if(|own| is_over(own)) {
+            // A vote that stayed on disk would get a new lease at each restart.
+            let claim =
+                NamedClaim { name: Arc::clone(name), token, holder: None, lease: millis(lease) };
+            cx.persist(vec![PendingWrite::Claim { claim, to: None }]);
+        }
+        if self.is_free(now) {
+            for (place, conn) in (0..).zip(std::mem::take(&mut self.waiting)) {
+                cx.turn.send(conn, Claims::Free { name: Arc::clone(name), place });
+            }
+        }
+        self.present(now).map(|vote| vote.expires).min()
     }
 }
 
@@ -81,6 +112,8 @@ pub(in crate::proto) struct ClaimVotes {
     /// The greatest token among the names that were forgotten, and among those that other seeds have
     /// reported. New claims have to be greater.
     floor: u64,
+    /// No vote expires before this time. It saves a search through all names for each message.
+    wake: Option<Time>,
 }
 
 impl ClaimVotes {
@@ -105,6 +138,7 @@ impl ClaimVotes {
     pub fn start(&mut self, now: Time) {
         for vote in self.names.values_mut().filter_map(|votes| votes.own.as_mut()) {
             vote.expires = now + vote.lease;
+            self.wake = self.wake.into_iter().chain([vote.expires]).min();
         }
     }
 
@@ -131,6 +165,11 @@ impl ClaimVotes {
                     cx.turn.send(conn, answer(ClaimVote::Unready));
                     return Ok(());
                 }
+                self.update(cx, &name, |votes| {
+                    if holds && votes.has_vote_for(peer, token) {
+                        votes.ended = votes.ended.max(token.saturating_sub(1));
+                    }
+                });
                 let request = NameRequest { name: Arc::clone(&name), token, lease, waits, holds };
                 match self.vote(cx, (conn, peer), request) {
                     Some(vote) => cx.turn.send(conn, answer(vote)),
@@ -142,14 +181,26 @@ impl ClaimVotes {
                         cx.persist(vec![PendingWrite::Claim { claim, to }]);
                     }
                 }
+                // The new vote needs a timer.
+                self.update(cx, &name, |_| {});
             }
-            Claims::Release { name, token } => self.release(cx, (peer, token), &name),
+            Claims::Release { name, token, held } => self.update(cx, &name, |votes| {
+                if held && votes.has_vote_for(peer, token) {
+                    votes.ended = votes.ended.max(token);
+                }
+                if votes.released.len() == MAX_RELEASED {
+                    votes.released.pop_front();
+                }
+                votes.released.push_back((peer, token));
+            }),
             Claims::List { request } => {
-                let is_own = |claim: &NamedClaim| {
-                    let own = self.names.get(&claim.name).and_then(|votes| votes.own);
-                    own.is_some_and(|own| Some(own.holder) == claim.holder)
-                };
-                let claims = self.named(cx.turn.now).filter(is_own);
+                let now = cx.turn.now;
+                let claims = self.names.iter().filter_map(|(name, votes)| {
+                    let Vote { holder, token, expires, .. } =
+                        votes.own.filter(|own| now < own.expires)?;
+                    let (holder, lease) = (Some(holder), millis(expires.since(now)));
+                    Some(NamedClaim { name: Arc::clone(name), token, holder, lease })
+                });
                 cx.turn.send(conn, Claims::Held { request, claims: claims.collect() });
             }
             _ => return Err(Breach),
@@ -186,19 +237,19 @@ impl ClaimVotes {
             }
             return Some(ClaimVote::Held { by, token });
         }
-        // A peer may repeat the latest request if its vote has ended here, or was lost.
-        let is_latest = token == votes.last && votes.own.iter().chain(&votes.others).any(is_same);
         // This seed may have voted for a rival with a greater token, which then got no quorum. The
         // holder needs this vote all the same, in case another seed fails.
         let is_renewal = holds && votes.present(now).all(|vote| vote.token <= token);
-        let least = votes.last.max(floor) + 1;
-        if token < least && !is_latest && !is_renewal {
+        let least = votes.last.max(floor).max(votes.ended) + 1;
+        if token <= votes.ended || token < least && !is_renewal {
             return Some(ClaimVote::Low(least));
         }
         if token < votes.last {
             // On disk, the new vote replaces the one with the greater token.
             raise_floor(cx, &mut self.floor, votes.last);
         }
+        // A peer that has restarted may use the token of a withdrawn request again.
+        votes.released.retain(|released| *released != (peer, token));
         votes.waiting.retain(|waiting| *waiting != conn);
         votes.last = votes.last.max(token);
         let expires = now + lease;
@@ -231,50 +282,36 @@ impl ClaimVotes {
         true
     }
 
-    fn release(&mut self, cx: &mut SeedContext<'_>, (peer, token): (Addr, u64), name: &Arc<str>) {
+    /// Changes the state of a known name, and drops the votes that are then over.
+    fn update(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        name: &Arc<str>,
+        change: impl FnOnce(&mut NameVotes),
+    ) {
         let Some(votes) = self.names.get_mut(name) else { return };
-        let is_same = |vote: &Vote| (vote.holder, vote.token) == (peer, token);
-        votes.others.retain(|vote| !is_same(vote));
-        if votes.released.len() == MAX_RELEASED {
-            votes.released.pop_front();
-        }
-        votes.released.push_back((peer, token));
-        end_own_vote(cx, name, votes, is_same);
-        if votes.is_free(cx.turn.now) {
-            tell_waiting(cx, name, votes);
-        }
+        change(votes);
+        self.wake = self.wake.into_iter().chain(votes.expire(cx, name)).min();
     }
 
     // Other seeds.
 
-    /// The votes that still last, with the time that is left of each, and the last tokens of free names.
-    /// Votes of others are passed on as well: a seed that joins may never meet the one that has voted.
-    fn named(&self, now: Time) -> impl Iterator<Item = NamedClaim> {
-        self.names.iter().flat_map(move |(name, votes)| {
-            let of = |vote: &Vote| (vote.token, Some(vote.holder), millis(vote.expires.since(now)));
-            let own = votes.own.filter(|own| now < own.expires);
-            let is_own = |vote: &Vote| {
-                own.is_some_and(|own| (own.holder, own.token) == (vote.holder, vote.token))
-            };
-            let others = votes.others.iter().filter(|vote| now < vote.expires && !is_own(vote));
-            let held: Vec<_> = own.iter().chain(others).map(of).collect();
-            let is_last_free = held.iter().all(|(token, ..)| *token < votes.last);
-            held.into_iter().chain(is_last_free.then_some((votes.last, None, 0))).map(
-                |(token, holder, lease)| NamedClaim {
-                    name: Arc::clone(name),
-                    token,
-                    holder,
-                    lease,
-                },
-            )
-        })
-    }
-
-    /// The votes of this seed for another one. None if there are none.
+    /// All known votes, for another seed. None if no name was ever claimed. The votes of other seeds
+    /// are included, because a seed that joins may never meet the voter.
     pub fn table(&self, now: Time) -> Option<Claims> {
-        let claims: Vec<NamedClaim> = self.named(now).collect();
-        let has_any = !claims.is_empty() || self.floor > 0;
-        has_any.then_some(Claims::Table { floor: self.floor, claims })
+        let row = |(name, known): (&Arc<str>, &NameVotes)| {
+            let of = |vote: &Vote| (vote.holder, vote.token, millis(vote.expires.since(now)));
+            let mut votes: Vec<_> = known.present(now).map(of).collect();
+            // The own vote stands for its copies. Each copy lasts longer by the time of its delivery.
+            votes.sort_by_key(|(holder, token, _)| (*holder, *token));
+            votes.dedup_by_key(|(holder, token, _)| (*holder, *token));
+            TableRow { name: Arc::clone(name), last: known.last, ended: known.ended, votes }
+        };
+        let has_any = !self.names.is_empty() || self.floor > 0;
+        has_any.then(|| Claims::Table {
+            floor: self.floor,
+            rows: self.names.iter().map(row).collect(),
+        })
     }
 
     /// Handles a message of another seed.
@@ -284,35 +321,44 @@ impl ClaimVotes {
         message: Claims,
     ) -> Result<(), Breach> {
         let now = cx.turn.now;
-        let Claims::Table { floor, claims } = message else { return Err(Breach) };
-        let is_sane = |claim: &NamedClaim| claim.name.len() <= MAX_NAME && claim.token < u64::MAX;
-        if claims.len() > MAX_NAMES * 4 || floor == u64::MAX || !claims.iter().all(is_sane) {
+        let Claims::Table { floor, rows } = message else { return Err(Breach) };
+        let is_sane = |row: &TableRow| {
+            (1..=MAX_NAME).contains(&row.name.len())
+                && row.last.max(row.ended) < u64::MAX
+                && row.votes.iter().all(|(_, token, _)| *token <= row.last)
+        };
+        let count: usize = rows.iter().map(|row| row.votes.len().max(1)).sum();
+        if count > MAX_NAMES * 4 || floor == u64::MAX || !rows.iter().all(is_sane) {
             return Err(Breach);
         }
         let mut learned = floor;
-        for NamedClaim { name, token, holder, lease } in claims {
+        for TableRow { name, last, ended, votes } in rows {
             if !self.names.contains_key(&name) && !self.make_room(cx) {
                 continue;
             }
-            let votes = self.names.entry(name).or_default();
-            if token > votes.last {
-                votes.last = token;
-                learned = learned.max(token);
+            let known = self.names.entry(name).or_default();
+            if last > known.last {
+                known.last = last;
+                learned = learned.max(last);
             }
-            votes.others.retain(|vote| now < vote.expires);
-            let holder = holder.filter(|holder| !votes.released.contains(&(*holder, token)));
-            let Some(holder) = holder else { continue };
-            let lease = Duration::from_millis(lease).min(LEASES.1);
-            let is_same = |vote: &&mut Vote| (vote.holder, vote.token) == (holder, token);
-            match votes.others.iter_mut().find(is_same) {
-                // Some seeds may have missed the last renewal.
-                Some(known) => known.expires = known.expires.max(now + lease),
-                None => {
-                    let expires = now + lease;
-                    votes.others.push(Vote { holder, token, lease, expires, is_written: true });
+            known.ended = known.ended.max(ended);
+            for (holder, token, left) in votes {
+                let lease = Duration::from_millis(left).min(LEASES.1);
+                let expires = now + lease;
+                match known
+                    .others
+                    .iter_mut()
+                    .find(|vote| (vote.holder, vote.token) == (holder, token))
+                {
+                    // Some seeds may have missed the last renewal.
+                    Some(vote) => vote.expires = vote.expires.max(expires),
+                    None => {
+                        known.others.push(Vote { holder, token, lease, expires, is_written: true })
+                    }
                 }
             }
         }
+        self.wake(cx);
         // The seeds that have voted for these tokens may lose their disks, one after another.
         raise_floor(cx, &mut self.floor, learned);
         Ok(())
@@ -320,41 +366,14 @@ impl ClaimVotes {
 
     // Timers.
 
-    /// Time at which the next own vote expires, or an awaited name becomes free.
+    /// Time at which the next vote may expire.
     pub fn wake_at(&self) -> Option<Time> {
-        let awaited = self.names.values().filter(|votes| !votes.waiting.is_empty());
-        let free_at = |votes: &NameVotes| {
-            let votes = votes.own.iter().chain(&votes.others);
-            votes.map(|vote| vote.expires).max().unwrap_or_default()
-        };
-        let own = self.names.values().filter_map(|votes| Some(votes.own?.expires));
-        awaited.map(free_at).chain(own).min()
+        self.wake
     }
 
-    /// Reports the names whose leases have ended.
+    /// Drops the votes that are over.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
-        let now = cx.turn.now;
-        for (name, votes) in &mut self.names {
-            // An expired vote that stayed on disk would get a new lease at each restart.
-            end_own_vote(cx, name, votes, |own| own.expires <= now);
-            if !votes.waiting.is_empty() && votes.is_free(cx.turn.now) {
-                tell_waiting(cx, name, votes);
-            }
-        }
-    }
-}
-
-/// Ends this seed's vote for a name, also on disk, if `is_over` holds for it.
-fn end_own_vote(
-    cx: &mut SeedContext<'_>,
-    name: &Arc<str>,
-    votes: &mut NameVotes,
-    is_over: impl Fn(&Vote) -> bool,
-) {
-    if let Some(Vote { token, lease, .. }) = votes.own.take_if(|own| is_over(own)) {
-        let claim =
-            NamedClaim { name: Arc::clone(name), token, holder: None, lease: millis(lease) };
-        cx.persist(vec![PendingWrite::Claim { claim, to: None }]);
+        self.wake = self.names.iter_mut().filter_map(|(name, votes)| votes.expire(cx, name)).min();
     }
 }
 
@@ -378,13 +397,6 @@ fn has_all_votes(cx: &SeedContext<'_>, number: u64) -> bool {
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Reports to all peers that wait for a name that it is free.
-fn tell_waiting(cx: &mut SeedContext<'_>, name: &Arc<str>, votes: &mut NameVotes) {
-    for (place, conn) in (0..).zip(std::mem::take(&mut votes.waiting)) {
-        cx.turn.send(conn, Claims::Free { name: Arc::clone(name), place });
-    }
 }
 
 #[cfg(test)]
@@ -439,6 +451,15 @@ mod tests {
         NamedClaim { name: name.into(), token, holder, lease: LEASE }
     }
 
+    /// A table in which another seed has voted for this peer.
+    fn table(holder: u16, token: u64) -> Claims {
+        let votes = vec![(peer(holder), token, LEASE)];
+        Claims::Table {
+            floor: 0,
+            rows: vec![TableRow { name: "leader".into(), last: token, ended: 0, votes }],
+        }
+    }
+
     #[test]
     fn no_vote_counts_before_it_is_on_disk() {
         let mut stage = Stage::new();
@@ -455,11 +476,7 @@ mod tests {
     fn a_released_vote_does_not_come_back_from_a_slower_seed() {
         let mut stage = Stage::new();
         stage.request(1, "leader", 7);
-        stage.give(1, Claims::Release { name: "leader".into(), token: 7 });
-        let table = |holder, token| Claims::Table {
-            floor: 0,
-            claims: vec![claim("leader", token, Some(peer(holder)))],
-        };
+        stage.give(1, Claims::Release { name: "leader".into(), token: 7, held: false });
         let Stage { votes, fixture } = &mut stage;
         votes.seed_message(&mut fixture.context(NOW), table(1, 7)).unwrap();
         stage.request(2, "leader", 8);
@@ -472,13 +489,24 @@ mod tests {
     }
 
     #[test]
+    fn two_peers_never_get_a_vote_for_the_same_token() {
+        let mut stage = Stage::new();
+        stage.request(1, "leader", 7);
+        stage.give(1, Claims::Release { name: "leader".into(), token: 7, held: false });
+        let Stage { votes, fixture } = &mut stage;
+        votes.seed_message(&mut fixture.context(NOW), table(2, 7)).unwrap();
+        stage.request(2, "leader", 7);
+        assert_eq!(stage.answer(), Some(ClaimVote::Low(8)));
+    }
+
+    #[test]
     fn old_names_make_room_also_on_disk_and_tokens_keep_rising() {
         let (mut stage, mut disk) = (Stage::new(), BTreeMap::new());
         let most = MAX_NAMES as u64;
         for number in 1..=most + 100 {
             let name = format!("job-{number}");
             stage.request(1, &name, number);
-            stage.give(1, Claims::Release { name: name.into(), token: number });
+            stage.give(1, Claims::Release { name: name.into(), token: number, held: true });
         }
         for effect in std::mem::take(&mut stage.fixture.effects) {
             let Effect::Persist { changes, .. } = effect else { continue };
@@ -507,8 +535,7 @@ mod tests {
         let mut stage = Stage::new();
         stage.request(1, "leader", 7);
         let Stage { votes, fixture } = &mut stage;
-        let table = Claims::Table { floor: 0, claims: vec![claim("leader", 9, None)] };
-        votes.seed_message(&mut fixture.context(NOW), table).unwrap();
+        votes.seed_message(&mut fixture.context(NOW), table(3, 9)).unwrap();
         let persisted = std::mem::take(&mut fixture.effects).into_iter().flat_map(|effect| {
             let changes =
                 if let Effect::Persist { changes, .. } = effect { changes } else { vec![] };
