@@ -583,13 +583,32 @@ fn an_import_keeps_each_time_to_live_and_names_the_line_of_an_error() {
     assert_eq!(raw(peer, "GET", "/kvs/export", b"").2.trim(), line);
     let long_key = format!("\n{}\n{line}\n", json!({"key": "k".repeat(51), "value": 1}));
     let long_value = json!({"key": "b", "value": "v".repeat(200_000)}).to_string();
+    let long_sibling =
+        format!("{line}\n{}", json!({"key": "b", "siblings": ["v".repeat(200_000), 1]}));
     for (body, status, words) in [
         (&b"\xff\xfe{\0"[..], 400, "line 1: it is UTF-16"),
         (br#"{"key":"b","value":1,"tll":"1s"}"#, 400, "line 1: unknown field"),
         (long_key.as_bytes(), 400, "line 2: Key is too long"),
         (long_value.as_bytes(), 507, "line 1: Store is full"),
+        (long_sibling.as_bytes(), 507, "line 2: Store is full"),
+        (br#"{"key":"b","value":1,"siblings":"x"}"#, 400, "siblings has to be a list"),
+        (br#"{"key":"b","siblings":[1,2],"ttl":["1s"]}"#, 400, "one entry for each sibling"),
     ] {
         let (found, _, answer) = raw(peer, "POST", "/kvs/import", body);
         assert!(found == status && answer.contains(words), "{found} {answer}");
     }
+}
+
+#[test]
+fn an_export_of_many_large_siblings_can_be_imported() {
+    let network = Network::with_peers(1);
+    let peer = &network.peers[0];
+    for digit in 0..8 {
+        let body = json!({"value": digit.to_string().repeat(900_000), "causal-metadata": {}});
+        assert!(ask(peer, "PUT", "/kvs/large", &body).0 < 300);
+    }
+    let export = raw(peer, "GET", "/kvs/export", b"").2;
+    let (status, _, answer) = raw(peer, "POST", "/kvs/import", export.as_bytes());
+    assert!(status == 200 && answer.contains(r#""written":1"#), "{answer}");
+    assert!(raw(peer, "GET", "/kvs/export", b"").2 == export);
 }
