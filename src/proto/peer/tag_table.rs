@@ -102,7 +102,7 @@ impl TagTable {
                 links.retain(|link| *link != conn);
                 if news.iter().any(|tagged| tagged.member == cx.me() && tagged.tags != own) {
                     // They are from before this peer's restart.
-                    self.set(cx, links.clone(), own);
+                    self.set(cx, cx.links(), own);
                 }
                 if !news.is_empty() {
                     cx.turn().send_many(links, Tags::Changed(news));
