@@ -132,3 +132,28 @@ impl Operator {
         }
     }
 }
+
+/// The remaining seed is no quorum of the old list, so it cannot finish the change alone.
+#[test]
+fn one_of_two_seeds_retires_only_when_the_other_has_the_new_list() {
+    for number in 0..40 {
+        let (mut world, _, seeds) = super::chaos::with_seeds(number, 2, Flaw::None);
+        (world.checks, world.disks_survive) = (None, true);
+        let (mut operator, remaining) =
+            (Operator::new(&mut world, number, Flaw::None), seed_addr(0));
+        world.run_for(Duration::from_secs(5));
+        seeds.iter().for_each(|id| operator.give(&mut world, *id, &[remaining]));
+        let stored = |world: &World| world.disks[&seeds[0]].kept.lists.clone();
+        let has_accepted = (0..100_000).any(|_| {
+            world.run_for(Duration::from_micros(100));
+            stored(&world).vow.accepted.is_some()
+        });
+        assert!(has_accepted, "number {number}");
+        world.hang(seeds[0]);
+        world.run_for(Duration::from_secs(1));
+        world.crash(seeds[0]);
+        world.start(seeds[0]);
+        world.run_for(Duration::from_secs(15));
+        assert_eq!(stored(&world).lists.last().unwrap().seeds, [remaining], "number {number}");
+    }
+}

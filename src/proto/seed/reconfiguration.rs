@@ -638,7 +638,12 @@ impl SeedListChanges {
         }
         let ignores_next_quorum = cx.electorate.flaw() == Flaw::OldQuorumAlone;
         let list = self.paxos.accepted(seed, accept, cx.electorate.list(), ignores_next_quorum);
-        if let Some(list) = list {
+        let Some(list) = list else { return };
+        if cx.electorate.is_listed() && !list.contains(&cx.electorate.me()) {
+            // This seed retires only once another one has stored the list and sent it back. If this
+            // message is lost, the others may need this seed's vote again.
+            cx.broadcast(Reconfiguration::InForce(vec![list]));
+        } else {
             cx.persist(vec![PendingWrite::Lists(vec![list])]);
         }
     }
