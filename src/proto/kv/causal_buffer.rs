@@ -41,8 +41,8 @@ impl CausalBuffer {
         self.writes.contains_key(dot)
     }
 
-    /// Stores a write that depends on the missing write `cause`. Returns how many others were
-    /// dropped to make room. Those are sent again when contexts are compared.
+    /// Stores a write that depends on the missing write `cause`. Returns the number of older writes
+    /// evicted to make room. Anti-entropy resends the evicted writes.
     pub fn insert(&mut self, write: Arc<Write>, cause: Dot) -> usize {
         let (dot, arrival) = (write.dot.clone(), self.arrivals);
         self.arrivals += 1;

@@ -183,9 +183,9 @@ impl VersionVector {
 }
 
 impl VersionVector {
-    /// Whether replica `me`, which has seen this version vector, may write. If other replicas would
-    /// have no room for the write, it is refused at once. Otherwise it would be acknowledged and
-    /// then lost.
+    /// Whether replica `me`, which has seen this version vector, may write. Its first write adds an
+    /// entry to every version vector. If other replicas had no room for that entry, the write would
+    /// be acknowledged and then lost.
     pub(super) fn has_room_to_begin(&self, me: &str) -> bool {
         self.get(me) > 0 || self.size() + me.len() + ENTRY_OVERHEAD <= MAX_CLOCK_TO_BEGIN
     }
@@ -310,7 +310,7 @@ impl Seen {
             && self.extra.iter().all(|single| context.contains(single))
     }
 
-    /// From now on, only replicas that have seen all of `floor` may serve the client.
+    /// Adds `floor` to the writes that a replica must have before it may serve this client.
     pub(super) fn raise_floor(&mut self, floor: &VersionVector) {
         self.floor.merge(floor);
         self.normalize();
@@ -321,7 +321,7 @@ impl Seen {
         self.normalize();
     }
 
-    /// Upper bound on its bytes.
+    /// Upper bound on the size of this metadata in bytes.
     pub(super) fn size(&self) -> usize {
         let extra = self.extra.iter().map(|single| single.replica.len() + ENTRY_OVERHEAD);
         self.clock.size() + self.floor.size() + extra.sum::<usize>()

@@ -1,6 +1,6 @@
-//! Clock compaction keeps version vectors short. Every run of a replica that writes adds an entry.
-//! This module finds runs that have ended, and replaces their entries with one seal
-//! ([`super::seal`]).
+//! Clock compaction keeps version vectors short. Every incarnation of a replica that writes adds an
+//! entry. This module finds ended incarnations and replaces their entries with one seal
+//! ([`super::seal`]). A seal is a keyless write that stands for all writes of those incarnations.
 //!
 //! Normally the oldest replica makes the seal. The others wait longer, as a fallback. Seals also
 //! shorten client metadata. Shortening may forget a version that the client has seen, but never
@@ -27,10 +27,10 @@ use crate::proto::turn::PeerTurn;
 pub(super) const MAX_SEEN: usize = 64 << 10;
 
 impl StoreState {
-    /// Shortens the metadata of a client, if it is long. The metadata may then lack versions of
-    /// ended incarnations that the client has seen. A later write of the client becomes a sibling
-    /// of these versions instead of replacing them. The floor still keeps the client from replicas
-    /// that have seen less.
+    /// Shortens a client's metadata. Above `MAX_SEEN`, it forgets which versions of ended
+    /// incarnations the client has seen. The client's next write then becomes a sibling of these
+    /// versions instead of replacing them. Reads stay causal: `seen.floor` still requires these
+    /// writes of any replica that serves the client.
     pub(super) fn compact_seen(&self, seen: &mut Seen) {
         self.seals.compact_seen(seen);
         if seen.size() <= MAX_SEEN || self.seals.is_empty() {
@@ -47,10 +47,11 @@ impl StoreState {
 
     /// Reduces the single writes in the metadata of a client to at most [`MAX_SHOWN`].
     ///
-    /// The floor is raised to this replica's context, which makes dots of overwritten or deleted
-    /// versions unnecessary. If that is not enough, dots of current versions are dropped too. The
-    /// client's next write then becomes their sibling. A version that the client was not shown is
-    /// never added, because the client's next write would remove it.
+    /// First, `seen.floor` is raised, so only replicas with all of this replica's writes may serve
+    /// the client. They cannot return overwritten or deleted versions, so the dots of those
+    /// versions are dropped. If too many dots remain, dots of current versions are dropped too. The
+    /// client's next write then leaves those versions as siblings. No unseen current version is
+    /// ever marked as seen, since a write replaces what its client has seen.
     pub(super) fn limit_extra(&self, seen: &mut Seen, was_just_shown: impl Fn(&Dot) -> bool) {
         if seen.extra.len() <= MAX_EXTRA {
             return;
@@ -63,8 +64,8 @@ impl StoreState {
     }
 
     /// Trims a client's metadata to [`MAX_EXTRA`] single writes, for a write to `key`. Dots of that
-    /// key's versions are kept in preference. The floor covers the dropped dots, so other replicas
-    /// still wait for them before applying the write.
+    /// key's versions are dropped last. Dropped dots remain dependencies through `seen.floor`, so
+    /// other replicas still wait for them before applying the write.
     pub(super) fn seen_for_write<'a>(&self, key: &str, seen: &'a Seen) -> Cow<'a, Seen> {
         let mut seen = Cow::Borrowed(seen);
         if seen.extra.len() > MAX_EXTRA {
@@ -83,9 +84,10 @@ impl StoreState {
         seen
     }
 
-    /// This replica's context, including its own entries even if a seal covers them. Neighbours
-    /// report the count for a sealed name only if the context they receive lists it. This replica
-    /// needs that count to detect that it runs on an old copy of its disk.
+    /// This replica's context, including its own entries even if clock compaction has removed them.
+    /// A neighbour replies with its count for a removed entry only if the received context lists
+    /// that entry. A higher count in the reply shows that this replica runs on an old copy of its
+    /// disk.
     pub(super) fn context_with_own(&self) -> VersionVector {
         let own = [self.me.clone(), seal::seal_name(&self.me)].into_iter();
         let own = own.filter(|name| self.context.get(name) == 0);
@@ -93,8 +95,8 @@ impl StoreState {
         self.context.with_entries(own.filter(|(_, count)| *count > 0))
     }
 
-    /// Incarnations of replicas that may have ended, with their last writes. Their address has a
-    /// later incarnation, or no longer belongs to a member.
+    /// Incarnations of replicas that seem to have ended, each with its write count. An incarnation
+    /// qualifies if its address has a later incarnation, or no longer belongs to a member.
     pub(super) fn ended_lives(&self, is_member: impl Fn(SocketAddr) -> bool) -> VersionVector {
         let usual = self.context.iter().filter_map(|(replica, count)| {
             name::parse(replica).map(|(addr, life)| (addr, life, replica, count))
@@ -115,7 +117,7 @@ impl StoreState {
     pub(super) fn older_replicas(&self) -> impl Iterator<Item = &str> {
         let age = |name: &str| name::parse(name).map(|(addr, life)| (life, addr));
         let mine = age(&self.me);
-        // A replica that has both written and sealed has two names in the context.
+        // A replica may have two entries, `NAME` for writes and `NAME!` for seals. Count it once.
         let names =
             self.context.iter().filter_map(|(name, _)| match name.strip_suffix(name::SEAL_SIGN) {
                 Some(writer) => (self.context.get(writer) == 0).then_some(writer),
@@ -124,8 +126,8 @@ impl StoreState {
         names.filter(move |name| age(name).is_some_and(|theirs| mine.is_none_or(|m| theirs < m)))
     }
 
-    /// Makes a seal for incarnations whose last writes are given. None if there is no room for a
-    /// seal, or if `last` is empty.
+    /// Makes a seal, the write that replaces the entries `last` in version vectors. None if the
+    /// context has no room for the seal, or no entry of `last` is current.
     pub fn seal(&mut self, now: Time, last: &VersionVector) -> Option<Arc<Write>> {
         let replica = seal::seal_name(&self.me);
         let room = self.context.has_room_for(&replica);
@@ -178,8 +180,8 @@ fn truncate_extra(most: usize, seen: &mut Seen, matters: impl Fn(&Dot) -> bool) 
     seen.extra.truncate(most);
 }
 
-/// Time between two checks for ended incarnations. A seal names only those that both checks have
-/// found.
+/// Time between two checks for ended incarnations. An incarnation is sealed only if two consecutive
+/// checks find it ended.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
 /// Extra delay per older replica, which gives that replica time to make and announce its seal
 /// first.
@@ -188,13 +190,14 @@ const RANK_DELAY: Duration = Duration::from_secs(1);
 const MAX_RANK: u8 = 7;
 
 impl Replication {
-    /// Schedules the next check, if the context has enough replicas.
+    /// Schedules the next check for ended incarnations, if the context has `seal_from` entries or
+    /// more.
     pub(super) fn schedule_compaction(&mut self, turn: &mut PeerTurn<'_>) {
         if self.store.context().len() >= self.config.seal_from
             && !self.timers.is_set(&ReplicaTimer::CompactClocks)
         {
-            // Add jitter derived from the name, since replicas that have not written yet may share
-            // a rank.
+            // Replicas that have not written yet may share an `age_rank`. Jitter derived from the
+            // replica's name keeps them from sealing at the same time.
             let spread = self
                 .store
                 .name()

@@ -77,8 +77,8 @@ impl DurableQueue {
         turn.persist(self.batches_used, changes);
     }
 
-    /// Runs the actions that waited for this batch or an earlier one, because all of these are on
-    /// disk.
+    /// Records that all batches up to `batch` are on disk, and runs the actions that waited for
+    /// them.
     pub fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64, paths: &Paths) {
         while self.durable < batch.min(self.batches_used) {
             self.durable += 1;

@@ -23,15 +23,16 @@ pub enum StoreSync {
     /// The writes that the sender has seen.
     Context {
         context: VersionVector,
-        /// Whether a receiver that is behind must reply with its context, even if it just sent it.
+        /// Whether a receiver that lacks writes must reply with its context, even if it sent one
+        /// just before.
         answer: bool,
     },
     /// Writes that the receiver lacks, in an order in which they can be applied.
     Writes(Vec<Arc<Write>>),
     /// The receiver is too far behind for the sender's write log, and may request a snapshot.
     SnapshotOffer,
-    /// With `seen`, starts a snapshot of everything beyond that context. Without, requests the next
-    /// part.
+    /// With `seen`, requests a new snapshot of everything beyond that context. Without `seen`,
+    /// requests the next part.
     SnapshotAsk {
         /// The sender's number for this snapshot, the same for all parts.
         round: u64,
@@ -39,7 +40,8 @@ pub enum StoreSync {
     },
     /// A part of the store as it was at one moment.
     SnapshotPart {
-        /// The `round` of the request. `standing` is relative to that request's `seen`.
+        /// The `round` of the `SnapshotAsk`. Below, "seen by the receiver" refers to that request's
+        /// `seen`.
         round: u64,
         /// Number of this part, from 0. None may be missing.
         part: u64,
@@ -47,9 +49,9 @@ pub enum StoreSync {
         context: VersionVector,
         /// The Lamport time of the sender at that moment.
         lamport: u64,
-        /// Seals that the receiver has not seen, each after those that it depends on.
+        /// Seals (clock compaction writes) not seen by the receiver, in dependency order.
         seals: Vec<Arc<Write>>,
-        /// Dots that the receiver has seen and that are still live at the sender, by replica.
+        /// Dots of the versions seen by the receiver that the sender still holds, by replica.
         standing: Vec<(Replica, Runs)>,
         /// Keys with the versions that the receiver has not seen.
         entries: Vec<(Arc<str>, Vec<Version>)>,

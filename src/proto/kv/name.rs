@@ -10,9 +10,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// replicas ever have the same name.
 pub type Replica = Arc<str>;
 
-/// Suffix for the name under which a replica makes seals, so seals are numbered separately from its
-/// writes. Otherwise a client that saw a write would count as having seen everything that earlier
-/// seals cover.
+/// Suffix of the name under which a replica numbers its seals (clock compaction writes). Seals need
+/// a counter of their own. With a shared counter, seeing a write would imply seeing all earlier
+/// seals, and every write that they cover.
 pub(super) const SEAL_SIGN: char = '!';
 
 /// A name on the wire.

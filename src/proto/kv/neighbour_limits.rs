@@ -14,8 +14,8 @@ pub(super) const MIN_ASK_INTERVAL: Duration = Duration::from_millis(50);
 /// Rate limit for repairs to one neighbour, in bytes per millisecond. Without it, a neighbour could
 /// repeatedly send an empty context and get the whole log each time.
 const REPAIR_BYTES_PER_MILLI: u64 = 16 << 10;
-/// Minimum time between two messages to one neighbour about incarnations that this replica's seals
-/// have ended.
+/// Minimum interval at which one neighbour is sent the version vector entries that clock compaction
+/// removed here.
 const MIN_ENDED_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a snapshot offer is accepted after this replica sent its context. This is ample for any
@@ -24,9 +24,9 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that neighbours need to request missing writes after a context is announced.
 const SETTLED: Duration = Duration::from_secs(1);
 
-/// Maximum number of seals accepted from one neighbour within a minute. One seal ends dozens of
-/// incarnations, and each seal slows down all later ones. Thousands at once from a malicious peer
-/// would stall a replica for minutes.
+/// Maximum number of seals (clock compaction writes) accepted from one neighbour within a minute.
+/// Honest replicas need few, since one seal covers dozens of incarnations. Each stored seal makes
+/// later ones slower to apply, so thousands would stall a replica for minutes.
 const MAX_SEALS_PER_MINUTE: u32 = 64;
 
 /// The times of the last exchanges with one neighbour.
@@ -41,8 +41,8 @@ struct NeighbourState {
     deferred_repair: Option<(VersionVector, VersionVector)>,
     /// When the neighbour was last sent the final counts of sealed incarnations.
     last_told_of_ended: Option<Time>,
-    /// Time at which the neighbour was last sent the context, unless it has offered a snapshot
-    /// since.
+    /// Time at which the neighbour was last sent this replica's context. Cleared when the neighbour
+    /// offers a snapshot.
     context_sent: Option<Time>,
     /// Rate limit for seals that arrive outside a snapshot.
     seals: RateLimit,
@@ -68,7 +68,7 @@ impl NeighbourLimits {
         self.0.remove(&conn);
     }
 
-    /// Whether one more seal may be accepted from a neighbour.
+    /// Whether this neighbour is within `MAX_SEALS_PER_MINUTE`. If so, counts the received seal.
     pub fn allows_seal(&mut self, now: Time, conn: Conn) -> bool {
         self.of(conn).seals.allows(now, MAX_SEALS_PER_MINUTE)
     }
@@ -96,8 +96,8 @@ impl NeighbourLimits {
         asked.is_some_and(|at| now.since(at) < MIN_ASK_INTERVAL)
     }
 
-    /// Defers a repair if it comes too early, and returns the time for it. Both contexts are
-    /// remembered until then. None if the neighbour may be sent the missing writes now.
+    /// Rate-limits repairs, which send a neighbour the writes that it lacks. Returns None if a
+    /// repair may run now. Otherwise stores both contexts and returns the time at which it may run.
     pub fn defer_repair(
         &mut self,
         now: Time,
@@ -139,7 +139,7 @@ impl NeighbourLimits {
 #[derive(Debug, Default)]
 pub(super) struct AnnouncedContext {
     last: (Time, VersionVector),
-    /// An earlier context. Neighbours have its writes, or will have them soon.
+    /// A context announced at least `SETTLED` ago. Neighbours have had time to request its writes.
     settled: VersionVector,
 }
 

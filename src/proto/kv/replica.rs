@@ -98,7 +98,7 @@ pub struct Replication {
     is_on_hold: bool,
     /// Time at which the last part of a snapshot arrived.
     last_part: Time,
-    /// Whether the program follows the changes of the store.
+    /// Whether the application has subscribed to the changes of the store.
     is_followed: bool,
     pub(super) timers: Timers<ReplicaTimer>,
 }
@@ -261,7 +261,8 @@ impl Replication {
         });
     }
 
-    /// Persists writes that were just applied, and reports them to a follower.
+    /// Persists writes that were just applied, and reports them to the application if it
+    /// subscribed.
     fn persist_applied(&mut self, turn: &mut PeerTurn<'_>, applied: &[Arc<Write>], paths: &Paths) {
         self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         let keys = applied.iter().filter(|write| !write.is_seal()).map(|write| write.key.clone());
@@ -294,8 +295,7 @@ impl Replication {
         self.send_context(turn, conn, true);
     }
 
-    /// Sends the context to a neighbour once it is durable. Until then it may include writes of
-    /// this replica that are not on disk.
+    /// Sends this replica's context to a neighbour, once all writes in that context are on disk.
     fn send_context(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, answer: bool) {
         if self.store.name().is_empty() {
             return; // this peer holds no replica
@@ -344,8 +344,8 @@ impl Replication {
         self.send_context(turn, conn, true);
     }
 
-    /// Sends the latest writes to all neighbours, because this peer leaves. A neighbour may have
-    /// missed their push, and could not request them later.
+    /// Sends the latest writes to all neighbours before this peer leaves. A neighbour that missed a
+    /// push cannot request the write once this peer is gone.
     pub(crate) fn hand_over(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
         let settled = self.announced.settled(turn.now);
         let latest = self.store.latest_beyond(settled, MAX_HANDED_OVER);
@@ -443,7 +443,7 @@ impl Replication {
                 && !self.store.has(&write.dot)
                 && !self.neighbours.allows_seal(turn.now, conn)
             {
-                // The seal is dropped. A later comparison brings it again.
+                // Drop the seal. Anti-entropy resends it later.
                 turn.over_limit(Limit::Seals, None);
                 continue;
             }
@@ -506,8 +506,8 @@ impl Replication {
     }
 
     pub(super) fn serve_blocked(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
-        // Other requests may wait for relayed writes. So these are handled first, in the order of
-        // their version vectors.
+        // Serve relayed writes first, in causal order, because other blocked requests may depend on
+        // them.
         let order = |waiting: &BlockedRequest| match &waiting.request {
             Request::Relayed(_, _, clock) => clock.total(),
             _ => u64::MAX,
@@ -548,8 +548,8 @@ impl Replication {
         had: Option<&VersionVector>,
     ) {
         self.neighbours.record_repair(turn.now, conn, 0);
-        // The neighbour's context may name incarnations that this replica's seals have ended, and
-        // the neighbour may lack some of their writes.
+        // The neighbour's context may have entries that clock compaction has removed here. Send
+        // this replica's counts for those entries, so the neighbour can detect missing writes.
         let context = self.store.context_for(theirs);
         if context != *self.store.context() && self.neighbours.allows_ended_context(turn.now, conn)
         {
@@ -634,9 +634,9 @@ impl Replication {
 }
 
 impl Replication {
-    /// Handles the offer of a snapshot. Another replica offers one if this replica lacks more than
-    /// the other's log holds. The offer is accepted only after this replica has sent its context. A
-    /// snapshot can remove versions, so other replicas must not be able to send one at any time.
+    /// Handles a snapshot offer, which a neighbour sends if its log no longer has all writes
+    /// missing here. An offer is accepted only in reply to this replica's context. Unsolicited
+    /// offers are ignored, because a snapshot can remove versions.
     fn on_snapshot_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         if !self.neighbours.accepts_offer(turn.now, conn) {
             return;

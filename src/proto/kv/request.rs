@@ -1,8 +1,8 @@
 //! The requests of clients with their conditions and answers, and what a replica persists and
 //! counts.
 //!
-//! A condition names versions by their entity tag (RFC 9110, sections 8.8.3 and 13.1). The same
-//! versions have the same tag at every replica, and no others have it.
+//! A condition refers to a key's versions by their entity tag (RFC 9110, sections 8.8.3 and 13.1).
+//! A set of versions has the same tag at every replica, and different sets have different tags.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -214,8 +214,8 @@ impl Request {
     }
 }
 
-/// Checks whether other replicas would accept this write. If they refused it, all later writes of
-/// this replica would be blocked.
+/// Checks whether other replicas would accept this write. They apply this replica's writes in
+/// order, so one refused write would block all later ones.
 fn check_write(key: &str, value: &Value, max_key: usize) -> Result<(), StoreError> {
     check_new_key(key, max_key)?;
     Ok(value.check()?)
@@ -263,7 +263,7 @@ pub fn seen_of(reply: &Reply) -> Option<&Seen> {
     reply.as_ref().map_or_else(StoreError::seen, |done| Some(&done.seen))
 }
 
-/// A change of a key, as a follower of the store receives it.
+/// A change of a key, as reported to an application that subscribes to the store.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyChange {
     pub key: Arc<str>,
@@ -316,7 +316,7 @@ pub struct StoreCounters {
     pub duplicates: u64,
     /// Writes sent because contexts differed.
     pub repaired: u64,
-    /// Seals made by this replica, which end incarnations of others.
+    /// Clock compaction writes (seals) made by this replica.
     pub seals: u64,
     /// Snapshots merged.
     pub snapshots: u64,
@@ -374,7 +374,7 @@ impl FromStr for ETag {
     }
 }
 
-/// The versions that a condition names.
+/// The value of an `If-Match` or `If-None-Match` condition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Tags {
     /// Matches any existing key, like `*` in HTTP.

@@ -2,12 +2,11 @@
 //! longer write.
 //!
 //! Each incarnation of a replica that ever wrote adds one entry to every version vector. A seal
-//! removes such entries. It is a write without a key, which names the last writes of ended
-//! incarnations. It is made under the name of its replica followed by a `!`. Like any write, a seal
-//! is applied only after its causal past, and the writes that it names belong to that past. So a
-//! replica that has seen the seal has also seen these writes, and a version vector with the seal
-//! need not have entries for them. This is transitive: a seal also covers everything that the seals
-//! in its past cover.
+//! removes such entries. It is a keyless write that lists the last write of each ended incarnation.
+//! Replica `NAME` numbers its seals under `NAME!`. The listed writes belong to the seal's causal
+//! past, so every replica applies them before the seal. A version vector that contains the seal
+//! therefore implies these writes, and needs no entries for them. The seal *covers* these writes,
+//! and also everything that the seals in its past cover.
 //!
 //! A write that was not seen never counts as seen. If an incarnation seemed to have ended and
 //! writes again, it gets a new entry. A replica that was away receives a seal like any write that
@@ -64,8 +63,8 @@ struct EndedLife {
 pub struct Seals {
     records: Vec<SealRecord>,
     by_sealer: BTreeMap<Replica, Vec<u32>>,
-    /// The ended incarnations, by address and in order. They are never dropped, so they are stored
-    /// as numbers instead of names.
+    /// The ended incarnations of each address, in ascending order. This map never shrinks. To save
+    /// memory, it holds incarnation numbers instead of full replica names.
     ended: BTreeMap<SocketAddr, Vec<EndedLife>>,
 }
 
@@ -114,7 +113,7 @@ impl ClockView<'_> {
                 .any(|(of, seal)| of >= count && self.covers_seal(seal, None))
     }
 
-    /// Whether the version vector does not need this entry, because one of its seals replaces it.
+    /// Whether this entry is redundant, because a seal in the version vector covers its writes.
     fn is_redundant(&self, replica: &str, count: u64) -> bool {
         let itself = self.seals.by_sealer.get(replica).and_then(|of| of.get(index_of(count)?));
         self.seals
@@ -165,7 +164,8 @@ impl Seals {
         self.counts_of(replica).map(|(count, _)| count).max().unwrap_or(0)
     }
 
-    /// Yields `(write count, seal index)` for each seal that names `replica`.
+    /// Yields `(write count, seal index)` for each seal that ends `replica` or was made under that
+    /// name.
     fn counts_of(&self, replica: &str) -> impl Iterator<Item = (u64, u32)> + '_ {
         let seals = self.by_sealer.get(replica).into_iter().flatten();
         let itself = seals.zip(1_u64..).map(|(seal, count)| (count, *seal));
@@ -185,7 +185,8 @@ impl Seals {
                 && kept.is_some_and(|kept| kept.not_covered.binary_search(&other).is_err())
     }
 
-    /// The newest seal of each sealing replica that a version vector names.
+    /// For each `NAME!` entry of `clock`, the index of the newest stored seal that the entry
+    /// includes.
     fn newest_in(&self, clock: &VersionVector) -> Vec<u32> {
         let sealers = clock.iter().filter(|(name, _)| name::is_seal_name(name));
         let newest = sealers.filter_map(|(name, count)| {
@@ -196,9 +197,9 @@ impl Seals {
         newest.collect()
     }
 
-    /// The direct dependencies of the seal `write`, which cover all its older ones. None if any is
-    /// missing here. Lamport times are not checked, or one seal with the maximum time would block
-    /// all later seals.
+    /// Indexes of the seals on which the seal `write` directly depends. None if this replica lacks
+    /// one of them. Lamport times need not increase. If they had to, one seal with the maximum time
+    /// would block all later seals.
     fn newest_before(&self, write: &Write) -> Option<Vec<u32>> {
         let Write { dot, past, .. } = write;
         let of = self.by_sealer.get(&dot.replica).map_or(&[][..], Vec::as_slice);
@@ -215,7 +216,7 @@ impl Seals {
         self.newest_before(write).is_some()
     }
 
-    /// Whether this replica has all seals that a version vector names.
+    /// Whether this replica has every seal that `clock` contains.
     pub(super) fn has_all_of(&self, clock: &VersionVector) -> bool {
         let mut sealers = clock.iter().filter(|(name, _)| name::is_seal_name(name));
         sealers.all(|(name, count)| {
@@ -223,7 +224,7 @@ impl Seals {
         })
     }
 
-    /// Adds a seal. Returns false if this replica lacks a seal that it depends on.
+    /// Adds the seal `write`. Returns false if `write` depends on a seal that this replica lacks.
     pub(super) fn insert(&mut self, write: &Write) -> bool {
         let Write { dot, past, lamport, at, replaces, .. } = write;
         let Ok(number) = u32::try_from(self.records.len()) else { return false };
@@ -301,7 +302,7 @@ impl Seals {
         writes.collect()
     }
 
-    /// Removes the entries from a version vector that its seals replace.
+    /// Removes each entry of `clock` whose writes are covered by a seal in `clock`.
     pub(super) fn compact(&self, clock: &mut VersionVector) {
         if self.records.is_empty() {
             return;
@@ -313,7 +314,7 @@ impl Seals {
         clock.retain(|_, _| !spare.next().unwrap_or(false));
     }
 
-    /// Removes the writes from a client's metadata that its seals replace.
+    /// Removes from a client's metadata the writes that are covered by a seal in that metadata.
     pub(super) fn compact_seen(&self, seen: &mut Seen) {
         if self.records.is_empty() {
             return;

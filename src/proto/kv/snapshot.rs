@@ -33,9 +33,9 @@ pub struct Snapshot {
     pub context: VersionVector,
     /// The sender's Lamport time.
     pub lamport: u64,
-    /// Seals that the receiver has not seen, each after those that it depends on.
+    /// Seals (clock compaction writes) that the receiver has not seen, in dependency order.
     pub seals: Vec<Arc<Write>>,
-    /// Dots that the receiver has seen and that are still live at the sender, by replica.
+    /// Dots of the versions that the receiver has seen and the sender still holds, by replica.
     pub standing: Vec<(Replica, Runs)>,
     /// Keys in order, each with the versions that the receiver has not seen.
     pub versions: Vec<(Arc<str>, Vec<Version>)>,
@@ -63,8 +63,8 @@ impl Snapshot {
         if is_last { (key + 1, 0) } else { (key, place + 1) }
     }
 
-    /// Whether the snapshot is complete: its replica had seen everything that the versions depend
-    /// on. `seals` are those that the receiver lacks.
+    /// Whether the sender's context `seen` includes every version and its causal past. It must also
+    /// include `seals`, the seals new to the receiver, and the writes that they cover.
     fn is_whole(&self, seen: &ClockView<'_>, seals: &[Arc<Write>]) -> bool {
         let is_whole =
             |version: &Version| seen.contains(&version.dot) && seen.includes(&version.past);
@@ -173,7 +173,7 @@ impl StoreState {
             &snapshot.context,
             (&ours, &theirs),
         );
-        // All keys were visited just now anyway, so the live dots and sizes are computed anew.
+        // Recompute `live` and `bytes` from scratch. The merge has visited every key anyway.
         self.live = self.versions.values().flatten().map(|version| &version.dot).collect();
         self.bytes = size_of(&self.versions);
         self.context = both;
@@ -187,8 +187,8 @@ impl StoreState {
         Ok(merged)
     }
 
-    /// Applies the writes that waited for data of a snapshot. They change keys, too, and have to be
-    /// persisted with the rest.
+    /// Applies the buffered writes whose causal past arrived with the snapshot. Adds their changes
+    /// to `merged`, so that the caller persists them too.
     fn release_into(&mut self, merged: &mut Merged) {
         let (released, keys): (Vec<_>, Vec<_>) =
             self.apply_all_ready().into_iter().partition(|write| write.is_seal());
@@ -200,8 +200,8 @@ impl StoreState {
 }
 
 impl StoreState {
-    /// Number of writes that a snapshot names and that this replica has not seen, including those
-    /// of ended incarnations.
+    /// Number of writes that the snapshot's sender has seen and this replica has not. Writes of
+    /// ended incarnations count too.
     fn unseen(&self, snapshot: &Snapshot) -> u64 {
         let named = snapshot.context.iter();
         let ended = snapshot.seals.iter().flat_map(|seal| &seal.replaces);
@@ -310,7 +310,7 @@ struct SnapshotFetch {
     seen: VersionVector,
     bytes: u64,
     versions: u64,
-    /// Number of writes beyond `seen` that the snapshot names.
+    /// Number of writes beyond `seen` that the sender claims to have seen.
     writes: u64,
 }
 
@@ -321,7 +321,8 @@ struct SnapshotServe {
     parts: u64,
     /// Seals that are still to be sent, by number.
     seals: VecDeque<u32>,
-    /// The runs of `Snapshot::standing` that are still to be sent.
+    /// The unsent part of `Snapshot::standing`: dots that the receiver has seen and that are still
+    /// current.
     standing: VecDeque<(Replica, Runs)>,
     /// Position of the next version: `(key index, version index)`.
     next: (usize, usize),
@@ -503,12 +504,12 @@ impl SnapshotTransfers {
 }
 
 impl SnapshotFetch {
-    /// Whether the other side sends so slowly that another neighbour may take its place.
+    /// Whether the sender is so slow that this replica may fetch from another neighbour instead.
     fn is_slow(&self, now: Time) -> bool {
         is_slow(now.since(self.began), self.bytes)
     }
 
-    /// Counts one more part. Returns the reason if the part is invalid.
+    /// Adds a received part to the totals of this fetch. Returns the reason if the part is invalid.
     fn check_part(&mut self, part: &Snapshot, limit: u64) -> Option<&'static str> {
         if self.parts == 0 {
             let unseen = |(name, count): (&Replica, u64)| count.saturating_sub(self.seen.get(name));
@@ -552,7 +553,8 @@ fn is_slow(since: Duration, bytes: u64) -> bool {
 }
 
 impl SnapshotServe {
-    /// Whether the other side requests parts so slowly that another replica may take its place.
+    /// Whether the receiver requests parts so slowly that this transfer may be dropped to serve
+    /// another replica.
     fn is_slow(&self, now: Time) -> bool {
         is_slow(now.since(self.began), self.parts.saturating_mul(FRAME as u64))
     }
@@ -564,7 +566,7 @@ impl SnapshotServe {
             && self.seals.is_empty()
     }
 
-    /// Makes the next part and moves on.
+    /// Builds the next part, and advances the position in the snapshot past it.
     fn next_part(&mut self, store: &StoreState) -> StoreSync {
         let snapshot = self.snapshot.clone();
         let (mut seals, mut standing, mut entries) = (Vec::new(), Vec::new(), Vec::new());

@@ -21,9 +21,8 @@ use super::write::{Edit, Edited, key_size, size_of, sort_versions};
 pub use super::write::{Version, Write};
 use crate::proto::time::Time;
 
-/// Longest key in characters that replicas accept from each other. Each peer has a setting for the
-/// keys of its clients, which is at most this. A peer with a lower setting still has to accept keys
-/// of other peers.
+/// Longest key in characters that replicas accept from each other. A peer may set a lower limit,
+/// which applies only to its own clients.
 pub const MAX_KEY: usize = 1_024;
 /// Not a valid key: HTTP serves the whole store at this path.
 pub const RESERVED_KEY: &str = "sync";
@@ -88,7 +87,7 @@ struct WriteLog {
 pub struct StoreState {
     pub(super) me: Replica,
     pub(super) lamport: u64,
-    /// The writes seen, without those that its seals replace.
+    /// The writes that this replica has seen. Entries removed by clock compaction are in `seals`.
     pub(super) context: VersionVector,
     pub(super) seals: Seals,
     pub(super) versions: BTreeMap<Arc<str>, Vec<Version>>,
@@ -154,13 +153,13 @@ impl StoreState {
         self.me = me;
     }
 
-    /// The writes that this replica has seen, without those that its seals replace.
+    /// The writes that this replica has seen, without the entries that clock compaction removed.
     pub fn context(&self) -> &VersionVector {
         &self.context
     }
 
-    /// The seals that this replica has seen. The context need not have the entries that they
-    /// replace.
+    /// The seals that this replica has seen. A seal is a write that replaces the context entries of
+    /// ended incarnations.
     pub fn seals(&self) -> &Seals {
         &self.seals
     }
@@ -212,8 +211,9 @@ impl StoreState {
         self.seals.view(context).contains(dot)
     }
 
-    /// The context to send to a replica whose context is `theirs`. Sealed entries that `theirs`
-    /// still lists are added back, because that replica may lack the seal.
+    /// The context to send to a replica whose context is `theirs`. Entries removed by clock
+    /// compaction are added back if `theirs` still lists them. That replica may lack the seal that
+    /// replaces them.
     pub fn context_for(&self, theirs: &VersionVector) -> VersionVector {
         let named = self.context.zip_counts(theirs).filter(|(_, _, here)| *here == 0);
         let ended = named.map(|(replica, ..)| (replica.clone(), self.seals.count(replica)));
@@ -242,9 +242,10 @@ impl StoreState {
     }
 
     /// The metadata of a client after it was shown all versions of a key. The client has now seen
-    /// these versions and all that their writers had seen. It must also never see a removed version
-    /// again. Every removal traces back to a current version or to a delete. So raising the floor
-    /// to `deletes` is enough, and no per-key tombstones are needed.
+    /// these versions and their causal past. No replica may later show it a version that was
+    /// overwritten or deleted here. The current versions rule out the overwritten ones. To rule out
+    /// deleted ones, `seen.floor` requires all of `deletes` from any replica that serves the
+    /// client. That makes per-key tombstones unnecessary.
     pub fn seen_with(&self, key: &str, before: Option<&Seen>) -> Seen {
         let mut seen = before.cloned().unwrap_or_default();
         self.get(key).iter().for_each(|version| version.add_to_seen(&mut seen));
@@ -382,8 +383,8 @@ impl StoreState {
         let own = view.count(&self.me);
         let past = Seen {
             clock: told.clock.without(&self.me),
-            // A replica that has this write has all earlier writes of its replica, so the floor
-            // need not name them.
+            // `floor` lists further writes that must be applied before this one. This replica's own
+            // writes can be omitted, since every replica applies them in order anyway.
             floor: told.floor.without(&self.me),
             extra: told.extra.clone(),
         };
@@ -403,7 +404,7 @@ impl StoreState {
         (write, seen)
     }
 
-    /// Applies a draft. Returns it with what its client has seen now.
+    /// Applies a write built by `draft`. Returns the write and the client's new metadata.
     fn commit(&mut self, write: Write, mut seen: Seen) -> (Arc<Write>, Seen) {
         let write = Arc::new(write);
         self.apply(&write);
@@ -414,8 +415,8 @@ impl StoreState {
     /// Adds the writes that a client has just made to its metadata.
     pub(super) fn add_own(&self, seen: &mut Seen, writes: &[Arc<Write>]) {
         let Some(first) = writes.first() else { return };
-        // A replica that has a write has also had the versions that the write replaced. So the
-        // metadata need not name them.
+        // Drop the dots of the replaced versions. They are in the causal past of the new writes, so
+        // the new dots imply them.
         seen.extra.retain(|single| !writes.iter().any(|write| write.replaces.contains(single)));
         seen.add(writes.iter().map(|write| write.dot.clone()));
         let Dot { replica, count } = &first.dot;
@@ -448,7 +449,8 @@ impl StoreState {
         if cause.is_some() && self.buffer.contains(&write.dot) {
             return Ok(ReceiveResult::Known);
         }
-        // The write is new, so no seal covers it and its replica needs an entry in the context.
+        // Applying a new write gives its replica an entry in the context, even after clock
+        // compaction.
         if !self.context.has_room_for(&write.dot.replica) {
             return Err(WriteError::Replica);
         }
@@ -475,14 +477,14 @@ impl StoreState {
         Ok(ReceiveResult::Applied(applied))
     }
 
-    /// Whether there is room for the replicas that a relayed write names and that were not seen
-    /// yet.
+    /// Whether the context has room for each replica that has unseen writes in a relayed write's
+    /// `clock`.
     pub(super) fn has_room_for(&self, clock: &VersionVector) -> bool {
         let is_seen = |replica: &str, count| self.count(replica) >= count;
         clock.iter().all(|(name, count)| is_seen(name, count) || self.context.has_room_for(name))
     }
 
-    /// A missing write that this one depends on.
+    /// A dependency of `write` that this replica lacks, if any.
     fn missing_cause(&self, write: &Write) -> Option<Dot> {
         let Write { dot, past, .. } = write;
         let before = Dot { replica: dot.replica.clone(), count: dot.count.saturating_sub(1) };
@@ -493,8 +495,8 @@ impl StoreState {
         lacking.or_else(|| clocks.find_map(|clock| self.missing_of(clock)))
     }
 
-    /// Whether a write replaces only versions that its writer had seen. The write's past has to be
-    /// applied already. A seal has to follow the seals that it depends on.
+    /// Whether a write replaces only versions that its writer had seen. The write's past must be
+    /// applied already. For a seal, checks instead that this replica has all seals in its past.
     fn replaces_only_seen(&self, write: &Write) -> bool {
         if write.is_seal() {
             return self.seals.can_follow(write);
@@ -641,14 +643,14 @@ impl StoreState {
     }
 }
 
-/// Number of writes that a version vector has, including those that its seals replace. No Lamport
-/// time is greater, because each write is at most one step beyond what its replica had seen.
+/// Number of writes in `context`, including those whose entries clock compaction removed. No honest
+/// Lamport time exceeds this number, since each write raises the highest time by at most 1.
 fn total(context: &VersionVector, seals: &Seals) -> u64 {
     context.total().saturating_add(seals.total())
 }
 
-/// The dots of all current versions, by replica. Clients can no longer read any other write, so
-/// their metadata need not track it.
+/// The dots of all current versions, by replica. Clients can read only these versions, so client
+/// metadata can omit all other dots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LiveDots(BTreeMap<Replica, BTreeSet<u64>>);
 
@@ -788,9 +790,9 @@ impl StoreState {
         keys.take(limit.unwrap_or(usize::MAX)).map(entry).collect()
     }
 
-    /// The metadata of a client after it was shown this list. The client has now seen the listed
-    /// versions, and that there are no other keys. So only replicas that have seen as much as this
-    /// one serve it from now on.
+    /// The metadata of a client after it was shown this list. The list also shows which keys are
+    /// absent, and any write here may have caused that. So from now on, only replicas with all of
+    /// this replica's writes may serve the client.
     pub fn seen_with_list(&self, entries: &[Entry], before: Option<&Seen>) -> Seen {
         let mut seen = before.cloned().unwrap_or_default();
         entries.iter().flat_map(|(_, versions)| versions).for_each(|of| of.add_to_seen(&mut seen));

@@ -346,7 +346,7 @@ mod tests {
         // The name has a special meaning only if it comes first in its object.
         let harmless = json!({"!": 1, RAW: "[1,2]"});
         assert_eq!(Value::new(&harmless).unwrap().json(), harmless);
-        // A forged value was not written by a client.
+        // A value with a wrong `cid` is forged, so `make_readable` must not repair it.
         let mut forged = Value::from_parts(list.to_string().into(), Cid([7; 32]));
         forged.make_readable();
         assert!(forged.check().is_err());

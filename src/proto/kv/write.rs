@@ -14,7 +14,8 @@ const OVERHEAD: usize = 160;
 /// Approximate bytes that a key takes in addition to its characters and versions: its place in the
 /// map, and the vector of its versions.
 const KEY_OVERHEAD: usize = 64;
-/// Maximum number of incarnations that one seal ends. A seal has to fit a frame.
+/// Maximum number of ended incarnations in one seal (clock compaction write), which must fit a
+/// frame.
 pub(super) const MAX_ENDED: usize = 4_096;
 
 /// A value with its metadata.
@@ -54,8 +55,8 @@ impl Version {
         clock
     }
 
-    /// Adds this version, and what its writer had seen, to what a client has seen. The caller has
-    /// to normalize the single writes.
+    /// Adds this version and its causal past to a client's metadata. The caller must normalize
+    /// `seen` afterwards.
     pub(super) fn add_to_seen(&self, seen: &mut Seen) {
         seen.clock.merge(&self.past.clock);
         seen.clock.raise(&self.dot.replica, self.own);
@@ -129,8 +130,8 @@ impl Write {
         name::is_seal_name(&self.dot.replica)
     }
 
-    /// Whether the writer had seen `dot`. `in_past` tests a dot against `past.clock`, seals
-    /// included.
+    /// Whether the writer had seen `dot`. `in_past` tests whether `past.clock` includes a dot, even
+    /// if clock compaction removed its entry.
     ///
     /// A write removes all versions of its key that its writer had seen. That can be more than
     /// `replaces` lists. A version already deleted at the writer's replica may still exist here, if

@@ -82,8 +82,8 @@ impl Replication {
             let (versions, seen) = self.versions_and_seen(&edit.key, seen);
             return Err(StoreError::Changed { versions, seen });
         }
-        // If a condition names the versions, the client has been shown them and wants to replace
-        // them, even if its metadata lacks them.
+        // A client that sends a matching ETag has seen the key's current versions. Its write
+        // replaces them, even if its metadata lacks them.
         let told = condition.names_versions().then(|| self.store.seen_with(&edit.key, seen));
         let seen = seen.map(|seen| told.as_ref().unwrap_or(seen));
         self.check(&edit, seen)?;
@@ -109,7 +109,7 @@ impl Replication {
                 return Err(StoreError::Changed { versions, seen }.of(key));
             }
         }
-        // As for a single write, the client has been shown the versions that a condition names.
+        // As in `edit`, a matching ETag shows that the client has seen the key's current versions.
         let shown = edits.iter().filter(|(_, condition)| condition.names_versions());
         let shown = shown.map(|(edit, _)| &*edit.key);
         let told = seen.map(|seen| self.store.seen_with_keys(shown, seen));
@@ -191,9 +191,8 @@ impl Replication {
     }
 }
 
-/// Maximum number of changes that are reported for one turn. A snapshot may change every key.
-/// Beyond the limit only the number of changes is reported, because the follower has to read the
-/// store again anyway.
+/// Maximum number of changed keys reported to the application in one turn. A snapshot may change
+/// every key. The excess is only counted, and the application then has to read the store again.
 const MAX_CHANGES: usize = 1_024;
 
 impl Replication {

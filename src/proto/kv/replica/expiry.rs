@@ -1,9 +1,8 @@
 //! Values that expire.
 //!
-//! Each replica counts the time to live from when it received the value, so no two clocks have to
-//! agree. When the time is over, the replica that has written the value deletes it. That delete goes
-//! to all others, like any delete. If it does not come, because the writer has crashed or is cut off,
-//! another replica deletes the value a little later.
+//! Each replica counts the time to live from when it received the value, so clocks need not agree.
+//! The replica that wrote a value deletes it on expiry, and that delete replicates like any other.
+//! If the writer has crashed or is cut off, another replica deletes the value a little later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -601,8 +601,7 @@ fn who_names_a_life_that_is_ended_here_is_told_how_far_it_came() {
     assert_eq!(stage.sent(tells), 1);
 }
 
-/// Limits for clients do not apply to the data of other replicas, since all replicas must store the
-/// same.
+/// Limits for clients do not apply to replicated writes, or the replicas would not converge.
 #[test]
 fn writes_of_others_are_taken_however_full_the_store_is_and_however_long_their_keys() {
     let mut stage =

@@ -192,8 +192,8 @@ fn what_waited_for_a_snapshot_is_among_what_it_changed() {
         before.snapshot(&VersionVector::new())
     };
     assert_eq!(b.receive(second), Ok(ReceiveResult::Held));
-    // The merge has to report both keys as changed. Without the second one, a disk would have the
-    // version vector without this value.
+    // The merge must report both keys, since only reported keys are persisted. Otherwise the
+    // version vector on disk would include a write whose value is not on disk.
     let changed = b.merge(before).unwrap().changed;
     assert_eq!(changed, ["first".into(), "second".into()]);
     assert_eq!(b.snapshot(&VersionVector::new()), a.snapshot(&VersionVector::new()));
@@ -281,8 +281,8 @@ fn who_was_shown_that_a_key_is_gone_has_seen_its_delete_and_nothing_beside_it() 
     let after = a.seen_with("k", Some(&before));
     assert!(before.is_within(b.context()) && !after.is_within(b.context()));
     assert!(!after.contains(&beside.dot), "it was not shown: {after:?}");
-    // The client's next write becomes a sibling of that value, and no replica shows it before it
-    // has the delete.
+    // The client has not seen the value of `beside`, so its write adds a sibling. That write
+    // depends on the delete of `k`, so `b` buffers the write until the delete arrives.
     let (late, _) = a.put(NOW, "beside", value(json!(2)), Some(&after));
     assert_eq!(shown(&a, "beside").len(), 2);
     assert_eq!(b.receive(late.clone()), Ok(ReceiveResult::Held));
@@ -290,8 +290,7 @@ fn who_was_shown_that_a_key_is_gone_has_seen_its_delete_and_nothing_beside_it() 
         b.receive(write).unwrap();
     }
     assert_eq!(b.snapshot(&VersionVector::new()), a.snapshot(&VersionVector::new()));
-    // A client that reads this write depends on the delete as well, and must not be shown the key
-    // again.
+    // A client that reads `late` also depends on the delete, and must not be shown `k` again.
     let reader = a.seen_with("beside", Some(&Seen::default()));
     assert!(reader.bound().contains(&gone.dot), "{reader:?}");
 }
@@ -339,8 +338,8 @@ fn metadata_of_a_client_that_reads_what_ended_lives_wrote_is_bounded() {
         longest = longest.max(seen.size());
     }
     assert!(longest > MAX_SEEN / 2 && longest <= MAX_SEEN, "{longest}");
-    // The client replaces the value that it read last. No replica serves the client that lacks the
-    // value that it read first.
+    // The client's write replaces the value that it read last. A replica that lacks the first value
+    // read must still not serve the client.
     let (write, after) = store.put(NOW, "k5000", value(json!("mine")), Some(&seen));
     assert_eq!(shown(&store, "k5000"), [json!("mine")]);
     assert!(write.is_sane() && after.size() <= MAX_SEEN);

@@ -98,7 +98,7 @@ fn a_write_under_a_condition_replaces_just_what_the_condition_names() {
     };
     let tag = ETag::of(&versions);
     assert!(seen.contains(&versions[0].dot), "it was shown them");
-    // A client that has the tag has seen the values, so it replaces them.
+    // A client that has the ETag has seen the key's values, so its write replaces them.
     let swap = |json, tag| put(json, Some(Tags::Of(vec![tag])), None);
     assert!(stage.ask(swap(json!("next"), tag), nothing()).is_ok());
     assert_eq!(stage.replica.store().get("k").len(), 1, "nothing stands beside it");

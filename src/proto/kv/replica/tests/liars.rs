@@ -117,7 +117,7 @@ fn a_lamport_time_that_nobody_can_have_reached_is_not_followed() {
     let again =
         StoreState::recovered(store.name().clone(), store.context().clone(), greatest, [], []);
     assert!(again.lamport() < 1 << 20, "{}", again.lamport());
-    // A snapshot may not claim more than the writes in its version vector explain.
+    // A snapshot's Lamport time is capped by the number of writes in its version vector.
     let mut other = StoreState::new("127.0.0.1:3@7".into());
     let snapshot = Snapshot { lamport: greatest, ..store.snapshot(&VersionVector::new()) };
     other.merge(snapshot).unwrap();

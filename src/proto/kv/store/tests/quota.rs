@@ -55,8 +55,8 @@ fn a_full_store_takes_nothing_more_and_stays_as_it_is() {
 #[test]
 fn a_full_store_can_always_be_put_in_order() {
     let (mut store, most) = full();
-    // A client may also do this if the store is far beyond its limit. Writes of other replicas can
-    // cause that.
+    // An overwrite that is no longer than the old value succeeds even far above the size limit.
+    // Replicated writes can push a store that far.
     for (most, length) in [(most, 100), (1, 100), (1, 99)] {
         assert!(store.put_within(most, NOW, "k1", text(length), None).is_some(), "{length}");
     }

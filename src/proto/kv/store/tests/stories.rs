@@ -26,7 +26,7 @@ enum Step {
         at: usize,
         write: prop::sample::Index,
     },
-    /// One replica sends another everything that it lacks or, if `whole`, everything.
+    /// One replica sends another the missing writes or, if `whole`, its entire state.
     Sync {
         from: usize,
         to: usize,
@@ -203,7 +203,7 @@ impl Story {
         self.stores[at] = StoreState::new(format!("127.0.0.1:{at}@{}", 7 + self.lives).into());
     }
 
-    /// A version vector with all writes that its seals replace, computed from the seals alone.
+    /// Expands `clock` with all writes that its seals cover, computed from the seals alone.
     fn full(&self, clock: &VersionVector) -> VersionVector {
         let mut all = clock.clone();
         loop {
