@@ -1,4 +1,5 @@
-//! Decides when a seed may vote after its start.
+//! Decides when a seed may vote after its start. A seed's *standing* is its bootstrap stage: fresh,
+//! founding or voting.
 //!
 //! A seed with an empty disk may be new, or it may have lost its disk. In the second case it first
 //! has to recover every change that was ever granted. Each granted change is on the disks of a
@@ -10,9 +11,9 @@
 //! In a new network all disks are empty. Then a quorum of seeds founds the network in two steps:
 //! each seed first writes to disk that it takes part, and votes only after a quorum has done so.
 //!
-//! If a majority of disks is lost, the remaining seeds cannot detect that, and found a new network.
-//! A seed that still has the earlier registry logs this when it connects with them, and keeps a
-//! copy.
+//! If a majority of seeds lose their disks, they cannot detect the loss, and found a new network. A
+//! seed that still has the earlier registry logs the conflict when it connects with them. It also
+//! keeps a copy of that registry.
 //!
 //! A seed whose disk is intact also compares its registry before it votes, if it reaches the others
 //! soon enough.
@@ -34,10 +35,10 @@ const FOUNDING_PATIENCE: Duration = Duration::from_millis(1_500);
 /// Time for which an empty seed waits for the others after `--force-new-network`. It is long,
 /// because one of the other seeds has the registry.
 const HOLDER_PATIENCE: Duration = Duration::from_secs(600);
-/// Maximum age of a network that a seed will abandon in favour of a forced network.
+/// Maximum age of a network that a seed abandons for one started with `--force-new-network`.
 const YOUNG: Duration = Duration::from_secs(86_400);
-/// Multiplier for founder marks. Each founding seed makes a unique mark:
-/// `microseconds * PLACES + its index in the seed list`.
+/// Multiplier for founder marks, the numbers that distinguish separately founded networks. Each
+/// founding seed makes a unique mark: `microseconds * PLACES + its index in the seed list`.
 const PLACES: u64 = 64;
 /// How long a seed with an intact disk waits to compare registries before it votes anyway. Its own
 /// records are enough. The comparison only avoids votes on changes that other seeds have already
@@ -45,13 +46,13 @@ const PLACES: u64 = 64;
 const COMPARE_PATIENCE: Duration = Duration::from_millis(500);
 /// Maximum number of founder marks, including those of networks that were merged into this one.
 pub(super) const MAX_FOUNDERS: usize = 1_024;
-/// Maximum number of merges with other foundings in one run of this seed. Each may cost a copy of
-/// the registry on disk, and a lying seed can report any number of foundings.
+/// Maximum number of merges with separately founded networks in one run of this seed. Each merge
+/// may cost a copy of the registry on disk. A lying seed could report any number of such networks.
 const MAX_MERGES: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum BootstrapTimer {
-    /// Vote without a comparison.
+    /// Start voting without having compared registries with the other seeds.
     Vote,
     /// Found a network without the seeds that were not reached.
     Found,
@@ -62,16 +63,16 @@ enum BootstrapTimer {
 enum BootstrapStep {
     Wait,
     Vote,
-    /// Persist this higher standing.
+    /// Persist this later bootstrap stage.
     Advance(Standing),
 }
 
 /// Tracks a seed's progress from startup to its first vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Bootstrap {
-    /// The standing that is on disk, or the higher one that is being written.
+    /// The bootstrap stage on disk, or the later stage that is being written.
     next_standing: Standing,
-    /// Marks of the seeds that founded this registry.
+    /// The founder marks: one unique number from each seed that founded this network.
     founders: BTreeSet<u64>,
     timers: Timers<BootstrapTimer>,
     /// Before this time, this seed founds a network only if it reaches all other seeds.
@@ -80,7 +81,7 @@ pub(super) struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Restores the standing and the marks from disk.
+    /// Restores the bootstrap stage and the founder marks from disk.
     pub fn recover(&mut self, standing: Standing, founders: impl IntoIterator<Item = u64>) {
         self.founders.extend(founders);
         self.next_standing = standing;
@@ -115,8 +116,8 @@ impl Bootstrap {
         }
     }
 
-    /// Adapts to a new seed list in force. If the list was forced, an empty seed waits for the seed
-    /// that has the registry.
+    /// Adapts to a new seed list. After `--force-new-network`, a seed with an empty disk waits for
+    /// the seed that has the registry.
     pub fn follow_list(&mut self, cx: &SeedContext<'_>) {
         if cx.electorate.list().is_forced() && cx.voting.standing == Standing::Fresh {
             self.wait_for_holder(cx.turn.now);
@@ -133,8 +134,8 @@ impl Bootstrap {
         self.timers.set(BootstrapTimer::Found, until);
     }
 
-    /// Takes the next step, if there is one. Called after another seed has reported its standing,
-    /// or after its records have been stored.
+    /// Takes the next bootstrap step, if any. Called when another seed has reported its bootstrap
+    /// stage, or when that seed's records have been stored here.
     pub fn advance(&mut self, cx: &mut SeedContext<'_>) {
         // If other seeds have a list in force, this seed has to receive that list first. With only
         // its CONFIG it would found a second network.
@@ -156,8 +157,8 @@ impl Bootstrap {
         }
     }
 
-    /// Decides the next step from the standings of all other seeds. The registries of up to
-    /// `max_unread` of them may stay unread.
+    /// Decides the next step from the bootstrap stages of all other seeds. Up to `max_unread` of
+    /// their registries may stay unread.
     fn next_step(
         &self,
         standing: Standing,
@@ -203,7 +204,7 @@ impl Bootstrap {
         }
     }
 
-    /// Persists a higher standing, which takes effect once it is durable.
+    /// Persists a later bootstrap stage, which takes effect once it is durable.
     pub fn write_standing(&mut self, cx: &mut SeedContext<'_>, standing: Standing) {
         let network = cx.electorate.network();
         if network.is_assumed() && cx.electorate.is_listed() {
@@ -239,7 +240,7 @@ impl Bootstrap {
         }
     }
 
-    /// Handles a standing that has become durable.
+    /// Enters a bootstrap stage that has become durable.
     pub fn standing_persisted(&mut self, cx: &mut SeedContext<'_>, standing: Standing) {
         let before = std::mem::replace(&mut cx.voting.standing, standing);
         let what = match standing {

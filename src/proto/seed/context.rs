@@ -40,7 +40,8 @@ pub(super) fn key(change: &Change) -> ChangeKey {
     (change.kind, change.peer, change.incarnation, change.identity)
 }
 
-/// A peer's request that waits for a ballot: its connection, and the peer's number for it.
+/// Identifies a peer's request that waits for a ballot, by connection and the peer's request
+/// number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(in crate::proto) struct RequestId {
     pub conn: Conn,
@@ -74,7 +75,7 @@ pub(in crate::proto) enum SeedEvent {
     Judge { change: Change, ballot: BallotId },
     /// This seed has voted. `known` is the greatest incarnation of the peer in its records.
     Voted { ballot: BallotId, vote: Vote, known: Incarnation },
-    /// This seed's probe for a vote has ended, so another one may begin.
+    /// A probe for one of this seed's votes has ended, so a queued probe may begin.
     VoteProbeEnded,
     /// A ballot has ended without a quorum.
     Rejected(Box<Decision>),
@@ -92,9 +93,9 @@ pub(in crate::proto) enum SeedEvent {
     ProbesWaiting,
     /// This seed may vote from now on.
     VotingBegins,
-    /// This seed's own standing has changed on disk.
+    /// This seed has persisted a new bootstrap stage.
     StandingChanged,
-    /// Another seed has reported its standing, or all of its records have been stored.
+    /// Another seed has reported its bootstrap stage, or all its records have been stored here.
     SeedCompared,
     /// Records of members that left or died long ago may be removed.
     RemovalDue,
@@ -104,7 +105,8 @@ pub(in crate::proto) enum SeedEvent {
     VotesReopened,
     /// CONFIG has to be compared with the seed list in force.
     CheckConfig,
-    /// This seed abandons its network for the forced network of `holder`.
+    /// This seed abandons its network for the one that seed `holder` started with
+    /// `--force-new-network`.
     GiveUpNetwork { holder: Addr, lists: Vec<SeedList> },
 }
 
@@ -120,7 +122,7 @@ pub(in crate::proto) struct SeedLog {
 /// Whether this seed votes. Only `Bootstrap` changes this.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::proto) struct Voting {
-    /// The persisted standing: whether the registry is known to hold all granted changes.
+    /// The persisted bootstrap stage. `Voting` means that the registry holds all granted changes.
     pub standing: Standing,
     pub may_vote: bool,
 }
@@ -156,7 +158,7 @@ impl SeedContext<'_> {
         self.connections.send(&mut self.turn, seed, message);
     }
 
-    /// Sends a message to all other seeds and to the candidates.
+    /// Sends a message to all other seeds, and to the candidates for the next seed list.
     pub fn broadcast(&mut self, message: impl Into<Message>) {
         self.connections.broadcast(&mut self.turn, message);
     }
@@ -269,9 +271,9 @@ impl SeedContext<'_> {
 pub(in crate::proto) enum PendingWrite {
     /// A committed record. `ballot` waits for its acknowledgement.
     Record { peer: Addr, record: Record, ballot: Option<BallotId>, decision: Option<Box<Decision>> },
-    /// This seed's own standing.
+    /// This seed's bootstrap stage.
     Standing(Standing),
-    /// Marks of the founding of the registry.
+    /// Founder marks: unique numbers from the seeds that founded this network.
     Founders(Vec<u64>),
     /// A numbered copy of all data on disk.
     SetAside(u64),
@@ -284,12 +286,12 @@ pub(in crate::proto) enum PendingWrite {
     /// Deletes all data, because this process is no longer a seed. With `stop` it then exits.
     Retire { stop: bool },
     /// A barrier that writes nothing. Once it completes, every record received from `seed` is
-    /// durable. `standing` is that seed's standing.
+    /// durable. `standing` is the bootstrap stage that `seed` reported.
     Compared { seed: Addr, standing: Standing },
     /// A barrier that writes nothing. Once it completes, `seed`'s `Expire` round can be
     /// acknowledged.
     Expired { seed: Addr, round: u64 },
-    /// This seed's vote for the holder of a name, and the answer to send afterwards.
+    /// This seed's vote on which member holds a claim, and the answer to send afterwards.
     Claim { claim: NamedClaim, to: Option<(Conn, Claims)> },
     /// Deletes an unheld claim. `floor` is the highest fencing token of all deleted claims.
     ForgetClaim { name: Arc<str>, floor: u64 },
@@ -371,8 +373,8 @@ impl PendingWrites {
         self.has_recovered = has_recovered;
     }
 
-    /// Sends a batch to the disk. After a retirement nothing more is written, because the process
-    /// would take it for valid data at its next start.
+    /// Sends a batch to the disk. Nothing is written after the final `Retire` has wiped the disk.
+    /// The next start would mistake such a write for valid seed data.
     pub fn persist(&mut self, turn: &mut SeedTurn<'_>, writes: Vec<PendingWrite>) {
         if self.has_retired {
             return;
@@ -384,7 +386,7 @@ impl PendingWrites {
         self.batches.insert(self.last_batch, writes);
     }
 
-    /// Takes a batch that is on disk.
+    /// Removes and returns the writes of a batch that has become durable.
     pub fn persisted(&mut self, batch: u64) -> Vec<PendingWrite> {
         self.batches.remove(&batch).unwrap_or_default()
     }
@@ -414,8 +416,8 @@ impl PendingWrites {
         self.equal_seeds.clear();
     }
 
-    /// Notes that another seed has the same records as this one. With a quorum of such seeds all
-    /// records are settled.
+    /// Notes that another seed has the same records as this one. Once a quorum matches, every
+    /// record is known to be on a quorum of disks.
     pub fn has_same_records(&mut self, seed: Addr, quorum: usize) {
         self.equal_seeds.insert(seed);
         if self.equal_seeds.len() + 1 >= quorum {

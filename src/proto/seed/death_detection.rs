@@ -81,7 +81,7 @@ pub(super) struct DeathReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Reports {
     reporters: BTreeMap<Life, BTreeSet<Addr>>,
-    /// For each member, the number of open cases to which it has added a report.
+    /// For each member, the number of undecided deaths that it has reported.
     counts: BTreeMap<Addr, usize>,
     deadlines: Timers<Life>,
 }
@@ -112,8 +112,8 @@ impl Reports {
             .max(1)
     }
 
-    /// Cases for which the latest report may have lowered the number of reporters needed. That
-    /// happens only when nearly all members are reported dead.
+    /// Reported deaths that may need fewer reporters after the latest report. `needed` drops only
+    /// when nearly all members are reported dead.
     fn affected(&self, registry: &Registry) -> impl Iterator<Item = Life> {
         let is_small = registry.size() <= self.reporters.len() + 2;
         self.reporters.keys().copied().filter(move |_| is_small)
@@ -215,9 +215,10 @@ impl Absences {
         self.closed.first().map(|(at, _)| (self.closed_searched + GATHER).max(*at))
     }
 
-    /// Returns the silent members to probe now. `messages` are the times of the last messages of
-    /// all connected members. A member is left out while a present neighbour reports a link with
-    /// it. It may only be cut off from the seeds, and if it is dead, that neighbour will report it.
+    /// Returns the silent members to probe now. `messages` has the time of each connected member's
+    /// last message. A member is skipped if one of its neighbours has recently sent this seed a
+    /// message. The member may only be cut off from the seeds. If it is dead, that neighbour will
+    /// report the death.
     fn silent(
         &mut self,
         (now, suspect_timeout): (Time, Duration),
@@ -270,7 +271,7 @@ impl Absences {
             due.extend(registry.alive(&peer).map(|record| (peer, record.incarnation)));
         }
         if due.is_empty() {
-            // All have been voted out, so there is no need to go through the connections.
+            // No member is left to probe, so skip the scan of all connections.
             return due;
         }
         self.closed_searched = now;
@@ -348,15 +349,15 @@ impl DeathDetector {
 
     // Reports of members.
 
-    /// Adds a member's report to its case.
+    /// Records a member's report that another member is dead.
     pub fn report(&mut self, cx: &mut SeedContext<'_>, report: &DeathReport) {
         let DeathReport { conn, reporter, dead, incarnation } = *report;
         match cx.registry.get(&dead) {
             Some(record) if record.incarnation == incarnation && record.status == Status::Alive => {
             }
-            // The member is gone, or runs in a later incarnation. All peers get that record with
-            // the next update. If many members die at once, an answer to each report would cost
-            // much more.
+            // The member is gone, or runs in a later incarnation. Send no answer: the next registry
+            // update brings that record to all peers. Answering each report would be costly when
+            // many members die at once.
             Some(record) if record.incarnation >= incarnation => return,
             Some(record) => {
                 let record = record.clone();
@@ -393,8 +394,7 @@ impl DeathDetector {
         cx.events.extend(self.reports.affected(cx.registry).map(reported));
     }
 
-    /// Proposes the death in a case if enough members have reported it, unless a vote
-    /// `is_under_way`.
+    /// Proposes a death if enough members have reported it, unless a vote on it `is_under_way`.
     pub fn review(
         &self,
         cx: &mut SeedContext<'_>,
@@ -425,9 +425,8 @@ impl DeathDetector {
         Evidence { reporters, needed: self.reports.needed(registry, &change.peer) }
     }
 
-    /// Closes the case of a death that was voted down. Only a new report opens another one. If this
-    /// seed has found the death itself and the vote failed because too few seeds answered, it
-    /// probes again.
+    /// Discards the reports of a death that was voted down, so another proposal needs new reports.
+    /// If this seed detected the death itself and too few seeds voted, it probes the member again.
     pub fn rejected(&mut self, cx: &SeedContext<'_>, decision: &Decision) {
         let Change { peer, incarnation, reporters, .. } = &decision.change;
         let (peer, incarnation) = (*peer, *incarnation);
@@ -443,7 +442,7 @@ impl DeathDetector {
         }
     }
 
-    /// Closes the cases that a new record has settled.
+    /// Discards the death reports that a new record of `peer` makes obsolete.
     pub fn settle(&mut self, peer: Addr, incarnation: Incarnation, status: Status) {
         let lives = self.reports.reporters.range((peer, 0)..=(peer, incarnation));
         let settled = lives
@@ -688,8 +687,8 @@ mod tests {
         }
     }
 
-    /// Probes by the seed at a place, as (second, peer). Peer 3 requests news every twelve seconds,
-    /// peer 6 has a connection and sends nothing, and peer 9 has no connection.
+    /// Probes by the seed with index `place`, as (second, peer). Peer 3 polls the seed every twelve
+    /// seconds. Peer 6 is connected but silent, and peer 9 has no connection.
     fn probes(
         place: u16,
         seconds: u64,
@@ -735,7 +734,7 @@ mod tests {
         }
         let now = NOW + AFTER_CLOSE;
         assert_eq!(absences.wake_at(), Some(now));
-        // Peer 3 has connected again, and peer 6 has a present neighbour.
+        // Peer 3 has connected again, and a neighbour of peer 6 has just sent a message.
         let messages = [3, 12].map(|number| (peer(number), now)).into_iter();
         let neighbours = |of: &Addr| vec![peer(if *of == peer(6) { 12 } else { 6 })];
         let due = absences.disconnected(now, &registry, messages, neighbours);

@@ -359,9 +359,9 @@ impl Electorate {
             || signature.is_some_and(|signature| self.has_signed(seed, 1, &statement(), signature))
     }
 
-    /// Counts the valid signatures on `list` by seeds of `before`. `named` holds identities taken
-    /// from other lists. A list's signers may not have verified those, so they apply only to seeds
-    /// whose identity this seed has not learned directly.
+    /// Counts the valid signatures on `list` by seeds of `before`. `named` holds seed identities
+    /// taken from other lists, whose signers may not have verified them. So `named` is used only
+    /// for seeds whose identity this seed has not learned directly.
     fn signatures(
         &self,
         (before, list): (&SeedList, &SeedList),
@@ -398,8 +398,8 @@ impl Electorate {
             || signature.is_some_and(|signature| self.has_signed(voter, 1, &statement(), signature))
     }
 
-    /// Adds this seed to those that vouch for an unproven record, because it has accepted the same
-    /// change itself.
+    /// Counts this seed's accept of `change` towards the matching record, if that record still
+    /// lacks verified votes.
     pub fn vouch(&mut self, change: &Change) {
         if let Some(vouchers) = self.unproven.get_mut(&transition(change)) {
             vouchers.insert(self.config.me);
@@ -499,8 +499,8 @@ impl Electorate {
     }
 }
 
-/// Whether a record names a quorum of distinct seeds of the list in ascending order. It has to have
-/// the signatures of all of them or none.
+/// Whether a record's voters are a quorum of distinct seeds of `list`, in ascending order. The
+/// record must carry either one signature per voter or no signatures.
 fn names_a_quorum(record: &Record, list: &SeedList, quorum: usize) -> bool {
     let ascending = record.voters.windows(2).all(|pair| pair[0] < pair[1]);
     let listed = record.voters.last().is_some_and(|last| usize::from(*last) < list.seeds.len());

@@ -5,8 +5,8 @@
 //! - A peer that joins has to answer at its address, in the incarnation that it claims.
 //! - A dead member must not answer. In addition members or a seed have to report it. So forged
 //!   reports, however many, remove no member that answers.
-//! - A peer that leaves has to answer that it is leaving. If it has come back at another address, no
-//!   process may answer in its name at the old one.
+//! - A peer that leaves has to answer that it is leaving. A member that has moved to another
+//!   address must no longer answer at the old one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -27,8 +27,8 @@ use crate::proto::registry::{MAX_AHEAD_MILLIS, Record, Registry, Status};
 use crate::proto::time::{Time, offset_words};
 use crate::proto::timers::Timers;
 
-/// Maximum number of reported deaths awaiting a probe. Further ones are rejected immediately. They
-/// do not share a limit with joins, because only members report deaths and any process may join.
+/// Maximum number of reported deaths awaiting a probe. Further ones are rejected immediately. Joins
+/// have a separate limit, or join requests from strangers could crowd out the deaths.
 const MAX_DEATHS: usize = 4_096;
 /// Maximum number of proposals that wait until this seed may vote; further ones are rejected at
 /// once.
@@ -154,7 +154,8 @@ impl ProbePlaces {
 struct OpenVote {
     change: Change,
     ballots: BTreeSet<BallotId>,
-    /// Whether this is the second, deciding probe in a wave.
+    /// Whether this is the second, deciding probe. Two are needed when many members are reported
+    /// dead at once.
     is_second_probe: bool,
 }
 
@@ -189,7 +190,7 @@ pub(super) struct Judge {
     /// Members that were recently reported dead, with the time of the latest report.
     accused: BTreeMap<Addr, Time>,
     accused_swept: Time,
-    /// Second probes of members in a wave.
+    /// Timers for the second probes that are needed when many members are reported dead at once.
     second_probes: Timers<ChangeKey>,
 }
 
@@ -436,7 +437,8 @@ impl Judge {
     /// Whether many members were reported dead within one suspect timeout. Then this seed's own
     /// network may be at fault, and one failed probe is not enough.
     fn is_wave(&mut self, now: Time, window: Duration, registry: &Registry) -> bool {
-        // With thousands of deaths, a sweep for each of them would take most of the seed's time.
+        // Expire old reports only at intervals. With thousands of deaths, a scan per death would
+        // take most of the seed's time.
         if now.since(self.accused_swept) >= window / WAVE_SWEEPS {
             self.accused_swept = now;
             self.accused.retain(|_, at| now.since(*at) < window);
@@ -563,8 +565,8 @@ fn judge_death(answer: Option<&Welcome>, result: &OpenResult) -> Result<&'static
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Objection {
     // The state of this seed.
-    /// This seed may not vote yet. Only `reachable` of the `others` seeds have reported their
-    /// standing.
+    /// This seed may not vote yet, because its registry may be incomplete. Of the `others` other
+    /// seeds, only `reachable` have reported whether they have a registry.
     NoRegistry { reachable: usize, others: usize },
     /// Too many votes wait for a probe.
     TooManyProposals,
@@ -740,8 +742,9 @@ impl Objection {
             }
             (ChangeKind::Join | ChangeKind::Leave, _) => None,
             (ChangeKind::Dead, Some(Status::Alive)) => too_few(evidence),
-            // This seed cannot check the votes for the member, and so has no record of it. The probe
-            // shows whether it is dead. Without this vote the others could never remove it.
+            // This seed could not verify the votes that admitted the member, so it has no record of
+            // it. It still votes by its probe. Otherwise the other seeds might never reach a quorum
+            // to remove the member.
             (ChangeKind::Dead, None) if electorate.has_unproven(change) => too_few(evidence),
             // Another seed may run on an old copy of its disk, in which the member is alive. That
             // seed can learn of the death only through a new vote.

@@ -163,8 +163,8 @@ impl SeedMachine {
         }
     }
 
-    /// Restores the seed's state from disk: its standing, its founder marks, and its records.
-    /// Restored records are not logged as transitions.
+    /// Restores from disk the seed's bootstrap stage, the marks that identify its network's
+    /// founders, and its records. Restored records are not logged as transitions.
     #[must_use]
     pub fn recovered(
         mut self,
@@ -360,8 +360,8 @@ impl SeedParts {
         cx.events.push(SeedEvent::RemovalDue);
     }
 
-    /// Gives up the network that this seed has founded. It begins again as an empty seed, and takes
-    /// over the list and the registry of the forced network.
+    /// Abandons this seed's network for the one that `holder` started with `--force-new-network`.
+    /// This seed begins again empty, and adopts that network's seed list and registry.
     fn give_up_network(&mut self, cx: &mut SeedContext<'_>, holder: Addr, lists: Vec<SeedList>) {
         let number = cx.turn.wall().millis();
         let keys = vec![
@@ -446,8 +446,9 @@ impl SeedParts {
         }
     }
 
-    /// Sends the reports and commits that a newly connected seed needs. They go over that
-    /// connection only. Otherwise an impostor could make this seed flood the real one.
+    /// Sends the state and open proposals that a newly connected seed needs, over the new
+    /// connection only. Otherwise an impostor could reconnect repeatedly and make this seed flood
+    /// the real seed.
     fn seed_called(&mut self, cx: &mut SeedContext<'_>, conn: Conn, seed: Addr) {
         cx.connections.add_call(&mut cx.turn, conn, seed);
         // That seed is evidently running, so dial it without waiting for the backoff.
@@ -592,7 +593,7 @@ impl SeedParts {
         let ours = cx.electorate.network().told_number();
         let is_seed = cx.electorate.is_seed(&seed);
         match message {
-            // Candidates may send nothing but comparisons of registries.
+            // A process that is not yet a seed may only take part in registry comparisons.
             Council::Compare { count, digest, standing, founders, list } => {
                 self.list_number_received(cx, &seed, list);
                 if founders.len() > MAX_FOUNDERS {

@@ -36,8 +36,8 @@ pub(super) type PaxosQuestion = (Reconfiguration, BTreeSet<Addr>);
 struct Proposal {
     round: Round,
     began: Time,
-    /// Whether the round is on this seed's disk. Only then is it sent. Otherwise the seed could use
-    /// the same number again after a crash (Lamport 2001, section 2.5).
+    /// Whether the round number is on this seed's disk. `Prepare` is sent only afterwards, or a
+    /// crash could make the seed reuse the number (Lamport 2001, section 2.5).
     is_durable: bool,
     /// The proposed list. If a quorum may have accepted another list already, that list's seeds are
     /// used instead.
@@ -98,7 +98,7 @@ impl Paxos {
         self.wake
     }
 
-    /// Takes the timer if it is due.
+    /// Clears the timer and returns true if it is due.
     pub fn due(&mut self, now: Time) -> bool {
         self.wake.take_if(|at| *at <= now).is_some()
     }
@@ -134,7 +134,8 @@ impl Paxos {
         }
     }
 
-    /// Accepts a list. Returns the same as [`Paxos::promise`].
+    /// Accepts a list. Like [`Paxos::promise`], returns the state to persist, or the later round
+    /// already promised.
     pub fn accept(&mut self, round: Round, list: SeedList) -> Result<AcceptorState, Round> {
         self.promise(list.number, round)?;
         self.state.accepted = Some((round, list));
@@ -165,7 +166,8 @@ impl Paxos {
         self.attempt.as_ref().is_some_and(|attempt| attempt.is_durable)
     }
 
-    /// Notes that this seed's own promise is on disk. Returns whether that is new.
+    /// Notes that this seed's own promise is on disk. Returns true only the first time for the
+    /// current round.
     pub fn round_persisted(&mut self, round: Round) -> bool {
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.round == round);
         attempt.is_some_and(|attempt| !std::mem::replace(&mut attempt.is_durable, true))
@@ -244,8 +246,8 @@ impl Paxos {
         Some(list)
     }
 
-    /// Ends an attempt because a seed has promised a later round. Another one follows after a
-    /// pause.
+    /// Ends an attempt because a seed has promised a later round. Schedules a new attempt after a
+    /// backoff.
     pub fn preempted(&mut self, now: Time, round: Round, promised: Round) {
         self.latest = self.latest.max(promised.number);
         if self.attempt.take_if(|attempt| attempt.round == round).is_some() {

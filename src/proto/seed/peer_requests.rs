@@ -1,8 +1,8 @@
 //! The requests of peers, and the registry updates that are sent to all connected peers.
 //!
-//! A peer gets the whole member list when it joins. After that it gets numbered updates. If it has
-//! missed some, it requests only those. So a peer that has the list and all later updates has the
-//! whole registry, except for changes that are still waiting to be sent.
+//! A peer gets the whole member list when it joins. After that it gets *updates*: numbered batches
+//! of changed records. A peer that has missed updates requests only those. The list plus all later
+//! updates equals the registry, except for changes not sent yet.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -33,14 +33,14 @@ const UPDATE_PAUSE_A_PEER: Duration = Duration::from_micros(300);
 /// Cap on the batching delay for updates. However many peers there are, a dead one must not stay a
 /// member for long.
 const MAX_UPDATE_PAUSE: Duration = Duration::from_secs(5);
-/// Maximum number of records in the updates that are kept. Older updates are of no use, because an
-/// answer with more records would be as long as the member list.
+/// Maximum total number of records in the updates kept for resending. A peer that has missed more
+/// gets the full member list instead.
 const MAX_KEPT_RECORDS: usize = 16_384;
 /// Up to this many missed records are sent without a rate limit. Longer answers are limited like
 /// the full list (`may_send_list`).
 const FEW_RECORDS: usize = 256;
 
-/// An update of the registry.
+/// A numbered batch of registry changes, sent to the connected peers.
 #[derive(Clone, Debug)]
 struct Update {
     number: u64,
@@ -103,7 +103,8 @@ enum Known {
     Updates(u64, u64),
 }
 
-/// The updates of the registry. Requests are answered at once, and leave no state.
+/// Batches registry changes for the connected peers. Their requests are handled at once, and leave
+/// no state here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PeerRequests {
     /// Peers whose records have changed since the last update.
@@ -120,16 +121,16 @@ impl PeerRequests {
         self.update_at
     }
 
-    /// Whether the next update has the record of a peer.
+    /// Whether the record of `peer` has changed and still waits to be sent to the peers.
     pub fn has_change(&self, peer: &Addr) -> bool {
         self.changed.contains(peer)
     }
 
     /// Adds a change to the next update. `status` is the new one; `None` if the record was dropped.
     ///
-    /// A leave is sent immediately, so that no peer probes the departed member. So is a death,
-    /// unless an update was just sent, because the dead peer's neighbours keep probing and
-    /// reporting until they receive it. Other changes are batched.
+    /// A leave is sent immediately, so that no peer probes the departed member. A death is also
+    /// sent immediately, unless an update was just sent. Until they receive the death, the dead
+    /// peer's neighbours keep probing and reporting it. Other changes are batched.
     pub fn record_changed(
         &mut self,
         now: Time,
@@ -179,9 +180,9 @@ impl PeerRequests {
         }
     }
 
-    /// Returns the updates after the one that led to a registry with this digest. `None` if there
-    /// is no such update, or if records were dropped since: not every version of the protocol can
-    /// announce that in this answer.
+    /// Returns the updates missed by a peer whose registry has this digest. `None` if no kept
+    /// update led to that digest. Also `None` if records were dropped since, which some protocol
+    /// versions cannot express in this answer.
     fn after_digest(&self, digest: [u8; 32], registry: &Registry) -> Option<Vec<Update>> {
         // Skip the digest while changes are pending. Each change invalidates its cache, and
         // recomputing it for a thousand joining peers would dominate the seed's time.
@@ -230,7 +231,8 @@ impl PeerRequests {
             return Ok(());
         }
         match message {
-            // Any process may request this, because the seeds then probe it at that address.
+            // Any process may request to register, because the seeds verify its address with a
+            // probe.
             ToSeed::Register { incarnation, .. } => register(cx, request, session, incarnation),
             _ if !is_owner => return Err(Breach),
             ToSeed::Leave { incarnation, .. } => leave(cx, request, session, incarnation),

@@ -53,8 +53,8 @@ pub(super) struct Proposals {
 }
 
 impl Proposals {
-    /// Sets the first ballot number from the clock. So a late vote for a ballot from before a
-    /// restart does not count.
+    /// Starts the ballot numbers at the current time, so they are not reused after a restart. A
+    /// late vote from before the restart then matches no ballot.
     pub fn start(&mut self, now: Time) {
         self.last_ballot = now.micros();
     }
@@ -85,8 +85,8 @@ impl Proposals {
         self.requests.get(&conn).is_some_and(|requests| *requests >= MAX_REQUESTS)
     }
 
-    /// Returns the connections of peers that wait to be registered. With `has_update`, their
-    /// ballots note that these peers miss an update.
+    /// Returns the connections of peers that wait to be registered. These peers are not sent
+    /// registry changes. If `has_update`, their ballots record that they have missed some.
     pub fn waiting_to_join(&mut self, has_update: bool) -> BTreeSet<Conn> {
         let mut waiting = BTreeSet::new();
         for ballot in self.ballots.values_mut().filter(|b| b.change.kind == ChangeKind::Join) {
@@ -467,8 +467,8 @@ pub struct Ballot {
     /// Greatest incarnation of the peer that any counted voter has a record of.
     pub known: Incarnation,
     pub requests: BTreeSet<RequestId>,
-    /// Whether the waiting peers were left out of an update of the registry. A grant brings them
-    /// the whole list, but after a denial they still need that update.
+    /// Whether the requesting peers missed registry changes while they waited for this ballot. A
+    /// grant includes the whole member list. After a denial, the changes must be sent separately.
     pub missed_update: bool,
     pub stage: Stage,
 }

@@ -231,8 +231,8 @@ impl HashTree {
         Ok(with_more(frames(records, a_frame, |(_, prints)| 1 + prints.len())).collect())
     }
 
-    /// Compares the records in some leaves with those of another seed. Returns the records that it
-    /// lacks, and the fingerprints of those that this seed lacks.
+    /// Compares the records in some leaves with another seed's. Returns the records that the other
+    /// seed lacks, and the fingerprints of the records that this seed lacks.
     fn compare_records(
         &self,
         registry: &Registry,
@@ -304,8 +304,8 @@ impl RegistrySync {
 
     // Comparisons.
 
-    /// Builds a `Compare` message that includes the founder marks. It is sent over a new
-    /// connection, and after a change of this seed's standing.
+    /// Builds a `Compare` message with the marks that identify this network's founders. It is sent
+    /// over a new connection, and when this seed's bootstrap stage changes.
     pub fn first_comparison(&mut self, cx: &SeedContext<'_>, bootstrap: &Bootstrap) -> Council {
         self.comparison(cx, bootstrap.founders())
     }
@@ -326,10 +326,11 @@ impl RegistrySync {
         Council::Compare { count, digest, standing, founders, list }
     }
 
-    /// Handles the report of another seed about its records. Begins a walk if they differ.
+    /// Handles another seed's record count and root hash. If they differ from this seed's, a hash
+    /// tree walk begins.
     ///
-    /// Only one of the two seeds walks, because two walks would send every record twice. If the
-    /// other seed has to walk, it is sent this seed's report at once, so that it can begin.
+    /// Only the seed with the lower address walks, because two walks would send every record twice.
+    /// If that is the other seed, this seed sends its root hash at once to trigger the walk.
     pub fn compare(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -418,7 +419,8 @@ impl RegistrySync {
         // Records that are on this disk already need no write.
         records.retain(|(peer, record)| cx.registry.get(peer) != Some(record));
         let (records, is_all) = proven(cx, seed, records);
-        // The comparison is incomplete if unproven records were skipped. The next one resends them.
+        // The comparison is incomplete if records were skipped for lack of verified votes. The next
+        // comparison resends those records.
         let compared = done.filter(|_| is_all);
         let mut writes: Vec<PendingWrite> = records.into_iter().map(PendingWrite::record).collect();
         writes.extend(compared.map(|standing| PendingWrite::Compared { seed, standing }));
@@ -586,8 +588,8 @@ fn vouchers_needed(cx: &SeedContext<'_>, quorum: usize) -> usize {
     }
 }
 
-/// Returns the proven records, and logs the rest. The flag is false if any rejected record could
-/// still be proven by other seeds.
+/// Returns the records whose votes are verified, and logs those that fail verification. The
+/// returned `bool` is false if a failed record could still pass once more seeds send it.
 fn proven(
     cx: &mut SeedContext<'_>,
     seed: Addr,
@@ -595,7 +597,8 @@ fn proven(
 ) -> (Vec<(Addr, Record)>, bool) {
     let (quorum, mut is_all) = (cx.quorum(), true);
     let enough = vouchers_needed(cx, quorum);
-    // While this seed has only its CONFIG, it may count the wrong quorum.
+    // Until this seed receives the seed list in force, it derives the quorum from CONFIG, perhaps
+    // wrongly.
     let is_assumed = cx.electorate.network().is_assumed();
     records.retain(|(peer, record)| {
         if record.status == Status::Alive

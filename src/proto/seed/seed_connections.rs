@@ -108,11 +108,12 @@ struct OtherSeed {
     /// Number of failed attempts since the last connection, and the last error.
     failures: u32,
     failure: IgnoredInEq<Option<OpenError>>,
-    /// The founder marks that it last reported.
+    /// The marks that identify its network's founders, as last reported.
     founders: Vec<u64>,
-    /// Its standing, as last reported over the present connection.
+    /// Its bootstrap stage, as last reported over the present connection.
     standing: Option<Standing>,
-    /// Its highest standing in any completed comparison, meaning that all its records arrived here.
+    /// The highest bootstrap stage that it reported in a comparison that brought all its records
+    /// here.
     compared: Option<Standing>,
     /// Number of the seed list in force there, as last reported over the present connection.
     list: u64,
@@ -125,12 +126,13 @@ struct OtherSeed {
 }
 
 impl OtherSeed {
-    /// Its standing; `None` if it cannot send messages to this seed.
+    /// The other seed's bootstrap stage; `None` without a connection on which to receive its
+    /// messages.
     fn reported(&self) -> Option<Standing> {
         self.conn.and(self.standing)
     }
 
-    /// Whether messages to it can arrive.
+    /// Whether this seed has a connection on which to send to the other seed.
     fn is_reachable(&self) -> bool {
         !self.calls.is_empty()
     }
@@ -141,14 +143,15 @@ impl OtherSeed {
     }
 }
 
-/// The standing of another seed.
+/// The bootstrap stage of another seed: fresh, founding or voting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::proto) struct SeedStanding {
-    /// Its last reported standing; `None` if this seed has no connection to receive it on.
+    /// The stage last reported; `None` without a connection on which to receive that seed's
+    /// messages.
     pub reported: Option<Standing>,
-    /// Its highest standing in any completed comparison.
+    /// The highest stage reported in any completed comparison of registries.
     pub compared: Option<Standing>,
-    /// Its founder marks.
+    /// The marks that identify the founders of that seed's network.
     pub founders: Vec<u64>,
 }
 
@@ -557,7 +560,7 @@ impl SeedConnections {
         }
     }
 
-    /// The standings of the other seeds.
+    /// The bootstrap stages of the other seeds.
     pub fn standings(&self) -> Vec<SeedStanding> {
         let standing = |seed: &OtherSeed| SeedStanding {
             reported: seed.reported(),
@@ -627,8 +630,8 @@ impl SeedConnections {
         }
     }
 
-    /// Records a completed comparison: all records of `seed`, which reported `standing`, are stored
-    /// here.
+    /// Records a completed comparison: all records of `seed` are stored here. `standing` is the
+    /// bootstrap stage that `seed` reported.
     pub fn compared(&mut self, seed: &Addr, standing: Standing) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.compared = seed.compared.max(Some(standing));

@@ -23,8 +23,9 @@ pub(super) const MEMBERS_A_FRAME: usize = 4_096;
 const MAX_FORMER_ADDRESSES: usize = 4;
 
 /// Largest registry, in records, for which every change invalidates the cached member list. A
-/// larger list stays cached until the next update, so a burst of joins builds it only once. Those
-/// peers then learn of each other from that update.
+/// larger list stays cached until the seed next sends its batched changes to all peers. A burst of
+/// joins thus builds the list only once. Peers that got the stale list find the missing members in
+/// that batch.
 const FRESH_LIST: usize = 256;
 
 /// Maximum number of recently dropped incarnations remembered. It equals the default member limit.
@@ -47,7 +48,8 @@ fn source(peer: &Addr) -> SourceKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct DroppedLives {
     last: BTreeMap<Addr, (Incarnation, Time)>,
-    /// Peers in the order of dropping. A peer may occur several times.
+    /// Expiry queue for `last`: when each peer's record was dropped, oldest first. A peer occurs
+    /// once per dropped record.
     order: VecDeque<(Time, Addr)>,
 }
 
@@ -80,7 +82,7 @@ pub(in crate::proto) struct Added {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::proto) struct SeedRegistry {
     registry: Registry,
-    /// Number of members of each source.
+    /// Number of members per source (IPv4 address or IPv6 /64 prefix).
     sources: BTreeMap<SourceKey, usize>,
     /// Cache of the member list for peers, in frames. Empty when invalidated.
     list: IgnoredInEq<Vec<(Records, bool)>>,
@@ -129,8 +131,8 @@ impl SeedRegistry {
         }
     }
 
-    /// Adds a record that is on disk. `is_in_update` is true if this peer's record is already
-    /// queued for the next update.
+    /// Adds a record that is on disk. `is_in_update` is true if the record of `peer` is already
+    /// queued for sending to all peers.
     pub fn add(
         &mut self,
         now: Time,
@@ -152,7 +154,8 @@ impl SeedRegistry {
             self.changed(&peer, was_member);
         }
         if (merge == Merge::Detail || is_stale) && !is_in_update {
-            // Invalidate the cache now, because this change triggers no update that would do it.
+            // Sending changes to the peers invalidates the cached list. This change is not sent, so
+            // invalidate the list here.
             self.list.clear();
         }
         Added { merge, is_stale }
@@ -188,7 +191,7 @@ impl SeedRegistry {
         known.max(self.last_dropped(now, peer))
     }
 
-    /// Number of members of the same source as a peer.
+    /// Number of members that share the IPv4 address or IPv6 /64 prefix of `peer`.
     pub fn members_of_source(&self, peer: &Addr) -> usize {
         self.sources.get(&source(peer)).copied().unwrap_or(0)
     }
@@ -237,8 +240,8 @@ impl SeedRegistry {
         self.registry.iter().map(|(peer, record)| (*peer, record.unsigned()))
     }
 
-    /// The member list in frames, each with a "more follow" flag. Above `FRESH_LIST`, the cached
-    /// list may lack changes that the next update brings.
+    /// The member list in frames, each with a "more follow" flag. Above `FRESH_LIST` records, it
+    /// may lack changes that are still queued for sending to all peers.
     pub fn list(&mut self) -> Vec<(Records, bool)> {
         if self.list.is_empty() {
             let frames = frames(self.for_peers(), MEMBERS_A_FRAME, |_| 1);
@@ -247,7 +250,7 @@ impl SeedRegistry {
         Vec::clone(&self.list)
     }
 
-    /// Invalidates the cached member list after an update was sent.
+    /// Invalidates the cached member list after the queued changes were sent to all peers.
     pub fn update_sent(&mut self) {
         self.list.clear();
     }

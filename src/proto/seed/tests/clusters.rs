@@ -15,8 +15,7 @@ pub(super) struct Cluster {
     seeds: Vec<Option<SeedMachine>>,
     disks: Vec<(Standing, Registry)>,
     now: Time,
-    /// Both ends of each connection: a seed and its connection number lead to the other seed and
-    /// its number.
+    /// Maps each end of a connection to the other end. An end is (seed, connection number).
     wires: BTreeMap<(usize, Conn), (usize, Conn)>,
     inbox: VecDeque<(usize, Input<SeedCommand>)>,
     used: Conn,
@@ -463,7 +462,7 @@ fn records_of_long_gone_members_are_removed_once_all_seeds_have_them() {
     assert_eq!(deaths.count(), 0, "no seed tells twice what it has known");
 }
 
-/// A record of `peer` with the signatures of seeds 0 and 1, which both seed `by` has made.
+/// A record of `peer` in which seed `by` has made the signatures of both seeds 0 and 1.
 fn forged(network: &Network, by: usize, peer: Addr, status: Status) -> Record {
     let record = alive(1).with(|facts| facts.status = status);
     let statement =

@@ -166,7 +166,7 @@ fn a_full_registry_rejects_joins_with_a_reason_and_keeps_its_members() {
         let full = if in_all == 2 { Limit::Members } else { Limit::MembersOfSource };
         let dropped = |e: &Event| matches!(e, Event::OverLimit { limit, .. } if *limit == full);
         assert_eq!(stage.events(dropped), 1);
-        // A member that comes back in a later incarnation keeps its place.
+        // A member may register again in a later incarnation, even at the member limit.
         asks_to_register(&mut stage, peer_addr(1), 1, 10);
         stage.probe(peer_addr(1), Ok((10, false)));
         let record = stage.seed.registry().get(&peer_addr(1));

@@ -108,7 +108,8 @@ fn an_accept_of_one_process_is_none_of_another() {
         stage.events(|e| matches!(e, Event::Vote { accept, .. } if *accept == wanted))
     };
     assert_eq!((votes(&stage, true), votes(&stage, false)), (1, 1));
-    // A moment later another seed proposes the second one. The accept of the first is not repeated.
+    // Another seed now proposes the join of `OTHER`. The cached accept for `OWNER` must not be
+    // reused.
     let (kind, peer, reporters) = (ChangeKind::Join, peer_addr(0), Vec::new());
     let change = Change { kind, peer, incarnation: 9, at: 1, reporters, identity: OTHER };
     stage.receive(
@@ -222,7 +223,8 @@ fn a_member_that_has_moved_is_not_voted_dead_at_its_old_address() {
     }
     assert_eq!(stage.events(|e| matches!(e, Event::DeadNodeProposed { .. })), 0);
     assert_eq!(stage.proposed().map(|change| change.kind), Some(ChangeKind::Leave));
-    // Another seed has not received its new address, and proposes its death. This seed votes no.
+    // Another seed lacks the member's new address, and proposes the member's death. This seed votes
+    // no.
     let (kind, peer, reporters) =
         (ChangeKind::Dead, peer_addr(0), vec![peer_addr(1), peer_addr(2)]);
     let change = Change { kind, peer, incarnation: 9, at: 1, reporters, identity: OWNER };
@@ -251,7 +253,7 @@ fn a_move_of_a_member_that_is_at_no_other_address_is_refused() {
 fn a_member_comes_back_above_its_life_at_another_address() {
     let mut stage = Stage::owned();
     let conn = stage.call_as(peer_addr(7), OWNER);
-    // The clock of its new machine is behind.
+    // The member has moved to a machine whose clock is behind, so its new incarnation is too low.
     stage.receive(conn, Message::ToSeed(ToSeed::Register { request: 7, incarnation: 8 }));
     let told = |m: &Message| matches!(m, Message::ToPeer(ToPeer::Denied { known: 9, .. }));
     assert_eq!((stage.sent(told), stage.proposed()), (1, None));

@@ -371,7 +371,7 @@ fn the_last_member_besides_the_dead_one_is_reporter_enough() {
     stage.report(2, 1);
     stage.probe(peer_addr(0), Err(OpenError::TimedOut));
     stage.probe(peer_addr(1), Err(OpenError::TimedOut));
-    // Two reported members are no wave, so one probe of each decides.
+    // Two reported members are too few to suggest a network fault, so one probe of each decides.
     assert_eq!((stage.status(0), stage.status(1)), (Some(Status::Dead), Some(Status::Dead)));
 }
 

@@ -1,4 +1,4 @@
-//! Tests of changes of the seed list while seeds run: one more, one less, one replaced.
+//! Tests of adding, removing and replacing a seed while the seeds run.
 
 use super::clusters::Cluster;
 use super::*;
@@ -75,7 +75,8 @@ fn a_seed_that_is_removed_stops_and_the_others_go_on() {
     assert_eq!(in_force(&cluster, 0), (3, vec![0, 1, 2]));
 }
 
-/// CONFIG still has all three seeds at both, so the two together look like a quorum without data.
+/// Both seeds still have all three seeds in CONFIG. Together they look like a quorum of empty
+/// seeds.
 #[test]
 fn a_removed_seed_founds_no_network_with_one_that_has_lost_its_disk() {
     let mut cluster = three(false);
