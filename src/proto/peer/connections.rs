@@ -166,7 +166,8 @@ impl Connections {
         self.open.get(&conn).copied()
     }
 
-    /// Whether the connection is still a link. A message that arrived over it may have ended it.
+    /// Whether the connection is still a link. Handling a received message may have closed the
+    /// link.
     pub fn is_link(&self, conn: Conn) -> bool {
         matches!(self.get(conn), Some(Session::Neighbour(_)))
     }

@@ -127,7 +127,7 @@ pub(in crate::proto) enum PeerEvent {
     LinkDown { peer: Addr, conn: Conn, incarnation: Incarnation, since: Time, unexpected: bool },
     /// A link could not be opened.
     LinkFailed { peer: Addr, error: OpenError },
-    /// The path to the root of the tree may have changed.
+    /// This peer's parent in the gossip tree, or its distance to the root, may have changed.
     PlaceChanged,
     /// A link is no longer wanted.
     Unlink(Addr),
@@ -334,7 +334,7 @@ impl Context {
         self.config.network.quorum()
     }
 
-    /// Raises this peer's incarnation above a known one.
+    /// Raises this peer's incarnation above `known`.
     pub fn exceed(&mut self, known: Incarnation) {
         self.incarnation = self.incarnation.max(known.saturating_add(1));
     }
@@ -380,7 +380,8 @@ impl Context {
         }
     }
 
-    /// Notes that a neighbour hangs. It is not chosen as the parent until it sends something.
+    /// Notes that a neighbour has stalled. It is not chosen as the gossip parent until it sends a
+    /// message.
     pub fn hangs(&mut self, conn: Conn) {
         let of_link = self.neighbours.iter_mut().find(|(_, neighbour)| neighbour.conn == conn);
         if let Some((_, neighbour)) = of_link {
@@ -395,8 +396,8 @@ impl Context {
         self.neighbours.values().map(|neighbour| neighbour.conn).collect()
     }
 
-    /// Whether the peer is a member or a neighbour. News of a neighbour's registration may still be
-    /// on its way.
+    /// Whether `peer` is a member or a neighbour. A neighbour counts because its member record may
+    /// not have arrived yet.
     pub fn has_peer(&self, peer: &Addr) -> bool {
         self.members.alive(peer).is_some() || self.neighbours.contains_key(peer)
     }
@@ -520,8 +521,8 @@ pub(super) fn is_believable(incarnation: Incarnation, now: Time) -> bool {
     incarnation < now.millis().saturating_add(MAX_AHEAD_MILLIS)
 }
 
-/// Whether this peer may raise its incarnation above a reported one. If the reported incarnation is
-/// far in the future, other peers would refuse the new incarnation from then on.
+/// Whether this peer may raise its incarnation above a reported one. Not if the reported one is far
+/// in the future, since other peers would then refuse this peer.
 pub(super) fn may_exceed(incarnation: Incarnation, now: Time) -> bool {
     incarnation < now.millis().saturating_add(MAX_RISE_MILLIS)
 }
@@ -577,7 +578,8 @@ impl KnownMembers for MemberCensus<'_> {
     }
 
     fn identities(&self, peer: &Addr, incarnation: Incarnation) -> Vec<Identity> {
-        // The owner of an address may already run in a later incarnation than the list has.
+        // Include the recorded identity for any incarnation, since the member may have restarted
+        // after its record was made.
         let known = self.record(peer).and_then(|record| record.identity);
         known.into_iter().chain(self.previous.of(peer, incarnation)).collect()
     }

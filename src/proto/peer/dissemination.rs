@@ -1,14 +1,14 @@
-//! Gossip at this peer: its place in the tree along which messages are pushed, its own messages,
-//! and when it compares its message list with those of others. `gossip` spreads the messages.
+//! Gossip at this peer: choosing its parent in the broadcast tree, publishing its own messages, and
+//! scheduling anti-entropy. `gossip` spreads the messages.
 //!
 //! Each peer announces its latency to the root to its younger neighbours, which are those that
 //! joined later. Its parent is the older neighbour with the shortest path. These are distance
 //! vectors, as in RIP (RFC 2453, section 3.4). On a local network the path with the fewest links
 //! wins. Around the world it is the one that crosses the fewest oceans.
 //!
-//! A parent is always older than its child. So parents never form a cycle, whatever neighbours
-//! announce and however late it arrives. All paths end at the oldest member, the root, and a
-//! newcomer changes no other peer's path.
+//! A parent is always older than its child. So parents never form a cycle, even if announced
+//! distances are wrong or late. All paths end at the oldest member, the root, and a newcomer
+//! changes no other peer's path.
 //!
 //! Each round of anti-entropy goes to neighbours, and in some rounds also to a random member over a
 //! short session. Otherwise two halves of a network that have lost all links between them would
@@ -72,7 +72,7 @@ pub(super) struct Dissemination {
     tree: Tree,
     /// Number of generated messages published so far (see `gossip_count`).
     published: u64,
-    /// The next free place in the message list when the last round started.
+    /// Number of messages ever added to the message list, as of the start of the last round.
     last_place: u64,
     /// Number of consecutive idle rounds, up to `MAX_DOUBLINGS`.
     idle_rounds: u32,
@@ -402,7 +402,7 @@ fn moment_of(port: u16, now: Time) -> Time {
     Time::from_micros(now.micros().saturating_sub(since))
 }
 
-/// This peer's place in the tree.
+/// This peer's parent in the gossip tree, and its distance to the root.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
     /// The link to the parent.
@@ -464,9 +464,9 @@ impl Tree {
         }
     }
 
-    /// Delay before a changed distance is announced. All peers below this one may have to announce
-    /// theirs in turn, and round trips vary all the time on busy processors. So consecutive
-    /// announcements back off exponentially.
+    /// Delay before a changed distance is announced. One announcement can trigger another at every
+    /// descendant. Under load, round trips and thus distances change constantly. To limit that
+    /// traffic, consecutive announcements back off exponentially.
     pub fn announce_delay(&self, now: Time) -> Duration {
         backoff(ANNOUNCE_DELAY, self.times_announced(now))
     }

@@ -287,7 +287,8 @@ impl PeerMachine {
                     "rejoining",
                     vec![("registry", "absent".to_owned())],
                 );
-                // Seeds do not readmit an incarnation that they dropped, so raise it.
+                // Seeds do not readmit an incarnation whose record they dropped, so take a higher
+                // incarnation.
                 self.exceed(self.cx.incarnation);
             }
             return;
@@ -318,7 +319,7 @@ impl PeerMachine {
 
     // This peer's own membership.
 
-    /// Raises this peer's incarnation above a known one, and announces it.
+    /// Raises this peer's incarnation above `known`, and announces the new incarnation.
     fn exceed(&mut self, known: Incarnation) {
         self.cx.exceed(known);
         match self.cx.authority() {
@@ -343,8 +344,8 @@ impl PeerMachine {
         }
     }
 
-    /// Answers a suspect notice about this peer. If enough members suspect it, it also raises its
-    /// incarnation.
+    /// Answers a suspect notice about this peer. If enough members suspect this peer, also raises
+    /// its incarnation.
     fn refute(&mut self, conn: Conn, by: Option<Addr>, incarnation: Incarnation) {
         let peer = self.cx.me();
         let is_present = incarnation == self.cx.incarnation;
@@ -379,8 +380,8 @@ impl PeerMachine {
         if self.cx.authority() != Authority::Peers {
             self.defend(by);
         } else if !self.is_removed() && !self.overlay.is_avoided(self.cx.now, &by) {
-            // Open a link to learn whether `by` lists this peer as dead or as removed. Skip it if
-            // `by` has just refused a link, because it would refuse again.
+            // Dial `by` to learn whether it lists this peer as dead or as removed. Do not dial if
+            // `by` has just refused a link, since it would refuse again.
             self.cx.call(by);
         }
     }

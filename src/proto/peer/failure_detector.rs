@@ -109,7 +109,7 @@ impl Suspicion {
         }
     }
 
-    /// Counts one more follow-up. Returns the backoff until the next one.
+    /// Counts a follow-up of this suspicion. Returns the backoff until the next follow-up.
     fn follow_up(&mut self) -> Duration {
         self.follow_ups += 1;
         backoff(FOLLOW_UP, self.follow_ups)
@@ -119,12 +119,11 @@ impl Suspicion {
 /// The reaction of this peer when a member suspects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Defence {
-    /// It only answers that it is alive.
+    /// Only answer that this peer is alive.
     Answer,
-    /// It refreshes its member list from the seeds: a single suspicion justifies no more than a
-    /// check.
+    /// Refresh the member list from the seeds. A single accuser does not justify a new incarnation.
     RequestNews,
-    /// It raises its incarnation, so that any decision against the present one has no effect.
+    /// Raise the incarnation, so that a death recorded for the present incarnation has no effect.
     Refute,
 }
 
@@ -233,7 +232,8 @@ impl FailureDetector {
             self.send_notices(cx, peer);
         }
         if !cx.is_scale_free() {
-            // In these overlays no vote removes the neighbour, and messages need another path.
+            // Hub and full overlays have no vote that removes the neighbour. Close the link, so
+            // that messages take another path.
             cx.report(PeerEvent::Unlink(peer));
         }
     }
@@ -279,7 +279,7 @@ impl FailureDetector {
         }
     }
 
-    /// Probes a member whose link broke without a farewell.
+    /// Probes a member whose link broke without a `Parting` message.
     pub fn link_lost(&mut self, cx: &mut Context, (peer, incarnation): (Addr, Incarnation)) {
         if cx.members.get(&peer).is_some() || self.probes.has_room_for_unknown(&cx.members) {
             self.probes.link_lost(cx, (peer, incarnation));
@@ -445,8 +445,8 @@ impl FailureDetector {
         self.expected.retain(|peer, _| is_expected(peer));
     }
 
-    /// End of the startup grace period of a peer that has never been seen. None if it has none
-    /// left.
+    /// End of the startup grace period of a peer that has never been seen. None if there is no such
+    /// period, or it is over.
     fn may_start_until(&self, cx: &Context, peer: &Addr, record: &Record) -> Option<Time> {
         let since = self.expected.get(peer).filter(|_| record.incarnation == 0)?;
         Some(*since + cx.config.detection.suspect_timeout).filter(|until| cx.now < *until)
@@ -600,8 +600,8 @@ impl FailureDetector {
         }
     }
 
-    /// Returns the witnesses of a suspicion if there are enough. One is enough, and none is needed
-    /// if no other peer could be one.
+    /// Returns the witnesses of a suspicion, or None if one is still needed. One witness is enough.
+    /// The list may be empty if no other peer could act as a witness.
     fn enough_witnesses(
         &self,
         cx: &Context,
@@ -629,9 +629,10 @@ impl FailureDetector {
         let Some(suspicion) = self.suspicions.get_mut(&peer) else { return };
         let pause = suspicion.follow_up();
         let (incarnation, reported) = (suspicion.incarnation, suspicion.reported.clone());
-        // A peer that only answered a notice sends none in its first follow-up. Otherwise, in a
-        // partition, every peer would soon probe every peer on the other side. The original sender
-        // is already a witness, so one more failed probe is enough to report the death.
+        // If another peer's notice caused this suspicion, send no notices in the first follow-up.
+        // Otherwise, in a partition, every peer would soon probe every peer on the other side. That
+        // notice's sender is already a witness, so the death can be reported if the next probe
+        // fails.
         let sends_notices = suspicion.follow_ups > 1 || !is_followed_by_others(cx, suspicion);
         cx.timers.set(Timer::Suspicion(peer), cx.now + pause);
         self.probes.start(cx, (peer, incarnation), Reason::Suspected);
@@ -853,9 +854,9 @@ impl FailureDetector {
         self.probes.start(cx, (peer, incarnation), Reason::Suspected);
     }
 
-    /// Whether a suspicion has already moved to a later incarnation within the suspect timeout. It
-    /// is then not moved again. Otherwise a peer could protect the suspect for ever by reporting
-    /// one incarnation after another.
+    /// Whether the suspicion of `peer` was moved to a later incarnation within the last suspect
+    /// timeout. Each move discards the witnesses, so only one is allowed per timeout. Otherwise a
+    /// liar could protect the suspect forever by reporting ever higher incarnations.
     pub fn was_renewed(&self, cx: &Context, peer: &Addr) -> bool {
         let renewed = self.suspicions.get(peer).and_then(|suspicion| suspicion.renewed);
         renewed.is_some_and(|at| cx.now.since(at) < cx.config.detection.suspect_timeout)
@@ -897,7 +898,7 @@ fn notify_suspect(cx: &mut Context, (peer, incarnation): (Addr, Incarnation)) {
     }
     let dial = Dial::Notice { to: peer, suspect: peer };
     let is_sent = |session| matches!(session, Session::NoticeSent { to, suspect, .. } if to == peer && suspect == peer);
-    // One connection at a time is enough, however many peers suspect it.
+    // One connection to the suspect at a time is enough, however many peers accuse it.
     if !cx.connections.is_dialling(dial) && cx.connections.matching(is_sent).is_empty() {
         cx.dial(peer, Purpose::Errand, dial);
     }

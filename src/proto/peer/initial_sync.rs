@@ -135,8 +135,8 @@ impl InitialSync {
                 return cx.timers.set(Timer::InitialSync, until);
             }
             if !cx.registered {
-                // The store can be used before there is a connection to seeds. Requests wait again
-                // after the registration.
+                // Serve the store while unregistered, since the seeds may be unreachable.
+                // Registration restarts the initial sync, and requests then wait again.
                 return cx.report(PeerEvent::ServeStore);
             }
         }

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `context` | data that all parts share: the turn, settings, members, neighbours, timers, events |
 //! | `connections` | the purpose of each connection; the links with their measurements |
-//! | `seed_client` | registers with the seeds, requests news, leaves |
+//! | `seed_client` | registers with the seeds, polls for membership changes, leaves |
 //! | `quorum_view` | the records on which a quorum of seeds agrees |
 //! | `seedless` | membership without seeds |
 //! | `overlay` | which links to hold |
@@ -135,12 +135,13 @@ impl PeerMachine {
         self.tags.of(member)
     }
 
-    /// The fencing token with which this peer holds a name. None if it does not hold the name.
+    /// The fencing token of this peer's claim on `name`. None if this peer does not hold that
+    /// claim.
     pub fn claim_token(&self, name: &str) -> Option<u64> {
         self.claims.token_of(name)
     }
 
-    /// The names that this peer holds at this time, with their fencing tokens.
+    /// The claims that this peer holds at `now`, each as its name and fencing token.
     pub fn claims_held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, u64)> {
         self.claims.held(now)
     }
@@ -187,8 +188,8 @@ impl PeerMachine {
         self
     }
 
-    /// Restores the neighbours from before a restart. Without seeds the peer connects to them,
-    /// because the settings may name other peers.
+    /// Restores the neighbours from before a restart. Without seeds the peer dials them at startup,
+    /// in addition to the peers in its settings.
     #[must_use]
     pub fn linked_before(mut self, neighbours: Vec<Addr>) -> Self {
         self.earlier_neighbours = neighbours;

@@ -28,8 +28,8 @@ use crate::proto::time::Time;
 
 /// Cooldown before a member is dialled again after a failed or broken link.
 const AVOID: Duration = Duration::from_secs(3);
-/// Number of consecutive links to a member that may break within [`AVOID`] of opening. The member
-/// then gets no link for that long. Otherwise a member that accepts and drops links would be
+/// Limit on consecutive links to one member that break within [`AVOID`] of opening. At the limit,
+/// that member gets no link for `AVOID`. Otherwise a member that accepts and drops links would be
 /// redialled in a tight loop.
 const MAX_BRIEF_LINKS: u32 = 2;
 /// Grace period for a neighbour to appear in the member list, after which its link is closed. It is
@@ -77,8 +77,8 @@ impl Overlay {
         let is_gone = cx.members.get(&hello.from).is_some_and(|record| {
             record.status != Status::Alive && record.incarnation >= hello.incarnation
         });
-        // Without seeds the link is accepted. Over it the caller finds out that its record is dead,
-        // and raises its incarnation.
+        // Without seeds, accept the link even from a past member. The caller then receives its own
+        // dead record over the link, and raises its incarnation.
         if is_gone && cx.authority() != Authority::Peers {
             return plain(Refused::NotMember);
         }
@@ -228,9 +228,8 @@ impl Overlay {
         }
     }
 
-    /// Handles the record of a member's death or leave. The link to a member that has left stays
-    /// for a moment. Its last messages may still be on their way, with writes that it has
-    /// acknowledged.
+    /// Handles the record of a member's death or leave. After a leave, the link stays open for up
+    /// to `FAREWELL`. Writes that the member acknowledged to its clients may still be in transit.
     pub fn member_gone(
         &mut self,
         cx: &mut Context,
@@ -507,9 +506,9 @@ impl Overlay {
                 log_foreign(cx, peer, refusal.reason);
                 match refusal.reason {
                     Refused::Leaving => cx.report(PeerEvent::Departing(peer)),
-                    // The member lists this peer's incarnation as dead. Its record may come from a
-                    // seed that has since lost it. Only a higher incarnation overrides that record
-                    // everywhere.
+                    // The member lists this peer's incarnation as dead. The seeds may have lost
+                    // that record, while other peers still hold it. Only a higher incarnation
+                    // overrides the record everywhere.
                     Refused::NotMember => cx.report(PeerEvent::TakenForDead { by: peer }),
                     _ => {}
                 }

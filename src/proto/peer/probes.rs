@@ -92,7 +92,8 @@ impl Probe {
         Finding { hard, asked, own: self.reasons.iter().any(is_own), reason }
     }
 
-    /// Whether there was a reason to expect a failure.
+    /// Whether a lost link, a suspicion or a suspect notice already suggested that this probe would
+    /// fail.
     fn is_failure_expected(&self) -> bool {
         self.reasons.iter().any(|reason| {
             matches!(reason, Reason::LinkLost | Reason::Suspected | Reason::Notice { .. })

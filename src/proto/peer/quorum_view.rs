@@ -117,9 +117,9 @@ struct SeedReports {
     /// Whether the seed has sent its whole list. If so, the seed has no record of any member that
     /// it did not report.
     complete: bool,
-    /// For each member whose record at the seed differs from the accepted one: that record, or
-    /// `None` if the seed has none. For all other members a complete view agrees with the accepted
-    /// list, and an incomplete one has no report.
+    /// For each member whose record at the seed differs from the accepted one: the seed's record,
+    /// or `None`. If `complete`, the seed agrees with the accepted list on all other members.
+    /// Otherwise the seed has not reported on them.
     differs: CowMap<Addr, Option<Record>>,
 }
 
@@ -185,8 +185,8 @@ impl SeedViews {
         accepted.get(peer).into_iter().chain(reported).find(|known| *known == record)
     }
 
-    /// Adds one reported record, or the report that the seed has none. Returns false if the verdict
-    /// cannot have changed, because all reports are the same or too few seeds have sent one.
+    /// Adds a seed's record of `peer`, or its report that it has none. Returns false if the
+    /// accepted record cannot change: all reports agree, or too few seeds have reported.
     fn add(
         &mut self,
         accepted: Option<&Record>,
@@ -208,8 +208,9 @@ impl SeedViews {
         has_room && (accepted.is_some() || reports() >= self.quorum)
     }
 
-    /// Adds a whole list. Returns the members whose verdict may have changed, and the records that
-    /// win the tie-break against the accepted ones (see `is_better_detail`).
+    /// Adds a seed's whole list. Returns the members whose accepted record may have to change. Also
+    /// returns the records that win the tie-break against the accepted ones (see
+    /// `is_better_detail`).
     fn add_list<'a>(
         &mut self,
         accepted: &Registry,
@@ -450,7 +451,8 @@ impl QuorumView {
     /// Replaces reported records by equal ones that are already in memory. All seeds send a
     /// newcomer the same list, so a hundred thousand members are kept only once.
     pub fn reuse(&self, members: &Registry, reported: &mut Records) {
-        // `get_mut` fails if simulated peers share this report, but then there is no copy to save.
+        // `get_mut` fails if simulated peers share this report. Its records are then stored only
+        // once anyway.
         for (peer, record) in Arc::get_mut(reported).into_iter().flatten() {
             if let Some(known) = self.views.find_equal(members, peer, record) {
                 *record = known.clone();
@@ -506,7 +508,8 @@ impl SharedMembers {
         report: &SeedReport,
     ) -> Arc<Changes> {
         let mut steps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Peers that have not received a report yet are in the same state as well.
+        // Views are compared by pointer. Each peer allocates its own initial, empty view, so empty
+        // views are compared by value.
         let is_same_view = |one: &Arc<SeedViews>, other: &Arc<SeedViews>| {
             Arc::ptr_eq(one, other) || one.of.is_empty() && one == other
         };

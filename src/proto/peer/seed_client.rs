@@ -33,8 +33,9 @@ const MAX_EXTENSIONS: u32 = 3;
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// Interval for polling the seeds for updates. Seeds also push updates unprompted.
 const REFRESH: Duration = Duration::from_secs(10);
-/// Delay between registration and the first poll of all seeds. Until then this peer has reports
-/// from a quorum only, and the loss of one seed would leave a gap.
+/// Delay between registration and the first poll of all seeds. Until then only a quorum of seeds
+/// reports to this peer. If one of them failed, too few would remain to confirm a membership
+/// change.
 const FIRST_REFRESH: Duration = Duration::from_secs(2);
 /// Delay before the next poll after losing a seed connection, since an update may have been lost
 /// with it. While no quorum is connected, the delay doubles up to `REFRESH`.
@@ -106,8 +107,8 @@ struct KnownSeed {
     refusal: Option<String>,
     /// The last request that the seed answered with its full list, or by confirming the digest.
     list_answered: Option<u64>,
-    /// Highest `News` number received without a gap. `None` until the seed has sent a first number
-    /// over this connection.
+    /// Sequence number of the last batch of registry changes (`News`) received without a gap.
+    /// `None` until the seed has sent a first number over this connection.
     news: Option<u64>,
 }
 
@@ -352,10 +353,9 @@ impl SeedClient {
         self.send(cx, seed, message);
     }
 
-    /// Handles the deadline of a request. If the seed still sends messages, it is busy and gets
-    /// more time. When a thousand peers join at once most have to wait, and each new attempt would
-    /// cost the seed the same work again. If the seed is silent, it hangs, and its connection is
-    /// closed.
+    /// Handles the deadline of a request. A seed that still sends messages is only busy, so the
+    /// deadline is extended. A retry would make that seed repeat its work, which is costly in a
+    /// mass join. A silent seed is assumed to hang, and its connection is closed.
     pub fn request_timed_out(&mut self, cx: &mut Context, id: u64) {
         let timeout = request_timeout(cx);
         if self.extend(cx.now, id, timeout) {
@@ -416,8 +416,8 @@ impl SeedClient {
 
     // Registration.
 
-    /// Starts an attempt to register. The seeds that have not accepted this peer yet get a request
-    /// in random order, except those with an open one.
+    /// Starts an attempt to register, trying the seeds in random order. Skips seeds that have
+    /// accepted this peer or still have its request open.
     pub fn register(&mut self, cx: &mut Context) {
         if cx.leaving || cx.registered {
             return;
@@ -444,7 +444,7 @@ impl SeedClient {
         self.register(cx);
     }
 
-    /// Sends the present request to one more seed.
+    /// Sends the pending `Register` or `Leave` request to the next untried seed.
     pub fn ask_next_seed(&mut self, cx: &mut Context) {
         cx.timers.cancel(&Timer::NextSeed);
         if cx.leaving {
@@ -491,7 +491,7 @@ impl SeedClient {
         cx.timers.set(Timer::Refresh, cx.now + pause);
     }
 
-    // News and links.
+    // Polls and link reports.
 
     /// Polls the seeds immediately, because updates may have been missed.
     pub fn refresh_now(&mut self, cx: &mut Context) {
@@ -618,7 +618,8 @@ impl SeedClient {
         Ok(())
     }
 
-    /// Tracks the sequence number of a seed's update. Returns false for a duplicate.
+    /// Tracks the sequence number of a seed's batch of registry changes. Returns false for a
+    /// duplicate.
     fn is_news(&mut self, seed: &Addr, number: u64) -> bool {
         let Some(known) = self.seeds.get_mut(seed) else { return true };
         match known.news {
@@ -673,7 +674,8 @@ impl SeedClient {
             known.refusal = Some(reason.clone());
         }
         cx.log_reason(severity, (what, "seed", seed), reason);
-        // The seed has a record of this incarnation or a later one, so this peer raises its own.
+        // If the seed knows this incarnation or a later one, register again with a higher
+        // incarnation.
         let is_outdated = known >= cx.incarnation && may_exceed(known, cx.wall());
         if request == SeedRequest::Register(cx.incarnation) && is_outdated {
             self.end(cx, id);
@@ -693,8 +695,8 @@ impl SeedClient {
         let version = open.version;
         self.end(cx, id);
         self.failed_refreshes = 0;
-        // The seed compared the list as it was when the request was sent. If it has changed since,
-        // the next request compares again.
+        // The seed confirmed the digest sent with the request. If this peer's member list has
+        // changed since, ignore the confirmation. The next poll compares again.
         if version == Some(self.view.version()) {
             cx.report(PeerEvent::SeedReported { seed, report: SeedReport::Same });
             self.has_sent_list(&seed, id);
@@ -740,8 +742,9 @@ impl SeedClient {
         Ok(())
     }
 
-    /// Continues after a seed's list was evaluated. `is_missing` if the list has no record of this
-    /// peer. Then this seed, and perhaps all seeds, have lost their data.
+    /// Continues after a seed's member list was evaluated. `is_missing` is set if that list lacks
+    /// this peer. If this peer is registered, the seed must have lost data, so this peer registers
+    /// there again.
     pub fn list_evaluated(&mut self, cx: &mut Context, (seed, is_missing): (Addr, bool)) {
         if is_missing && cx.registered {
             self.request(cx, (seed, SeedRequest::Register(cx.incarnation)));

@@ -11,8 +11,8 @@
 //! in its settings that it has never seen. So two halves of a network that took each other for dead
 //! join again.
 //!
-//! A replica has caught up once it has all data that one existing replica had. The first replica of
-//! a network in which all are new has caught up at once.
+//! A replica has *caught up* once it has all data that one existing replica had. If all replicas
+//! are new, the oldest has nothing to fetch, and counts as caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -212,7 +212,8 @@ impl Seedless {
             }
         }
         if self.removed {
-            // The link was accepted only to send this peer its record, and is not needed any more.
+            // This peer was removed. It accepted the link only to exchange records, so close the
+            // link now.
             cx.report(PeerEvent::Unlink(from));
         } else if cx.members.get(&from).is_some_and(|record| record.status == Status::Left) {
             Overlay::expect_farewell(cx, from);
@@ -385,8 +386,8 @@ impl Seedless {
         }
     }
 
-    /// Announces this peer's own leave, with its incarnation. That keeps a delayed message from
-    /// removing a later incarnation.
+    /// Announces this peer's own leave. The record carries the incarnation, so a delayed copy
+    /// cannot remove this peer after a restart.
     pub fn announce_leave(cx: &mut Context, links: Vec<Conn>) {
         let record = record_now(cx, cx.incarnation, Status::Left);
         let me = cx.me();
@@ -626,8 +627,9 @@ impl Seedless {
         cx.turn().send_many(links, self.peers_message(store, mine.into_iter().collect()));
     }
 
-    /// The running contacts that have not sent their list yet. Empty unless `waits_for_nobody`
-    /// holds. In that case the others wait for this peer without dialling it, so it must dial them.
+    /// The running contacts that have not sent their member list yet. Empty unless this is the
+    /// oldest running peer, with no data to fetch. The other peers wait for the oldest without
+    /// dialling it, so the oldest must dial them.
     fn contacts_to_call(&mut self, me: Addr, members: &Registry) -> Vec<Addr> {
         // A contact that is no longer a member is not waited for.
         self.untried.retain(|peer| members.alive(peer).is_some());
@@ -660,7 +662,7 @@ impl Seedless {
     }
 
     /// Whether this is the oldest running peer, and no neighbour has data for it to fetch. If all
-    /// replicas are new, the others wait for the oldest. Otherwise they would wait for each other.
+    /// replicas are new, the oldest must go first, or they would wait for each other forever.
     fn waits_for_nobody(&self, me: Addr, members: &Registry) -> bool {
         let running = members.members().filter(|(_, record)| record.incarnation > 0);
         let oldest = running.map(|(peer, record)| (record.at, *peer)).min();
@@ -704,13 +706,14 @@ fn make_room(members: &mut Registry, peer: &Addr, is_own: bool) -> bool {
 /// at its address, because the host's IP may have changed.
 #[derive(Debug, Default)]
 struct HostNames {
-    /// The last address found under each name.
+    /// The peer address last found for each host name.
     found: BTreeMap<Addr, Option<Addr>>,
-    /// Names at which there may be a replica with data that this one lacks.
+    /// Host names without a conclusive probe yet. A replica there may have data that this one
+    /// lacks.
     untried: BTreeSet<Addr>,
-    /// Time until which this replica waits for the untried names.
+    /// Deadline after which this replica stops waiting for an answer from the hosts in `untried`.
     wait_until: Time,
-    /// Number of consecutive lookup rounds in which some name had no member.
+    /// Number of consecutive lookup rounds in which some host name led to no member.
     failures: u32,
 }
 
@@ -727,7 +730,7 @@ impl HostNames {
         self.found.is_empty()
     }
 
-    /// The names at whose last address there is no member.
+    /// The host names that have not led to a current member.
     fn missing(&self, members: &Registry) -> Vec<Addr> {
         let is_there = |found: &Option<Addr>| found.is_some_and(|at| members.alive(&at).is_some());
         self.found.iter().filter(|(_, found)| !is_there(found)).map(|(name, _)| *name).collect()
@@ -743,29 +746,30 @@ impl HostNames {
         backoff(FIND_AGAIN, self.failures - 1)
     }
 
-    /// Notes the address found under a name. Returns whether this replica waited for it.
+    /// Records the peer address found for a host name. Returns whether this replica was still
+    /// waiting for that host.
     fn found(&mut self, name: Addr, at: Addr) -> bool {
         self.found.insert(name, Some(at));
         self.untried.remove(&name)
     }
 
-    /// Waits at least until the next search.
+    /// Extends the wait for unanswered hosts at least until the next lookup round.
     fn wait_longer(&mut self, now: Time) {
         self.wait_until = self.wait_until.max(now + FIND_AGAIN.1 * 2);
     }
 
-    /// Stops waiting for a name.
+    /// Stops waiting for an answer from this host.
     fn set_tried(&mut self, name: &Addr) {
         self.untried.remove(name);
     }
 
-    /// Removes a name, because it is this peer's own.
+    /// Removes a host name that turned out to lead to this peer itself.
     fn remove(&mut self, name: &Addr) {
         self.found.remove(name);
         self.untried.remove(name);
     }
 
-    /// Removes the names that led to a peer, because an operator has removed that peer.
+    /// Removes the host names that led to `peer`, which an operator has removed.
     fn removed(&mut self, peer: &Addr) {
         self.found.retain(|_, found| *found != Some(*peer));
     }

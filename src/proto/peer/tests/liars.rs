@@ -32,8 +32,8 @@ fn shake_hands(stage: &mut Stage, number: u16) -> Conn {
     conn
 }
 
-/// Two members of one owner lie. One keeps sending suspect notices about the other. That one
-/// answers probes, but it neither answers notices nor closes the connection.
+/// Two members collude. The first keeps sending suspect notices about the second. The second
+/// answers probes, but neither answers notices nor closes the connection.
 #[test]
 fn a_suspect_that_never_hangs_up_takes_one_connection_for_a_while() {
     let mut stage = Stage::new(5, 3);
@@ -168,8 +168,8 @@ fn suspecting() -> (Stage, Conn) {
     let teller = shake_hands(&mut stage, 1);
     let conn = shake_hands(&mut stage, 2);
     stage.give(Input::Closed { conn });
-    // The link was to an earlier incarnation than the one in the member list. So both are probed,
-    // the present one twice.
+    // The link was to an earlier incarnation than the member list has. That makes three probes: one
+    // of the earlier incarnation, and two of the present one.
     for _ in 0..3 {
         let probe = stage.probing(2).expect("it looks");
         stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
@@ -193,8 +193,8 @@ fn hearsay_of_a_later_life_ends_no_suspicion() {
         }
         stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
         assert!(stage.peer.suspects(&addr(2)));
-        // Further incarnations within a suspect timeout are ignored. Otherwise this would never
-        // end.
+        // Further incarnations within a suspect timeout are ignored. Otherwise the liar could
+        // postpone the death forever.
         for life in 9..20 {
             stage.hear(teller, changed(vec![told(2, life, Status::Alive)]));
         }

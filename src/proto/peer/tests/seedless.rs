@@ -28,7 +28,8 @@ fn told(number: u16, incarnation: Incarnation, status: Status) -> (Addr, Record)
 }
 
 impl Stage {
-    /// Opens a link over which a peer sends its list of members, with its own record.
+    /// Peer `number` links to the tested peer, and sends a member list: its own record and
+    /// `others`.
     fn shake_hands(&mut self, number: u16, others: &[(Addr, Record)]) -> Conn {
         let conn = self.link(number);
         let mut records = vec![told(number, 7, Status::Alive)];
@@ -145,15 +146,15 @@ fn who_is_told_of_its_own_death_rises_above_it() {
 
 #[test]
 fn one_that_is_alone_and_has_nothing_waits_for_a_call_before_it_is_ready() {
-    // The peer may have lost its disk. Then the others dial it, as they dial lost members once in a
-    // ping interval.
+    // The peer may have lost its disk. It waits for its old network, whose members dial a lost
+    // member in every ping interval.
     let mut alone = stage(&[]);
     assert!(!alone.peer.is_ready(), "in its first moment");
     alone.pass(Duration::from_secs(5));
     assert!(!alone.peer.is_ready(), "a ping interval and the time of a handshake");
     alone.pass(Duration::from_millis(1_100));
     assert!(alone.peer.is_ready(), "nobody has called");
-    // A peer that another one dials waits for the data of that one.
+    // A peer that is dialled during that wait also waits for the caller's data.
     let mut called = stage(&[]);
     called.pass(Duration::from_secs(3));
     let link = called.shake_hands(1, &[]);
@@ -352,7 +353,7 @@ fn a_peer_is_found_by_its_name_and_known_by_its_address() {
     stage.effects.clear();
     stage.pass(Duration::from_secs(10));
     assert_eq!(stage.dialled(named()), None, "who is there is known");
-    // It leaves, and then its name gets the address of another peer.
+    // Peer 1 leaves, and then another peer answers under its host name.
     let conn = stage.peer.cx.links()[0];
     let left = Members::Changed(vec![told(1, 7, Status::Left)]);
     stage.hear(conn, Message::Members(left));

@@ -162,7 +162,7 @@ fn one_seed_can_neither_invent_a_member_nor_bury_one() {
     voted.tell(0, 9, alive(9));
     voted.tell(0, 1, dead(1));
     assert_eq!(voted.members(), [0, 1, 2, 3, 5], "that is one seed's word");
-    // The reports of a single seed are not enough either if they come again in its list.
+    // A single seed is still not enough if it repeats these records in its full list.
     let ghosts = |from| {
         (from == seed(0)).then(|| {
             list(0..1).into_iter().chain([(addr(9), alive(9)), (addr(1), dead(1))]).collect()
@@ -415,8 +415,8 @@ fn a_peer_that_can_count_the_news_asks_for_what_it_has_missed_alone() {
     assert_eq!(since, None, "it was not said of an answer that has come");
     tell(&mut voted, 0, ToPeer::Unchanged { request });
     tell(&mut voted, 0, ToPeer::Told { request, news: 3 });
-    // Updates count towards the quorum. After a missing one, the peer still requests everything
-    // since the last update before the gap.
+    // Each seed's `News` message counts towards the quorum. After a gap in their numbers, the peer
+    // requests everything since the last one before the gap.
     for by in [0, 1] {
         tell(&mut voted, by, news(4, vec![(addr(9), alive(9))], vec![]));
     }
