@@ -40,7 +40,7 @@ const MAX_CONFIRMATIONS: u8 = 6;
 const MAX_CONSECUTIVE_ROUNDS: u8 = 64;
 /// Bytes of a digest on the wire, and of the answer if it matches.
 const DIGEST_BYTES: u64 = 40;
-/// Bytes of a step without its parts: numbers, salt, floor and three lengths.
+/// Bytes of a `Ranges` message without its parts: round numbers, salt, age limit and three lengths.
 const STEP_BYTES: u64 = 16;
 /// Bytes per message ID. Used to compute the saving over sending a list of all IDs.
 const ID_BYTES: u64 = 32;
@@ -131,7 +131,8 @@ impl Plumtree {
         Ok(())
     }
 
-    /// Sends a step. It counts as a question if the other side has to answer with a step.
+    /// Sends a reconciliation step. If the step needs an answer, tracks it and sets the follow-up
+    /// timer.
     fn send_step(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, mut ranges: Ranges) {
         let start = self.list.first_place();
         let Some(link) = self.links.get_mut(&conn) else { return };
@@ -170,7 +171,7 @@ impl Plumtree {
             reconcile::answer(self.list.index(), ranges.salt, &ranges.parts);
         link.comparison.compared += compared as u64;
         self.counters.sync.compared += compared as u64;
-        // Placeholders are left out, because they have no message in the list.
+        // Skip the IDs that are indexed without a stored message (placeholders).
         let held = common.into_iter().filter(|place| self.list.entry(*place).is_some());
         held.for_each(|place| link.known.set(place));
         let oldest = (ranges.floor > 0).then(|| Duration::from_millis(ranges.floor));
@@ -224,8 +225,8 @@ impl Plumtree {
             if is_old || MessageList::is_near_age_limit(now, &entry) {
                 false
             } else if link.sent.get(*place) {
-                // Already sent once. Judge its age at the time of the question, not now, because
-                // the answer may have been queued here for a long time.
+                // The message was sent before, and may be lost. Use its age when this peer sent the
+                // question, since the answer may have been queued for long.
                 let lost = settled(question.asked) && question.accounts_for(*place);
                 resent += u64::from(lost);
                 lost

@@ -62,7 +62,7 @@ pub(super) struct Author {
     me: Addr,
     life: Incarnation,
     last_number: u64,
-    /// Places of this peer's own messages in the list, oldest first.
+    /// Positions of this peer's own messages in the message log, oldest first.
     pub places: VecDeque<u64>,
     network: Network,
     /// Whether messages are signed where that is possible.
@@ -134,7 +134,7 @@ impl Author {
         gossip
     }
 
-    /// Counts the next message as published, at this place in the list.
+    /// Counts the next message as published. `place` is its position in the message log.
     pub fn record_published(&mut self, place: u64) {
         self.last_number += 1;
         self.places.push_back(place);
@@ -176,8 +176,8 @@ const MAX_WAITING: usize = 256;
 /// Maximum payload bytes of waiting messages.
 const MAX_BYTES: usize = 4 << 20;
 /// Maximum number of refused message IDs remembered, at about 150 bytes each. Such messages come
-/// from members that later lost their disks, and so their keys. With less than
-/// `MAX_MESSAGES_OF_PEER`, anti-entropy would keep fetching the forgotten ones.
+/// from members that later lost their disks, and with them their keys. All messages of one such
+/// member must fit, or anti-entropy would keep refetching the forgotten ones.
 const MAX_REFUSED: usize = MAX_MESSAGES_OF_PEER;
 /// Maximum number of placeholders: IDs in the anti-entropy index whose messages are not in the
 /// list.
@@ -250,7 +250,8 @@ impl UnverifiedMessages {
         self.paid_until = now.max(self.paid_until) + REFUSAL_COST;
     }
 
-    /// Whether refusals exceed their rate limit, so that likely refusals should go unverified.
+    /// Whether refusals exceed their rate limit. Messages likely to be refused are then dropped
+    /// without a signature check.
     pub fn is_over_budget(&self, now: Time) -> bool {
         self.paid_until.since(now) > REFUSAL_BURST
     }

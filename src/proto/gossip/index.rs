@@ -1,4 +1,4 @@
-//! The index for anti-entropy: a 16-ary Merkle trie over message identities.
+//! The index for anti-entropy: a 16-ary Merkle trie over message IDs, here also called identities.
 //!
 //! Each node has a hash over all identities that begin with the same nibbles. The shape of the
 //! trie, and so every hash, depends on the set alone and not on the order of changes. So two peers

@@ -259,8 +259,8 @@ impl Plumtree {
         sent
     }
 
-    /// Sends the announcements gathered for each link. The announcement of a long message waits
-    /// until the push has had time to arrive.
+    /// Sends the announcements queued for each link. The announcement of a long message waits until
+    /// the push has had time to arrive.
     pub(super) fn send_announcements(&mut self, turn: &mut PeerTurn<'_>) {
         for (conn, link) in &mut self.links {
             let mut announce = std::mem::take(&mut link.announce);

@@ -6,9 +6,9 @@
 //! the sum of the times that peers have held it. The list also estimates each origin's clock
 //! offset.
 //!
-//! Messages are kept in order of arrival. A message's *place* is its sequence number in that order.
-//! Each link tracks the messages that crossed it in a bitmap indexed by place. This takes one bit
-//! for each message instead of an entry in a hash set.
+//! Messages are kept in a log, in order of arrival. A message's log position (`place` in the code)
+//! is its sequence number in that order. Each link tracks the messages that crossed it in a bitmap
+//! indexed by log position. This takes one bit for each message instead of an entry in a hash set.
 //!
 //! Anti-entropy compares an index of these messages, without those that are too fresh or too old
 //! ([`MessageList::settle`]). The index is updated only when a comparison needs it, so that
@@ -42,8 +42,8 @@ pub(super) const MAX_MESSAGES_OF_PEER: usize = MAX_MESSAGES / 4;
 const MAX_BYTES_OF_PEER: usize = MAX_BYTES / 4;
 /// Approximate bytes that a message takes in addition to its payload.
 const OVERHEAD: usize = 512;
-/// Maximum distance between the oldest place and the newest. Each dropped message within that span
-/// still costs a little memory here and a few bits per link.
+/// Maximum distance between the log positions of the oldest and the newest message. Each dropped
+/// message within that span still costs a little memory here and a few bits per link.
 const MAX_PLACES: u64 = 4 * MAX_MESSAGES as u64;
 /// Age up to which a message is not compared, because gossip is still spreading it. Comparing it
 /// would find a difference in every busy network. All peers round the cutoff down to a whole
@@ -139,9 +139,9 @@ pub use Rejection as Refusal;
 /// The result of offering a message to the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offer {
-    /// New, and now held at this place.
+    /// New, and now held at this log position.
     New(u64),
-    /// Already held, at this place.
+    /// Already held, at this log position.
     Known(u64),
     /// Not accepted.
     Refused(Rejection),
@@ -153,8 +153,8 @@ pub struct MessageList {
     log: MessageLog,
     held: usize,
     bytes: usize,
-    /// IDs that anti-entropy compares. Covers the places before `indexed`, except those in `fresh`
-    /// and messages published before their origin's `compared_from`.
+    /// IDs that anti-entropy compares. Covers the log positions before `indexed`, except those in
+    /// `fresh` and messages published before their origin's `compared_from`.
     index: IdIndex,
     /// IDs that are in `index` although their messages are not stored.
     placeholders: BTreeSet<MessageId>,
@@ -180,8 +180,8 @@ impl MessageList {
         self.offer_checked(now, gossip, is_member, |_, _| Ok(None))
     }
 
-    /// Like [`MessageList::offer`], but `check` has to verify the origin of the message. It is
-    /// called last, with the message ID and the known identity of its origin.
+    /// Like [`MessageList::offer`], but `check` has to verify the origin of the message. `check`
+    /// runs last, and gets the message ID and the origin's identity, if known.
     pub(super) fn offer_checked(
         &mut self,
         now: Time,
@@ -210,7 +210,7 @@ impl MessageList {
         Offer::New(self.insert(now, gossip, (index, identity), id))
     }
 
-    /// Adds a message and returns its place.
+    /// Adds a message and returns its log position.
     fn insert(
         &mut self,
         now: Time,
@@ -379,12 +379,12 @@ impl MessageList {
         self.iter().rev().map(|(_, entry)| entry).find(|entry| entry.id == id)
     }
 
-    /// The messages in order of arrival, with their places.
+    /// The messages in order of arrival, with their log positions.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, HeldMessage<'_>)> {
         self.log.iter().filter_map(|(place, arrival)| Some((place, self.entry_of(arrival)?)))
     }
 
-    /// Places of an origin's stored messages with numbers in `first..first + many`.
+    /// Log positions of an origin's stored messages with numbers in `first..first + many`.
     pub fn places_in(&self, index: usize, first: u64, many: u64) -> impl Iterator<Item = u64> {
         let held = self.origin(index).into_iter().flat_map(move |origin| {
             let end = first.saturating_add(many);
@@ -404,7 +404,7 @@ impl MessageList {
         })
     }
 
-    /// First place whose message may still be held.
+    /// Log position of the oldest held message, or of the next message if none is held.
     pub fn first_place(&self) -> u64 {
         self.log.first_place()
     }
@@ -510,14 +510,15 @@ impl MessageList {
         self.index.insert(id, PLACEHOLDER) && self.placeholders.insert(id)
     }
 
-    /// Removes a placeholder, when its message is accepted or discarded.
+    /// Removes an ID indexed by `add_placeholder`, when its message is accepted or discarded.
     pub(super) fn remove_placeholder(&mut self, id: &MessageId) {
         if self.placeholders.remove(id) {
             self.index.remove(id);
         }
     }
 
-    /// First place that the last [`MessageList::settle`] may have left out as too fresh.
+    /// First log position that the last [`MessageList::settle`] may have left out of the index as
+    /// too fresh.
     pub fn settled_before(&self) -> u64 {
         self.fresh.first().copied().unwrap_or(self.indexed)
     }

@@ -4,8 +4,9 @@
 //! most payloads are shorter than that. So sixty-four consecutive messages share a segment, with
 //! one block of headers and one block of payloads.
 //!
-//! A message is found by its *place*, its number in the order of arrival. A place stays valid until
-//! its message is dropped, even if earlier messages are dropped first.
+//! A message is found by its log position (`place` in the code): its number in the order of
+//! arrival. A position stays valid until its message is dropped, even if earlier messages are
+//! dropped first.
 
 use std::collections::VecDeque;
 
@@ -16,7 +17,7 @@ use crate::proto::message::Gossip;
 use crate::proto::signature::{SIGNATURE, Signature};
 use crate::proto::time::Time;
 
-/// Number of places in one segment.
+/// Number of log positions in one segment.
 const SEGMENT: u64 = 64;
 /// Bytes of the longest payload that is copied into a segment. A longer one keeps its own
 /// allocation, whose overhead is small in comparison.
@@ -38,7 +39,7 @@ pub(super) struct Header {
     pub length: u32,
     /// Index of its origin.
     pub origin: u16,
-    /// Place within the segment.
+    /// Offset within the segment: the log position modulo `SEGMENT`.
     place: u8,
     signed: bool,
 }
@@ -92,7 +93,8 @@ impl Segment {
         self.headers.push(header);
     }
 
-    /// Returns the index of the header for a place in this segment.
+    /// Returns the index in `headers` of the message at offset `place` of this segment. Index and
+    /// offset differ once earlier messages were dropped.
     fn find(&self, place: u8) -> Option<usize> {
         let at = usize::from(place);
         if self.headers.get(at).is_some_and(|header| header.place == place) {
@@ -174,18 +176,18 @@ impl LoggedMessage<'_> {
     }
 }
 
-/// All stored messages, by place.
+/// All stored messages, by log position.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MessageLog {
     segments: VecDeque<Segment>,
-    /// First place of the first segment.
+    /// Log position at which the first segment starts.
     start: u64,
-    /// Place of the next message.
+    /// Log position of the next message.
     next: u64,
 }
 
 impl MessageLog {
-    /// Appends a message and returns its place.
+    /// Appends a message and returns its log position.
     pub fn push(&mut self, header: Header, gossip: &Gossip) -> u64 {
         let place = self.next;
         if self.segments.is_empty() {
@@ -225,7 +227,7 @@ impl MessageLog {
         }
     }
 
-    /// Place of the oldest stored message, or the next place if there is none.
+    /// Log position of the oldest stored message, or of the next message if the log is empty.
     pub fn first_place(&self) -> u64 {
         self.iter().next().map_or(self.next, |(place, _)| place)
     }
@@ -234,7 +236,7 @@ impl MessageLog {
         self.next
     }
 
-    /// Stored messages in order of arrival, with their places.
+    /// Stored messages in order of arrival, with their log positions.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, LoggedMessage<'_>)> {
         let segments = self.segments.iter().enumerate();
         segments.flat_map(|(nth, segment)| {
@@ -246,12 +248,12 @@ impl MessageLog {
         })
     }
 
-    /// The low 32 bits of a place. They identify it among the stored messages.
+    /// The low 32 bits of a log position, which are unique among the stored messages.
     pub fn short_place(place: u64) -> u32 {
         u32::try_from(place & u64::from(u32::MAX)).unwrap_or(0)
     }
 
-    /// Restores a place from its low 32 bits.
+    /// Restores a log position from its low 32 bits.
     pub fn full_place(&self, short: u32) -> u64 {
         self.start + u64::from(short.wrapping_sub(Self::short_place(self.start)))
     }

@@ -74,9 +74,9 @@ pub struct OriginState {
     pub(super) identity: Option<Identity>,
     /// Numbers of all messages that were ever accepted.
     pub seen: RunSet,
-    /// Places of the stored messages (low 32 bits), sorted by message number. An honest origin uses
-    /// each number once. But a forger may use a number before the origin does, or use it many
-    /// times. So messages that share a number are all kept, sorted by ID.
+    /// Log positions of the stored messages (low 32 bits), sorted by message number. An honest
+    /// origin uses each number once, but a forger may use that number first. To avoid losing the
+    /// genuine message, all messages that share a number are kept, sorted by ID.
     pub(super) held: VecDeque<u32>,
     /// The range of consecutive message numbers at the end of `held`. All other held messages have
     /// lower numbers. So recent messages are found without a search.
@@ -107,9 +107,9 @@ impl OriginState {
         Time::from_micros(published(self.life, offset).micros().saturating_add_signed(ahead))
     }
 
-    /// Corrects the estimated clock with a message that arrived at `now`. An age leaves out the
-    /// time on the network, which makes the clock seem behind. So the message that gives the latest
-    /// time is the most accurate.
+    /// Corrects the estimated clock with a message that arrived at `now`. A message's age omits its
+    /// time in transit, so each sample underestimates the origin's clock. The highest sample is
+    /// therefore the most accurate.
     pub(super) fn observe_clock(&mut self, now: Time, gossip: &Gossip) {
         let ahead = clock_ahead(now, gossip);
         let is_first = self.newest == Time::default();
@@ -292,8 +292,8 @@ impl OriginTable {
         peer.map_or((0, 0), |peer| peer.held)
     }
 
-    /// Short place of a publisher's oldest stored message, by incarnation and then number. `life`
-    /// is the origin index of any of its incarnations.
+    /// Log position (low 32 bits) of a publisher's oldest stored message, by incarnation and then
+    /// number. `life` is the origin index of any of the publisher's incarnations.
     pub fn oldest_of_peer(&self, life: usize) -> Option<u32> {
         let peer = self.peers.get(&self.get(life)?.addr)?;
         let lives = peer.lives.iter().filter_map(|life| self.get(*life));

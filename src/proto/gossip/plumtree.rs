@@ -70,13 +70,13 @@ const PARENT_OVERLAP: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PlumtreeTimer {
-    /// Send the gathered announcements.
+    /// Send the queued announcements.
     Announce,
     /// Request a missing message.
     Request(Tag, u64),
     /// Turn temporarily eager links lazy again.
     EndGraft,
-    /// Push the gathered messages.
+    /// Push the messages that were queued for batching.
     Push,
     /// Drop messages that are too old.
     Expire,
@@ -90,9 +90,9 @@ pub(super) enum PlumtreeTimer {
 #[derive(Debug)]
 pub(super) struct Link {
     pub peer: Addr,
-    /// Places of the messages that were sent over this link.
+    /// Log positions of the messages that were sent over this link.
     pub sent: BitWindow,
-    /// Places of the messages that the other side is known to have.
+    /// Log positions of the messages that the other side is known to have.
     pub known: BitWindow,
     /// Time at which the link came up.
     pub since: Time,
@@ -101,7 +101,7 @@ pub(super) struct Link {
     pub comparison: Comparison,
     /// Whether messages are pushed over the link, in each direction.
     pub edge: Edge,
-    /// Places of the messages that wait to be pushed over the link.
+    /// Log positions of the messages queued for the next batched push over this link.
     pub gathered: Vec<u64>,
     /// Messages to announce.
     pub announce: Vec<Announcement>,
@@ -124,9 +124,10 @@ pub(super) struct Backpressure {
     pub congested: bool,
     /// Payload bytes of own messages that may still be pushed while the link is congested.
     pub own_push_budget: usize,
-    /// Places of the messages that were only announced because the link was congested.
+    /// Log positions of the messages that were only announced because the link was congested.
     pub withheld: BitWindow,
-    /// The other side had every message before this place, according to the last matching digest.
+    /// The other side had every message before this log position, according to the last matching
+    /// digest.
     pub synced_before: u64,
 }
 
@@ -148,7 +149,8 @@ impl Link {
         self.backpressure.congested
     }
 
-    /// Whether a message was withheld from the other side, which has not requested it since.
+    /// Whether a message was not pushed because of congestion, and the other side may still lack
+    /// it.
     fn has_not_fetched(&self, place: u64) -> bool {
         self.backpressure.withheld.get(place)
             && !self.known.get(place)
@@ -389,7 +391,8 @@ impl Plumtree {
         if let Some(link) = self.links.get_mut(&conn) {
             link.edge.eager = eager;
             if eager {
-                // The other side may have lost its parent, and lack these messages.
+                // A graft suggests that the other side has lost its parent and missed messages.
+                // Send the queued announcements now.
                 self.announce_now(now);
             }
         }
@@ -447,7 +450,8 @@ impl Plumtree {
         }
     }
 
-    /// The links over which messages are pushed, and all links, both without guest links.
+    /// The links over which messages are pushed, and all links. Connections opened only for
+    /// anti-entropy are left out.
     pub(crate) fn paths(&self) -> Paths {
         let links = self.links.iter().filter(|(_, link)| !link.guest);
         let eager = |(conn, link): &(&Conn, &Link)| {
@@ -565,8 +569,8 @@ impl Plumtree {
         id
     }
 
-    /// Returns the links over which a new message is pushed at once. For the other links it is
-    /// gathered, or announced later.
+    /// Returns the links over which a new message is pushed at once. For the other links that need
+    /// the message, queues a batched push or an announcement.
     fn choose_links(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -635,15 +639,16 @@ impl Plumtree {
             self.timers.set(PlumtreeTimer::WatchParent, at);
         }
         if self.author.is_origin_of(&gossip) {
-            // This peer published all messages of its own incarnation. So this one is a duplicate
-            // or a forgery.
+            // The message gives this peer's present incarnation as its origin. This peer has
+            // already seen all of its own messages, so this is a duplicate or a forgery.
             self.counters.duplicates += 1;
             return Ok(());
         }
         self.receive(turn, from, gossip, census)
     }
 
-    /// Processes a message from this neighbour. If the message has waited, its link may be gone.
+    /// Processes a message from a neighbour. The link may be gone if the message had to wait for
+    /// its origin's member record.
     fn receive(
         &mut self,
         turn: &mut PeerTurn<'_>,

@@ -218,8 +218,9 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// Opens a question about the messages from place `start` on, and returns its number. Other
-    /// questions stay open, because both sides may ask at the same time and an answer may be lost.
+    /// Tracks a digest or step that awaits an answer, and returns its number. `start` is the log
+    /// position of the oldest held message. Earlier questions stay open, because both sides may
+    /// start a round at once, and answers may be lost.
     pub fn ask(&mut self, now: Time, start: u64) -> u64 {
         self.round += 1;
         self.open.retain(|question| now.since(question.asked) <= QUESTION_TIMEOUT);
@@ -239,7 +240,7 @@ impl Comparison {
         self.open.iter_mut().for_each(|question| question.sent.set(place));
     }
 
-    /// Forgets the places before `first`, whose messages are no longer held.
+    /// Forgets the log positions before `first`, whose messages are no longer held.
     pub fn forget_before(&mut self, first: u64) {
         self.open.iter_mut().for_each(|question| question.sent.forget_before(first));
     }

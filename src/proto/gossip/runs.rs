@@ -1,4 +1,5 @@
-//! Compact sets: `RunSet` holds message numbers, and `BitWindow` holds places in the message log.
+//! Compact sets: `RunSet` holds message numbers, and `BitWindow` holds positions in the message
+//! log.
 //!
 //! A `RunSet` stores runs of consecutive numbers, and each run takes only the space of its two
 //! ends. The number of runs is bounded, and a number that continues a run always fits.
@@ -121,16 +122,16 @@ pub fn gather(numbers: impl IntoIterator<Item = u64>) -> Runs {
     runs
 }
 
-/// A sliding bitmap indexed by place. Bits before the window read as unset.
+/// A sliding bitmap indexed by position in the message log. Bits before the window read as unset.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BitWindow {
-    /// Place of the first bit of the first word, a multiple of 64.
+    /// Log position of the first bit of the first word, a multiple of 64.
     base: u64,
     words: VecDeque<u64>,
 }
 
 impl BitWindow {
-    /// An empty window for places from `start` on.
+    /// An empty window for log positions from `start` on.
     pub fn starting(start: u64) -> Self {
         Self { base: start & !63, words: VecDeque::new() }
     }

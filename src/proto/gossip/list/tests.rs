@@ -346,8 +346,8 @@ fn whatever_its_origins_clock_says_a_message_is_as_old_as_its_holders_have_count
         assert_eq!(ahead, offset * 1_000, "so far off is its clock");
         let old = list.offer(START, &at(2, HOUR + 1_000), anybody);
         assert_eq!(old, Offer::Refused(Rejection::Old), "{offset}");
-        // Comparisons leave it out while it is new, then contain it for nearly an hour, and then
-        // leave it out again.
+        // Anti-entropy skips the message while it is fresh, compares it for nearly an hour, and
+        // then skips it again.
         let after = |seconds| START + Duration::from_secs(seconds);
         let fresh = usize::from(offset < 0);
         assert_eq!(compared(&mut list, START, false), fresh, "{offset}: or it was late");
