@@ -146,8 +146,8 @@ impl Addr {
         Ok(addr)
     }
 
-    /// The name that this address represents. None if it is an IP address, or if this process was
-    /// never given that name.
+    /// The host name that this address represents. None for an IP address, or if this process was
+    /// never given that host name.
     pub fn name(&self) -> Option<Arc<str>> {
         let key = self.key()?;
         NAMES.read().unwrap_or_else(PoisonError::into_inner).get(&key).cloned()
@@ -171,7 +171,7 @@ impl Addr {
         key.ok().filter(|_| prefix == OF_NAMES)
     }
 
-    /// The address to connect to. None if a name has to be looked up first.
+    /// The address to connect to. None if a host name has to be resolved first.
     pub fn socket(&self) -> Option<SocketAddr> {
         (!self.is_of_name()).then_some(self.0)
     }
@@ -253,7 +253,8 @@ mod tests {
     #[test]
     fn a_name_stands_for_itself_whatever_it_resolves_to() {
         let addr = Addr::named("db1.example", 5000).unwrap();
-        // The first 8 bytes of SHA-256 over the name. All processes have to compute the same.
+        // The first 8 bytes of SHA-256 over the host name. All processes must compute the same
+        // address.
         assert_eq!(addr.ip().to_string(), "100::9df:5c7f:4950:6339");
         assert_eq!(addr.to_string(), "db1.example:5000");
         assert_eq!((addr.name().as_deref(), addr.socket()), (Some("db1.example"), None));

@@ -6,8 +6,8 @@ use super::address::{Addr, Incarnation};
 use super::identity::Identity;
 use super::registry::Status;
 
-/// Whether a seed's registry is known to hold every change that was confirmed to a peer. The value
-/// is persisted. A seed that has lost its disk is [`Standing::Fresh`] again.
+/// A seed's bootstrap stage: whether its registry is known to hold every change confirmed to a
+/// peer. The value is persisted. A seed that has lost its disk is [`Standing::Fresh`] again.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -22,7 +22,7 @@ pub enum Standing {
 }
 
 impl Standing {
-    /// The standing in one word.
+    /// The bootstrap stage in one word.
     pub const fn words(self) -> &'static str {
         match self {
             Standing::Fresh => "fresh",

@@ -72,9 +72,9 @@ impl Clocks {
         }
     }
 
-    /// Records the skew that a gossip message suggests, in milliseconds. A recent direct
-    /// measurement without skew overrides it. Message times derive from the origin's clock at
-    /// startup, and that clock may have been corrected since.
+    /// Records the skew that a gossip message suggests, in milliseconds. Ignored if a recent
+    /// handshake or ping showed no skew. Message times derive from the origin's clock at startup,
+    /// and that clock may have been corrected since.
     pub(crate) fn observe_message<R, K>(
         &mut self,
         turn: &mut Turn<'_, R, K>,

@@ -27,13 +27,13 @@ pub enum PeerCommand {
     Store { token: u64, request: Request, seen: Option<Seen> },
     /// Report each change of the store from now on, as [`PeerReply::Changed`].
     Follow,
-    /// Claim a name. Answered with [`PeerReply::Claimed`].
+    /// Claim a name that only one member may hold at a time. Answered with [`PeerReply::Claimed`].
     Claim { token: u64, request: ClaimRequest },
-    /// Give up the name that was granted with this fencing token.
+    /// Release the claim on `name` that was granted with this fencing token.
     Release { name: Arc<str>, token: u64 },
-    /// End the claim that the command with this token has made, held or not.
+    /// Cancel the `Claim` command with this token, whether it is still pending or was granted.
     CancelClaim { token: u64 },
-    /// List the names that are held. Answered with [`PeerReply::Claims`].
+    /// List the claims that members hold. Answered with [`PeerReply::Claims`].
     Claims { token: u64 },
     /// Any other command of an operator. Answered with [`PeerReply::Operated`].
     Operate { token: u64, order: OperatorCommand },
@@ -66,10 +66,10 @@ pub enum PeerReply {
     Changed { changes: Vec<KeyChange>, missed: u64 },
     /// Answer to [`PeerCommand::Claim`]: the fencing token, or why the name was not granted.
     Claimed { token: u64, result: Result<u64, ClaimError> },
-    /// This peer no longer holds the name that was granted with this fencing token.
+    /// This peer has lost the claim on `name` that was granted with this fencing token.
     ClaimLost { name: Arc<str>, token: u64 },
-    /// Answer to [`PeerCommand::Claims`]: the names that are held, in order. Empty if no seed has
-    /// answered.
+    /// Answer to [`PeerCommand::Claims`]: the claims that members hold, in order of name, or why
+    /// they are unknown.
     Claims { token: u64, claims: Result<Vec<NamedClaim>, ClaimError> },
     /// Answer to [`PeerCommand::Operate`].
     Operated { token: u64, outcome: OperatorReply },
@@ -145,9 +145,10 @@ pub enum SeedChange {
     Record(Addr, Record),
     /// Delete the record for this address, unless it has a later incarnation.
     Forget(Addr, Incarnation),
-    /// Store the seed's standing.
+    /// Store the seed's bootstrap stage.
     Standing(Standing),
-    /// Add these founder marks to the stored set. Each seed that founded the registry has one.
+    /// Add these founder marks to the stored set. A mark is a unique number from a seed that
+    /// founded the network.
     Founders(Vec<u64>),
     /// Back up all stored data to a file with this number in its name. Used when other seeds have
     /// founded the network again without this seed.
@@ -158,10 +159,10 @@ pub enum SeedChange {
     Vow(AcceptorState),
     /// Store the modification time of the CONFIG that was last read, in Unix milliseconds.
     Config(u64),
-    /// Forget all of the above except [`SeedChange::Config`], because this process is no longer a
-    /// seed. The next start needs that time to detect whether CONFIG has been edited.
+    /// Delete all stored data except [`SeedChange::Config`], because this process is no longer a
+    /// seed. The next start needs CONFIG's stored modification time to detect edits.
     Retire,
-    /// Store this seed's vote for the holder of a name.
+    /// Store this seed's vote on which member holds a claim.
     Claim(NamedClaim),
     /// Delete a claim. Store `floor`, the highest fencing token of all deleted claims.
     ForgetClaim { name: Arc<str>, floor: u64 },

@@ -312,9 +312,9 @@ pub struct StoreConfig {
     /// default 1 s. A write usually reaches all connected peers sooner, and clients have longer
     /// timeouts.
     pub causal_wait: Duration,
-    /// Number of ended replica incarnations that triggers a seal, which removes their entries from
-    /// version vectors. By default 64. A version vector then stays below 2 KiB, and seals, which
-    /// all replicas have to receive, are rare.
+    /// Number of ended replica incarnations that triggers a seal: a write that removes their
+    /// entries from version vectors. By default 64. That keeps a version vector below 2 KiB. It
+    /// also keeps seals rare, which matters because every replica must receive them.
     pub seal_from: usize,
     /// Maximum bytes of keys, values and metadata in the store. Client writes that would grow the
     /// store beyond this are refused. By default 1 GiB. A process holds all of it in memory, and a

@@ -1,6 +1,5 @@
-//! Splits long lists into frames. So no message is too long, and other messages can be sent in
-//! between. The items keep their order. A frame exceeds its limit only if it has a single item that
-//! does.
+//! Splits long lists into frames, so that no message is too long or blocks other messages. The
+//! items keep their order. A frame exceeds the size limit only if it holds a single oversized item.
 
 /// Splits a list into frames whose items have a total size of at most `limit`. A larger item has a
 /// frame of its own. An empty list has no frame.

@@ -11,8 +11,8 @@ use super::message::{Addr, Hello, Identity, Incarnation, Purpose, Refused, Role}
 use super::seed_list::{FORCED_STEP, SeedList};
 use super::signature::Signer;
 
-/// Maximum number of recent seed lists kept. Operators change lists by hand, so there are few. Each
-/// new vote on a member also moves its record to the latest list.
+/// Maximum number of recent seed lists kept. Operators change lists by hand, so there are few. Old
+/// lists are rarely needed, since a record refers only to the list of its latest vote.
 pub const MAX_LISTS: usize = 1_024;
 
 /// Maximum number of seed addresses in a hello. More would not fit the opening frame. A process
@@ -128,9 +128,9 @@ impl Network {
         self.lists.range(number + 1..).map(|(_, (list, _))| list.clone()).collect()
     }
 
-    /// Whether the consecutive `lists` extend this process's history without a gap. With a gap,
-    /// records of an earlier list could not be checked. Forced lists are an exception, because they
-    /// skip numbers.
+    /// Whether the consecutive `lists` extend this process's history without a gap. Votes cast
+    /// under a missing list could not be checked. Lists imposed by `--force-new-network` are
+    /// exempt, because they skip numbers.
     pub fn is_continued_by(&self, lists: &[SeedList]) -> bool {
         let first = lists.first().map_or(u64::MAX, |list| list.number);
         first <= self.told_number() + 1
@@ -221,9 +221,8 @@ impl Network {
         }
     }
 
-    /// Refuses a caller whose seed list shows that it belongs to another network. The caller's list
-    /// may be newer or older than that of this process. If the caller has only its CONFIG, that may
-    /// already be the next list.
+    /// Refuses a caller whose seed list shows that it belongs to another network. A newer or older
+    /// list of this network is accepted. So is a CONFIG that already holds the next list.
     pub fn objection(&self, hello: &Hello) -> Option<Refused> {
         let is_known = self.lists.values().any(|(_, digest)| *digest == hello.seeds);
         let belongs = if !self.has_seeds() || is_known {

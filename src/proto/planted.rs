@@ -22,6 +22,6 @@ pub enum Flaw {
     StaleVotes,
     /// A peer forwards each message twice.
     ForwardTwice,
-    /// A seed votes for a second holder of a name while the first one has its lease.
+    /// A seed votes for a second holder of a claim while the first holder's lease still runs.
     TwoHolders,
 }

@@ -26,9 +26,10 @@ use super::ignored_in_eq::IgnoredInEq;
 use super::signature::Signature;
 use super::time::Time;
 
-/// Limit on raising an incarnation, in milliseconds ahead of the clock: ten years. A restarted peer
-/// must exceed its earlier incarnations, even if clocks disagree. But jumping past one near
-/// `u64::MAX` would leave no numbers for that address to register with again.
+/// How far ahead of its clock a peer may raise its incarnation, in milliseconds: ten years. A peer
+/// must exceed any incarnation recorded for its address, even one taken from a wrong clock. Without
+/// a limit, a reported incarnation near `u64::MAX` would use up all numbers. The address could then
+/// never register again.
 pub const MAX_RISE_MILLIS: u64 = 10 * 365 * 86_400_000;
 
 /// How far another peer's incarnation may be ahead of the clock, in milliseconds. It must exceed
@@ -210,7 +211,7 @@ impl Record {
         [high, low, rest, self.incarnation].into_iter().fold(1, |sum, word| mix_bits(sum ^ word))
     }
 
-    /// Whether both records are about the same transition, even if voters or times differ.
+    /// Whether both records have the same incarnation and status, even if voters or times differ.
     pub fn same_transition(&self, other: &Self) -> bool {
         (self.incarnation, self.status) == (other.incarnation, other.status)
     }
@@ -260,9 +261,9 @@ impl Clone for Derived {
 /// The result of a merge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
-    /// The record has a new transition, which has to be logged and forwarded.
+    /// The incarnation or status has changed, which has to be logged and forwarded.
     Transition,
-    /// The transition is not new, but the record has other voters or another time.
+    /// Incarnation and status are unchanged, but the record has other voters or another time.
     Detail,
     /// The record had nothing new.
     Nothing,
@@ -348,8 +349,8 @@ impl Registry {
         later.max_by_key(|(_, life)| *life).map(|(home, _)| home)
     }
 
-    /// Whether the last owner of this address is still a member, perhaps at another address. Then
-    /// things that are named after this address still exist, such as its replica of the store.
+    /// Whether the last owner of this address is still a member, perhaps at another address. If so,
+    /// a store replica named after this address may still exist.
     pub fn lives_on(&self, peer: &Addr) -> bool {
         let Some(record) = self.get(peer) else { return false };
         let elsewhere = || record.identity.is_some_and(|who| self.lives_of(who).next().is_some());

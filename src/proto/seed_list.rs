@@ -13,8 +13,9 @@ use super::identity::Identity;
 use super::registry::hash_addr;
 use super::signature::{Signature, Statement};
 
-/// A forced list is numbered with the next multiple of this: list 7 is followed by 1,000. The gap
-/// exceeds the number of lists that the other seeds could have agreed on meanwhile.
+/// A list imposed by `--force-new-network` is numbered with the next multiple of this: 1,000
+/// follows 7. The gap exceeds the number of lists that the other seeds could have agreed on
+/// meanwhile.
 pub const FORCED_STEP: u64 = 1_000;
 
 /// One list of seeds.
@@ -96,7 +97,7 @@ impl SeedList {
         Self { number, since, before, ..Self::first(seeds.iter().copied()) }
     }
 
-    /// Whether an operator has forced it, or a list before it.
+    /// Whether this list or an earlier one was imposed by `--force-new-network`.
     pub fn is_forced(&self) -> bool {
         self.number >= FORCED_STEP
     }

@@ -126,9 +126,9 @@ impl Parts {
 /// A step of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Ranges {
-    /// Number of the receiver's question that this step answers.
+    /// The `round` of the digest or step that this step answers.
     pub to: u64,
-    /// The sender's number for this question. The answer repeats it.
+    /// The sender's number for this step. The answer repeats it in `to`.
     pub round: u64,
     /// Salt of the fingerprints. The side that receives the first digest picks it at random, and
     /// all steps of an exchange use it.
@@ -163,7 +163,7 @@ pub enum Broadcast {
 pub enum AntiEntropy {
     /// Begins a round with a digest of the messages that the sender holds.
     Digest {
-        /// The sender's number for this question. The answer repeats it.
+        /// The sender's number for this digest. The answer repeats it.
         round: u64,
         /// Number of compared messages.
         count: u64,
@@ -174,6 +174,6 @@ pub enum AntiEntropy {
     },
     /// A step of the comparison. The first one answers a digest that differs.
     Ranges(Box<Ranges>),
-    /// The digests match. Answers the receiver's question with this number.
+    /// The digests match. Carries the `round` of the `Digest` that it answers.
     Matched(u64),
 }

@@ -46,8 +46,8 @@ pub enum ToSeed {
         number: u64,
         neighbours: Vec<Addr>,
     },
-    /// Requests the updates of the registry after number `news`. The answer is these updates and
-    /// [`ToPeer::Unchanged`]. If they are too many or too old, it is a [`ToPeer::List`].
+    /// Requests the `News` messages after number `news`. The answer is these messages and
+    /// [`ToPeer::Unchanged`]. If they are too many or too old, the answer is a [`ToPeer::List`].
     Since {
         request: u64,
         /// Number of the last [`ToPeer::News`] that arrived over this connection.
@@ -87,7 +87,7 @@ pub enum ToPeer {
     NoMember { peer: Addr },
     /// Seed lists that the peer lacks. The last one is in force.
     SeedLists(Vec<SeedList>),
-    /// An update of the registry. All connected peers get the same ones.
+    /// An update: a numbered batch of registry changes, sent to all connected peers.
     News {
         /// Sequence number of the update, without gaps.
         number: u64,
@@ -96,7 +96,8 @@ pub enum ToPeer {
         /// Members whose records the seeds have removed, because they left or died long ago.
         dropped: Arc<[Addr]>,
     },
-    /// Follows the answer to a request. The peer now has all updates up to this number.
+    /// Follows the answer to a request. The peer's records now include all `News` up to number
+    /// `news`.
     Told {
         /// Number of the request, which was answered with a list or with [`ToPeer::Unchanged`].
         request: u64,
@@ -163,8 +164,8 @@ pub enum Council {
         records: Vec<(Addr, Record)>,
         /// Fingerprints by leaf of records that the sender lacks.
         wanted: Vec<(u16, Vec<Fingerprint>)>,
-        /// Set to the sender's standing once the transfer is complete. The receiver has then been
-        /// sent every record that the sender had when the comparison began.
+        /// Set in the last frame, to the sender's bootstrap stage. The receiver has then been sent
+        /// every record that the sender had when the comparison began.
         done: Option<Standing>,
     },
     /// Records of members that left or died long ago. The receiver acknowledges them once they are
