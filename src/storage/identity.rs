@@ -138,7 +138,7 @@ mod tests {
         assert!(!dir.path().join("identity.new").exists());
         fs::set_permissions(&file, fs::Permissions::from_mode(0o604)).unwrap();
         assert!(matches!(open_secret(dir.path()), Err(StorageError::Exposed(_))));
-        // The group is the process's own.
+        // Group access is accepted, because the file belongs to the process's own Unix group.
         fs::set_permissions(&file, fs::Permissions::from_mode(0o660)).unwrap();
         assert_eq!(open_secret(dir.path()).unwrap().identity(), secret.identity());
         fs::set_permissions(&file, fs::Permissions::from_mode(PRIVATE)).unwrap();

@@ -305,7 +305,7 @@ const IDLE: Duration = Duration::from_secs(1);
 
 /// How one kind of store writes its changes.
 trait Backend<T>: Send + 'static {
-    /// Makes a group of batches durable.
+    /// Makes all batches in `group` durable.
     fn write(
         &mut self,
         database: &Database,
@@ -323,7 +323,7 @@ trait Backend<T>: Send + 'static {
         Ok(())
     }
 
-    /// Frees disk space where that is worthwhile. Called at the start and after each group.
+    /// Frees disk space where that is worthwhile. Called at startup and after each `write`.
     fn tidy(&mut self, _: &mut Database, _: &Path) -> Result<(), redb::Error> {
         Ok(())
     }

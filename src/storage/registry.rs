@@ -45,7 +45,8 @@ pub(super) const FORMAT: FileFormat = FileFormat {
         Ok(())
     },
 };
-/// Key of the seed's standing. A file without this key and without records belongs to a fresh seed.
+/// Key in `META` for the seed's bootstrap stage. Without this key and without records, the stage is
+/// `Fresh`.
 const STANDING_KEY: &str = "standing";
 /// Key in `META` for the modification time of the last CONFIG read, in Unix milliseconds.
 const CONFIG_KEY: &str = "config";
@@ -78,7 +79,7 @@ impl OpenStore {
         Ok(Self { database, file, standing, founders, records, lists, claims })
     }
 
-    /// The standing that the seed has stored last.
+    /// The bootstrap stage that the seed has stored last.
     pub fn standing(&self) -> Standing {
         self.standing
     }
@@ -118,8 +119,9 @@ impl OpenStore {
     }
 }
 
-/// Writes each group in one commit. Records of members that are gone stay in the registry, so there is
-/// little space to free.
+/// Writes all pending batches in one commit, unless a `SetAside` backup splits them. It never
+/// compacts the file. A death or leave only overwrites the member's record, so little space becomes
+/// free.
 struct RegistryWriter;
 
 impl Backend<SeedChange> for RegistryWriter {
@@ -227,8 +229,8 @@ fn forget(
     Ok(())
 }
 
-/// Copies the registry, without its claims, into another file, from which a seed can be started.
-/// The file gets its final name only once it is complete, because an operator may rely on it.
+/// Copies the registry into another file, from which a seed can be started. The file gets its final
+/// name only once complete, so an operator cannot pick up a partial copy.
 fn set_aside(database: &Database, file: &Path) -> Result<(), redb::Error> {
     let unfinished = file.with_extension("new");
     // A process that was killed may have left an unfinished file.
@@ -325,7 +327,7 @@ fn read_all(database: &Database, file: &Path) -> Result<StoredRegistry, StorageE
         Some(kept) => {
             decode_standing(kept).ok_or_else(|| damaged(format!("unreadable standing {kept}")))?
         }
-        // A seed that holds records has voted, even if it has never stored its standing.
+        // A seed that holds records has voted, even if it has never stored its bootstrap stage.
         None if !records.is_empty() => Standing::Voting,
         None => Standing::Fresh,
     };

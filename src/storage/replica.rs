@@ -30,11 +30,11 @@ use crate::proto::machine::Batch;
 const FILE: &str = "store.redb";
 /// Maps each key to its versions, as JSON.
 const VERSIONS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("versions");
-/// The version vector: maps each replica to the number of its writes seen. Incarnations that a seal
-/// has ended are left out.
+/// The version vector: maps each replica to the number of its writes seen. Entries removed by clock
+/// compaction are left out.
 const CONTEXT: TableDefinition<'_, &str, u64> = TableDefinition::new("context");
-/// Seals as JSON, keyed by arrival order and the name of the sealing replica. This order ensures
-/// that a seal is read after the seals it depends on.
+/// Seals (clock compaction writes) as JSON, keyed by arrival order and the name of the sealing
+/// replica. This order ensures that a seal is read after the seals it depends on.
 const SEALS: TableDefinition<'_, (u64, &str), &[u8]> = TableDefinition::new("seals");
 /// The replica's name.
 const NAME: TableDefinition<'_, &str, &str> = TableDefinition::new("name");
