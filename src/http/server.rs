@@ -118,8 +118,8 @@ impl CheckedRoutes {
     }
 }
 
-/// Lets this process use the routes over connections of its own, without a check. Each call opens
-/// one more.
+/// Returns a function that opens a new in-memory HTTP connection to `routes` on each call. The
+/// requests come from this process itself, so they skip the access checks of `Gate`.
 pub fn within(
     routes: Router,
     over_limit: OverLimit,
