@@ -27,6 +27,9 @@ const REPEAT: Duration = Duration::from_millis(200);
 const ATTEMPT_PATIENCE: Duration = Duration::from_secs(2);
 /// Range of the random backoff between attempts, which keeps two proposers from livelocking.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
+/// Age up to which an accepted list keeps its time when it is proposed again. It covers competing
+/// proposers and the restart of a seed.
+const RECENT: Duration = Duration::from_secs(60);
 
 /// A request to all seeds, and the seeds that have answered it.
 pub(super) type PaxosQuestion = (Reconfiguration, BTreeSet<Addr>);
@@ -217,6 +220,13 @@ impl Paxos {
         {
             attempt.list = renew(list.seeds.clone());
         }
+        // A recent time is kept, so that two proposers decide the same bytes. The next list refers
+        // to this one by its hash.
+        if let Some((_, list)) = accepted
+            && Duration::from_millis(list.since.abs_diff(attempt.list.since)) < RECENT
+        {
+            attempt.list.since = list.since;
+        }
         attempt.accepts = Some(BTreeMap::new());
         Some(Reconfiguration::Accept { round, list: attempt.list.clone() })
     }
@@ -331,6 +341,18 @@ mod tests {
         let promise = (round, Some((earlier(2), theirs.clone())));
         let accept = proposer.promised(seed(2), promise, &old, renew);
         assert_eq!(accept, Some(Reconfiguration::Accept { round, list: theirs }));
+    }
+
+    #[test]
+    fn a_list_that_is_proposed_again_keeps_a_recent_time() {
+        let at = |since| SeedList { since, ..list(2, &[1, 2]) };
+        for (accepted, proposed) in [(99_000, 99_000), (101_000, 101_000), (5, 100_000)] {
+            let mut proposer = Paxos::new(7);
+            let round = propose(&mut proposer, NOW, at(100_000));
+            let promise = (round, Some((Round { number: 1, by: seed(2) }, at(accepted))));
+            proposer.promised(seed(1), promise, &list(1, &[1]), renew);
+            assert_eq!(proposer.proposed_list(), Some(&at(proposed)));
+        }
     }
 
     #[test]

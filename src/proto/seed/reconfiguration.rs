@@ -207,7 +207,8 @@ impl SeedListChanges {
                 self.paxos.retry_late(cx.turn.now);
             }
             ConfigState::TooFar => {
-                let advice = "change one seed at a time: one more, one less, or one for another";
+                let advice = "change one seed at a time: one more, one less, or one for another; \
+                              to replace the only seed, add the new one first";
                 self.warn_of_config(cx, "seed list refused", advice);
                 self.config.is_new = Some(false);
             }
@@ -367,7 +368,9 @@ impl SeedListChanges {
             || self.config.read.seeds.contains(seed)
             || accepted.is_some_and(|(ours, theirs)| ours.is_same(theirs));
         let network = cx.electorate.network();
-        if !may_send && !network.is_assumed() || !network.is_continued_by(&lists) {
+        // Over encrypted links the history of all seeds may begin late (see `accepted_lists`).
+        let is_history = cx.electorate.is_signing() && network.is_assumed() && lists.len() > 1;
+        if !may_send && !network.is_assumed() || !is_history && !network.is_continued_by(&lists) {
             return;
         }
         let newest = lists.last().map_or(0, |list| list.number);
@@ -769,7 +772,12 @@ pub(super) fn note_forced(cx: &mut SeedContext<'_>) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::proto::machine::Effect;
+    use crate::proto::seed::tests::fixture::Fixture;
+    use crate::proto::signature::toy::Toy;
 
     fn seed(port: u16) -> Addr {
         ([127, 0, 0, 1], port).into()
@@ -788,6 +796,23 @@ mod tests {
 
     fn read(ports: &[u16], written: u64) -> ConfiguredSeeds {
         ConfiguredSeeds { seeds: ports.iter().copied().map(seed).collect(), written }
+    }
+
+    /// The other seeds may lack the first lists, too.
+    #[test]
+    fn a_new_seed_with_a_key_takes_a_history_that_begins_late() {
+        let mut fixture = Fixture::new(2);
+        fixture.electorate.sign_with(Arc::new(Toy(0)), []);
+        let seeds = fixture.electorate.seeds().to_vec();
+        let list = |number| SeedList { number, ..SeedList::first(seeds.clone()) };
+        let mut changes =
+            SeedListChanges::new(ConfiguredSeeds { seeds: seeds.clone(), written: 0 }, 1);
+        for (lists, is_stored) in [(vec![list(5)], false), (vec![list(4), list(5)], true)] {
+            let mut cx = fixture.context(Time::default());
+            changes.lists_received(&mut cx, &Bootstrap::default(), &seeds[1], lists);
+            let is_write = |effect: &_| matches!(effect, Effect::Persist { .. });
+            assert_eq!(fixture.effects.iter().any(is_write), is_stored);
+        }
     }
 
     fn wants(ports: &[u16]) -> ConfigState {
