@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::claims::{ClaimError, ClaimRequest, NamedClaim};
+use super::claims::{ClaimError, ClaimRequest, NamedClaim, StoredClaim};
 use super::gossip::MessageId;
 use super::kv::clock::Seen;
 use super::kv::request::{KeyChange, Reply, Request};
@@ -163,7 +163,7 @@ pub enum SeedChange {
     /// seed. The next start needs CONFIG's stored modification time to detect edits.
     Retire,
     /// Store this seed's vote on which member holds a claim.
-    Claim(NamedClaim),
+    Claim(StoredClaim),
     /// Delete a claim. Store `floor`, the highest fencing token of all deleted claims.
     ForgetClaim { name: Arc<str>, floor: u64 },
 }

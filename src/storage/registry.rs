@@ -11,7 +11,7 @@ use redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefi
 use serde::Serialize;
 
 use super::{Backend, FileFormat, META, OpenDatabase, StorageError, Writer, open_of, put_in_place};
-use crate::proto::claims::{NamedClaim, forgotten_claims};
+use crate::proto::claims::{StoredClaim, forgotten_claims};
 use crate::proto::commands::{KeptLists, SeedChange};
 use crate::proto::identity::IDENTITY;
 use crate::proto::machine::Batch;
@@ -63,7 +63,7 @@ pub struct OpenStore {
     founders: Vec<u64>,
     records: Vec<(Addr, Record)>,
     lists: KeptLists,
-    claims: Vec<NamedClaim>,
+    claims: Vec<StoredClaim>,
 }
 
 impl OpenStore {
@@ -95,7 +95,7 @@ impl OpenStore {
     }
 
     /// The stored votes on claims.
-    pub fn claims(&self) -> &[NamedClaim] {
+    pub fn claims(&self) -> &[StoredClaim] {
         &self.claims
     }
 
@@ -273,7 +273,7 @@ fn copy(database: &Database, file: &Path) -> Result<(), redb::Error> {
     Ok(())
 }
 
-type StoredRegistry = (Standing, Vec<u64>, Vec<(Addr, Record)>, KeptLists, Vec<NamedClaim>);
+type StoredRegistry = (Standing, Vec<u64>, Vec<(Addr, Record)>, KeptLists, Vec<StoredClaim>);
 
 /// Serialises a seed list, acceptor state or claim as JSON. This cannot fail for those types.
 fn json(kept: &impl Serialize) -> Vec<u8> {
@@ -295,7 +295,7 @@ fn read_lists(transaction: &ReadTransaction, config: Option<u64>) -> Result<Kept
     Ok(kept)
 }
 
-fn read_claims(transaction: &ReadTransaction) -> Result<Vec<NamedClaim>, String> {
+fn read_claims(transaction: &ReadTransaction) -> Result<Vec<StoredClaim>, String> {
     let table = match transaction.open_table(CLAIMS) {
         Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
         table => table.map_err(|e| e.to_string())?,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use rumormill::proto::claims::NamedClaim;
+use rumormill::proto::claims::StoredClaim;
 use rumormill::proto::commands::{KeptLists, SeedChange};
 use rumormill::proto::message::{Addr, Standing};
 use rumormill::proto::registry::{Record, Registry, Status};
@@ -19,7 +19,7 @@ pub struct Disk {
     pub founders: Vec<u64>,
     pub registry: Registry,
     pub lists: KeptLists,
-    pub claims: BTreeMap<Arc<str>, NamedClaim>,
+    pub claims: BTreeMap<Arc<str>, StoredClaim>,
     /// Batches that are not durable yet.
     pub unsynced: VecDeque<(u64, Vec<SeedChange>)>,
 }

@@ -46,7 +46,9 @@ fn run(number: u64, flaw: Flaw) -> (u64, Vec<String>) {
         for id in world.peers_up() {
             let name: Arc<str> = if rng.random_bool(0.7) { "leader" } else { "backup" }.into();
             names.insert(Arc::clone(&name));
-            let lease = Duration::from_millis(rng.random_range(500..5_000));
+            // A long lease outlasts several changes of the seeds.
+            let longest = if rng.random_bool(0.2) { 15_000 } else { 5_000 };
+            let lease = Duration::from_millis(rng.random_range(500..longest));
             let request = ClaimRequest { name, lease, wait: Duration::from_secs(20) };
             world.command(id, PeerCommand::Claim { token: 1, request });
         }
@@ -134,7 +136,11 @@ const LEASE: Duration = Duration::from_secs(5);
 
 /// Three seeds and some registered peers, without any trouble.
 fn calm_network(number: u64, peers: usize) -> (World, Vec<NodeId>, Vec<NodeId>) {
-    let (mut world, network, seeds) = with_seeds(number, 3, Flaw::None);
+    network_of(number, 3, peers)
+}
+
+fn network_of(number: u64, seeds: u8, peers: usize) -> (World, Vec<NodeId>, Vec<NodeId>) {
+    let (mut world, network, seeds) = with_seeds(number, seeds, Flaw::None);
     (world.checks, world.disks_survive, world.weather.is_orderly) = (None, true, true);
     for me in (0..).map(peer_addr).take(peers) {
         let config = brisk(me, &network).sync_interval(Duration::from_secs(60)).tag("role", "web");
@@ -251,4 +257,16 @@ fn a_release_also_ends_the_claim_from_before_the_holders_restart() {
     let second = take(&mut world, peers[0]);
     world.command(peers[0], PeerCommand::Release { name: "job".into(), token: second });
     assert!(take(&mut world, peers[1]) > token);
+}
+
+/// With an even number of seeds, fewer refusals than a quorum already decide a claim.
+#[test]
+fn a_rival_waits_quietly_with_an_even_number_of_seeds() {
+    let (mut world, _, peers) = network_of(0, 2, 2);
+    take(&mut world, peers[0]);
+    world.trace.in_words();
+    compete(&mut world, &peers[1..]);
+    world.run_for(LEASE);
+    let requests = world.trace.words().matches("Claims(Request").count();
+    assert!((1..50).contains(&requests), "{requests}");
 }

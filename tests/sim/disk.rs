@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use rumormill::proto::claims::{NamedClaim, forgotten_claims};
+use rumormill::proto::claims::{StoredClaim, forgotten_claims};
 use rumormill::proto::commands::{KeptLists, SeedChange};
 use rumormill::proto::message::{Addr, Standing};
 use rumormill::proto::registry::{Record, Registry, Status};
@@ -72,7 +72,7 @@ pub struct SeedState {
     pub founders: Vec<u64>,
     pub registry: Registry,
     pub lists: KeptLists,
-    pub claims: BTreeMap<Arc<str>, NamedClaim>,
+    pub claims: BTreeMap<Arc<str>, StoredClaim>,
 }
 
 impl Content for SeedState {

@@ -124,7 +124,12 @@ impl Claim {
             (self.granted, self.unconfirmed, self.refused) = Default::default();
             self.list = list;
         }
-        self.next = now + if self.is_held { self.lease / RENEWALS } else { ASK_AGAIN };
+        self.next = now
+            + match self.is_held {
+                true if self.granted.len() >= cx.quorum() => self.lease / RENEWALS,
+                true => ASK_AGAIN.min(self.lease / RENEWALS),
+                false => ASK_AGAIN,
+            };
         let request = Claims::Request {
             name: Arc::clone(name),
             token: self.token,
@@ -229,6 +234,12 @@ impl PeerClaims {
     /// Gives all names up, because this peer leaves.
     pub fn leave(&mut self, cx: &mut Context) {
         self.give_up(cx, |_| true);
+    }
+
+    /// Requests all names from the seeds of a new list.
+    pub fn seeds_replaced(&mut self, cx: &mut Context) {
+        self.claims.keys().for_each(|name| self.timers.set(Arc::clone(name), cx.now));
+        self.wake(cx);
     }
 
     fn give_up(&mut self, cx: &mut Context, is_given_up: impl Fn(&Claim) -> bool) {
@@ -382,7 +393,7 @@ impl PeerClaims {
                 let result = Ok(claim.token);
                 cx.turn().reply(PeerReply::Claimed { token: claim.command, result });
             }
-        } else if !claim.is_held && claim.refused.len() + quorum > seeds {
+        } else if claim.is_split(quorum) && claim.refused.len() + quorum > seeds {
             let mut holders: BTreeMap<Addr, usize> = BTreeMap::new();
             claim.refused.values().for_each(|by| *holders.entry(*by).or_default() += 1);
             let holder = holders.into_iter().find(|(_, votes)| *votes >= quorum);

@@ -56,7 +56,7 @@ pub enum ClaimError {
     Leaving,
 }
 
-/// One name, as a seed has it.
+/// One entry in the list of held names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NamedClaim {
     pub name: Arc<str>,
@@ -64,8 +64,24 @@ pub struct NamedClaim {
     pub token: u64,
     /// None once the name is free again.
     pub holder: Option<Addr>,
-    /// The lease in milliseconds. In a list of held names it is the time that is left.
+    /// Milliseconds until the lease ends, unless the holder renews it.
     pub lease: u64,
+}
+
+/// The votes for one name, as a seed keeps them on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StoredClaim {
+    pub name: Arc<str>,
+    /// The token of this seed's vote. Without a vote it is the greatest known token.
+    pub token: u64,
+    /// The peer that has this seed's vote.
+    pub holder: Option<Addr>,
+    /// The lease of this seed's vote in milliseconds.
+    pub lease: u64,
+    /// The votes of other seeds: holder, token and milliseconds. Those seeds may be removed before
+    /// the lease ends.
+    #[serde(default)]
+    pub others: Vec<(Addr, u64, u64)>,
 }
 
 /// The state of one name, as a seed sends it to the other seeds.
@@ -81,8 +97,8 @@ pub struct TableRow {
 }
 
 /// The greatest token of all names that a seed has forgotten, as an entry without a name.
-pub fn forgotten_claims(floor: u64) -> NamedClaim {
-    NamedClaim { name: "".into(), token: floor, holder: None, lease: 0 }
+pub fn forgotten_claims(floor: u64) -> StoredClaim {
+    StoredClaim { token: floor, ..StoredClaim::default() }
 }
 
 /// The vote of one seed on a request for a name.

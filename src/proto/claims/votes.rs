@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ClaimVote, Claims, LEASES, MAX_NAME, NamedClaim, TableRow, forgotten_claims};
+use super::{
+    ClaimVote, Claims, LEASES, MAX_NAME, NamedClaim, StoredClaim, TableRow, forgotten_claims,
+};
 use crate::proto::limits::Limit;
 use crate::proto::machine::Conn;
 use crate::proto::message::{Addr, Breach};
@@ -35,7 +37,8 @@ struct Vote {
     lease: Duration,
     /// Time at which the vote ends, unless the holder renews it.
     expires: Time,
-    /// Whether the vote is on disk. Before that, the holder must not count it.
+    /// Whether the vote is on disk. Before that, the holder must not count it. The vote of another
+    /// seed counts as written as soon as its write is queued.
     is_written: bool,
 }
 
@@ -70,8 +73,38 @@ impl NameVotes {
         self.present(now).next().is_none()
     }
 
-    /// Drops the votes that are over, and notifies the waiting peers if the name is free. Returns
-    /// the time at which this has to be done again.
+    fn to_stored(&self, name: &Arc<str>) -> StoredClaim {
+        StoredClaim {
+            name: Arc::clone(name),
+            token: self.own.map_or(self.last, |own| own.token),
+            holder: self.own.map(|own| own.holder),
+            lease: self.own.map_or(0, |own| millis(own.lease)),
+            others: self
+                .others
+                .iter()
+                .map(|vote| (vote.holder, vote.token, millis(vote.lease)))
+                .collect(),
+        }
+    }
+
+    /// Adds the vote of another seed, which has `left` milliseconds left.
+    fn learn(&mut self, now: Time, (holder, token, left): (Addr, u64, u64)) {
+        let left = left.min(millis(LEASES.1));
+        // The lease on disk is rounded up, so that it seldom has to be written again.
+        let (expires, lease) =
+            (now + Duration::from_millis(left), Duration::from_secs(left.div_ceil(1_000)));
+        match self.others.iter_mut().find(|vote| (vote.holder, vote.token) == (holder, token)) {
+            // Some seeds may have missed the last renewal.
+            Some(vote) => {
+                vote.is_written &= lease <= vote.lease;
+                (vote.expires, vote.lease) = (vote.expires.max(expires), vote.lease.max(lease));
+            }
+            None => self.others.push(Vote { holder, token, lease, expires, is_written: false }),
+        }
+    }
+
+    /// Drops expired and released votes, writes any change to disk, and notifies the waiting peers if
+    /// the name is free. Returns the time of the next expiry.
     fn expire(&mut self, cx: &mut SeedContext<'_>, name: &Arc<str>) -> Option<Time> {
         let (now, ended, released) = (cx.turn.now, self.ended, &self.released);
         let is_over = |vote: &Vote| {
@@ -79,12 +112,15 @@ impl NameVotes {
                 || vote.token <= ended
                 || released.contains(&(vote.holder, vote.token))
         };
-        self.others.retain(|vote| !is_over(vote));
-        if let Some(Vote { token, lease, .. }) = self.own.take_if(|own| is_over(own)) {
-            // A vote that stayed on disk would get a new lease at each restart.
-            let claim =
-                NamedClaim { name: Arc::clone(name), token, holder: None, lease: millis(lease) };
-            cx.persist(vec![PendingWrite::Claim { claim, to: None }]);
+        // A dropped vote that stayed on disk would get a new lease at each restart.
+        let mut has_changed = self.own.take_if(|own| is_over(own)).is_some();
+        self.others.retain_mut(|vote| {
+            let stays = !is_over(vote);
+            has_changed |= stays != std::mem::replace(&mut vote.is_written, true);
+            stays
+        });
+        if has_changed {
+            cx.persist(vec![PendingWrite::Claim { claim: self.to_stored(name), to: None }]);
         }
         if self.is_free(now) {
             for (place, conn) in (0..).zip(std::mem::take(&mut self.waiting)) {
@@ -118,25 +154,30 @@ pub(in crate::proto) struct ClaimVotes {
 
 impl ClaimVotes {
     /// Restores the votes that were on disk.
-    pub fn recover(&mut self, claims: impl IntoIterator<Item = NamedClaim>) {
-        for NamedClaim { name, token, holder, lease } in claims {
+    pub fn recover(&mut self, claims: impl IntoIterator<Item = StoredClaim>) {
+        for StoredClaim { name, token, holder, lease, others } in claims {
             if name.is_empty() {
                 self.floor = token;
                 continue;
             }
-            let lease = Duration::from_millis(lease);
-            let expires = Time::default();
-            let vote = |holder| Vote { holder, token, lease, expires, is_written: true };
-            // The entry without a name comes first.
-            let last = token.max(self.floor);
-            let votes = NameVotes { last, own: holder.map(vote), ..NameVotes::default() };
+            let vote = |(holder, token, lease)| {
+                let (lease, expires) = (Duration::from_millis(lease), Time::default());
+                Vote { holder, token, lease, expires, is_written: true }
+            };
+            let own = holder.map(|holder| vote((holder, token, lease)));
+            let others: Vec<Vote> = others.into_iter().map(vote).collect();
+            // The floor is known by now, because its entry without a name comes first.
+            let last = others.iter().map(|vote| vote.token).fold(token.max(self.floor), u64::max);
+            let votes = NameVotes { last, own, others, ..NameVotes::default() };
             self.names.insert(name, votes);
         }
     }
 
     /// Begins all leases anew, because the time since the last renewal is unknown.
     pub fn start(&mut self, now: Time) {
-        for vote in self.names.values_mut().filter_map(|votes| votes.own.as_mut()) {
+        for vote in
+            self.names.values_mut().flat_map(|votes| votes.own.iter_mut().chain(&mut votes.others))
+        {
             vote.expires = now + vote.lease;
             self.wake = self.wake.into_iter().chain([vote.expires]).min();
         }
@@ -175,8 +216,7 @@ impl ClaimVotes {
                     Some(vote) => cx.turn.send(conn, answer(vote)),
                     // The vote is on disk before the peer may count it.
                     None => {
-                        let (holder, lease) = (Some(peer), millis(lease));
-                        let claim = NamedClaim { name: Arc::clone(&name), token, holder, lease };
+                        let claim = self.names[&name].to_stored(&name);
                         let to = Some((conn, answer(ClaimVote::Granted)));
                         cx.persist(vec![PendingWrite::Claim { claim, to }]);
                     }
@@ -258,7 +298,7 @@ impl ClaimVotes {
     }
 
     /// Notes that a vote is on disk.
-    pub fn written(&mut self, NamedClaim { name, token, holder, .. }: &NamedClaim) {
+    pub fn written(&mut self, StoredClaim { name, token, holder, .. }: &StoredClaim) {
         let own = self.names.get_mut(name).and_then(|votes| votes.own.as_mut());
         if let Some(own) = own.filter(|own| (Some(own.holder), own.token) == (*holder, *token)) {
             own.is_written = true;
@@ -282,7 +322,7 @@ impl ClaimVotes {
         true
     }
 
-    /// Changes the state of a known name, and drops the votes that are then over.
+    /// Changes the state of a known name, and drops its expired and released votes.
     fn update(
         &mut self,
         cx: &mut SeedContext<'_>,
@@ -342,21 +382,7 @@ impl ClaimVotes {
                 learned = learned.max(last);
             }
             known.ended = known.ended.max(ended);
-            for (holder, token, left) in votes {
-                let lease = Duration::from_millis(left).min(LEASES.1);
-                let expires = now + lease;
-                match known
-                    .others
-                    .iter_mut()
-                    .find(|vote| (vote.holder, vote.token) == (holder, token))
-                {
-                    // Some seeds may have missed the last renewal.
-                    Some(vote) => vote.expires = vote.expires.max(expires),
-                    None => {
-                        known.others.push(Vote { holder, token, lease, expires, is_written: true })
-                    }
-                }
-            }
+            votes.into_iter().for_each(|vote| known.learn(now, vote));
         }
         self.wake(cx);
         // The seeds that have voted for these tokens may lose their disks, one after another.
@@ -371,7 +397,7 @@ impl ClaimVotes {
         self.wake
     }
 
-    /// Drops the votes that are over.
+    /// Drops the expired and released votes of all names.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
         self.wake = self.names.iter_mut().filter_map(|(name, votes)| votes.expire(cx, name)).min();
     }
@@ -447,8 +473,8 @@ mod tests {
         }
     }
 
-    fn claim(name: &str, token: u64, holder: Option<Addr>) -> NamedClaim {
-        NamedClaim { name: name.into(), token, holder, lease: LEASE }
+    fn claim(name: &str, token: u64, holder: Option<Addr>) -> StoredClaim {
+        StoredClaim { name: name.into(), token, holder, lease: LEASE, others: Vec::new() }
     }
 
     /// A table in which another seed has voted for this peer.
@@ -529,9 +555,9 @@ mod tests {
         assert_eq!(stage.answer(), Some(ClaimVote::Low(102)));
     }
 
-    /// The seeds that have voted for the greater token may lose their disks.
+    /// The seeds that have voted for the greater token may lose their disks, or be removed.
     #[test]
-    fn a_token_that_another_seed_has_reported_is_known_after_a_restart() {
+    fn a_vote_that_another_seed_has_reported_is_known_after_a_restart() {
         let mut stage = Stage::new();
         stage.request(1, "leader", 7);
         let Stage { votes, fixture } = &mut stage;
@@ -546,8 +572,12 @@ mod tests {
         });
         let disk: BTreeMap<_, _> = persisted.collect();
         stage.votes = ClaimVotes::default();
-        stage.votes.recover(disk.into_values());
+        stage.votes.recover(disk.values().cloned());
         stage.request(2, "leader", 8);
-        assert_eq!(stage.answer(), Some(ClaimVote::Low(10)));
+        assert_eq!(stage.answer(), Some(ClaimVote::Low(10)), "once the leases are over");
+        stage.votes.recover(disk.into_values());
+        stage.votes.start(NOW);
+        stage.request(1, "leader", 10);
+        assert_eq!(stage.answer(), Some(ClaimVote::Held { by: peer(3), token: 9 }));
     }
 }

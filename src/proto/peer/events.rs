@@ -133,7 +133,10 @@ impl PeerMachine {
             PeerEvent::ListReceived { seed, is_missing } => {
                 self.seeds.list_evaluated(cx, (seed, is_missing));
             }
-            PeerEvent::SeedsReplaced => self.seeds_replaced(),
+            PeerEvent::SeedsReplaced => {
+                self.seeds_replaced();
+                self.claims.seeds_replaced(&mut self.cx);
+            }
             PeerEvent::ClaimMessage { seed, message } => self.seeds.send(cx, seed, message),
             PeerEvent::Registered => self.start_initial_sync(),
 

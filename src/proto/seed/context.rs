@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::electorate::Electorate;
 use super::seed_connections::SeedConnections;
 use super::seed_registry::SeedRegistry;
-use crate::proto::claims::{Claims, NamedClaim};
+use crate::proto::claims::{Claims, StoredClaim};
 use crate::proto::clocks::Clocks;
 use crate::proto::commands::SeedChange;
 use crate::proto::event::{Event, Severity};
@@ -292,7 +292,7 @@ pub(in crate::proto) enum PendingWrite {
     /// acknowledged.
     Expired { seed: Addr, round: u64 },
     /// This seed's vote on which member holds a claim, and the answer to send afterwards.
-    Claim { claim: NamedClaim, to: Option<(Conn, Claims)> },
+    Claim { claim: StoredClaim, to: Option<(Conn, Claims)> },
     /// Deletes an unheld claim. `floor` is the highest fencing token of all deleted claims.
     ForgetClaim { name: Arc<str>, floor: u64 },
     /// The removal of the record of a member that left or died long ago.

@@ -59,7 +59,7 @@ use self::seed_connections::{
 };
 use self::seed_registry::SeedRegistry;
 use self::status::{History, MAX_NEIGHBOURS, ReportedLinks};
-use super::claims::NamedClaim;
+use super::claims::StoredClaim;
 use super::claims::votes::ClaimVotes;
 use super::clocks::Clocks;
 use super::commands::{KeptLists, SeedChange, SeedCommand};
@@ -203,7 +203,7 @@ impl SeedMachine {
     /// Restores the seed's votes on claims from disk. Call this before [`SeedMachine::with_lists`],
     /// which drops the votes if this process is no longer a seed.
     #[must_use]
-    pub fn with_claims(mut self, claims: impl IntoIterator<Item = NamedClaim>) -> Self {
+    pub fn with_claims(mut self, claims: impl IntoIterator<Item = StoredClaim>) -> Self {
         self.parts.claims.recover(claims);
         self
     }
