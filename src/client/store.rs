@@ -58,7 +58,7 @@ struct HttpAnswer {
     status: StatusCode,
     headers: HeaderMap,
     body: Value,
-    /// Whether the text of a refusal also includes the advice of the server.
+    /// Whether error messages include the server's hint.
     explains: bool,
 }
 

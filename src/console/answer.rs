@@ -71,7 +71,7 @@ pub async fn execute(
     command: &Command,
     show: &mut (dyn FnMut(Output) -> bool + Send),
 ) -> Result<(), Failure> {
-    // Each command is a separate session, which counts as having seen everything.
+    // Commands send no causal metadata, so a write replaces all values of its key.
     client.forget();
     let done = match command {
         Command::Watch(prefix) => {
@@ -221,7 +221,7 @@ fn members(mut told: Value) -> Output {
     Output::data(members, text)
 }
 
-/// Passes on events until `show` ends it, even if the connection is lost meanwhile.
+/// Passes on events until `show` returns false. Reconnects if the connection is lost.
 async fn follow(
     client: &mut Client,
     path: &str,
@@ -247,9 +247,9 @@ async fn follow(
 /// The format of answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// Words, and data as JSON on one line.
+    /// Prints messages as plain text, and data as JSON on one line.
     Lines,
-    /// Words, and data as JSON with a line for each element of a list.
+    /// Like `Lines`, but each element of a list gets its own line.
     Screen,
     /// Only JSON.
     Json,

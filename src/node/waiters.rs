@@ -182,7 +182,7 @@ impl Hosted for PeerMachine {
                 waiting.subscribers.retain_mut(|it| !wants(it) || it.offer(&delivery));
             }
             PeerReply::Called { conn, from, payload } => {
-                // A program that does not keep up leaves the request without a reply.
+                // If the application's queue is full, the request is dropped and its sender times out.
                 let _ = waiting.calls.as_ref().map(|to| to.try_send((conn, from, payload)));
             }
             PeerReply::Tagged(member, tags) => {

@@ -28,7 +28,7 @@ const MAX_LIVES: usize = 128;
 /// enforces it, so a flood cannot exhaust CPU, links or logs.
 const MESSAGE_COST: Duration = Duration::from_micros(200);
 /// Leaky-bucket cost of one signed message, which limits each publisher to 1,000 a second. The cost
-/// is higher because a signature takes 25 to 70 µs to check.
+/// exceeds `MESSAGE_COST` because a signature takes 25 to 70 µs to check.
 const SIGNED_MESSAGE_COST: Duration = Duration::from_millis(1);
 /// Burst limit: the size of a publisher's leaky bucket. It allows 5,000 messages at once, or 1,000
 /// signed ones.

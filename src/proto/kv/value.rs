@@ -113,7 +113,7 @@ impl Value {
     ///
     /// # Errors
     ///
-    /// If it is too deep or too long, has no canonical form, or would be read as something else.
+    /// If the JSON is too deep or too long, or cannot be written as canonical JSON and read back.
     pub fn new(json: &serde_json::Value) -> Result<Self, ValueError> {
         if depth(json) > MAX_DEPTH {
             return Err(ValueError::TooDeep);

@@ -876,8 +876,8 @@ impl FailureDetector {
     }
 }
 
-/// Whether the follow-up of a suspicion is left to other peers, because this one has only answered
-/// a notice. In a small network, and without seeds, every peer follows up each suspicion.
+/// Whether other peers pursue this suspicion, because this peer was only asked to be a witness.
+/// In a small network, and without seeds, every peer pursues each suspicion.
 fn is_followed_by_others(cx: &Context, suspicion: &Suspicion) -> bool {
     suspicion.asked && cx.is_large() && cx.authority() != Authority::Peers
 }
@@ -917,7 +917,7 @@ fn draw_members(cx: &mut Context) -> Vec<Addr> {
     alive.map(|(member, _)| *member).collect()
 }
 
-/// The message that the original assignment requires: the dead peer, the time, and the reporter.
+/// The text of a death report: the dead peer, the time, and the reporter.
 fn dead_node_text(now: Time, peer: &Addr, me: &Addr) -> String {
     let bracketed = |addr: &Addr| match addr.ip() {
         IpAddr::V4(ip) => ip.to_string(),

@@ -76,7 +76,7 @@ struct ProbePlaces {
     /// The waiting changes of each IP, with the time at which each began to wait.
     waiting: BTreeMap<IpAddr, VecDeque<(Time, ChangeKey)>>,
     waiting_count: usize,
-    /// The IP whose change was probed last.
+    /// The IP whose queue was served last.
     last: Option<IpAddr>,
 }
 

@@ -150,8 +150,8 @@ impl PeerRequests {
         self.update_at = Some(self.update_at.map_or(at, |before| before.min(at)));
     }
 
-    /// Sends an update to all connected peers, except those that wait to be registered. They get
-    /// the full list later, and in a mass join their updates would be most of the traffic.
+    /// Sends an update to all connected peers, except those that wait to be registered. Joining
+    /// peers get the full list later. In a mass join, updates to them would be most of the traffic.
     /// `waiting(has_records)` returns their connections.
     pub fn send_update(
         &mut self,

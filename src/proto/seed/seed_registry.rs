@@ -241,7 +241,7 @@ impl SeedRegistry {
     }
 
     /// The member list in frames, each with a "more follow" flag. Above `FRESH_LIST` records, it
-    /// may lack changes that are still queued for sending to all peers.
+    /// is cached and may lack changes that are still queued for sending to all peers.
     pub fn list(&mut self) -> Vec<(Records, bool)> {
         if self.list.is_empty() {
             let frames = frames(self.for_peers(), MEMBERS_A_FRAME, |_| 1);
