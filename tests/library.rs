@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
+use rumormill::node::Port;
 use rumormill::proto::kv::replica::Edit;
 use rumormill::proto::message::{ChangeKind, Standing};
 use rumormill::proto::registry::Status;
@@ -420,6 +422,41 @@ async fn a_program_replies_to_that_at_another_member() {
     }
     let too_long = first.request(second.address(), vec![0; (1 << 20) + 1]).await;
     assert_eq!(too_long, Err(RequestError::TooLong((1 << 20) + 1)));
+}
+
+/// With a key, one member may hold only 64 connections to another, and each queues up to 16 MiB.
+#[tokio::test]
+async fn many_requests_at_once_each_get_their_own_reply() {
+    let key = NetworkKey::fresh().unwrap();
+    let start = async || {
+        let listener = bind(SocketAddr::from(ANY)).await.unwrap();
+        let network = Network::new("requests", []);
+        let keys = NetworkKeys::of(key.clone());
+        let security = Security::new(keys, Secret::fresh().unwrap(), KnownSeeds::of(&network));
+        let config = PeerConfig::new(listener.local_addr().unwrap().into(), network);
+        let port = Port::from(listener).with_security(security);
+        Peer::start(port, config.membership(Membership::Open(Vec::new()))).unwrap()
+    };
+    let (client, server) = (start().await, start().await);
+    let mut requests = server.requests().await.unwrap();
+    for (count, bytes) in [(250, 1), (40, 1 << 20)] {
+        let mut calls = tokio::task::JoinSet::new();
+        for number in 0..count {
+            let (client, to, payload) = (client.handle(), server.address(), vec![number; bytes]);
+            calls.spawn(async move {
+                assert!(client.request(to, payload.clone()).await.unwrap() == payload);
+            });
+        }
+        let mut open = Vec::new();
+        for _ in 0..count {
+            open.push(tokio::time::timeout(PATIENCE, requests.next()).await.unwrap().unwrap());
+        }
+        for request in open.into_iter().rev() {
+            let payload = request.payload.clone();
+            request.reply(payload).await.unwrap();
+        }
+        calls.join_all().await;
+    }
 }
 
 #[tokio::test]

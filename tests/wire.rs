@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use rumormill::net::codec::{self, DecodeError, HIGHEST, ProtocolVersion, VersionRange};
-use rumormill::proto::claims::{ClaimVote, Claims, NamedClaim, TableRow};
+use rumormill::proto::claims::{ClaimVote, Claims, TableRow};
 use rumormill::proto::kv::clock::{Dot, Seen, VersionVector};
 use rumormill::proto::kv::store::{MAX_KEY, Write};
 use rumormill::proto::kv::value::{MAX_VALUE, Value};
@@ -258,7 +258,6 @@ fn seed_list() -> SeedList {
 /// The messages that version 10 has added.
 fn later() -> Vec<Message> {
     let name = || Arc::from("leader");
-    let claim = NamedClaim { name: name(), token: 9, holder: Some(addr(6000)), lease: 5_000 };
     let (token, lease, list, sent) = (9, 5_000, 1, 251);
     let held = ClaimVote::Held { by: addr(6001), token: 8 };
     let claims = [
@@ -270,8 +269,9 @@ fn later() -> Vec<Message> {
         Claims::Release { name: name(), token, held: true },
         Claims::Free { name: name(), place: 1 },
         Claims::List { request: 4 },
-        Claims::Held { request: 4, claims: vec![claim] },
+        Claims::Table { request: Some(4), floor: 3, rows: Vec::new() },
         Claims::Table {
+            request: None,
             floor: 3,
             rows: vec![TableRow {
                 name: name(),
@@ -282,9 +282,9 @@ fn later() -> Vec<Message> {
         },
     ];
     let calls = [
-        Calls::Request(Bytes::from_static(b"hi")),
-        Calls::Reply(Bytes::from_static(b"ho")),
-        Calls::NoReply("no".to_owned()),
+        Calls::Request { number: 7, payload: "hi".into() },
+        Calls::Reply { number: 7, result: Ok("ho".into()) },
+        Calls::Reply { number: 7, result: Err("no".into()) },
     ];
     let tagged = TaggedMember {
         member: addr(6000),
@@ -292,7 +292,7 @@ fn later() -> Vec<Message> {
         number: 7,
         tags: [("role".into(), "web".into())].into(),
     };
-    let tags = [Tags::Sum(300), Tags::Ask, Tags::Changed(vec![tagged])];
+    let tags = [Tags::Sum(300), Tags::Changed(vec![tagged])];
     let all = claims.into_iter().map(Message::Claims);
     all.chain(calls.map(Message::Calls)).chain(tags.map(Message::Tags)).collect()
 }
@@ -364,9 +364,9 @@ kinds! {
     ]
     StoreSync [Write Context Writes SnapshotOffer SnapshotAsk SnapshotPart]
     Members [Handshake Peers Changed Digest]
-    Claims [Request Answer Release Free List Held Table]
-    Calls [Request Reply NoReply]
-    Tags [Sum Ask Changed]
+    Claims [Request Answer Release Free List Table]
+    Calls [Request Reply]
+    Tags [Sum Changed]
     Inspection [Ask Versions Keys AskWrites Writes AskArrival Arrival]
     Reconfiguration [InForce Prepare Promise Accept Accepted Declined]
 }

@@ -19,13 +19,12 @@ use super::inbox::Inbound;
 use super::listener::Port;
 use super::store::Store;
 use super::waiters::{PeerWaiters, Received, Subscriber};
-use crate::proto::commands::{MemberEvent, PeerCommand, PublishError, TopicError};
+use crate::proto::commands::{MemberEvent, PeerCommand, PublishError, ReplyTo, TopicError};
 use crate::proto::config::{InvalidConfig, PeerConfig, check_tags};
 use crate::proto::gossip::topic::with_topic;
 use crate::proto::gossip::{Counters, MAX_PAYLOAD, MessageId};
-use crate::proto::machine::Conn;
 use crate::proto::message::{Addr, Incarnation};
-use crate::proto::operator::{Holding, OperatorCommand, OperatorReply, Topic};
+use crate::proto::operator::{OperatorCommand, OperatorReply};
 use crate::proto::peer::PeerMachine;
 use crate::proto::tags::TagMap;
 #[cfg(feature = "durable")]
@@ -237,9 +236,6 @@ impl PeerHandle {
     /// If the peer has stopped.
     pub async fn operate(&self, order: OperatorCommand) -> Result<OperatorReply, Stopped> {
         self.ask(|waiting, answer| {
-            // Remove callers that have given up, because a request to another program may never get
-            // a reply.
-            waiting.operated.retain(|_, answer| !answer.is_closed());
             let token = waiting.next_token();
             waiting.operated.insert(token, answer);
             Some(PeerCommand::Operate { token, order })
@@ -467,9 +463,6 @@ impl Peer {
 
 /// Maximum number of incoming requests queued for the program. Further requests get no reply.
 const MAX_REQUESTS: usize = 1_024;
-/// Fallback timeout for a reply. The machine times out remote requests after 5 s. This also covers
-/// a request to the local program, which may never reply.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Why a request has no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -493,7 +486,7 @@ pub struct Request {
     pub from: Addr,
     /// Its content.
     pub payload: Bytes,
-    conn: Conn,
+    reply_to: ReplyTo,
     peer: PeerHandle,
 }
 
@@ -504,11 +497,11 @@ impl Request {
     ///
     /// If the reply is longer than a message may be, or this peer has stopped.
     pub async fn reply(self, payload: impl Into<Bytes>) -> Result<(), RequestError> {
-        let (payload, conn) = (payload.into(), self.conn);
+        let (payload, to) = (payload.into(), self.reply_to);
         if payload.len() > MAX_PAYLOAD {
             return Err(RequestError::TooLong(payload.len()));
         }
-        let reply = move |_: &mut PeerWaiters| Some(PeerCommand::Reply { conn, payload });
+        let reply = move |_: &mut PeerWaiters| Some(PeerCommand::Reply { to, payload });
         self.peer.tell(reply).await.map_err(|_| RequestError::Stopped)
     }
 }
@@ -516,7 +509,7 @@ impl Request {
 /// A stream of incoming requests.
 #[derive(Debug)]
 pub struct Requests {
-    requests: mpsc::Receiver<(Conn, Addr, Bytes)>,
+    requests: mpsc::Receiver<(ReplyTo, Addr, Bytes)>,
     peer: PeerHandle,
 }
 
@@ -524,8 +517,8 @@ impl Requests {
     /// The next request. None once the peer has stopped, or a later call to `requests` has replaced
     /// this stream.
     pub async fn next(&mut self) -> Option<Request> {
-        let (conn, from, payload) = self.requests.recv().await?;
-        Some(Request { from, payload, conn, peer: self.peer.clone() })
+        let (reply_to, from, payload) = self.requests.recv().await?;
+        Some(Request { from, payload, reply_to, peer: self.peer.clone() })
     }
 }
 
@@ -544,14 +537,12 @@ impl PeerHandle {
         if payload.len() > MAX_PAYLOAD {
             return Err(RequestError::TooLong(payload.len()));
         }
-        let order = OperatorCommand::Ask { peer: to, topic: Topic::Program(payload) };
-        let late = || RequestError::NoReply("no answer in time".to_owned());
-        match timeout(REPLY_TIMEOUT, self.operate(order)).await.map_err(|_| late())? {
-            Ok(OperatorReply::Asked(Ok(Holding::Reply(reply)))) => Ok(reply),
-            Ok(OperatorReply::Asked(Err(why))) => Err(RequestError::NoReply(why)),
-            Ok(_) => Err(RequestError::NoReply("an answer to something else".to_owned())),
-            Err(Stopped) => Err(RequestError::Stopped),
-        }
+        let reply = self.ask(move |waiting, answer| {
+            let token = waiting.next_token();
+            waiting.replied.insert(token, answer);
+            Some(PeerCommand::Call { token, to, payload })
+        });
+        reply.await.map_err(|_| RequestError::Stopped)?.map_err(RequestError::NoReply)
     }
 
     /// As [`Peer::requests`].
@@ -574,9 +565,13 @@ impl Peer {
     /// Sends a request to the program at another member, and returns its reply. Each may be up to 1
     /// MiB. The log and `GET /events` do not mention them.
     ///
+    /// Requests to one member share a connection, so a small one may wait behind large ones. They may
+    /// arrive in any order, and none is sent twice.
+    ///
     /// # Errors
     ///
-    /// If there is no reply within 5 s.
+    /// If there is no reply within 5 s, or 1,024 other requests wait for replies. Without a reply,
+    /// the other program may still have received the request.
     pub async fn request(
         &self,
         to: Addr,

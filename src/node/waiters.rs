@@ -16,12 +16,11 @@ use super::log::HostLog;
 use super::recent::Recent;
 use crate::proto::claims::{ClaimError, NamedClaim};
 use crate::proto::commands::{
-    ConfiguredSeeds, Delivery, MemberEvent, PeerCommand, PeerReply, PublishError,
+    ConfiguredSeeds, Delivery, MemberEvent, PeerCommand, PeerReply, PublishError, ReplyTo,
 };
 use crate::proto::gossip::MessageId;
 use crate::proto::gossip::topic::topic_of;
 use crate::proto::kv::replica::{KeyChange, Reply};
-use crate::proto::machine::Conn;
 use crate::proto::message::{Addr, Role};
 use crate::proto::operator::OperatorReply;
 use crate::proto::peer::PeerMachine;
@@ -74,13 +73,14 @@ pub struct PeerWaiters {
     pub published: HashMap<u64, oneshot::Sender<Published>>,
     pub stored: HashMap<u64, oneshot::Sender<Reply>>,
     pub operated: HashMap<u64, oneshot::Sender<OperatorReply>>,
+    pub replied: HashMap<u64, oneshot::Sender<Result<Bytes, String>>>,
     pub claimed: HashMap<u64, (Arc<str>, oneshot::Sender<Granted>)>,
     pub listed: HashMap<u64, oneshot::Sender<Result<Vec<NamedClaim>, ClaimError>>>,
     /// The names that this peer holds, by fencing token. Each notifies its holder when it is removed.
     pub held: HashMap<(Arc<str>, u64), DropGuard>,
     pub subscribers: Vec<Subscriber>,
     /// The program that takes requests of other programs.
-    pub calls: Option<mpsc::Sender<(Conn, Addr, Bytes)>>,
+    pub calls: Option<mpsc::Sender<(ReplyTo, Addr, Bytes)>>,
     pub watchers: Vec<mpsc::UnboundedSender<MemberEvent>>,
     pub tag_watchers: Vec<mpsc::UnboundedSender<(Addr, TagMap)>>,
     /// The latest changes of the store, since it was first followed.
@@ -181,9 +181,12 @@ impl Hosted for PeerMachine {
                 let wants = |it: &Subscriber| it.topic.as_deref() == Some(topic);
                 waiting.subscribers.retain_mut(|it| !wants(it) || it.offer(&delivery));
             }
-            PeerReply::Called { conn, from, payload } => {
+            PeerReply::Replied { token, result } => {
+                answer(&mut waiting.replied, log, token, result)
+            }
+            PeerReply::Called { reply_to, from, payload } => {
                 // If the application's queue is full, the request is dropped and its sender times out.
-                let _ = waiting.calls.as_ref().map(|to| to.try_send((conn, from, payload)));
+                let _ = waiting.calls.as_ref().map(|to| to.try_send((reply_to, from, payload)));
             }
             PeerReply::Tagged(member, tags) => {
                 waiting.tag_watchers.retain(|watcher| watcher.send((member, tags.clone())).is_ok());

@@ -39,11 +39,13 @@ pub enum PeerCommand {
     Operate { token: u64, order: OperatorCommand },
     /// Set the tags of this peer.
     Tag(TagMap),
+    /// Send a request to the application at a member. Answered with [`PeerReply::Replied`].
+    Call { token: u64, to: Addr, payload: Bytes },
     /// Start delivering requests from applications on other members, as [`PeerReply::Called`].
     TakeCalls,
-    /// Reply to a request from another member's application. `conn` comes from
+    /// Reply to a request from another member's application. `to` comes from
     /// [`PeerReply::Called`].
-    Reply { conn: Conn, payload: Bytes },
+    Reply { to: ReplyTo, payload: Bytes },
     /// Leave the network and stop. Ends in [`Effect::Stopped`](super::machine::Effect::Stopped).
     Leave,
     /// CONFIG was read again.
@@ -73,8 +75,10 @@ pub enum PeerReply {
     Claims { token: u64, claims: Result<Vec<NamedClaim>, ClaimError> },
     /// Answer to [`PeerCommand::Operate`].
     Operated { token: u64, outcome: OperatorReply },
-    /// A request from another member's application. Pass `conn` back in `PeerCommand::Reply`.
-    Called { conn: Conn, from: Addr, payload: Bytes },
+    /// Answer to [`PeerCommand::Call`]: the reply, or why there is none.
+    Replied { token: u64, result: Result<Bytes, String> },
+    /// A request from another member's application. Answer it with [`PeerCommand::Reply`].
+    Called { reply_to: ReplyTo, from: Addr, payload: Bytes },
     /// A gossip message for the application. Each message is delivered once in a run of the peer.
     Deliver(Delivery),
     /// Membership or neighbourhood changed.
@@ -82,6 +86,14 @@ pub enum PeerReply {
     /// The membership changes caused by one seed message, sorted by address. The host must skip
     /// events about `but`, which is this peer's own address.
     Members { events: Arc<[MemberEvent]>, but: Addr },
+}
+
+/// Identifies a received direct request, so that the application can reply to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ReplyTo {
+    /// None if the application at this peer is the caller.
+    pub(super) conn: Option<Conn>,
+    pub(super) number: u64,
 }
 
 /// A command to a seed.

@@ -47,7 +47,7 @@ pub enum Purpose {
     Errand,
     /// A peer compares its messages with those of a peer that is not its neighbour.
     Sync,
-    /// A peer inspects the store of another peer.
+    /// A peer inspects the store of another peer, or sends direct requests to its program.
     Ask,
 }
 

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::gossip::MessageId;
 use super::kv::clock::VersionVector;
 use super::kv::store::Version;
@@ -41,8 +39,6 @@ pub enum Topic {
     Writes,
     /// The time at which this message arrived.
     Message(MessageId),
-    /// The remote application's reply to this request.
-    Program(Bytes),
 }
 
 /// The result of a command.
@@ -78,8 +74,6 @@ pub enum Holding {
     Writes(VersionVector),
     /// The arrival of a message.
     Arrival(Arrival),
-    /// The remote application's reply.
-    Reply(Bytes),
 }
 
 /// Time at which a message arrived at a peer, by the clock of that peer.

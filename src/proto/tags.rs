@@ -26,10 +26,8 @@ pub struct TaggedMember {
 /// Messages about tags, over links between neighbours.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Tags {
-    /// A checksum over all tags that the sender has.
+    /// A checksum over all tags that the sender has. A receiver with another sum sends its tags.
     Sum(u64),
-    /// Requests all tags, because the sums differ.
-    Ask,
     /// Tags that the receiver may lack.
     Changed(Vec<TaggedMember>),
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::{ClaimError, ClaimRequest, ClaimVote, Claims, LEASES, MAX_NAME, NamedClaim};
+use super::{ClaimError, ClaimRequest, ClaimVote, Claims, LEASES, MAX_NAME, NamedClaim, TableRow};
 use crate::proto::commands::PeerReply;
 use crate::proto::event::Severity;
 use crate::proto::message::{Addr, Breach};
@@ -314,7 +314,9 @@ impl PeerClaims {
                     self.timers.set_earlier(name, claim.next);
                 }
             }
-            Claims::Held { request, claims } => self.listed(cx, seed, request, claims),
+            Claims::Table { request: Some(request), rows, .. } => {
+                self.listed(cx, seed, request, rows)
+            }
             _ => return Err(Breach),
         }
         self.wake(cx);
@@ -322,11 +324,18 @@ impl PeerClaims {
     }
 
     /// Collects the votes of one seed. Any quorum includes a voter for each holder.
-    fn listed(&mut self, cx: &mut Context, seed: Addr, command: u64, votes: Vec<NamedClaim>) {
+    fn listed(&mut self, cx: &mut Context, seed: Addr, command: u64, rows: Vec<TableRow>) {
         let list = self.lists.get_mut(&command).filter(|list| !list.answered.contains(&seed));
         let Some(list) = list else { return };
         list.answered.push(seed);
-        list.votes.extend(votes);
+        for TableRow { name, votes, .. } in rows {
+            list.votes.extend(votes.into_iter().map(|(holder, token, lease)| NamedClaim {
+                name: Arc::clone(&name),
+                token,
+                holder: Some(holder),
+                lease,
+            }));
+        }
         if list.answered.len() >= cx.quorum()
             && let Some(ListRequest { mut votes, .. }) = self.lists.remove(&command)
         {

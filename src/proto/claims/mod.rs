@@ -84,7 +84,7 @@ pub struct StoredClaim {
     pub others: Vec<(Addr, u64, u64)>,
 }
 
-/// The state of one name, as a seed sends it to the other seeds.
+/// The state of one name, as a seed sends it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TableRow {
     pub name: Arc<str>,
@@ -140,8 +140,7 @@ pub enum Claims {
     Free { name: Arc<str>, place: u32 },
     /// A peer requests all names that a seed has.
     List { request: u64 },
-    /// The names that are held.
-    Held { request: u64, claims: Vec<NamedClaim> },
-    /// All names of a seed, for another seed. It precedes each comparison of registries.
-    Table { floor: u64, rows: Vec<TableRow> },
+    /// The votes of a seed. With a `request`, it answers that `List` and has only the seed's own
+    /// votes. Without one it goes to another seed, before each comparison of registries.
+    Table { request: Option<u64>, floor: u64, rows: Vec<TableRow> },
 }

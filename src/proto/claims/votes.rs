@@ -11,9 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{
-    ClaimVote, Claims, LEASES, MAX_NAME, NamedClaim, StoredClaim, TableRow, forgotten_claims,
-};
+use super::{ClaimVote, Claims, LEASES, MAX_NAME, StoredClaim, TableRow, forgotten_claims};
 use crate::proto::limits::Limit;
 use crate::proto::machine::Conn;
 use crate::proto::message::{Addr, Breach};
@@ -235,13 +233,15 @@ impl ClaimVotes {
             }),
             Claims::List { request } => {
                 let now = cx.turn.now;
-                let claims = self.names.iter().filter_map(|(name, votes)| {
+                let rows = self.names.iter().filter_map(|(name, votes)| {
                     let Vote { holder, token, expires, .. } =
                         votes.own.filter(|own| now < own.expires)?;
-                    let (holder, lease) = (Some(holder), millis(expires.since(now)));
-                    Some(NamedClaim { name: Arc::clone(name), token, holder, lease })
+                    let NameVotes { last, ended, .. } = *votes;
+                    let votes = vec![(holder, token, millis(expires.since(now)))];
+                    Some(TableRow { name: Arc::clone(name), last, ended, votes })
                 });
-                cx.turn.send(conn, Claims::Held { request, claims: claims.collect() });
+                let (request, floor) = (Some(request), self.floor);
+                cx.turn.send(conn, Claims::Table { request, floor, rows: rows.collect() });
             }
             _ => return Err(Breach),
         }
@@ -349,6 +349,7 @@ impl ClaimVotes {
         };
         let has_any = !self.names.is_empty() || self.floor > 0;
         has_any.then(|| Claims::Table {
+            request: None,
             floor: self.floor,
             rows: self.names.iter().map(row).collect(),
         })
@@ -361,7 +362,7 @@ impl ClaimVotes {
         message: Claims,
     ) -> Result<(), Breach> {
         let now = cx.turn.now;
-        let Claims::Table { floor, rows } = message else { return Err(Breach) };
+        let Claims::Table { request: None, floor, rows } = message else { return Err(Breach) };
         let is_sane = |row: &TableRow| {
             (1..=MAX_NAME).contains(&row.name.len())
                 && row.last.max(row.ended) < u64::MAX
@@ -481,6 +482,7 @@ mod tests {
     fn table(holder: u16, token: u64) -> Claims {
         let votes = vec![(peer(holder), token, LEASE)];
         Claims::Table {
+            request: None,
             floor: 0,
             rows: vec![TableRow { name: "leader".into(), last: token, ended: 0, votes }],
         }

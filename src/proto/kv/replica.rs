@@ -320,8 +320,6 @@ impl Replication {
                 let received = received.map(Time::micros);
                 vec![Inspection::Arrival { received, now: now.micros() }]
             }
-            // The application sends its replies through `PeerCommand::Reply` instead.
-            Holding::Reply(_) => Vec::new(),
         };
         for message in messages {
             self.durability.send_when_durable(turn, conn, message);

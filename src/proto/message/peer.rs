@@ -30,10 +30,10 @@ pub enum Detection {
 /// Requests and replies between the applications on two peers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Calls {
-    Request(Bytes),
-    Reply(Bytes),
-    /// There is no reply, for this reason.
-    NoReply(String),
+    /// A request, with a number that the caller chooses.
+    Request { number: u64, payload: Bytes },
+    /// The reply to the request with this number, or the reason why there is none.
+    Reply { number: u64, result: Result<Bytes, String> },
 }
 
 /// Messages about members in a network without seeds.

@@ -11,7 +11,8 @@ use crate::proto::message::{Addr, Identity, Incarnation, Role, Welcome};
 use crate::proto::time::Time;
 
 /// Maximum duration of a one-off session, such as a suspect notice or an inspection. A suspect
-/// notice is answered only after a probe, which takes most of this time.
+/// notice is answered only after a probe, which takes most of this time. For direct requests, it
+/// counts from the last one.
 pub(super) const MAX_SHORT_SESSION: Duration = Duration::from_secs(30);
 
 /// Penalty added to a path's latency for each hop. It accounts for forwarding and for noise in the
@@ -40,6 +41,10 @@ pub(in crate::proto) enum Session {
     QuestionSent { to: Addr, token: u64 },
     /// Another peer opened the connection to request this peer's data.
     QuestionReceived { from: Addr, since: Time },
+    /// This peer's program sends direct requests to that member.
+    CallsSent(Addr),
+    /// The program at `from` sends direct requests. The last one arrived at `since`.
+    CallsReceived { from: Addr, since: Time },
 }
 
 impl Session {
@@ -48,6 +53,8 @@ impl Session {
         match self {
             Session::Seed(addr)
             | Session::Neighbour(addr)
+            | Session::CallsSent(addr)
+            | Session::CallsReceived { from: addr, .. }
             | Session::NoticeSent { to: addr, .. }
             | Session::NoticeReceived { from: addr, .. }
             | Session::Sync { peer: addr, .. }
@@ -63,6 +70,7 @@ impl Session {
             Session::NoticeSent { since, .. }
             | Session::NoticeReceived { since, .. }
             | Session::QuestionReceived { since, .. }
+            | Session::CallsReceived { since, .. }
             | Session::Sync { since, opened_here: false, .. } => Some(since),
             _ => None,
         }
@@ -84,6 +92,8 @@ pub(in crate::proto) enum Dial {
     Sync(Addr),
     /// The connection will carry a request for the other peer's data.
     Question { to: Addr, token: u64 },
+    /// The connection will carry direct requests.
+    Calls(Addr),
     /// A probe of a host name, to learn the address of the peer that runs there.
     Name(Addr),
 }
@@ -98,6 +108,7 @@ impl Dial {
             | Dial::Notice { to, .. }
             | Dial::Sync(to)
             | Dial::Question { to, .. }
+            | Dial::Calls(to)
             | Dial::Name(to) => (to, Role::Peer),
         }
     }
@@ -170,6 +181,11 @@ impl Connections {
     /// link.
     pub fn is_link(&self, conn: Conn) -> bool {
         matches!(self.get(conn), Some(Session::Neighbour(_)))
+    }
+
+    /// Whether the connection carries direct requests and their replies.
+    pub fn carries_calls(&self, conn: Conn) -> bool {
+        matches!(self.get(conn), Some(Session::CallsSent(_) | Session::CallsReceived { .. }))
     }
 
     pub fn remove(&mut self, conn: Conn) -> Option<Session> {

@@ -81,6 +81,8 @@ pub(in crate::proto) enum Timer {
     Sync,
     /// The deadline of a question to another peer.
     Question(u64),
+    /// Time direct requests out, and send those that were held back.
+    Calls,
     /// The deadline for the seeds to grant this peer's leave.
     Leave,
     /// Retry pending claims and expire leases.

@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::connections::{Dial, Session};
 use super::context::{Context, PeerEvent, Timer};
 use crate::proto::gossip::MessageId;
@@ -17,14 +15,14 @@ use crate::proto::gossip::list::MessageList;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::store::Version;
 use crate::proto::machine::{Conn, OpenResult};
-use crate::proto::message::{Addr, Breach, Calls, Inspection, Message, Purpose, Refused};
+use crate::proto::message::{Addr, Breach, Inspection, Message, Purpose, Refused};
 use crate::proto::operator::{Arrival, Holding, OperatorReply, Topic};
 use crate::proto::time::Time;
 
-/// Maximum number of outgoing requests in flight, mostly application calls. Each has a connection.
+/// Maximum number of outgoing requests in flight. Each has a connection.
 const MAX_QUESTIONS: usize = 1_024;
-/// Maximum number of incoming requests in flight. Every starting peer sends some, and one
-/// application may serve calls from all other members.
+/// Maximum number of incoming requests in flight. Every starting peer sends some, and many peers
+/// may start together.
 const MAX_INQUIRERS: usize = 1_024;
 /// Maximum number of keys in one answer. The whole answer is kept until it is complete.
 const MAX_KEYS: usize = 1 << 20;
@@ -135,7 +133,6 @@ impl Inspector {
                     Topic::Key(key) => Inspection::Ask(Some(key.clone())).into(),
                     Topic::Writes => Inspection::AskWrites.into(),
                     Topic::Message(id) => Inspection::AskArrival(id.0).into(),
-                    Topic::Program(payload) => Calls::Request(payload.clone()).into(),
                 };
                 cx.connections.insert(conn, Session::QuestionSent { to, token });
                 cx.turn().send(conn, message);
@@ -156,26 +153,6 @@ impl Inspector {
         if let Some(answer) = question.add(message)? {
             self.end(cx, token, answer);
         }
-        Ok(())
-    }
-
-    /// Handles the reply of the program at another peer.
-    pub fn reply_received(
-        &mut self,
-        cx: &mut Context,
-        token: u64,
-        message: Calls,
-    ) -> Result<(), Breach> {
-        let question = self.0.get(&token).ok_or(Breach)?;
-        let answer = match message {
-            Calls::Reply(payload) => Ok(Holding::Reply(payload)),
-            Calls::NoReply(why) => Err(why),
-            Calls::Request(_) => return Err(Breach),
-        };
-        if !matches!(question.topic, Topic::Program(_)) {
-            return Err(Breach);
-        }
-        self.end(cx, token, answer);
         Ok(())
     }
 
@@ -230,8 +207,6 @@ pub(super) fn holding(
             let received = list.find(&id).map(|entry| entry.received());
             Holding::Arrival(Arrival { received, now })
         }
-        // Not reached: application requests go through `PeerMachine::called`.
-        Topic::Program(_) => Holding::Reply(Bytes::new()),
     }
 }
 

@@ -15,14 +15,14 @@
 //! | `failure_detector`, `probes` | from a suspicion to a death; handshakes that show whether a process runs |
 //! | `dissemination` | the parent in the tree of gossip, own messages, and when to compare with which peers |
 //! | `initial_sync` | the data that a starting replica fetches first |
-//! | `inspect` | requests for the data of other peers, and of programs to each other |
+//! | `inspect` | requests for the data of other peers |
 //! | `tag_table` | the tags of all members |
 //!
-//! Outside this folder, `claims` manages this peer's exclusive names, `gossip` spreads messages and
-//! `kv` keeps the store. This file passes each input and timer to its part, and `events` handles
-//! the events.
+//! Outside this folder, `claims` manages this peer's exclusive names, `calls` carries direct
+//! requests, `gossip` spreads messages and `kv` keeps the store. This file passes each input and
+//! timer to its part, and `events` handles the events.
 
-mod connections;
+pub(super) mod connections;
 pub(super) mod context;
 mod dissemination;
 mod events;
@@ -40,7 +40,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
@@ -55,6 +54,7 @@ pub use self::quorum_view::SharedMembers;
 use self::seed_client::SeedClient;
 use self::seedless::Seedless;
 use self::tag_table::TagTable;
+use super::calls::DirectCalls;
 use super::claims::holder::PeerClaims;
 use super::clocks::Clocks;
 use super::commands::{MemberEvent, PeerCommand, PeerReply, PublishError};
@@ -70,10 +70,10 @@ use super::machine::{Conn, EffectOf, Input, Machine, OpenError, OpenResult};
 #[doc(hidden)] // the place of these messages in earlier releases
 pub use super::message::peer as message;
 use super::message::{
-    Addr, Breach, Broadcast, Calls, Hello, Identity, Incarnation, Message, Parting, Purpose,
-    Refused, Role, Welcome,
+    Addr, Breach, Broadcast, Hello, Identity, Incarnation, Message, Parting, Purpose, Refused,
+    Role, Welcome,
 };
-use super::operator::{Holding, OperatorCommand, Outcome, Topic};
+use super::operator::{OperatorCommand, Outcome};
 use super::registry::{Record, Registry, Status};
 use super::signature::Signer;
 use super::tags::TagMap;
@@ -91,10 +91,6 @@ const ASLEEP: Duration = Duration::from_millis(1_000);
 /// Duration of a sleep after which this peer closes its links. The age in buffered messages would
 /// be wrong, and the other sides closed the links long ago.
 const STALE_LINKS: Duration = Duration::from_secs(600);
-
-/// Base for pseudo connection numbers. An application's request to its own peer uses
-/// `OWN_CALLS - token`. Real connection numbers never get that high.
-const OWN_CALLS: u64 = u64::MAX;
 
 /// Whether a peer is ready for use, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,8 +118,7 @@ pub struct PeerMachine {
     inspector: Inspector,
     claims: PeerClaims,
     tags: TagTable,
-    /// Whether the application accepts requests (`PeerCommand::TakeCalls`).
-    takes_calls: bool,
+    calls: DirectCalls,
     /// The neighbours before a restart. They may have newer data than this peer's disk.
     earlier_neighbours: Vec<Addr>,
 }
@@ -159,7 +154,7 @@ impl PeerMachine {
             inspector: Inspector::default(),
             claims: PeerClaims::default(),
             tags: TagTable::default(),
-            takes_calls: false,
+            calls: DirectCalls::default(),
             earlier_neighbours: Vec::new(),
             cx: Context::new(config, SmallRng::seed_from_u64(rng_seed)),
         }
@@ -401,6 +396,7 @@ impl PeerMachine {
     }
 
     fn stop(&mut self) {
+        self.calls.stop(&mut self.cx);
         for conn in self.cx.connections.take_all() {
             self.cx.turn().close(conn);
         }
@@ -468,36 +464,14 @@ impl PeerMachine {
                 let links = self.cx.links();
                 self.tags.set(&mut self.cx, links, tags);
             }
-            PeerCommand::TakeCalls => self.takes_calls = true,
-            PeerCommand::Reply { conn, payload } => self.reply(conn, Calls::Reply(payload)),
+            PeerCommand::Call { token, to, payload } => {
+                self.calls.call(&mut self.cx, token, to, payload)
+            }
+            PeerCommand::TakeCalls => self.calls.is_serving = true,
+            PeerCommand::Reply { to, payload } => self.calls.reply(&mut self.cx, to, Ok(payload)),
             PeerCommand::Operate { token, order } => self.operate(token, order),
             PeerCommand::Leave => self.leave(),
             PeerCommand::Configure(read) => self.seeds.configure(&mut self.cx, read.seeds),
-        }
-    }
-
-    /// Delivers a request to the local application, or rejects it if the application accepts none.
-    fn called(&mut self, (conn, from): (Conn, Addr), payload: Bytes) {
-        if self.takes_calls {
-            self.cx.turn().reply(PeerReply::Called { conn, from, payload });
-        } else {
-            let why = "no program takes requests at that peer".to_owned();
-            self.reply(conn, Calls::NoReply(why));
-        }
-    }
-
-    /// Replies to the request that arrived on `conn`, which may be a local request (`OWN_CALLS`).
-    fn reply(&mut self, conn: Conn, reply: Calls) {
-        if let Some(token) = OWN_CALLS.checked_sub(conn).filter(|token| *token < OWN_CALLS / 2) {
-            let answer = match reply {
-                Calls::Reply(payload) | Calls::Request(payload) => Ok(Holding::Reply(payload)),
-                Calls::NoReply(why) => Err(why),
-            };
-            self.cx.turn().operated(token, Outcome::Asked(answer));
-        } else if let Some(Session::QuestionReceived { .. }) = self.cx.connections.get(conn) {
-            self.cx.connections.remove(conn);
-            self.cx.turn().send(conn, reply);
-            self.cx.turn().close(conn);
         }
     }
 
@@ -505,12 +479,6 @@ impl PeerMachine {
     fn operate(&mut self, token: u64, order: OperatorCommand) {
         let has_peers_decide = self.cx.authority() == Authority::Peers;
         let outcome = match order {
-            OperatorCommand::Ask { peer, topic: Topic::Program(payload) }
-                if peer == self.cx.me() =>
-            {
-                self.called((OWN_CALLS - token, peer), payload);
-                return;
-            }
             OperatorCommand::Ask { peer, topic } if peer == self.cx.me() => {
                 let list = self.gossip.plumtree.list();
                 let holding = inspect::holding(self.cx.now, topic, &self.replica, list);
@@ -667,6 +635,7 @@ impl PeerMachine {
             Dial::Question { to, token } => {
                 self.inspector.dial_ended(cx, (conn, to, token), result);
             }
+            Dial::Calls(to) => self.calls.dial_ended(cx, (conn, to), result),
             Dial::Name(name) => self.seedless.name_answered(cx, (name, result)),
         }
         self.carry();
@@ -709,13 +678,13 @@ impl PeerMachine {
             (Session::QuestionSent { token, .. }, Message::Inspection(message)) => {
                 self.inspector.answer_received(cx, token, message)
             }
-            (Session::QuestionSent { token, .. }, Message::Calls(message)) => {
-                self.inspector.reply_received(cx, token, message)
+            (Session::CallsSent(_), Message::Calls(message)) => {
+                self.calls.reply_received(cx, conn, message)
             }
-            (Session::QuestionReceived { from, .. }, Message::Calls(Calls::Request(payload))) => {
-                self.called((conn, from), payload);
-                Ok(())
-            }
+            (
+                Session::QuestionReceived { from, .. } | Session::CallsReceived { from, .. },
+                Message::Calls(message),
+            ) => self.calls.request_received(cx, (conn, from), message),
             (Session::QuestionReceived { .. }, Message::Inspection(message)) => {
                 let data = (&mut self.replica, self.gossip.plumtree.list());
                 inspect::question_received(cx, data, (conn, message))
@@ -800,6 +769,9 @@ impl PeerMachine {
             Some(Session::QuestionSent { token, .. }) => {
                 self.inspector.failed(cx, token, "it hung up without an answer");
             }
+            Some(Session::CallsSent(_) | Session::CallsReceived { .. }) => {
+                self.calls.connection_lost(cx, conn, "it hung up without an answer");
+            }
             Some(
                 Session::NoticeSent { .. }
                 | Session::NoticeReceived { .. }
@@ -846,6 +818,7 @@ impl PeerMachine {
                 self.start_sync_round();
             }
             Timer::Question(token) => self.inspector.failed(cx, token, "no answer in time"),
+            Timer::Calls => self.calls.wake(cx),
             Timer::Leave => self.stop(),
             Timer::Claims => self.claims.wake(cx),
             Timer::First | Timer::InitialSync => self.check_caught_up(),
@@ -913,7 +886,15 @@ impl Machine for PeerMachine {
             Input::OpenFailed { conn, error } => self.dial_ended(conn, Err(error)),
             Input::Received { conn, message } => self.received(conn, message),
             Input::Closed { conn } => self.connection_lost(conn, true),
-            Input::Congested { conn } => self.gossip.plumtree.set_congested(conn, true),
+            Input::Congested { conn } if self.cx.connections.carries_calls(conn) => {
+                self.calls.congested(conn)
+            }
+            Input::Relieved { conn } if self.cx.connections.carries_calls(conn) => {
+                self.calls.relieved(&mut self.cx, conn)
+            }
+            Input::Congested { conn } => {
+                self.gossip.plumtree.set_congested(conn, true);
+            }
             Input::Relieved { conn } => {
                 self.gossip.plumtree.set_congested(conn, false);
                 self.gossip.plumtree.begin_sync(&mut self.cx.turn(), conn, true);

@@ -29,8 +29,10 @@ pub(super) struct TagTable {
     members: BTreeMap<Addr, TaggedMember>,
     /// The sum of the hashes of all entries.
     sum: u64,
-    /// The member whose tags were sent last when another peer asked for all.
+    /// The member whose tags were sent last after a comparison.
     last_sent: Option<Addr>,
+    /// Whether this table is empty and has already requested that of a neighbour.
+    is_fetching: bool,
 }
 
 impl TagTable {
@@ -49,9 +51,25 @@ impl TagTable {
         }
         let number = known.map_or(0, |known| known.number + 1).max(cx.wall().micros());
         let own = TaggedMember { member: cx.me(), incarnation: cx.incarnation, number, tags };
-        self.insert(own.clone());
         cx.turn().reply(PeerReply::Tagged(own.member, own.tags.clone()));
-        cx.turn().send_many(links, Tags::Changed(vec![own]));
+        let was_empty = self.members.is_empty();
+        self.insert(own.clone());
+        self.pass_on(cx, links, vec![own], was_empty);
+    }
+
+    /// Sends new entries over these links. A table that was empty then starts the comparisons that
+    /// it skipped when its links came up.
+    fn pass_on(
+        &mut self,
+        cx: &mut Context,
+        links: Vec<Conn>,
+        news: Vec<TaggedMember>,
+        was_empty: bool,
+    ) {
+        cx.turn().send_many(links, Tags::Changed(news));
+        if was_empty && !std::mem::take(&mut self.is_fetching) {
+            self.compare(cx, cx.links());
+        }
     }
 
     /// Compares the tags with a new neighbour. A peer that has rejoined first sends its own again.
@@ -78,9 +96,13 @@ impl TagTable {
     /// Handles a message of a neighbour.
     pub fn received(&mut self, cx: &mut Context, conn: Conn, message: Tags) -> Result<(), Breach> {
         match message {
-            Tags::Sum(sum) if sum != self.sum => cx.turn().send(conn, Tags::Ask),
-            Tags::Sum(_) => {}
-            Tags::Ask => {
+            Tags::Sum(sum) if sum == self.sum => {}
+            // A peer without tags starts no comparison, so it has to answer with its sum.
+            Tags::Sum(_) if self.members.is_empty() => {
+                self.is_fetching = true;
+                cx.turn().send(conn, Tags::Sum(self.sum));
+            }
+            Tags::Sum(_) => {
                 let after = self.last_sent.map_or(Bound::Unbounded, Bound::Excluded);
                 let next = self.members.range((after, Bound::Unbounded));
                 let all = next.chain(&self.members).take(AT_ONCE.min(self.members.len()));
@@ -96,6 +118,7 @@ impl TagTable {
                 }
                 let own =
                     self.members.get(&cx.me()).map(|own| own.tags.clone()).unwrap_or_default();
+                let was_empty = self.members.is_empty();
                 let news: Vec<TaggedMember> =
                     tagged.into_iter().filter(|tagged| self.learn(cx, tagged)).collect();
                 let mut links = cx.links();
@@ -105,7 +128,7 @@ impl TagTable {
                     self.set(cx, cx.links(), own);
                 }
                 if !news.is_empty() {
-                    cx.turn().send_many(links, Tags::Changed(news));
+                    self.pass_on(cx, links, news, was_empty);
                 }
             }
         }

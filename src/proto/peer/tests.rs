@@ -14,6 +14,7 @@ use crate::proto::message::{
 };
 use crate::proto::registry::{Record, Status};
 
+mod calls;
 mod identities;
 mod liars;
 mod refusals;

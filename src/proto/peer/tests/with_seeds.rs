@@ -580,6 +580,42 @@ fn the_tags_of_many_members_end_with_them() {
     assert!(!is_left);
 }
 
+#[test]
+fn a_peer_without_tags_requests_them_once_whether_a_sum_or_its_first_tag_comes_first() {
+    for order in [[0, 1, 0], [1, 0, 0]] {
+        let mut stage = Stage::with(3, |config| config);
+        let conn = stage.link(0);
+        let inputs = [
+            Input::Received { conn, message: Tags::Sum(7).into() },
+            Input::Command(PeerCommand::Tag([("role".into(), "web".into())].into())),
+        ];
+        for next in order {
+            stage.give(inputs[next].clone());
+            assert_eq!(
+                stage.sent(|sent| matches!(sent, Message::Tags(Tags::Sum(_)))),
+                1,
+                "{order:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_peer_withdraws_the_tags_that_it_had_before_its_restart() {
+    let mut stage = Stage::with(3, |config| config);
+    let (conn, member) = (stage.link(0), stage.peer.cx.me());
+    let (number, tags) = (1 << 60, [("role".into(), "old".into())].into());
+    stage.hear(
+        conn,
+        Tags::Changed(vec![TaggedMember { member, incarnation: 1, number, tags }]).into(),
+    );
+    let corrections = stage.sent(|sent| {
+        let Message::Tags(Tags::Changed(tagged)) = sent else { return false };
+        tagged[0].tags.is_empty() && tagged[0].number > number
+    });
+    assert_eq!((corrections, stage.peer.tags_of(&member)), (1, None));
+}
+
 /// The first two seeds could have lost their disks just after they had voted.
 #[test]
 fn a_name_is_held_once_a_quorum_has_confirmed_its_votes() {
