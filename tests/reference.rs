@@ -59,7 +59,11 @@ fn limits_of(text: &str) -> Vec<(String, String, String)> {
             said.push(words.trim().replace("[`", "`").replace("`]", "`"));
             continue;
         }
-        let constant = line.trim_start_matches("pub").trim_start_matches("(super)").trim_start();
+        let constant = line
+            .trim_start_matches("pub")
+            .trim_start_matches("(super)")
+            .trim_start_matches("(crate)")
+            .trim_start();
         if let Some((name, rest)) = constant.strip_prefix("const ").and_then(|c| c.split_once(": "))
             && (name.starts_with("MAX_") || MORE_LIMITS.contains(&name))
         {
