@@ -25,3 +25,31 @@ pub enum Flaw {
     /// A seed votes for a second holder of a claim while the first holder's lease still runs.
     TwoHolders,
 }
+
+/// A defect in the handling of claims.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(not(feature = "planted"), allow(dead_code))]
+#[non_exhaustive]
+pub enum ClaimFlaw {
+    /// No defect, as in every real process.
+    #[default]
+    None,
+    /// A seed takes a new process at the holder's address for the holder.
+    TrustsAddress,
+    /// A seed always adopts the votes of other seeds.
+    SpreadsVotes,
+    /// A peer stays in line although it cannot get a quorum.
+    StandsWithoutQuorum,
+    /// A peer takes the least ticket.
+    JumpsTheLine,
+    /// A peer sends a release only once.
+    ReleasesOnce,
+    /// A peer reports a grant however little of its lease is left.
+    GrantsLate,
+    /// A holder keeps the name although a quorum refuses it.
+    IgnoresRefusals,
+    /// A peer that leaves releases the names of clients in other processes.
+    ReleasesAtLeave,
+    /// A lookup reports each vote of any seed.
+    ListsCandidates,
+}

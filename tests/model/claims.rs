@@ -1,9 +1,9 @@
 //! Two peers that want the same name, while seeds crash and lose their disks.
 
-use rumormill::proto::planted::Flaw;
+use rumormill::proto::planted::{ClaimFlaw, Flaw};
 
-use super::council::ONE_HOLDER;
-use super::scenario::{Deed, Fault, Line, Scenario, faults, line};
+use super::council::{IN_ORDER, ONE_HOLDER, UNBLOCKED};
+use super::scenario::{Deed, Fault, Line, Scenario, faults, line, then};
 use super::verdict::{breaks, holds};
 
 /// A peer claims the name at these seeds, and confirms that at each of them.
@@ -68,4 +68,45 @@ fn a_seed_that_votes_for_two_holders_is_seen() {
 #[test]
 fn a_holder_that_does_not_wait_for_a_confirmation_is_seen() {
     breaks(Scenario { hasty_holders: true, ..with_a_lost_disk() }, &[ONE_HOLDER]);
+}
+
+#[test]
+fn a_new_process_at_the_holders_address_is_no_second_holder() {
+    let (name, faults) = ("two processes at one address", faults(1, &[(Fault::Crash, 1)]));
+    let peers = [Some((7, true)), Some((7, false))];
+    let scenario = Scenario { name, peers, faults, same_address: true, ..rivals() };
+    holds(scenario.clone(), 100);
+    breaks(Scenario { claim_flaw: ClaimFlaw::TrustsAddress, ..scenario }, &[ONE_HOLDER]);
+}
+
+/// A peer takes a ticket from these seeds, and enters their lines.
+fn waits(peer: usize, seeds: &[usize]) -> Vec<Line> {
+    let of = |&seed: &usize| [Deed::Read { peer, seed }, Deed::Wait { peer, seed }].map(line);
+    seeds.iter().flat_map(of).collect()
+}
+
+#[test]
+fn waiters_get_their_turn_in_order() {
+    let script = [waits(0, &[0, 2]), waits(1, &[0, 1, 2])].concat();
+    let scenario = Scenario { name: "two peers wait", script, ..rivals() };
+    holds(scenario.clone(), 100);
+    breaks(Scenario { claim_flaw: ClaimFlaw::JumpsTheLine, ..scenario }, &[IN_ORDER]);
+}
+
+/// The first peer reaches only seed 0, which may restart before or after the withdrawal is on its disk.
+#[test]
+fn a_candidate_blocks_no_other_seed_and_none_after_its_withdrawal() {
+    let candidate = [
+        line(Deed::Claim { peer: 0, seed: 0, list: 1 }),
+        then(&[0], Deed::Withdraw { peer: 0, seed: 0 }),
+    ];
+    let scenario = Scenario {
+        name: "a candidate without a quorum",
+        script: [candidate.to_vec(), waits(1, &[0, 1])].concat(),
+        faults: faults(1, &[(Fault::Crash, 1)]),
+        slow_disks: true,
+        ..rivals()
+    };
+    holds(scenario.clone(), 1_000);
+    breaks(Scenario { claim_flaw: ClaimFlaw::SpreadsVotes, ..scenario }, &[UNBLOCKED]);
 }

@@ -99,9 +99,13 @@ impl Council {
                 Deed::Register { seed, .. }
                 | Deed::Leave { seed, .. }
                 | Deed::Report { seed, .. } => world.seats[seed].machine.is_some(),
-                Deed::Configure { seed, .. } | Deed::Claim { seed, .. } => {
-                    world.seats[seed].machine.is_some()
+                Deed::Wait { peer, seed } => {
+                    world.seats[seed].machine.is_some() && world.lines.has_read_quorum(peer)
                 }
+                Deed::Configure { seed, .. }
+                | Deed::Claim { seed, .. }
+                | Deed::Read { seed, .. }
+                | Deed::Withdraw { seed, .. } => world.seats[seed].machine.is_some(),
                 Deed::Confirm { peer, seed, list } => {
                     world.seats[seed].machine.is_some() && world.holds(&self.scenario, peer, list).0
                 }
@@ -273,9 +277,13 @@ impl Model for Council {
             Property::always(ONE_HOLDER, |council: &Council, world: &World| {
                 (0..PEERS).filter(|peer| world.is_holder(&council.scenario, *peer)).count() <= 1
             }),
+            Property::always(IN_ORDER, |_: &Council, world: &World| !world.lines.is_out_of_order()),
+            Property::always(UNBLOCKED, |_: &Council, world: &World| !world.lines.is_blocked),
             // A model in which nothing is ever decided would also pass all other checks.
             Property::sometimes(DECIDED, |council: &Council, world: &World| {
-                if (0..PEERS).any(|peer| world.is_holder(&council.scenario, peer)) {
+                if (0..PEERS).any(|peer| {
+                    world.is_holder(&council.scenario, peer) || world.lines.has_turn(peer)
+                }) {
                     return true;
                 }
                 // All seeds run with the same registry and the same list, and the script has
@@ -313,5 +321,8 @@ pub const SAME: &str = "3: seeds that heard the same commits hold the same regis
 pub const HEALED: &str = "3: after faults stop, all hold the same registry";
 pub const LIVING: &str = "4: a peer that answers probes is not committed dead";
 pub const ONE_HOLDER: &str = "a name has at most one holder";
+pub const IN_ORDER: &str = "a later waiter does not get its turn before an earlier one";
+pub const UNBLOCKED: &str =
+    "a candidate blocks only the seeds that have its request and no withdrawal";
 pub const LINEARIZABLE: &str = "register, dead and list are linearizable";
 pub const DECIDED: &str = "all seeds agree on something new";

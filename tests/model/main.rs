@@ -35,6 +35,7 @@ mod gossip;
 mod history;
 mod joining;
 mod ledger;
+mod lines;
 mod peers;
 mod planted;
 mod reconfiguration;

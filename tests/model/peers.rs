@@ -42,7 +42,7 @@ impl World {
 
     /// Opens the connection of a peer to a seed.
     fn call(&mut self, scenario: &Scenario, place: usize, peer: usize, conn: Conn) {
-        let from = peer_addr(peer);
+        let from = peer_addr(if scenario.same_address { 0 } else { peer });
         let hello = network(scenario.configs[0]).hello(Role::Peer, from, 1, Purpose::Membership);
         self.give(scenario, place, Input::Incoming { conn, hello });
     }
@@ -85,6 +85,23 @@ impl World {
             }
             Deed::Claim { peer, seed, list } => self.claim(scenario, (peer, seed), list, false),
             Deed::Confirm { peer, seed, list } => self.claim(scenario, (peer, seed), list, true),
+            Deed::Read { peer, seed } => {
+                let read = self.lines.read(peer);
+                self.say(scenario, seed, peer, Message::Claims(read));
+            }
+            Deed::Wait { peer, seed } => {
+                let wait = self.lines.wait(peer, scenario.claim_flaw);
+                self.say(scenario, seed, peer, Message::Claims(wait));
+            }
+            Deed::Withdraw { peer, seed } => {
+                let (name, token) = ("leader".into(), 1 + peer as u64);
+                self.say(
+                    scenario,
+                    seed,
+                    peer,
+                    Message::Claims(Claims::Release { name, token, held: false }),
+                );
+            }
             Deed::Dies { peer } => self.peers[peer] = None,
             Deed::Starts { peer, incarnation } => {
                 self.peers[peer] = Some(Life { incarnation, leaving: false });
@@ -106,6 +123,7 @@ impl World {
         list: u64,
         confirms: bool,
     ) {
+        self.lines.requested(peer, seed);
         let request = Claims::Request {
             name: "leader".into(),
             token: 1 + peer as u64,

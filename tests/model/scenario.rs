@@ -5,7 +5,7 @@
 //! So it may also happen after the end of the incarnation to which it belongs.
 
 use rumormill::proto::message::Incarnation;
-use rumormill::proto::planted::Flaw;
+use rumormill::proto::planted::{ClaimFlaw, Flaw};
 
 use super::world::World;
 
@@ -36,6 +36,12 @@ pub enum Deed {
     Claim { peer: usize, seed: usize, list: u64 },
     /// The peer has the votes of a quorum, and requests the name from that seed again.
     Confirm { peer: usize, seed: usize, list: u64 },
+    /// The peer requests the last ticket of a seed.
+    Read { peer: usize, seed: usize },
+    /// The peer has the last tickets of a quorum, and enters the line of a seed with a greater one.
+    Wait { peer: usize, seed: usize },
+    /// The peer withdraws its request for the name.
+    Withdraw { peer: usize, seed: usize },
 }
 
 /// A line of the script.
@@ -107,6 +113,9 @@ pub fn faults(all: u8, kinds: &[(Fault, u8)]) -> Faults {
 pub struct Scenario {
     pub name: &'static str,
     pub flaw: Flaw,
+    pub claim_flaw: ClaimFlaw,
+    /// Whether the second peer is another process at the address of the first one.
+    pub same_address: bool,
     /// The incarnation of each peer at the beginning, and whether it is registered.
     pub peers: [Option<(Incarnation, bool)>; PEERS],
     pub script: Vec<Line>,
@@ -137,6 +146,8 @@ impl Default for Scenario {
         Self {
             name: "",
             flaw: Flaw::None,
+            claim_flaw: ClaimFlaw::None,
+            same_address: false,
             peers: [None; PEERS],
             script: Vec::new(),
             configs: [&[0, 1, 2]; SEEDS],

@@ -14,7 +14,7 @@ use rumormill::proto::commands::{KeptLists, SeedChange, SeedCommand};
 use rumormill::proto::config::{Network, SeedConfig};
 use rumormill::proto::machine::{self, Conn};
 use rumormill::proto::message::{Addr, Incarnation, Standing};
-use rumormill::proto::planted::Flaw;
+use rumormill::proto::planted::{ClaimFlaw, Flaw};
 use rumormill::proto::registry::{Facts, Registry, Status};
 use rumormill::proto::seed::SeedMachine;
 use rumormill::proto::time::Time;
@@ -57,6 +57,7 @@ type Heard = (Addr, Incarnation, Status, u64, Vec<u16>);
 #[derive(Clone, Debug)]
 pub struct Seat {
     config: SeedConfig,
+    claim_flaw: ClaimFlaw,
     /// The running process; none if the seed is down.
     pub machine: Option<SeedMachine>,
     pub now: Time,
@@ -74,10 +75,11 @@ pub struct Seat {
 }
 
 impl Seat {
-    pub fn new(place: usize, config: &[usize], flaw: Flaw) -> Self {
+    pub fn new(place: usize, config: &[usize], (flaw, claim_flaw): (Flaw, ClaimFlaw)) -> Self {
         let config = SeedConfig::new(seed_addr(place), network(config));
         Self {
             config: config.with_flaw(flaw),
+            claim_flaw,
             machine: None,
             now: BEGINNING,
             disk: Disk::default(),
@@ -100,7 +102,8 @@ impl Seat {
             machine
                 .recovered(self.disk.standing, founders, records)
                 .with_lists(self.disk.lists.clone())
-                .with_claims(self.disk.claims.values().cloned()),
+                .with_claims(self.disk.claims.values().cloned())
+                .with_claim_flaw(self.claim_flaw),
         );
     }
 

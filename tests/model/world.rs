@@ -17,6 +17,7 @@ use rumormill::proto::time::Time;
 
 use super::history::Entry;
 use super::ledger::{Ledger, Sight};
+use super::lines::Lines;
 use super::peers::READER;
 use super::scenario::{FAULTS, LISTS, PEERS, SEEDS, Scenario};
 use super::seat::{Input, Seat, peer_addr, peer_at, seed_at};
@@ -69,6 +70,7 @@ pub struct World {
     pub reading: Reading,
     /// By peer and by seed list.
     pub claimed: [[Claimed; LISTS]; PEERS],
+    pub lines: Lines,
     pub ledger: Arc<Ledger>,
     pub spent: [u8; FAULTS],
 }
@@ -85,13 +87,19 @@ impl World {
     pub fn new(scenario: &Scenario) -> Self {
         let life = |(incarnation, _)| Life { incarnation, leaving: false };
         let mut world = Self {
-            seats: [0, 1, 2]
-                .map(|place| Arc::new(Seat::new(place, scenario.configs[place], scenario.flaw))),
+            seats: [0, 1, 2].map(|place| {
+                Arc::new(Seat::new(
+                    place,
+                    scenario.configs[place],
+                    (scenario.flaw, scenario.claim_flaw),
+                ))
+            }),
             links: BTreeMap::new(),
             peers: scenario.peers.map(|peer| peer.map(life)),
             said: 0,
             reading: Reading::default(),
             claimed: [[Claimed::default(); LISTS]; PEERS],
+            lines: Lines::default(),
             ledger: Arc::new(Ledger::new([None; PEERS])),
             spent: [0; FAULTS],
         };
@@ -305,6 +313,10 @@ impl World {
         if let Some((_, link)) = self.links.iter_mut().find(to_seed) {
             link.queue.push_back(message);
             return true;
+        }
+        let peer = self.seats[place].clients.iter().position(|client| *client == Some(conn));
+        if let (Some(peer), Message::Claims(answer)) = (peer, &message) {
+            self.lines.answered((peer, place), answer);
         }
         if conn == READER || self.seats[place].clients.contains(&Some(conn)) {
             return self.hear_answer(scenario, message);

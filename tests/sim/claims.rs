@@ -6,27 +6,53 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::claims::ClaimRequest;
+use rumormill::proto::claims::{ClaimCommand, ClaimRequest, ClaimTerm};
 use rumormill::proto::commands::PeerCommand;
-use rumormill::proto::planted::Flaw;
+use rumormill::proto::planted::{ClaimFlaw, Flaw};
 
 use super::chaos::{brisk, for_all, numbers, peer_addr, rage, with_seeds};
-use super::holders::Holders;
 use super::lineup::Operator;
 use super::node::{Kind, Node, NodeId};
+use super::programs::{ProgramId, Programs, Stage};
 use super::trouble::Trouble;
 use super::world::World;
 
-/// One run: the number of grants, and what went wrong.
-fn run(number: u64, flaw: Flaw) -> (u64, Vec<String>) {
+/// Makes a single run keep its log.
+pub fn keep_log(world: &mut World) {
+    if numbers(2).count() == 1 {
+        world.trace.in_words();
+    }
+}
+
+pub fn write_log(world: &World, kind: &str, number: u64) {
+    if numbers(2).count() == 1 {
+        let path = format!("{}/sim-{kind}-{number}.log", env!("CARGO_TARGET_TMPDIR"));
+        std::fs::write(&path, world.trace.words()).unwrap();
+        println!("log: {path}");
+    }
+}
+
+/// Fails if a run has broken a promise, or if the runs have granted too few names to show anything.
+pub fn assert_clean(runs: &[(u64, Programs)]) {
+    let grants: u64 = runs.iter().map(|(_, run)| run.grants).sum();
+    println!("{grants} grants in {} runs", runs.len());
+    let wrong: Vec<_> =
+        runs.iter().filter_map(|(n, run)| Some((n, run.violations.first()?))).collect();
+    let first = &wrong[..wrong.len().min(8)];
+    assert!(
+        wrong.is_empty(),
+        "{} of {} runs; RUMORMILL_SIM_SEED repeats one: {first:#?}",
+        wrong.len(),
+        runs.len()
+    );
+    assert!(grants >= runs.len() as u64 * 3, "{grants}");
+}
+
+fn run(number: u64, flaw: Flaw) -> Programs {
     let mut rng = SmallRng::seed_from_u64(number);
     let (mut world, network, seeds) = with_seeds(number, if rng.random() { 3 } else { 5 }, flaw);
     (world.checks, world.disks_survive) = (None, true);
-    // A single run leaves its log.
-    let logs = numbers(2).count() == 1;
-    if logs {
-        world.trace.in_words();
-    }
+    keep_log(&mut world);
     // A seed that has lost its disk relies on the order of the messages of another one.
     world.weather.is_orderly = true;
     // In a third of the runs an operator adds, removes and replaces seeds.
@@ -40,7 +66,6 @@ fn run(number: u64, flaw: Flaw) -> (u64, Vec<String>) {
         node.fast = rng.random_range(-10..=10);
     }
     let mut trouble = Trouble::new(number, seeds);
-    world.holders = Some(Holders::default());
     let claim_all = |world: &mut World, rng: &mut SmallRng| {
         let mut names = BTreeSet::new();
         for id in world.peers_up() {
@@ -50,7 +75,9 @@ fn run(number: u64, flaw: Flaw) -> (u64, Vec<String>) {
             let longest = if rng.random_bool(0.2) { 15_000 } else { 5_000 };
             let lease = Duration::from_millis(rng.random_range(500..longest));
             let request = ClaimRequest { name, lease, wait: Duration::from_secs(20) };
-            world.command(id, PeerCommand::Claim { token: 1, request });
+            let terms =
+                [ClaimTerm::Program, ClaimTerm::Program, ClaimTerm::Client, ClaimTerm::Ttl(lease)];
+            world.claim(id, request, terms[rng.random_range(0..terms.len())]);
         }
         names
     };
@@ -65,54 +92,41 @@ fn run(number: u64, flaw: Flaw) -> (u64, Vec<String>) {
     }
     trouble.end(&mut world);
     world.run_for(Duration::from_secs(15));
-    let wanted = claim_all(&mut world, &mut rng);
-    world.run_for(Duration::from_secs(15));
-    let held = |node: &Node| {
-        let held = node.peer().into_iter().flat_map(|it| it.claims_held(node.clock(world.now)));
-        held.map(|(name, _)| Arc::clone(name)).collect::<Vec<_>>()
-    };
-    let held: BTreeSet<Arc<str>> = world.nodes.iter().flat_map(held).collect();
-    let Holders { grants, mut violations, .. } = world.holders.take().unwrap_or_default();
-    if !held.is_superset(&wanted) {
-        violations.push(format!("after the trouble only {held:?} of {wanted:?} have holders"));
+    world.programs().open().into_iter().for_each(|id| world.finish_program(id));
+    let (before, wanted) = (world.programs().all.len(), claim_all(&mut world, &mut rng));
+    world.run_for(Duration::from_secs(18));
+    write_log(&world, "claims", number);
+    let mut programs = world.programs.take().unwrap_or_default();
+    let granted = programs.all[before..].iter().filter(|program| program.granted.is_some());
+    let granted: BTreeSet<Arc<str>> = granted.map(|program| Arc::clone(&program.name)).collect();
+    if granted != wanted {
+        programs
+            .violations
+            .push(format!("after the trouble only {granted:?} of {wanted:?} were granted"));
     }
-    if logs {
-        let path = format!("{}/sim-claims-{number}.log", env!("CARGO_TARGET_TMPDIR"));
-        std::fs::write(&path, world.trace.words()).unwrap();
-        println!("log: {path}");
-    }
-    (grants, violations)
+    programs
 }
 
 /// Lets a holder give a name up.
 fn release_one(world: &mut World, rng: &mut SmallRng) {
-    let held = |id: &usize| {
-        let node = &world.nodes[*id];
-        let (name, token) = node.peer()?.claims_held(node.clock(world.now)).next()?;
-        Some((*id, Arc::clone(name), token))
-    };
-    let holder = world.peers_up().iter().find_map(held).filter(|_| rng.random_bool(0.3));
-    if let Some((id, name, token)) = holder {
-        world.command(id, PeerCommand::Release { name, token });
+    let programs = world.programs();
+    let holder = programs.open().into_iter().find(|id| programs.all[*id].stage != Stage::Waits);
+    if let Some(id) = holder.filter(|_| rng.random_bool(0.3)) {
+        world.finish_program(id);
     }
 }
 
 #[test]
 fn a_name_has_at_most_one_holder_in_any_trouble_and_soon_one_after_it() {
-    let runs = for_all(numbers(100), |number| (number, run(number, Flaw::None)));
-    let grants: u64 = runs.iter().map(|(_, (grants, _))| grants).sum();
-    println!("{grants} grants in {} runs", runs.len());
-    let wrong: Vec<_> = runs.iter().filter(|(_, (_, violations))| !violations.is_empty()).collect();
-    let first: Vec<_> = wrong.iter().take(3).map(|(n, (_, v))| (n, v.first())).collect();
-    assert!(wrong.is_empty(), "{} of {} runs: {first:#?}", wrong.len(), runs.len());
-    assert!(grants >= runs.len() as u64 * 3, "{grants}");
+    assert_clean(&for_all(numbers(100), |number| (number, run(number, Flaw::None))));
 }
 
 #[test]
 fn a_seed_that_votes_for_two_holders_is_seen() {
-    let runs = for_all(0..20, |number| run(number, Flaw::TwoHolders).1);
-    let is_double = |violation: &String| violation.contains(" with ");
-    assert!(runs.iter().flatten().any(is_double), "a planted defect was not found");
+    let is_double = |violation: &String| violation.contains("two holders");
+    let is_found =
+        (0..20).any(|number| run(number, Flaw::TwoHolders).violations.iter().any(is_double));
+    assert!(is_found, "a planted defect was not found");
 }
 
 /// Unused parts cost a network nothing.
@@ -248,17 +262,6 @@ fn a_seed_that_has_missed_a_release_does_not_revive_the_claim() {
     assert!(take(&mut world, peers[1]) > token);
 }
 
-#[test]
-fn a_release_also_ends_the_claim_from_before_the_holders_restart() {
-    let (mut world, _, peers) = calm_network(0, 2);
-    let token = take(&mut world, peers[0]);
-    world.crash(peers[0]);
-    world.start(peers[0]);
-    let second = take(&mut world, peers[0]);
-    world.command(peers[0], PeerCommand::Release { name: "job".into(), token: second });
-    assert!(take(&mut world, peers[1]) > token);
-}
-
 /// With an even number of seeds, fewer refusals than a quorum already decide a claim.
 #[test]
 fn a_rival_waits_quietly_with_an_even_number_of_seeds() {
@@ -267,6 +270,218 @@ fn a_rival_waits_quietly_with_an_even_number_of_seeds() {
     world.trace.in_words();
     compete(&mut world, &peers[1..]);
     world.run_for(LEASE);
-    let requests = world.trace.words().matches("Claims(Request").count();
-    assert!((1..50).contains(&requests), "{requests}");
+    // Each of five tickets a second is in the log as two seeds are sent it, and as they receive it.
+    let requests = world.trace.words().matches("Claims(Request { name: \"job\", token: 0,").count();
+    assert!((1..=110).contains(&requests), "{requests}");
+}
+
+const MINUTE: Duration = Duration::from_secs(60);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Starts a program that waits for the name `job`.
+fn wait(world: &mut World, peer: NodeId, lease: Duration) -> ProgramId {
+    world.claim(
+        peer,
+        ClaimRequest { name: "job".into(), lease, wait: MINUTE * 60 },
+        ClaimTerm::Program,
+    )
+}
+
+/// Lets time pass, and returns whether a program then works under its name.
+fn holds_after(world: &mut World, program: ProgramId, time: Duration) -> bool {
+    world.run_for(time);
+    let now = world.now;
+    matches!(world.programs().all[program].stage, Stage::Holds { until, .. } if now < until)
+}
+
+/// A calm network in which a program at the first peer holds the name.
+fn with_holder(
+    seeds: u8,
+    lease: Duration,
+    flaw: ClaimFlaw,
+) -> (World, Vec<NodeId>, Vec<NodeId>, ProgramId) {
+    let (mut world, seeds, peers) = network_of(0, seeds, 3);
+    world.plant(flaw);
+    let holder = wait(&mut world, peers[0], lease);
+    assert!(holds_after(&mut world, holder, SECOND));
+    (world, seeds, peers, holder)
+}
+
+/// Asserts that a promise holds, and that it does not with a planted defect.
+fn holds_unless(flaw: ClaimFlaw, promise: impl Fn(ClaimFlaw) -> bool) {
+    assert!(promise(ClaimFlaw::None), "the promise is broken");
+    assert!(!promise(flaw), "{flaw:?} was not found");
+}
+
+#[test]
+fn a_replacement_at_the_holders_address_waits_for_the_lease() {
+    holds_unless(ClaimFlaw::TrustsAddress, |flaw| {
+        let (mut world, _, peers, _) = with_holder(3, MINUTE, flaw);
+        world.cut(1 << peers[0]);
+        let replacement = world.add(peer_addr(0), world.nodes[peers[0]].kind.clone());
+        world.start(replacement);
+        let next = wait(&mut world, replacement, MINUTE);
+        holds_after(&mut world, next, MINUTE + SECOND) && world.programs().violations.is_empty()
+    });
+}
+
+#[test]
+fn a_holder_gives_up_within_a_second_when_a_seed_without_a_disk_names_another() {
+    holds_unless(ClaimFlaw::IgnoresRefusals, |flaw| {
+        let (mut world, seeds, peers, holder) = with_holder(1, MINUTE, flaw);
+        world.weather.one_way.push((1 << peers[0], 1 << seeds[0]));
+        world.crash(seeds[0]);
+        world.lose_disk(seeds[0]);
+        world.start(seeds[0]);
+        let rival = wait(&mut world, peers[1], MINUTE);
+        assert!(holds_after(&mut world, rival, LEASE));
+        world.weather.one_way.clear();
+        while world.nodes[peers[0]].peer().unwrap().seeds_reachable() == 0 {
+            world.run_for(Duration::from_millis(10));
+        }
+        !holds_after(&mut world, holder, SECOND)
+    });
+}
+
+#[test]
+fn a_former_leader_that_reaches_one_seed_blocks_nobody() {
+    holds_unless(ClaimFlaw::StandsWithoutQuorum, |flaw| {
+        let (mut world, seeds, peers, holder) = with_holder(3, LEASE, flaw);
+        wait(&mut world, peers[0], LEASE);
+        world.run_for(SECOND);
+        world.cut_between(1 << peers[0], 1 << seeds[1] | 1 << seeds[2]);
+        // The rival needs the seed that the former leader reaches.
+        world.crash(seeds[2]);
+        let rival = wait(&mut world, peers[1], LEASE);
+        holds_after(&mut world, rival, LEASE + SECOND) && !holds_after(&mut world, holder, SECOND)
+    });
+}
+
+#[test]
+fn a_seed_in_a_restart_loop_does_not_keep_the_name_of_a_crashed_holder() {
+    holds_unless(ClaimFlaw::SpreadsVotes, |flaw| {
+        let (mut world, seeds, peers, _) = with_holder(3, LEASE, flaw);
+        world.crash(peers[0]);
+        let next = wait(&mut world, peers[1], LEASE);
+        world.run_for(SECOND * 4);
+        world.crash(seeds[0]);
+        world.start(seeds[0]);
+        holds_after(&mut world, next, SECOND + Duration::from_millis(200))
+    });
+}
+
+#[test]
+fn a_release_while_all_seeds_are_down_frees_the_name_when_they_are_back() {
+    holds_unless(ClaimFlaw::ReleasesOnce, |flaw| {
+        let (mut world, seeds, peers, holder) = with_holder(3, MINUTE * 10, flaw);
+        seeds.iter().for_each(|seed| world.crash(*seed));
+        world.finish_program(holder);
+        let next = wait(&mut world, peers[1], LEASE);
+        world.run_for(LEASE);
+        seeds.iter().for_each(|seed| world.start(*seed));
+        holds_after(&mut world, next, SECOND)
+    });
+}
+
+#[test]
+fn a_grant_after_stalled_disks_has_most_of_its_lease_left() {
+    holds_unless(ClaimFlaw::GrantsLate, |flaw| {
+        // A candidate withdraws after the longer stalls, and outlasts the shorter ones.
+        [(5_000, 4_300), (1_000, 600), (500, 300)].into_iter().all(|(lease, stall)| {
+            let (mut world, seeds, peers) = calm_network(0, 2);
+            world.plant(flaw);
+            let (lease, stall) = (Duration::from_millis(lease), Duration::from_millis(stall));
+            for seed in seeds {
+                world.disks.entry(seed).or_default().busy_until = world.now + stall;
+            }
+            let first = wait(&mut world, peers[0], lease);
+            wait(&mut world, peers[1], lease);
+            holds_after(&mut world, first, stall + LEASE) && world.programs().violations.is_empty()
+        })
+    });
+}
+
+#[test]
+fn rivals_in_a_loop_take_turns_and_waiters_keep_their_order_across_a_restart_of_the_seeds() {
+    holds_unless(ClaimFlaw::JumpsTheLine, |flaw| {
+        let (mut world, seeds, mut peers) = calm_network(0, 6);
+        world.plant(flaw);
+        peers.reverse();
+        // The first peer has two programs.
+        peers.push(peers[0]);
+        let mut line = std::collections::VecDeque::new();
+        for peer in &peers {
+            line.push_back(wait(&mut world, *peer, MINUTE));
+            world.run_for(Duration::from_millis(20));
+        }
+        (0..30).all(|round| {
+            let first = line.pop_front().unwrap();
+            let holds = holds_after(&mut world, first, SECOND);
+            if round % 10 == 3 {
+                seeds.iter().for_each(|seed| world.crash(*seed));
+                seeds.iter().for_each(|seed| world.start(*seed));
+            }
+            world.finish_program(first);
+            line.push_back(wait(&mut world, peers[round % peers.len()], MINUTE));
+            holds
+        })
+    });
+}
+
+#[test]
+fn a_lookup_never_names_a_candidate_that_has_the_vote_of_one_seed() {
+    holds_unless(ClaimFlaw::ListsCandidates, |flaw| {
+        let (mut world, seeds, peers) = calm_network(0, 2);
+        world.plant(flaw);
+        wait(&mut world, peers[0], MINUTE);
+        // The candidate is cut off from two seeds just after its turn.
+        world.trace.in_words();
+        while !world.trace.words().contains("lease: 60000") {
+            world.run_for(Duration::from_micros(100));
+        }
+        world.cut_between(1 << peers[0], 1 << seeds[1] | 1 << seeds[2]);
+        world.run_for(Duration::from_millis(100));
+        world.crash(peers[0]);
+        assert_eq!(world.nodes[seeds[0]].seed().unwrap().claim_counts().0, 1);
+        for round in 0..20 {
+            if round == 10 {
+                world.crash(seeds[2]);
+            }
+            world.command(peers[1], PeerCommand::Claims { token: 1 });
+            world.claim_command(
+                peers[1],
+                ClaimCommand::Look { command: 1, name: "job".into(), watches: false },
+            );
+            world.run_for(SECOND);
+        }
+        world.trace.words().matches("claims: Ok([])").count() == 40
+    });
+}
+
+#[test]
+fn released_names_cost_nothing_at_rest_and_a_full_table_is_named_as_the_reason() {
+    let (mut world, seeds, peers) = calm_network(0, 1);
+    world.crash(seeds[0]);
+    let claim = |world: &mut World, number| {
+        let request =
+            ClaimRequest { name: format!("job-{number}").into(), lease: MINUTE, wait: MINUTE };
+        world.command(peers[0], PeerCommand::Claim { token: number, request });
+    };
+    (0..4_096).for_each(|number| claim(&mut world, number));
+    world.run_for(LEASE);
+    assert_eq!(world.nodes[peers[0]].peer().unwrap().claim_counts(), (4_096, 0));
+    world.trace.in_words();
+    claim(&mut world, 4_096);
+    world.run_for(Duration::from_millis(20));
+    assert!(world.trace.words().contains("result: Err(Full)"));
+    (0..4_096).for_each(|token| world.command(peers[0], PeerCommand::CancelClaim { token }));
+    world.run_for(SECOND);
+    world.start(seeds[0]);
+    world.run_for(LEASE);
+    let before = world.trace.words().len();
+    world.run_for(MINUTE);
+    let words = world.trace.words();
+    let mut lines = words[before..].lines().filter(|line| line.contains("Claims(")).peekable();
+    assert!(lines.peek().is_some() && lines.all(|line| line.contains("rows: []")));
+    assert!(!words[before..].contains("Persist {"));
 }

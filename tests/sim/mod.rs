@@ -40,7 +40,6 @@ mod forced;
 mod forged;
 #[cfg(test)]
 mod heal;
-mod holders;
 mod keys;
 pub mod large;
 #[cfg(test)]
@@ -49,12 +48,15 @@ mod leaving;
 mod lineup;
 #[cfg(test)]
 mod lives;
+#[cfg(test)]
+mod locks;
 pub mod node;
 #[cfg(test)]
 mod open;
 pub mod overlay;
 #[cfg(test)]
 mod planted;
+mod programs;
 mod queue;
 #[cfg(test)]
 mod settle;

@@ -88,6 +88,10 @@ fn of_any<R, K>(
     }
 }
 
+pub fn of_peer(effect: machine::EffectOf<PeerMachine>) -> Effect {
+    of_any(effect, |reply| reply, Change::Store)
+}
+
 impl Machine for Body {
     type Command = PeerCommand;
     type Reply = PeerReply;
@@ -105,7 +109,6 @@ impl Machine for Body {
             Body::Peer(machine) => {
                 let mut own = Vec::new();
                 machine.handle(now, input, &mut own);
-                let of_peer = |effect| of_any(effect, |reply| reply, Change::Store);
                 effects.extend(own.into_iter().map(of_peer));
             }
             Body::Script(machine) => machine.handle(now, input, effects),
@@ -206,17 +209,21 @@ impl Node {
 
     /// The time of the machine's next tick, by the world's clock.
     pub fn wake_at(&self) -> Option<Time> {
-        let due = self.body.as_ref().and_then(Machine::wake_at)?;
+        self.body.as_ref().and_then(Machine::wake_at).map(|due| self.world_time(due))
+    }
+
+    /// The time of the world at which its clock shows `due`.
+    pub fn world_time(&self, due: Time) -> Time {
         let at = Time::from_micros(due.micros().saturating_add_signed(-self.ahead));
         if self.fast == 0 {
-            return Some(at);
+            return at;
         }
         let passed = at.since(START).as_micros() as u64 * 1_000 / (1_000 + self.fast) as u64;
         let mut at = START + Duration::from_micros(passed);
         while self.clock(at) < due {
             at = at + Duration::from_micros(1);
         }
-        Some(at)
+        at
     }
 
     pub fn is_up(&self) -> bool {

@@ -41,6 +41,9 @@ pub struct Weather {
     /// Current partitions, each with the nodes of its two sides as bits. There are only 64 bits, so
     /// nodes whose numbers differ by a multiple of 64 share one.
     pub cuts: Vec<(u64, u64)>,
+    /// Cuts in one direction, each with the senders and the receivers as bits. They block handshakes,
+    /// and the messages of orderly connections.
+    pub one_way: Vec<(u64, u64)>,
 }
 
 impl Default for Weather {
@@ -55,16 +58,22 @@ impl Default for Weather {
             twice: 0.0,
             overtaken: 0.0,
             cuts: Vec::new(),
+            one_way: Vec::new(),
         }
     }
 }
 
 impl Weather {
-    /// True if a partition separates two nodes.
+    /// True if a partition separates two nodes, in either direction.
     pub fn is_cut(&self, a: NodeId, b: NodeId) -> bool {
+        self.is_blocked(a, b) || self.is_blocked(b, a)
+    }
+
+    fn is_blocked(&self, from: NodeId, to: NodeId) -> bool {
         let on = |side: u64, node: NodeId| (side >> (node % 64)) & 1 == 1;
-        let apart = |(one, other)| (on(one, a) && on(other, b)) || (on(one, b) && on(other, a));
-        self.cuts.iter().any(|cut| apart(*cut))
+        let blocks = |&(one, other): &(u64, u64)| on(one, from) && on(other, to);
+        self.cuts.iter().any(|&(one, other)| blocks(&(one, other)) || blocks(&(other, one)))
+            || self.one_way.iter().any(blocks)
     }
 }
 
@@ -109,6 +118,8 @@ pub struct Link {
     last: [Time; 2],
     /// True if the link has duplicated or reordered a message, as no TCP connection does.
     disorderly: bool,
+    /// The messages for each end that wait for the end of a partition, oldest first.
+    held: [Vec<Message>; 2],
 }
 
 impl World {
@@ -134,7 +145,8 @@ impl World {
         let callee = End { node: id, conn: 0, phase: Phase::Nobody };
         let never = Time::default();
         let (floor, last) = ([never; 2], [never; 2]);
-        self.links.push(Link { ends: [caller, callee], to, floor, last, disorderly: false });
+        let (ends, held) = ([caller, callee], Default::default());
+        self.links.push(Link { ends, to, floor, last, disorderly: false, held });
         self.schedule(self.now + within, Action::GiveUp { link });
         let target = self.places.get(&to).copied();
         if target.is_some_and(|target| self.weather.is_cut(id, target)) || self.is_handshake_lost()
@@ -284,11 +296,13 @@ impl World {
     }
 
     pub(super) fn arrive(&mut self, link: usize, end: usize, message: Message) {
-        if self.weather.is_orderly && self.is_cut(link) {
-            let at = self.now + RESENT;
-            self.links[link].floor[end] = at.max(self.links[link].floor[end]);
-            self.links[link].last[end] = at.max(self.links[link].last[end]);
-            return self.schedule(at, Action::Frame { link, end, message });
+        let is_behind = !self.links[link].held[end].is_empty();
+        if is_behind || self.weather.is_orderly && self.is_blocked(link, end) {
+            self.links[link].held[end].push(message);
+            if !is_behind {
+                self.schedule(self.now + RESENT, Action::Resend { link, end });
+            }
+            return;
         }
         let End { node, conn, phase } = self.links[link].ends[end];
         if phase == Phase::Open {
@@ -296,6 +310,22 @@ impl World {
         } else if let Some(checks) = &mut self.checks {
             checks.lost((link, 1 - end), &message);
         }
+    }
+
+    pub(super) fn resend(&mut self, link: usize, end: usize) {
+        if self.is_blocked(link, end) && self.links[link].ends[end].phase == Phase::Open {
+            return self.schedule(self.now + RESENT, Action::Resend { link, end });
+        }
+        let held = std::mem::take(&mut self.links[link].held[end]);
+        if self.links[link].ends[end].phase == Phase::Open {
+            held.into_iter().for_each(|message| self.arrive(link, end, message));
+        }
+    }
+
+    /// True if no message reaches this end of a link.
+    fn is_blocked(&self, link: usize, end: usize) -> bool {
+        let ends = &self.links[link].ends;
+        self.weather.is_blocked(ends[1 - end].node, ends[end].node)
     }
 
     /// Ends one side of a link, because its process has closed it or ended.
@@ -327,7 +357,7 @@ impl World {
         if !matches!(phase, Phase::Called | Phase::Open) {
             return;
         }
-        if self.is_cut(link) {
+        if self.is_cut(link) || !self.links[link].held[end].is_empty() {
             self.schedule(self.now + RETRY, Action::Close { link, end });
             return;
         }

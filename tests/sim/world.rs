@@ -18,14 +18,16 @@ use rumormill::proto::time::Time;
 
 use super::check::Checks;
 use super::disk::{Disk, SeedState};
-use super::holders::Holders;
-use super::node::{Body, Change, Effect, Input, Kind, Node, NodeId, Script, State};
+use super::node::{Body, Change, Effect, Input, Kind, Node, NodeId, Script, State, of_peer};
+use super::programs::Programs;
 use super::queue::Queue;
 use super::stores::Shelf;
 use super::tally::Tally;
 use super::trace::Trace;
 use super::watch::Watch;
 use super::wire::{Link, Weather};
+use rumormill::proto::claims::ClaimCommand;
+use rumormill::proto::planted::ClaimFlaw;
 
 /// The start time of every simulation, a day in 2026.
 pub const START: Time = Time::from_millis(1_795_206_851_000);
@@ -47,6 +49,8 @@ pub enum Action {
     GiveUp { link: usize },
     /// A message reaches an end of a link.
     Frame { link: usize, end: usize, message: Message },
+    /// The messages that a partition has held back are sent again.
+    Resend { link: usize, end: usize },
     /// The other side's close or reset reaches an end of a link.
     Close { link: usize, end: usize },
     /// A link that a partition has blocked for long breaks at both ends, unless the partition ends
@@ -91,8 +95,9 @@ pub struct World {
     pub sessions: BTreeMap<u64, Seen>,
     /// One member list that all peers share, if set. It saves the memory that many peers need.
     pub shared: Option<SharedMembers>,
-    /// The checker of names that peers hold, if they claim any.
-    pub holders: Option<Holders>,
+    /// The programs that claim names, if there are any.
+    pub programs: Option<Programs>,
+    claim_flaw: ClaimFlaw,
     effects: Vec<Effect>,
 }
 
@@ -119,7 +124,8 @@ impl World {
             tally: Tally::default(),
             sessions: BTreeMap::new(),
             shared: None,
-            holders: None,
+            programs: None,
+            claim_flaw: ClaimFlaw::None,
             effects: Vec::new(),
         }
     }
@@ -147,9 +153,6 @@ impl World {
         while let Some((at, action)) = self.queue.pop_until(until) {
             self.now = at;
             self.act(action);
-            if let Some(holders) = &mut self.holders {
-                holders.look(&self.nodes, at);
-            }
         }
         self.now = until.max(self.now);
     }
@@ -182,6 +185,7 @@ impl World {
             Action::Unreachable { link } => self.unreachable(link),
             Action::GiveUp { link } => self.give_up(link),
             Action::Frame { link, end, message } => self.arrive(link, end, message),
+            Action::Resend { link, end } => self.resend(link, end),
             Action::Close { link, end } => self.close_arrives(link, end),
             Action::Break { link } => self.break_if_cut(link),
         }
@@ -195,7 +199,8 @@ impl World {
             Kind::Seed(config) => {
                 let disk = self.disks.entry(id).or_default();
                 let kept = disk.kept.registry.iter().map(|(peer, record)| (*peer, record.clone()));
-                let mut seed = SeedMachine::new(config.clone(), rng_seed);
+                let mut seed =
+                    SeedMachine::new(config.clone(), rng_seed).with_claim_flaw(self.claim_flaw);
                 if let Some(signer) = signer {
                     seed = seed.signing(signer, self.met.get(&id).cloned().unwrap_or_default());
                 }
@@ -206,7 +211,8 @@ impl World {
             }
             Kind::Peer(config) => {
                 let store = self.shelves.entry(id).or_default().kept.store();
-                let mut peer = PeerMachine::new(config.clone(), rng_seed);
+                let mut peer =
+                    PeerMachine::new(config.clone(), rng_seed).with_claim_flaw(self.claim_flaw);
                 if let Some(shared) = &self.shared {
                     peer = peer.sharing(shared);
                 }
@@ -218,6 +224,18 @@ impl World {
             Kind::Script => return,
         };
         self.launch(id, body);
+    }
+
+    /// Plants a defect in all processes, also in those that run.
+    pub fn plant(&mut self, flaw: ClaimFlaw) {
+        self.claim_flaw = flaw;
+        for node in &mut self.nodes {
+            node.body = node.body.take().map(|body| match body {
+                Body::Seed(seed) => Body::Seed(Box::new(seed.with_claim_flaw(flaw))),
+                Body::Peer(peer) => Body::Peer(Box::new(peer.with_claim_flaw(flaw))),
+                script @ Body::Script(_) => script,
+            });
+        }
     }
 
     fn launch(&mut self, id: NodeId, body: Body) {
@@ -291,6 +309,9 @@ impl World {
         }
         if let Some(checks) = &mut self.checks {
             checks.ended(&self.nodes[id].addr);
+        }
+        if let Some(programs) = &mut self.programs {
+            programs.peer_ended(id, self.now);
         }
         let node = &mut self.nodes[id];
         node.state = State::Down;
@@ -369,6 +390,25 @@ impl World {
             checks.after(now, id, node, &effects, disk.as_ref(), &mut self.tally);
         }
         self.trace_violations();
+        self.perform(id, effects);
+    }
+
+    /// Hands a running peer a command about claims.
+    pub fn claim_command(&mut self, id: NodeId, command: ClaimCommand) {
+        self.note(id, || format!("<- {command:?}"));
+        let (node, mut effects) = (&mut self.nodes[id], Vec::new());
+        let clock = node.clock(self.now);
+        assert!(node.is_up() && node.is_peer(), "{} is no running peer", node.addr);
+        if let Some(Body::Peer(peer)) = &mut node.body {
+            peer.handle_claim(clock, command, &mut effects);
+        }
+        self.perform(id, effects.into_iter().map(of_peer).collect());
+    }
+
+    fn perform(&mut self, id: NodeId, mut effects: Vec<Effect>) {
+        if let Some(programs) = &mut self.programs {
+            programs.observe(self.now, id, &mut self.nodes[id], &effects);
+        }
         for effect in effects.drain(..) {
             if self.nodes[id].state != State::Down {
                 self.apply(id, effect);

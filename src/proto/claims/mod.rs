@@ -1,8 +1,28 @@
-//! Claims: names of which each has at most one holder at any time (docs/design/claims.md). `holder` is
-//! the side of the peer that wants a name, and `votes` that of the seeds. This file has the messages
-//! and the limits that both share.
+//! Claims: names of which each has at most one holder at any time (docs/design/claims.md). This file
+//! has the types and the limits that peers and seeds share.
+//!
+//! | side | file | job |
+//! | --- | --- | --- |
+//! | both | `message` | the messages, and their forms on the wire |
+//! | peer | `holder` | passes commands, messages and timers to the parts below |
+//! | | `name_claims` | the claims of one name, from the ticket to the release |
+//! | | `place` | its place in the seeds' lines |
+//! | | `lease` | the votes for one token, and how long they are valid |
+//! | | `releases` | repeats releases until the seeds have them |
+//! | | `lookups` | finds out which member holds a name |
+//! | seed | `votes` | handles peers and other seeds, and writes the votes to disk |
+//! | | `name_votes` | the votes for one name |
+//! | | `lines` | the waiters and watchers of each name |
 
 pub(super) mod holder;
+mod lease;
+mod lines;
+mod lookups;
+mod message;
+mod name_claims;
+mod name_votes;
+mod place;
+mod releases;
 pub(super) mod votes;
 
 use std::sync::Arc;
@@ -10,7 +30,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::message::ToVoter;
 use super::address::Addr;
+use super::peer::context::{Context, PeerEvent};
 
 /// Longest name in bytes.
 pub const MAX_NAME: usize = 255;
@@ -19,6 +41,14 @@ pub const MAX_NAME: usize = 255;
 pub const LEASES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(600));
 /// The lease of a claim that names none.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
+/// Maximum number of names that are held at the same time. A network needs one for each of its tasks,
+/// and a seed sends all held ones to the others every two seconds.
+const MAX_NAMES: usize = 4_096;
+/// Interval at which a peer repeats its ticket, and each request that has no answer. Seeds know by it
+/// that a waiter still runs.
+const REPEAT: Duration = Duration::from_millis(200);
+/// Minimum time in which a quorum has to answer, also if the caller does not wait for the name.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A program's request for a name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -27,6 +57,37 @@ pub struct ClaimRequest {
     pub lease: Duration,
     /// How long to wait for the name while somebody else holds it.
     pub wait: Duration,
+}
+
+/// What ends a claim, besides a release and the loss of the seeds.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ClaimTerm {
+    /// It ends at once when the peer leaves.
+    Program,
+    /// A client in another process is told each time that is left. The name stays taken for that time,
+    /// unless the claim is cancelled.
+    Client,
+    /// It ends after this time, unless it is renewed. The name stays taken for that time.
+    Ttl(Duration),
+}
+
+/// A command for [`PeerMachine::handle_claim`](super::peer::PeerMachine::handle_claim). The reply
+/// repeats `command`, and `PeerCommand::CancelClaim` with that number ends a claim or a watch.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ClaimCommand {
+    /// Claim a name. Answered with `PeerReply::Claimed`.
+    Claim { command: u64, request: ClaimRequest, term: ClaimTerm },
+    /// Let the claim with this token end after `ttl` from now. Answered with `PeerReply::Claimed`.
+    Renew { command: u64, name: Arc<str>, token: u64, ttl: Duration },
+    /// Take the name from the claim that holds it at this peer.
+    Revoke { name: Arc<str> },
+    /// Look up the holder of a name. Answered with `PeerReply::Claims`, and with `watches` again after
+    /// each change.
+    Look { command: u64, name: Arc<str>, watches: bool },
 }
 
 /// Why a name was not granted.
@@ -54,6 +115,14 @@ pub enum ClaimError {
     /// The peer is leaving, or has stopped.
     #[error("the peer is leaving the network")]
     Leaving,
+    /// The seeds have no room for another name.
+    #[error("{MAX_NAMES} names are held, and the seeds keep no more; release some")]
+    Full,
+    /// The grant that was to be renewed or released has ended, or is one of another peer.
+    #[error(
+        "this peer holds no grant of the name with that token; stop the work, and claim it again"
+    )]
+    Over,
 }
 
 /// One entry in the list of held names.
@@ -72,13 +141,16 @@ pub struct NamedClaim {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StoredClaim {
     pub name: Arc<str>,
-    /// The token of this seed's vote. Without a vote it is the greatest known token.
+    /// The token of this seed's vote. Without a vote it is the greatest known token. In the entry
+    /// without a name it is the greatest token of the forgotten names.
     pub token: u64,
     /// The peer that has this seed's vote.
     pub holder: Option<Addr>,
-    /// The lease of this seed's vote in milliseconds.
+    /// The lease of this seed's vote in milliseconds. Without a vote it is the token up to which all
+    /// claims are over. In the entry without a name it is the number of the seed list under which the
+    /// seed has adopted the votes of a quorum.
     pub lease: u64,
-    /// The votes of other seeds: holder, token and milliseconds. Those seeds may be removed before
+    /// The adopted votes of other seeds: holder, token and milliseconds. Those seeds may be removed before
     /// the lease ends.
     #[serde(default)]
     pub others: Vec<(Addr, u64, u64)>,
@@ -114,7 +186,7 @@ pub enum ClaimVote {
     Unready,
 }
 
-/// Messages about claims.
+/// Messages about claims, as they are on the wire. `message.rs` has the meaning of token 0.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Claims {
     /// A peer requests a name from a seed, or renews its lease.
@@ -143,4 +215,20 @@ pub enum Claims {
     /// The votes of a seed. With a `request`, it answers that `List` and has only the seed's own
     /// votes. Without one it goes to another seed, before each comparison of registries.
     Table { request: Option<u64>, floor: u64, rows: Vec<TableRow> },
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Sends a message of this peer to a seed.
+fn send(cx: &mut Context, seed: Addr, message: ToVoter) {
+    let message = message.encode(cx.config.network.told_number());
+    cx.report(PeerEvent::ClaimMessage { seed, message });
+}
+
+fn send_to_all(cx: &mut Context, message: &ToVoter) {
+    for seed in cx.config.network.seeds().to_vec() {
+        send(cx, seed, message.clone());
+    }
 }

@@ -2,183 +2,99 @@
 //!
 //! A peer holds a name while a quorum of seeds has voted for it. Each seed votes for one holder at a
 //! time, and its vote ends with the lease. Since two quorums share a seed, there are never two
-//! holders. A seed votes only once it has the votes of a quorum under the present seed list. So this
-//! also holds after a seed has lost its disk, or the list has changed.
+//! holders. Each grant has a fencing token, and a seed accepts only a greater one than before.
 //!
-//! Each grant has a fencing token. A seed accepts only a greater one than before.
+//! A seed that is new, or whose seed list has changed, first adopts the votes of a quorum. At other
+//! times the vote of one seed does not bind another. So a minority cannot block a name.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ClaimVote, Claims, LEASES, MAX_NAME, StoredClaim, TableRow, forgotten_claims};
+use super::lines::Lines;
+use super::message::{LineState, Report, Ticket, ToClaimant, ToVoter, VoteRequest};
+use super::name_votes::{Decision, NameVotes};
+use super::{ClaimVote, Claims, LEASES, MAX_NAME, MAX_NAMES, StoredClaim, TableRow};
 use crate::proto::limits::Limit;
 use crate::proto::machine::Conn;
-use crate::proto::message::{Addr, Breach};
-use crate::proto::planted::Flaw;
+use crate::proto::message::{Addr, Breach, Standing};
+use crate::proto::planted::{ClaimFlaw, Flaw};
 use crate::proto::seed::context::{PendingWrite, SeedContext};
 use crate::proto::time::Time;
+use crate::proto::timers::Timers;
 
-/// Maximum number of names. A network needs one for each of its tasks, and a seed sends all of them
-/// to the others every two seconds.
-const MAX_NAMES: usize = 4_096;
-/// Maximum number of peers that wait for one name. The others ask again from time to time.
-const MAX_WAITERS: usize = 64;
-/// Number of released votes that are remembered for each name.
-const MAX_RELEASED: usize = 8;
+/// Time for which a release is not written while peers wait. The vote for the next one then takes
+/// its place, so a handover costs one write.
+const WRITE_DELAY: Duration = Duration::from_millis(20);
+/// Duration of a write after which the disk counts as stalled. Waiters then rely on other seeds.
+const STALLED: Duration = Duration::from_millis(500);
+/// Time for which no waiter gets its turn after this seed has started, or could not vote. All waiters
+/// return to their lines in that time, so the first one to return is not preferred.
+const OPENING: Duration = Duration::from_millis(450);
 
-/// A vote for one holder of a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Vote {
-    holder: Addr,
-    token: u64,
-    lease: Duration,
-    /// Time at which the vote ends, unless the holder renews it.
-    expires: Time,
-    /// Whether the vote is on disk. Before that, the holder must not count it. The vote of another
-    /// seed counts as written as soon as its write is queued.
-    is_written: bool,
-}
-
-/// The votes for one name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct NameVotes {
-    /// The greatest token of any known vote.
-    last: u64,
-    /// All claims up to this token are over: its holder has released it, or a greater one was held.
-    /// This ends the votes of a seed that has missed a release.
-    ended: u64,
-    own: Option<Vote>,
-    /// Votes of other seeds. While they last, this seed votes for nobody else.
-    others: Vec<Vote>,
-    /// Holders that have released the name, with their tokens, newest last. Another seed may not have
-    /// had the release yet when it sent its votes.
-    released: VecDeque<(Addr, u64)>,
-    waiting: VecDeque<Conn>,
-}
-
-impl NameVotes {
-    /// The votes that still last.
-    fn present(&self, now: Time) -> impl Iterator<Item = &Vote> {
-        self.own.iter().chain(&self.others).filter(move |vote| now < vote.expires)
-    }
-
-    fn has_vote_for(&self, peer: Addr, token: u64) -> bool {
-        self.own.iter().chain(&self.others).any(|vote| (vote.holder, vote.token) == (peer, token))
-    }
-
-    fn is_free(&self, now: Time) -> bool {
-        self.present(now).next().is_none()
-    }
-
-    fn to_stored(&self, name: &Arc<str>) -> StoredClaim {
-        StoredClaim {
-            name: Arc::clone(name),
-            token: self.own.map_or(self.last, |own| own.token),
-            holder: self.own.map(|own| own.holder),
-            lease: self.own.map_or(0, |own| millis(own.lease)),
-            others: self
-                .others
-                .iter()
-                .map(|vote| (vote.holder, vote.token, millis(vote.lease)))
-                .collect(),
-        }
-    }
-
-    /// Adds the vote of another seed, which has `left` milliseconds left.
-    fn learn(&mut self, now: Time, (holder, token, left): (Addr, u64, u64)) {
-        let left = left.min(millis(LEASES.1));
-        // The lease on disk is rounded up, so that it seldom has to be written again.
-        let (expires, lease) =
-            (now + Duration::from_millis(left), Duration::from_secs(left.div_ceil(1_000)));
-        match self.others.iter_mut().find(|vote| (vote.holder, vote.token) == (holder, token)) {
-            // Some seeds may have missed the last renewal.
-            Some(vote) => {
-                vote.is_written &= lease <= vote.lease;
-                (vote.expires, vote.lease) = (vote.expires.max(expires), vote.lease.max(lease));
-            }
-            None => self.others.push(Vote { holder, token, lease, expires, is_written: false }),
-        }
-    }
-
-    /// Drops expired and released votes, writes any change to disk, and notifies the waiting peers if
-    /// the name is free. Returns the time of the next expiry.
-    fn expire(&mut self, cx: &mut SeedContext<'_>, name: &Arc<str>) -> Option<Time> {
-        let (now, ended, released) = (cx.turn.now, self.ended, &self.released);
-        let is_over = |vote: &Vote| {
-            vote.expires <= now
-                || vote.token <= ended
-                || released.contains(&(vote.holder, vote.token))
-        };
-        // A dropped vote that stayed on disk would get a new lease at each restart.
-        let mut has_changed = self.own.take_if(|own| is_over(own)).is_some();
-        self.others.retain_mut(|vote| {
-            let stays = !is_over(vote);
-            has_changed |= stays != std::mem::replace(&mut vote.is_written, true);
-            stays
-        });
-        if has_changed {
-            cx.persist(vec![PendingWrite::Claim { claim: self.to_stored(name), to: None }]);
-        }
-        if self.is_free(now) {
-            for (place, conn) in (0..).zip(std::mem::take(&mut self.waiting)) {
-                cx.turn.send(conn, Claims::Free { name: Arc::clone(name), place });
-            }
-        }
-        self.present(now).map(|vote| vote.expires).min()
-    }
-}
-
-/// A request of a peer.
-#[derive(Clone, Debug)]
-struct NameRequest {
-    name: Arc<str>,
-    token: u64,
-    lease: Duration,
-    waits: bool,
-    holds: bool,
-}
+/// Answers that wait for a write, each with its connection.
+type Answers = Vec<(Conn, Claims)>;
+/// A vote that another seed has reported, with the time at which it ends.
+type ForeignVote = (Arc<str>, (Addr, u64), Time);
 
 /// The votes of this seed on names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::proto) struct ClaimVotes {
     names: BTreeMap<Arc<str>, NameVotes>,
+    /// The names without a vote, by their last token. The first one is forgotten when room is needed.
+    free: BTreeSet<(u64, Arc<str>)>,
     /// The greatest token among the names that were forgotten, and among those that other seeds have
     /// reported. New claims have to be greater.
     floor: u64,
-    /// No vote expires before this time. It saves a search through all names for each message.
-    wake: Option<Time>,
+    /// The greatest token of all.
+    greatest: u64,
+    /// Number of the seed list under which this seed has adopted the votes of a quorum.
+    adopted_under: u64,
+    /// The votes in the last table of each other seed. A table can arrive just before the seed list
+    /// under which it has to be adopted.
+    foreign: BTreeMap<Addr, Vec<ForeignVote>>,
+    lines: Lines,
+    /// Time before which no waiter gets its turn.
+    opens: Time,
+    /// The names whose write is delayed, each with its deadline and the answers that wait for it.
+    delayed: BTreeMap<Arc<str>, (Time, Answers)>,
+    /// The start of each write that is not on disk yet, oldest first.
+    writing: VecDeque<Time>,
+    timers: Timers<Arc<str>>,
+    pub flaw: ClaimFlaw,
 }
 
 impl ClaimVotes {
     /// Restores the votes that were on disk.
     pub fn recover(&mut self, claims: impl IntoIterator<Item = StoredClaim>) {
-        for StoredClaim { name, token, holder, lease, others } in claims {
-            if name.is_empty() {
-                self.floor = token;
-                continue;
+        for claim in claims {
+            self.greatest = self.greatest.max(claim.token);
+            if claim.name.is_empty() {
+                (self.floor, self.adopted_under) = (claim.token, claim.lease);
+            } else {
+                self.names.insert(Arc::clone(&claim.name), NameVotes::recover(claim));
             }
-            let vote = |(holder, token, lease)| {
-                let (lease, expires) = (Duration::from_millis(lease), Time::default());
-                Vote { holder, token, lease, expires, is_written: true }
-            };
-            let own = holder.map(|holder| vote((holder, token, lease)));
-            let others: Vec<Vote> = others.into_iter().map(vote).collect();
-            // The floor is known by now, because its entry without a name comes first.
-            let last = others.iter().map(|vote| vote.token).fold(token.max(self.floor), u64::max);
-            let votes = NameVotes { last, own, others, ..NameVotes::default() };
-            self.names.insert(name, votes);
         }
     }
 
-    /// Begins all leases anew, because the time since the last renewal is unknown.
+    /// Begins all leases anew.
     pub fn start(&mut self, now: Time) {
-        for vote in
-            self.names.values_mut().flat_map(|votes| votes.own.iter_mut().chain(&mut votes.others))
-        {
-            vote.expires = now + vote.lease;
-            self.wake = self.wake.into_iter().chain([vote.expires]).min();
+        for (name, votes) in &mut self.names {
+            votes.restart(now);
+            self.greatest = self.greatest.max(votes.last);
+            match votes.next_expiry() {
+                Some(expiry) => {
+                    self.timers.set(Arc::clone(name), expiry);
+                    self.opens = now + OPENING;
+                }
+                None => drop(self.free.insert((votes.last, Arc::clone(name)))),
+            }
         }
+    }
+
+    /// Number of names for which this seed has voted, and of the peers in its lines.
+    pub fn counts(&self) -> (usize, usize) {
+        (self.names.len() - self.free.len(), self.lines.waiters())
     }
 
     // Peers.
@@ -190,396 +106,411 @@ impl ClaimVotes {
         (conn, peer, is_member): (Conn, Addr, bool),
         message: Claims,
     ) -> Result<(), Breach> {
+        let (message, list) = ToVoter::decode(message)?;
+        let (now, in_force) = (cx.turn.now, cx.electorate.network().told_number());
+        // A vote that is due to expire must not be reported or renewed.
+        self.wake(cx);
+        let knows_votes = self.finish_adoption(cx);
+        let may_vote = knows_votes && is_in_quorum(cx);
+        let is_entitled = is_member && list == Some(in_force);
         match message {
-            Claims::Request { name, token, lease, list, sent, waits, holds } => {
-                let lease = Duration::from_millis(lease);
-                let is_sane = (1..=MAX_NAME).contains(&name.len())
-                    && (LEASES.0..=LEASES.1).contains(&lease)
-                    && token < u64::MAX;
-                if !is_sane {
-                    return Err(Breach);
+            ToVoter::Read { .. } | ToVoter::List { .. } if !knows_votes => {}
+            ToVoter::Read { name, number, watches } => {
+                if watches {
+                    self.lines.watch(now, &name, (conn, number));
                 }
-                let answer = |vote| Claims::Answer { name: Arc::clone(&name), token, sent, vote };
-                if !cx.voting.may_vote || !is_member || !has_all_votes(cx, list) {
-                    cx.turn.send(conn, answer(ClaimVote::Unready));
-                    return Ok(());
-                }
-                self.update(cx, &name, |votes| {
-                    if holds && votes.has_vote_for(peer, token) {
-                        votes.ended = votes.ended.max(token.saturating_sub(1));
-                    }
-                });
-                let request = NameRequest { name: Arc::clone(&name), token, lease, waits, holds };
-                match self.vote(cx, (conn, peer), request) {
-                    Some(vote) => cx.turn.send(conn, answer(vote)),
-                    // The vote is on disk before the peer may count it.
-                    None => {
-                        let claim = self.names[&name].to_stored(&name);
-                        let to = Some((conn, answer(ClaimVote::Granted)));
-                        cx.persist(vec![PendingWrite::Claim { claim, to }]);
-                    }
-                }
-                // The new vote needs a timer.
-                self.update(cx, &name, |_| {});
+                let report = Report { number, ..self.report_on(now, &name) };
+                cx.turn.send(conn, ToClaimant::Report(report).encode());
             }
-            Claims::Release { name, token, held } => self.update(cx, &name, |votes| {
-                if held && votes.has_vote_for(peer, token) {
-                    votes.ended = votes.ended.max(token);
-                }
-                if votes.released.len() == MAX_RELEASED {
-                    votes.released.pop_front();
-                }
-                votes.released.push_back((peer, token));
-            }),
-            Claims::List { request } => {
-                let now = cx.turn.now;
-                let rows = self.names.iter().filter_map(|(name, votes)| {
-                    let Vote { holder, token, expires, .. } =
-                        votes.own.filter(|own| now < own.expires)?;
-                    let NameVotes { last, ended, .. } = *votes;
-                    let votes = vec![(holder, token, millis(expires.since(now)))];
-                    Some(TableRow { name: Arc::clone(name), last, ended, votes })
-                });
-                let (request, floor) = (Some(request), self.floor);
-                cx.turn.send(conn, Claims::Table { request, floor, rows: rows.collect() });
+            ToVoter::List { number } => {
+                let votes = self.names.iter().filter_map(|(name, votes)| votes.reported(now, name));
+                let report = Report { number, free: None, last_ticket: 0, votes: votes.collect() };
+                cx.turn.send(conn, ToClaimant::Report(report).encode());
             }
-            _ => return Err(Breach),
+            ToVoter::Wait { name, ticket, stands } => {
+                let is_stalled = self.writing.front().is_some_and(|at| now.since(*at) > STALLED);
+                if !may_vote || is_stalled {
+                    self.opens = now + OPENING;
+                }
+                let is_ready = may_vote && !is_stalled && is_entitled;
+                self.wait(cx, &name, (ticket, peer, conn), (stands, is_ready));
+            }
+            ToVoter::Request(request) => {
+                let decision = match self.names.get(&request.name).and_then(NameVotes::voted) {
+                    _ if may_vote && is_entitled => self.vote(cx, (conn, peer), &request),
+                    // A seed that has lost its registry has no such member, but may have a new holder.
+                    Some((by, token)) if may_vote && request.holds && token > request.token => {
+                        Decision::Answer(ClaimVote::Held { by, token })
+                    }
+                    _ => Decision::Answer(ClaimVote::Unready),
+                };
+                self.answer(cx, conn, request, decision);
+            }
+            ToVoter::Release { name, token, held } => {
+                self.release(cx, (conn, peer), name, token, held)
+            }
         }
         Ok(())
     }
 
-    /// Votes on a request. None if the vote is new, and has to be written down first.
-    fn vote(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        (conn, peer): (Conn, Addr),
-        NameRequest { name, token, lease, waits, holds }: NameRequest,
-    ) -> Option<ClaimVote> {
-        let now = cx.turn.now;
-        if !self.names.contains_key(&name) && !self.make_room(cx) {
-            cx.turn.over_limit(Limit::Names, Some(peer));
-            return Some(ClaimVote::Unready);
-        }
-        let floor = self.floor;
-        let votes = self.names.entry(name).or_default();
-        let is_same = |vote: &Vote| (vote.holder, vote.token) == (peer, token);
-        if let Some(own) = votes.own.as_mut().filter(|own| is_same(own) && now < own.expires) {
-            (own.expires, own.lease) = (now + lease, lease);
-            return own.is_written.then_some(ClaimVote::Granted);
-        }
-        // A peer has one claim of a name at a time, so a later one of the same peer replaces it.
-        let rival = votes.present(now).find(|vote| vote.holder != peer);
-        if let Some(Vote { holder: by, token, .. }) = rival.copied()
-            && cx.electorate.flaw() != Flaw::TwoHolders
-        {
-            if waits && !votes.waiting.contains(&conn) && votes.waiting.len() < MAX_WAITERS {
-                votes.waiting.push_back(conn);
-            }
-            return Some(ClaimVote::Held { by, token });
-        }
-        // This seed may have voted for a rival with a greater token, which then got no quorum. The
-        // holder needs this vote all the same, in case another seed fails.
-        let is_renewal = holds && votes.present(now).all(|vote| vote.token <= token);
-        let least = votes.last.max(floor).max(votes.ended) + 1;
-        if token <= votes.ended || token < least && !is_renewal {
-            return Some(ClaimVote::Low(least));
-        }
-        if token < votes.last {
-            // On disk, the new vote replaces the one with the greater token.
-            raise_floor(cx, &mut self.floor, votes.last);
-        }
-        // A peer that has restarted may use the token of a withdrawn request again.
-        votes.released.retain(|released| *released != (peer, token));
-        votes.waiting.retain(|waiting| *waiting != conn);
-        votes.last = votes.last.max(token);
-        let expires = now + lease;
-        votes.own = Some(Vote { holder: peer, token, lease, expires, is_written: false });
-        None
-    }
-
-    /// Notes that a vote is on disk.
-    pub fn written(&mut self, StoredClaim { name, token, holder, .. }: &StoredClaim) {
-        let own = self.names.get_mut(name).and_then(|votes| votes.own.as_mut());
-        if let Some(own) = own.filter(|own| (Some(own.holder), own.token) == (*holder, *token)) {
-            own.is_written = true;
-        }
-    }
-
-    /// Forgets the free name with the least token if there are too many names. Returns false if all
-    /// are held.
-    fn make_room(&mut self, cx: &mut SeedContext<'_>) -> bool {
-        if self.names.len() < MAX_NAMES {
-            return true;
-        }
-        let free = self.names.iter().filter(|(_, votes)| votes.is_free(cx.turn.now));
-        let least = free.min_by_key(|(_, votes)| votes.last);
-        let Some((name, last)) = least.map(|(name, votes)| (Arc::clone(name), votes.last)) else {
-            return false;
-        };
-        self.floor = self.floor.max(last);
-        self.names.remove(&name);
-        cx.persist(vec![PendingWrite::ForgetClaim { name, floor: self.floor }]);
-        true
-    }
-
-    /// Changes the state of a known name, and drops its expired and released votes.
-    fn update(
+    /// Handles a peer that enters a line, stays in it or leaves it.
+    fn wait(
         &mut self,
         cx: &mut SeedContext<'_>,
         name: &Arc<str>,
-        change: impl FnOnce(&mut NameVotes),
+        (ticket, peer, conn): (Ticket, Addr, Conn),
+        (stands, mut is_ready): (bool, bool),
     ) {
-        let Some(votes) = self.names.get_mut(name) else { return };
-        change(votes);
-        self.wake = self.wake.into_iter().chain(votes.expire(cx, name)).min();
+        let rank = (ticket, peer, conn);
+        if !stands || !is_ready {
+            self.lines.leave(name, rank);
+        } else if !self.lines.enter(cx.turn.now, name, rank) {
+            cx.turn.over_limit(Limit::Names, Some(peer));
+            is_ready = false;
+        }
+        if is_ready && self.state_of(cx.turn.now, name) == LineState::Full && stands {
+            cx.turn.over_limit(Limit::Names, Some(peer));
+        }
+        if !is_ready {
+            let (name, state) = (Arc::clone(name), LineState::Unready);
+            cx.turn.send(conn, ToClaimant::Line { name, ticket, state }.encode());
+        }
+        self.call_next(cx, name, is_ready.then_some(rank));
+    }
+
+    fn vote(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        from: (Conn, Addr),
+        request: &VoteRequest,
+    ) -> Decision {
+        if !self.make_room(cx, &request.name) {
+            cx.turn.over_limit(Limit::Names, Some(from.1));
+            return Decision::Answer(ClaimVote::Unready);
+        }
+        let (now, floor, flaws) = (cx.turn.now, self.floor, (cx.electorate.flaw(), self.flaw));
+        let vote =
+            |votes: &mut NameVotes| (votes.vote(now, from, (request, floor), flaws), votes.last);
+        let (decision, last) = self.change(cx, &request.name, vote);
+        if matches!(decision, Decision::Write) && request.token < last {
+            // On disk, the new vote replaces the one with the greater token.
+            self.raise_floor(cx, last);
+        }
+        decision
+    }
+
+    fn answer(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        conn: Conn,
+        VoteRequest { name, token, sent, waits, .. }: VoteRequest,
+        decision: Decision,
+    ) {
+        let answer =
+            |vote| ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote }.encode();
+        match decision {
+            Decision::Answer(vote) => {
+                if waits && matches!(vote, ClaimVote::Held { .. }) {
+                    self.lines.enter_without_ticket(&name, conn);
+                }
+                cx.turn.send(conn, answer(vote));
+            }
+            Decision::Write => self.write(cx, &name, Some((conn, answer(ClaimVote::Granted)))),
+        }
+    }
+
+    /// Ends a claim, and acknowledges that once a restart cannot undo it.
+    fn release(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        (conn, peer): (Conn, Addr),
+        name: Arc<str>,
+        token: u64,
+        held: bool,
+    ) {
+        let answer = ToClaimant::Released { name: Arc::clone(&name), token }.encode();
+        if !self.names.contains_key(&name) {
+            return cx.turn.send(conn, answer);
+        }
+        let delay = if self.lines.has_waiters(&name) { WRITE_DELAY } else { Duration::ZERO };
+        let delayed = self.delayed.entry(Arc::clone(&name));
+        delayed.or_insert((cx.turn.now + delay, Vec::new())).1.push((conn, answer));
+        self.change(cx, &name, |votes| votes.release(peer, token, held));
+    }
+
+    /// Takes the peer of a closed connection out of all lines. Without one it drops silent peers.
+    pub fn drop_absent(&mut self, cx: &mut SeedContext<'_>, closed: Option<Conn>) {
+        for name in self.lines.drop_absent(cx.turn.now, closed) {
+            self.call_next(cx, &name, None);
+        }
+    }
+
+    fn report_on(&self, now: Time, name: &Arc<str>) -> Report {
+        let vote = self.names.get(name).and_then(|votes| votes.reported(now, name));
+        let free = vote.is_none().then(|| Arc::clone(name));
+        let last_ticket = self.lines.last_ticket();
+        Report { number: 0, free, last_ticket, votes: vote.into_iter().collect() }
+    }
+
+    /// The state of a name for its first waiter.
+    fn state_of(&self, now: Time, name: &str) -> LineState {
+        let votes = self.names.get(name);
+        match votes.and_then(NameVotes::voted) {
+            Some((by, token)) => LineState::Voted { by, token },
+            None if votes.is_none() && self.is_full() => LineState::Full,
+            None if now < self.opens => LineState::Opening,
+            None => {
+                let least = votes.map_or(self.floor + 1, |votes| votes.least(self.floor));
+                // Making room for the name raises the floor.
+                let is_replacing = votes.is_none() && self.names.len() >= MAX_NAMES;
+                let forgotten = self.free.first().filter(|_| is_replacing);
+                LineState::Turn { least: forgotten.map_or(least, |(last, _)| least.max(last + 1)) }
+            }
+        }
+    }
+
+    // The state of a name.
+
+    /// Changes the votes of a known name. Then it drops those that are over, and notifies the waiters
+    /// and the watchers.
+    fn change<T>(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        name: &Arc<str>,
+        change: impl FnOnce(&mut NameVotes) -> T,
+    ) -> T {
+        let now = cx.turn.now;
+        let votes = self.names.entry(Arc::clone(name)).or_default();
+        let reported = |votes: &NameVotes| {
+            votes.reported(now, name).map(|vote| (vote.claim.token, vote.is_renewed))
+        };
+        let before = reported(votes);
+        if votes.voted().is_none() {
+            self.free.remove(&(votes.last, Arc::clone(name)));
+        }
+        let result = change(votes);
+        // A dropped vote that stayed on disk would get a new lease at each restart.
+        if votes.drop_over(now) {
+            self.delayed.entry(Arc::clone(name)).or_insert((now + WRITE_DELAY, Vec::new()));
+        }
+        if votes.voted().is_none() {
+            self.free.insert((votes.last, Arc::clone(name)));
+        }
+        self.greatest = self.greatest.max(votes.last);
+        if reported(votes) != before {
+            self.lines.notify_watchers(&mut cx.turn, name, &self.report_on(now, name));
+        }
+        if self.delayed.get(name).is_some_and(|(due, _)| *due <= now) {
+            self.write(cx, name, None);
+        }
+        self.call_next(cx, name, None);
+        result
+    }
+
+    /// Gives the first waiter its turn if the name is free, answers `asking`, and sets the timer.
+    fn call_next(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        name: &Arc<str>,
+        asking: Option<(Ticket, Addr, Conn)>,
+    ) {
+        let state = match (self.state_of(cx.turn.now, name), asking) {
+            (LineState::Voted { by, token }, Some((_, peer, _)))
+                if self.flaw == ClaimFlaw::TrustsAddress && by == peer
+                    || cx.electorate.flaw() == Flaw::TwoHolders =>
+            {
+                LineState::Turn { least: token + 1 }
+            }
+            (state, _) => state,
+        };
+        let times = [
+            self.lines.call(&mut cx.turn, name, state, asking),
+            (state == LineState::Opening && self.lines.has_waiters(name)).then_some(self.opens),
+            self.names.get(name).and_then(NameVotes::next_expiry),
+            self.delayed.get(name).map(|(due, _)| *due),
+        ];
+        match times.into_iter().flatten().min() {
+            Some(next) => self.timers.set(Arc::clone(name), next),
+            None => self.timers.cancel(name),
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.names.len() >= MAX_NAMES && self.free.is_empty()
+    }
+
+    /// Forgets the free name with the least token if this one needs its place. Returns false if all
+    /// names are held.
+    fn make_room(&mut self, cx: &mut SeedContext<'_>, name: &str) -> bool {
+        if self.names.len() < MAX_NAMES || self.names.contains_key(name) {
+            return true;
+        }
+        let Some((last, name)) = self.free.pop_first() else { return false };
+        self.floor = self.floor.max(last);
+        self.names.remove(&name);
+        let answers = self.delayed.remove(&name).map(|(_, answers)| answers).unwrap_or_default();
+        let forget = PendingWrite::ForgetClaim { name, floor: self.floor };
+        self.persist(cx, Some(forget), self.stored_floor(), answers);
+        true
+    }
+
+    // The disk.
+
+    /// Writes the votes of a name. Afterwards it sends `answer`, and the answers that were delayed.
+    fn write(&mut self, cx: &mut SeedContext<'_>, name: &Arc<str>, answer: Option<(Conn, Claims)>) {
+        let Some(claim) = self.names.get(name).map(|votes| votes.to_stored(name)) else { return };
+        let delayed = self.delayed.remove(name).into_iter().flat_map(|(_, answers)| answers);
+        self.persist(cx, None, claim, answer.into_iter().chain(delayed).collect());
+    }
+
+    fn persist(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        before: Option<PendingWrite>,
+        claim: StoredClaim,
+        answers: Answers,
+    ) {
+        self.writing.push_back(cx.turn.now);
+        cx.persist(before.into_iter().chain([PendingWrite::Claim { claim, answers }]).collect());
+    }
+
+    fn stored_floor(&self) -> StoredClaim {
+        StoredClaim { token: self.floor, lease: self.adopted_under, ..StoredClaim::default() }
+    }
+
+    /// Makes sure that new claims need a greater token than this one, also after a restart.
+    fn raise_floor(&mut self, cx: &mut SeedContext<'_>, token: u64) {
+        if token > self.floor {
+            (self.floor, self.greatest) = (token, self.greatest.max(token));
+            self.persist(cx, None, self.stored_floor(), Vec::new());
+        }
+    }
+
+    /// Notes that the votes of a name are on disk.
+    pub fn written(&mut self, cx: &mut SeedContext<'_>, claim: &StoredClaim) {
+        self.writing.pop_front();
+        if self.names.contains_key(&claim.name) {
+            self.change(cx, &claim.name, |votes| votes.written(claim));
+        }
     }
 
     // Other seeds.
 
-    /// All known votes, for another seed. None if no name was ever claimed. The votes of other seeds
-    /// are included, because a seed that joins may never meet the voter.
+    /// All votes, for another seed. None if no name was ever claimed. Of the free names it has only
+    /// the greatest token.
     pub fn table(&self, now: Time) -> Option<Claims> {
-        let row = |(name, known): (&Arc<str>, &NameVotes)| {
-            let of = |vote: &Vote| (vote.holder, vote.token, millis(vote.expires.since(now)));
-            let mut votes: Vec<_> = known.present(now).map(of).collect();
-            // The own vote stands for its copies. Each copy lasts longer by the time of its delivery.
-            votes.sort_by_key(|(holder, token, _)| (*holder, *token));
-            votes.dedup_by_key(|(holder, token, _)| (*holder, *token));
-            TableRow { name: Arc::clone(name), last: known.last, ended: known.ended, votes }
-        };
-        let has_any = !self.names.is_empty() || self.floor > 0;
-        has_any.then(|| Claims::Table {
-            request: None,
-            floor: self.floor,
-            rows: self.names.iter().map(row).collect(),
-        })
+        let voted = self.names.iter().filter(|(_, votes)| votes.voted().is_some());
+        let rows = voted.map(|(name, votes)| votes.row(now, name)).collect();
+        (self.greatest > 0).then_some(Claims::Table { request: None, floor: self.greatest, rows })
     }
 
-    /// Handles a message of another seed.
+    /// Handles the table of another seed.
     pub fn seed_message(
         &mut self,
         cx: &mut SeedContext<'_>,
+        seed: Addr,
         message: Claims,
     ) -> Result<(), Breach> {
         let now = cx.turn.now;
         let Claims::Table { request: None, floor, rows } = message else { return Err(Breach) };
         let is_sane = |row: &TableRow| {
             (1..=MAX_NAME).contains(&row.name.len())
-                && row.last.max(row.ended) < u64::MAX
                 && row.votes.iter().all(|(_, token, _)| *token <= row.last)
         };
         let count: usize = rows.iter().map(|row| row.votes.len().max(1)).sum();
-        if count > MAX_NAMES * 4 || floor == u64::MAX || !rows.iter().all(is_sane) {
+        let greatest = rows.iter().map(|row| row.last.max(row.ended)).fold(floor, u64::max);
+        if count > MAX_NAMES * 4 || greatest >= u64::MAX - 1 || !rows.iter().all(is_sane) {
             return Err(Breach);
         }
-        let mut learned = floor;
-        for TableRow { name, last, ended, votes } in rows {
-            if !self.names.contains_key(&name) && !self.make_room(cx) {
-                continue;
+        let adopts = !self.finish_adoption(cx) || self.flaw == ClaimFlaw::SpreadsVotes;
+        let is_correction = !rows.is_empty() && rows.iter().all(|row| row.votes.is_empty());
+        let (mut foreign, mut corrections) = (Vec::new(), Vec::new());
+        for TableRow { name, ended, votes, .. } in rows {
+            let known = self.names.get(&name).map(|known| known.ended);
+            if known.is_some_and(|known| known < ended) {
+                self.change(cx, &name, |known| known.ended = ended);
             }
-            let known = self.names.entry(name).or_default();
-            if last > known.last {
-                known.last = last;
-                learned = learned.max(last);
+            let ended = known.unwrap_or_default().max(ended);
+            for (holder, token, left) in votes {
+                let (name, left) = (Arc::clone(&name), Duration::from_millis(left).min(LEASES.1));
+                if token > ended {
+                    foreign.push((name, (holder, token), now + left));
+                } else {
+                    corrections.push(TableRow { name, last: ended, ended, votes: Vec::new() });
+                }
             }
-            known.ended = known.ended.max(ended);
-            votes.into_iter().for_each(|vote| known.learn(now, vote));
         }
-        self.wake(cx);
+        if !corrections.is_empty() {
+            // That seed has missed a release.
+            cx.send(&seed, Claims::Table { request: None, floor: 0, rows: corrections });
+        }
+        if adopts {
+            self.adopt(cx, foreign);
+        } else if !is_correction {
+            self.foreign.insert(seed, foreign);
+        }
         // The seeds that have voted for these tokens may lose their disks, one after another.
-        raise_floor(cx, &mut self.floor, learned);
+        self.raise_floor(cx, greatest);
         Ok(())
+    }
+
+    /// Adopts the last tables of the other seeds, because another seed list is in force.
+    pub fn list_changed(&mut self, cx: &mut SeedContext<'_>) {
+        for foreign in std::mem::take(&mut self.foreign).into_values() {
+            self.adopt(cx, foreign);
+        }
+    }
+
+    fn adopt(&mut self, cx: &mut SeedContext<'_>, foreign: Vec<ForeignVote>) {
+        let now = cx.turn.now;
+        for (name, claim, expires) in foreign {
+            if self.make_room(cx, &name)
+                && self.change(cx, &name, |votes| votes.adopt(now, claim, expires))
+            {
+                self.write(cx, &name, None);
+            }
+        }
+    }
+
+    /// Stops adopting votes once this seed has those of a quorum under the list in force. Returns
+    /// whether it has them.
+    fn finish_adoption(&mut self, cx: &mut SeedContext<'_>) -> bool {
+        let in_force = cx.electorate.network().told_number();
+        if self.adopted_under != in_force && is_in_quorum(cx) {
+            self.adopted_under = in_force;
+            if self.greatest > 0 {
+                self.persist(cx, None, self.stored_floor(), Vec::new());
+            }
+        }
+        self.adopted_under == in_force && cx.voting.standing == Standing::Voting
     }
 
     // Timers.
 
-    /// Time at which the next vote may expire.
     pub fn wake_at(&self) -> Option<Time> {
-        self.wake
+        self.timers.next()
     }
 
-    /// Drops the expired and released votes of all names.
+    /// Drops expired votes and silent waiters, and makes the delayed writes.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
-        self.wake = self.names.iter_mut().filter_map(|(name, votes)| votes.expire(cx, name)).min();
+        while let Some((_, name)) = self.timers.due(cx.turn.now) {
+            match self.names.contains_key(&name) {
+                true => self.change(cx, &name, |_| ()),
+                false => self.call_next(cx, &name, None),
+            }
+        }
     }
 }
 
-/// Makes sure that new claims need a greater token than this one, also after a restart.
-fn raise_floor(cx: &mut SeedContext<'_>, floor: &mut u64, token: u64) {
-    if token > *floor {
-        *floor = token;
-        cx.persist(vec![PendingWrite::Claim { claim: forgotten_claims(token), to: None }]);
-    }
-}
-
-/// Whether seed list `number` is in force and a quorum, counting this seed, has shared its votes. A
-/// registry comparison proves that, because a seed sends its votes first.
-fn has_all_votes(cx: &SeedContext<'_>, number: u64) -> bool {
+/// Whether this seed votes, and forms a quorum with seeds that have compared their registries with it
+/// under the list in force. Then it has received their votes, because a seed sends those first.
+fn is_in_quorum(cx: &SeedContext<'_>) -> bool {
     let network = cx.electorate.network();
-    let (me, in_force) = (cx.electorate.me(), network.told_number() == number);
-    let has_sent = |seed: &&Addr| **seed != me && cx.connections.list_at(seed) == Some(number);
+    let (me, in_force) = (cx.electorate.me(), Some(network.told_number()));
+    let has_sent = |seed: &&Addr| **seed != me && cx.connections.list_at(seed) == in_force;
     let others = cx.electorate.seeds().iter().filter(has_sent).count();
-    in_force && cx.electorate.is_listed() && others + 1 >= network.quorum()
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+    cx.voting.may_vote && cx.electorate.is_listed() && others + 1 >= network.quorum()
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::proto::commands::SeedChange;
-    use crate::proto::machine::Effect;
-    use crate::proto::message::Message;
-    use crate::proto::seed::tests::fixture::{Fixture, peer};
-
-    const NOW: Time = Time::from_millis(1_800_000_000_000);
-    const LEASE: u64 = 5_000;
-
-    /// Votes of the only seed of a network.
-    struct Stage {
-        votes: ClaimVotes,
-        fixture: Fixture,
-    }
-
-    impl Stage {
-        fn new() -> Self {
-            Self { votes: ClaimVotes::default(), fixture: Fixture::new(1) }
-        }
-
-        fn give(&mut self, from: u16, message: Claims) {
-            let from_peer = (Conn::from(from), peer(from), true);
-            let mut cx = self.fixture.context(NOW);
-            self.votes.peer_message(&mut cx, from_peer, message).unwrap();
-        }
-
-        fn request(&mut self, from: u16, name: &str, token: u64) {
-            let list = self.fixture.electorate.network().told_number();
-            let (name, lease) = (name.into(), LEASE);
-            let request =
-                Claims::Request { name, token, lease, list, sent: 0, waits: false, holds: false };
-            self.give(from, request);
-        }
-
-        /// The last answer to a request, which is then forgotten.
-        fn answer(&mut self) -> Option<ClaimVote> {
-            let effects = std::mem::take(&mut self.fixture.effects);
-            effects.into_iter().rev().find_map(|effect| match effect {
-                Effect::Send { message: Message::Claims(Claims::Answer { vote, .. }), .. } => {
-                    Some(vote)
-                }
-                _ => None,
-            })
-        }
-    }
-
-    fn claim(name: &str, token: u64, holder: Option<Addr>) -> StoredClaim {
-        StoredClaim { name: name.into(), token, holder, lease: LEASE, others: Vec::new() }
-    }
-
-    /// A table in which another seed has voted for this peer.
-    fn table(holder: u16, token: u64) -> Claims {
-        let votes = vec![(peer(holder), token, LEASE)];
-        Claims::Table {
-            request: None,
-            floor: 0,
-            rows: vec![TableRow { name: "leader".into(), last: token, ended: 0, votes }],
-        }
-    }
-
-    #[test]
-    fn no_vote_counts_before_it_is_on_disk() {
-        let mut stage = Stage::new();
-        for _ in 0..3 {
-            stage.request(1, "leader", 7);
-            assert_eq!(stage.answer(), None);
-        }
-        stage.votes.written(&claim("leader", 7, Some(peer(1))));
-        stage.request(1, "leader", 7);
-        assert_eq!(stage.answer(), Some(ClaimVote::Granted));
-    }
-
-    #[test]
-    fn a_released_vote_does_not_come_back_from_a_slower_seed() {
-        let mut stage = Stage::new();
-        stage.request(1, "leader", 7);
-        stage.give(1, Claims::Release { name: "leader".into(), token: 7, held: false });
-        let Stage { votes, fixture } = &mut stage;
-        votes.seed_message(&mut fixture.context(NOW), table(1, 7)).unwrap();
-        stage.request(2, "leader", 8);
-        assert_eq!(stage.answer(), None, "the vote is being written");
-        let Stage { votes, fixture } = &mut stage;
-        votes.seed_message(&mut fixture.context(NOW), table(3, 9)).unwrap();
-        stage.request(4, "leader", 10);
-        let is_held = matches!(stage.answer(), Some(ClaimVote::Held { .. }));
-        assert!(is_held, "another vote of that seed counts");
-    }
-
-    #[test]
-    fn two_peers_never_get_a_vote_for_the_same_token() {
-        let mut stage = Stage::new();
-        stage.request(1, "leader", 7);
-        stage.give(1, Claims::Release { name: "leader".into(), token: 7, held: false });
-        let Stage { votes, fixture } = &mut stage;
-        votes.seed_message(&mut fixture.context(NOW), table(2, 7)).unwrap();
-        stage.request(2, "leader", 7);
-        assert_eq!(stage.answer(), Some(ClaimVote::Low(8)));
-    }
-
-    #[test]
-    fn old_names_make_room_also_on_disk_and_tokens_keep_rising() {
-        let (mut stage, mut disk) = (Stage::new(), BTreeMap::new());
-        let most = MAX_NAMES as u64;
-        for number in 1..=most + 100 {
-            let name = format!("job-{number}");
-            stage.request(1, &name, number);
-            stage.give(1, Claims::Release { name: name.into(), token: number, held: true });
-        }
-        for effect in std::mem::take(&mut stage.fixture.effects) {
-            let Effect::Persist { changes, .. } = effect else { continue };
-            for change in changes {
-                match change {
-                    SeedChange::Claim(claim) => drop(disk.insert(claim.name.clone(), claim)),
-                    SeedChange::ForgetClaim { name, floor } => {
-                        disk.remove(&name);
-                        disk.insert("".into(), claim("", floor, None));
-                    }
-                    other => panic!("{other:?}"),
-                }
-            }
-        }
-        assert_eq!(disk.len(), MAX_NAMES + 1);
-        stage.votes = ClaimVotes::default();
-        stage.votes.recover(disk.into_values());
-        // This name takes the place of job-101, so both were forgotten.
-        stage.request(2, "job-1", 100);
-        assert_eq!(stage.answer(), Some(ClaimVote::Low(102)));
-    }
-
-    /// The seeds that have voted for the greater token may lose their disks, or be removed.
-    #[test]
-    fn a_vote_that_another_seed_has_reported_is_known_after_a_restart() {
-        let mut stage = Stage::new();
-        stage.request(1, "leader", 7);
-        let Stage { votes, fixture } = &mut stage;
-        votes.seed_message(&mut fixture.context(NOW), table(3, 9)).unwrap();
-        let persisted = std::mem::take(&mut fixture.effects).into_iter().flat_map(|effect| {
-            let changes =
-                if let Effect::Persist { changes, .. } = effect { changes } else { vec![] };
-            changes.into_iter().map(|change| match change {
-                SeedChange::Claim(claim) => (claim.name.clone(), claim),
-                other => panic!("{other:?}"),
-            })
-        });
-        let disk: BTreeMap<_, _> = persisted.collect();
-        stage.votes = ClaimVotes::default();
-        stage.votes.recover(disk.values().cloned());
-        stage.request(2, "leader", 8);
-        assert_eq!(stage.answer(), Some(ClaimVote::Low(10)), "once the leases are over");
-        stage.votes.recover(disk.into_values());
-        stage.votes.start(NOW);
-        stage.request(1, "leader", 10);
-        assert_eq!(stage.answer(), Some(ClaimVote::Held { by: peer(3), token: 9 }));
-    }
-}
+mod tests;

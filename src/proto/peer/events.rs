@@ -135,10 +135,13 @@ impl PeerMachine {
             }
             PeerEvent::SeedsReplaced => {
                 self.seeds_replaced();
-                self.claims.seeds_replaced(&mut self.cx);
+                self.claims.ask_anew(&mut self.cx);
             }
-            PeerEvent::ClaimMessage { seed, message } => self.seeds.send(cx, seed, message),
-            PeerEvent::Registered => self.start_initial_sync(),
+            PeerEvent::ClaimMessage { seed, message } => self.seeds.send_urgent(cx, seed, message),
+            PeerEvent::Registered => {
+                self.claims.ask_anew(cx);
+                self.start_initial_sync();
+            }
 
             PeerEvent::CheckInitialSync => self.check_initial_sync(),
             PeerEvent::CheckCaughtUp => self.check_caught_up(),

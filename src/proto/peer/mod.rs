@@ -56,6 +56,7 @@ use self::seedless::Seedless;
 use self::tag_table::TagTable;
 use super::calls::DirectCalls;
 use super::claims::holder::PeerClaims;
+use super::claims::{ClaimCommand, ClaimTerm};
 use super::clocks::Clocks;
 use super::commands::{MemberEvent, PeerCommand, PeerReply, PublishError};
 use super::config::{Membership, Network, PeerConfig};
@@ -139,6 +140,41 @@ impl PeerMachine {
     /// The claims that this peer holds at `now`, each as its name and fencing token.
     pub fn claims_held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, u64)> {
         self.claims.held(now)
+    }
+
+    /// Number of this peer's claims that hold their name, and of those that wait.
+    pub fn claim_counts(&self) -> (usize, usize) {
+        self.claims.counts()
+    }
+
+    /// Handles a command about claims, as [`Machine::handle`] does with a [`PeerCommand`].
+    #[doc(hidden)]
+    pub fn handle_claim(
+        &mut self,
+        now: Time,
+        command: ClaimCommand,
+        effects: &mut Vec<EffectOf<Self>>,
+    ) {
+        self.handle(now, Input::Tick, effects);
+        std::mem::swap(&mut self.cx.effects, effects);
+        self.claims.command(&mut self.cx, command);
+        self.carry();
+        std::mem::swap(&mut self.cx.effects, effects);
+    }
+
+    /// Takes a held name whose validity has changed, with its token and the time up to which it is valid
+    /// now. The first one of a claim comes with the grant.
+    #[doc(hidden)]
+    pub fn take_claim_renewal(&mut self) -> Option<(Arc<str>, u64, Time)> {
+        self.claims.take_renewal()
+    }
+
+    #[cfg(feature = "planted")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_claim_flaw(mut self, flaw: super::planted::ClaimFlaw) -> Self {
+        self.claims.plant(flaw);
+        self
     }
 
     /// Creates a peer. `rng_seed` is the only source of its random choices.
@@ -455,11 +491,12 @@ impl PeerMachine {
             }
             PeerCommand::Follow => self.replica.follow(),
             PeerCommand::Claim { token, request } => {
-                self.claims.claim(&mut self.cx, token, request);
+                let (command, term) = (token, ClaimTerm::Program);
+                self.claims.command(&mut self.cx, ClaimCommand::Claim { command, request, term });
             }
             PeerCommand::Release { name, token } => self.claims.release(&mut self.cx, &name, token),
             PeerCommand::CancelClaim { token } => self.claims.cancel(&mut self.cx, token),
-            PeerCommand::Claims { token } => self.claims.list(&mut self.cx, token),
+            PeerCommand::Claims { token } => self.claims.look(&mut self.cx, token, None, false),
             PeerCommand::Tag(tags) => {
                 let links = self.cx.links();
                 self.tags.set(&mut self.cx, links, tags);
@@ -625,7 +662,12 @@ impl PeerMachine {
         }
         let cx = &mut self.cx;
         match dial {
-            Dial::Seed(seed) => self.seeds.dial_ended(cx, (conn, seed), result),
+            Dial::Seed(seed) => {
+                self.seeds.dial_ended(cx, (conn, seed), result);
+                if self.seeds.is_connected(&seed) {
+                    self.claims.seed_connected(cx, seed);
+                }
+            }
             Dial::Link(peer) => self.overlay.dial_ended(cx, (conn, peer), result),
             Dial::Probe(_) => self.detector.probe_ended(cx, (conn, result)),
             Dial::Notice { to, suspect } => {
@@ -646,6 +688,9 @@ impl PeerMachine {
     fn received(&mut self, conn: Conn, message: Message) {
         let Some(session) = self.cx.connections.get(conn) else { return };
         let cx = &mut self.cx;
+        if let Session::Seed(seed) = session {
+            self.seeds.mark_answering(&seed);
+        }
         let result = match (session, message) {
             (Session::Neighbour(peer), message) => self.link_received((conn, peer), message),
             (Session::Seed(seed), Message::ToPeer(message)) => {
@@ -660,7 +705,7 @@ impl PeerMachine {
                 self.seeds.send(cx, seed, Message::Pong(number));
                 Ok(())
             }
-            // The pong answers the ping that followed a correction of this peer's clock.
+            // The ping followed a correction of this peer's clock, or a silence of the seed.
             (Session::Seed(_), Message::Pong(_)) => Ok(()),
             (
                 Session::NoticeSent { to: from, .. } | Session::NoticeReceived { from, .. },

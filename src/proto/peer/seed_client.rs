@@ -48,6 +48,9 @@ const LOST_AFTER: Duration = Duration::from_secs(600);
 /// Time that a peer keeps running after its leave was granted, so that the record can spread.
 /// Meanwhile it reports to every caller that it is leaving.
 const LEAVE_DELAY: Duration = Duration::from_millis(150);
+/// Silence after an urgent message at which a seed is pinged, and further silence at which the
+/// connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
+const UNANSWERED: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
 /// Maximum number of records in one list.
 const MAX_LIST: usize = 1 << 20;
 /// Maximum number of frames in one list. The number of records alone is no limit, because a frame
@@ -103,6 +106,8 @@ struct KnownSeed {
     timeouts: u32,
     /// When its last message arrived.
     heard: Time,
+    /// Time of the first urgent message or of the ping since its last message, and whether it is a ping.
+    unanswered: Option<(Time, bool)>,
     /// Its reason for refusing this peer.
     refusal: Option<String>,
     /// The last request that the seed answered with its full list, or by confirming the digest.
@@ -230,6 +235,46 @@ impl SeedClient {
         }
     }
 
+    /// Sends a message that is repeated until it is answered. Replaces a connection that stays silent.
+    pub fn send_urgent(&mut self, cx: &mut Context, seed: Addr, message: impl Into<Message>) {
+        let (now, known) = (cx.now, self.seeds.entry(seed).or_default());
+        match (known.conn, known.unanswered) {
+            (None, _) => known.unanswered = None,
+            (Some(_), None) => known.unanswered = Some((now, false)),
+            // A seed that is not ready, or of protocol version 9, answers nothing else.
+            (Some(conn), Some((since, false))) if now.since(since) >= UNANSWERED.0 => {
+                known.unanswered = Some((now, true));
+                let ping = Message::Ping(cx.wall().micros());
+                cx.turn().send(conn, ping);
+            }
+            (Some(_), Some((since, true))) if now.since(since) >= UNANSWERED.1 => {
+                self.hang_up(cx, seed);
+            }
+            (Some(_), Some(_)) => {}
+        }
+        self.send(cx, seed, message);
+    }
+
+    /// Notes that a message of a seed has arrived.
+    pub fn mark_answering(&mut self, seed: &Addr) {
+        if let Some(known) = self.seeds.get_mut(seed) {
+            known.unanswered = None;
+        }
+    }
+
+    /// Closes the connection with a seed that is assumed to hang.
+    fn hang_up(&mut self, cx: &mut Context, seed: Addr) {
+        let Some(known) = self.seeds.get_mut(&seed) else { return };
+        known.unanswered = None;
+        if let Some(conn) = known.conn.take() {
+            cx.connections.remove(conn);
+            cx.turn().close(conn);
+            self.connections_changed(cx);
+            // Answers to other requests over this connection can no longer arrive.
+            self.fail_requests_to(cx, seed);
+        }
+    }
+
     /// Handles the result of dialling a seed.
     pub fn dial_ended(&mut self, cx: &mut Context, (conn, seed): (Conn, Addr), result: OpenResult) {
         match result {
@@ -240,12 +285,16 @@ impl SeedClient {
                 cx.connections.insert(conn, Session::Seed(seed));
                 if let Some(known) = self.seeds.get_mut(&seed) {
                     (known.dialling, known.conn, known.refusal) = (None, Some(conn), None);
-                    (known.list_answered, known.news) = (None, None);
+                    (known.list_answered, known.news, known.unanswered) = (None, None, None);
                     for message in std::mem::take(&mut known.queue) {
                         cx.turn().send(conn, message);
                     }
                 }
                 self.connections_changed(cx);
+                if self.connected() == cx.quorum() && self.failed_refreshes > 0 {
+                    // The seeds may have voted this peer dead while it could not reach them.
+                    self.refresh_now(cx);
+                }
             }
             Err(error) => {
                 log_unreachable(cx, seed, &error);
@@ -362,14 +411,8 @@ impl SeedClient {
             cx.timers.set(Timer::SeedRequest(id), cx.now + timeout);
             return;
         }
-        let seed = self.requests.get(&id).map(|open| open.seed);
-        let known = seed.and_then(|seed| Some((seed, self.seeds.get_mut(&seed)?.conn.take()?)));
-        if let Some((seed, conn)) = known {
-            cx.connections.remove(conn);
-            cx.turn().close(conn);
-            self.connections_changed(cx);
-            // Answers to other requests over this connection can no longer arrive.
-            self.fail_requests_to(cx, seed);
+        if let Some(seed) = self.requests.get(&id).map(|open| open.seed) {
+            self.hang_up(cx, seed);
         }
         self.request_failed(cx, id);
     }

@@ -291,8 +291,8 @@ pub(in crate::proto) enum PendingWrite {
     /// A barrier that writes nothing. Once it completes, `seed`'s `Expire` round can be
     /// acknowledged.
     Expired { seed: Addr, round: u64 },
-    /// This seed's vote on which member holds a claim, and the answer to send afterwards.
-    Claim { claim: StoredClaim, to: Option<(Conn, Claims)> },
+    /// This seed's vote on which member holds a claim, and the answers to send afterwards.
+    Claim { claim: StoredClaim, answers: Vec<(Conn, Claims)> },
     /// Deletes an unheld claim. `floor` is the highest fencing token of all deleted claims.
     ForgetClaim { name: Arc<str>, floor: u64 },
     /// The removal of the record of a member that left or died long ago.

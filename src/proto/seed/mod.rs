@@ -220,7 +220,20 @@ impl SeedMachine {
         self
     }
 
+    #[cfg(feature = "planted")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_claim_flaw(mut self, flaw: super::planted::ClaimFlaw) -> Self {
+        self.parts.claims.flaw = flaw;
+        self
+    }
+
     // Queries for operators.
+
+    /// Returns the number of names for which this seed has voted, and of the peers that wait for one.
+    pub fn claim_counts(&self) -> (usize, usize) {
+        self.parts.claims.counts()
+    }
 
     /// Returns the registry.
     pub fn registry(&self) -> &Registry {
@@ -499,10 +512,13 @@ impl SeedParts {
             Some(SeedSession::ToSeed(seed) | SeedSession::FromSeed(seed)) => {
                 self.lists.caller_gone(cx, &seed);
             }
-            Some(SeedSession::FromPeer(session)) if session.is_member(cx.registry) => {
-                self.deaths.connection_closed(cx, session.peer);
+            Some(SeedSession::FromPeer(session)) => {
+                self.claims.drop_absent(cx, Some(conn));
+                if session.is_member(cx.registry) {
+                    self.deaths.connection_closed(cx, session.peer);
+                }
             }
-            Some(SeedSession::FromPeer(_)) | None => {}
+            None => {}
         }
     }
 
@@ -522,7 +538,7 @@ impl SeedParts {
                         self.lists.received(cx, &self.bootstrap, seed, message);
                         Ok(())
                     }
-                    Message::Claims(message) => self.claims.seed_message(cx, message),
+                    Message::Claims(message) => self.claims.seed_message(cx, seed, message),
                     Message::Pong(_) => Ok(()),
                     _ => Err(Breach),
                 }
@@ -716,6 +732,7 @@ impl SeedParts {
             SeedEvent::SeedCompared => self.bootstrap.advance(cx),
             SeedEvent::RemovalDue => self.sync.remove_expired(cx),
             SeedEvent::ListChanged => {
+                self.claims.list_changed(cx);
                 self.bootstrap.follow_list(cx);
                 if cx.electorate.flaw() != Flaw::StaleVotes {
                     self.proposals.reopen(cx);
@@ -763,11 +780,9 @@ impl SeedParts {
                 cx.events.push(SeedEvent::SeedCompared);
             }
             PendingWrite::Expired { seed, round } => cx.send(&seed, Council::Expired { round }),
-            PendingWrite::Claim { claim, to } => {
-                self.claims.written(&claim);
-                if let Some((conn, answer)) = to {
-                    cx.turn.send(conn, answer);
-                }
+            PendingWrite::Claim { claim, answers } => {
+                self.claims.written(cx, &claim);
+                answers.into_iter().for_each(|(conn, answer)| cx.turn.send(conn, answer));
             }
             PendingWrite::Forget { peer, incarnation } => {
                 if cx.registry.drop_record(cx.turn.now, peer, incarnation) {
@@ -896,6 +911,7 @@ impl SeedParts {
             cx.broadcast(Council::LinkReports(frame));
         }
         cx.connections.close_silent(&mut cx.turn);
+        self.claims.drop_absent(cx, None);
         self.lists.check_quorum(cx);
         if cx.voting.may_vote {
             self.deaths.find_silent(cx, &self.links);

@@ -623,13 +623,14 @@ fn a_name_is_held_once_a_quorum_has_confirmed_its_votes() {
     let (lease, wait) = (Duration::from_secs(5), Duration::ZERO);
     let request = ClaimRequest { name: "leader".into(), lease, wait };
     voted.stage.give(Input::Command(PeerCommand::Claim { token: 1, request }));
-    for (round, is_held) in [(1, false), (2, true)] {
+    // The first two rounds are those for the ticket and for the turn.
+    for (round, is_held) in [(1, false), (2, false), (3, false), (4, true)] {
         let requests: Vec<(Conn, Message)> = std::mem::take(&mut voted.stage.effects)
             .into_iter()
             .filter_map(|effect| match effect {
                 Effect::Send { conn, message: Message::Claims(request) } => {
                     let Claims::Request { name, token, sent, .. } = request else { return None };
-                    let vote = ClaimVote::Granted;
+                    let vote = if token == 0 { ClaimVote::Low(1) } else { ClaimVote::Granted };
                     Some((conn, Message::Claims(Claims::Answer { name, token, sent, vote })))
                 }
                 _ => None,

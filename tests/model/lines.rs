@@ -1,0 +1,91 @@
+//! The tickets and turns of the model's peers, as far as the seeds' answers show them
+//! (docs/protocol.md, 2.12).
+
+use rumormill::proto::claims::{ClaimVote, Claims};
+use rumormill::proto::planted::ClaimFlaw;
+
+use super::scenario::PEERS;
+use super::world::quorum;
+
+/// The knowledge of one peer. Sets of seeds are bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Waiter {
+    /// The seeds that have sent their last ticket, and the greatest of those.
+    read: u8,
+    last_ticket: u64,
+    ticket: Option<u64>,
+    /// The seeds in whose lines it stands, and those at which it is its turn.
+    stands: u8,
+    turns: u8,
+    /// Whether the other peer stood in the lines of a quorum when this one began. None before that.
+    is_later: Option<bool>,
+    /// The seeds that have its request for a vote, and have not acknowledged a withdrawal.
+    requested: u8,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Lines {
+    peers: [Waiter; PEERS],
+    /// Whether a seed has named a candidate of which it has no request.
+    pub is_blocked: bool,
+}
+
+fn is_quorum(seeds: u8) -> bool {
+    seeds.count_ones() as usize >= quorum()
+}
+
+fn question(sent: u64, is_read: bool) -> Claims {
+    let (name, waits, holds) = ("leader".into(), !is_read, is_read);
+    Claims::Request { name, token: 0, lease: 500, list: 1, sent, waits, holds }
+}
+
+impl Lines {
+    pub fn read(&mut self, peer: usize) -> Claims {
+        let is_later = is_quorum(self.peers[1 - peer].stands);
+        self.peers[peer].is_later.get_or_insert(is_later);
+        question(2, true)
+    }
+
+    pub fn wait(&mut self, peer: usize, flaw: ClaimFlaw) -> Claims {
+        let waiter = &mut self.peers[peer];
+        let next = if flaw == ClaimFlaw::JumpsTheLine { 1 } else { waiter.last_ticket + 1 };
+        question(*waiter.ticket.get_or_insert(next) << 1 | 1, false)
+    }
+
+    pub fn requested(&mut self, peer: usize, seed: usize) {
+        self.peers[peer].requested |= 1 << seed;
+    }
+
+    pub fn answered(&mut self, (peer, seed): (usize, usize), answer: &Claims) {
+        let (seed, is_requested) = (1 << seed, self.peers[1 - peer].requested & 1 << seed != 0);
+        let waiter = &mut self.peers[peer];
+        match *answer {
+            Claims::Table { floor, .. } if waiter.ticket.is_none() => {
+                (waiter.read, waiter.last_ticket) =
+                    (waiter.read | seed, waiter.last_ticket.max(floor));
+            }
+            Claims::Answer { token: 0, vote, .. } if vote != ClaimVote::Unready => {
+                let is_turn =
+                    matches!(vote, ClaimVote::Low(least) if least != 0 && least != u64::MAX);
+                waiter.stands |= seed;
+                waiter.turns = waiter.turns & !seed | if is_turn { seed } else { 0 };
+                self.is_blocked |=
+                    matches!(vote, ClaimVote::Held { token: 1.., .. }) && !is_requested;
+            }
+            Claims::Answer { token: 1.., sent: 0, .. } => waiter.requested &= !seed,
+            _ => {}
+        }
+    }
+
+    pub fn has_read_quorum(&self, peer: usize) -> bool {
+        is_quorum(self.peers[peer].read)
+    }
+
+    pub fn has_turn(&self, peer: usize) -> bool {
+        is_quorum(self.peers[peer].turns)
+    }
+
+    pub fn is_out_of_order(&self) -> bool {
+        (0..PEERS).any(|peer| self.peers[peer].is_later == Some(true) && self.has_turn(peer))
+    }
+}
