@@ -7,7 +7,7 @@ use crate::proto::time::Time;
 /// The wall-clock time at startup plus the monotonic time since then. On Linux this includes system
 /// suspend, so a process notices that it was suspended.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
+pub struct Clock {
     wall: Time,
     start: Duration,
 }

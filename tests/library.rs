@@ -500,3 +500,52 @@ async fn a_name_can_be_claimed_again_right_after_it_was_dropped() {
         assert!(token > std::mem::replace(&mut last, token));
     }
 }
+
+/// The runtime has one thread, so the peer cannot run while the program blocks.
+#[tokio::test]
+async fn a_leader_that_blocks_its_runtime_sees_the_loss_before_the_lease_ends() {
+    let (network, _seeds) = start_seeds(3).await;
+    let (peer, lease) = (start_peer(&network).await, Duration::from_millis(500));
+    let request = ClaimRequest { name: "leader".into(), lease, wait: PATIENCE };
+    let claim = peer.handle().claim_with(request.clone()).await.unwrap();
+    let (left, until) = (claim.time_left(), claim.valid_until());
+    assert!(!claim.is_lost() && left <= lease * 2 && until > Instant::now(), "{left:?}");
+    std::thread::sleep(left);
+    assert!(claim.is_lost() && claim.valid_until() <= Instant::now());
+    claim.lost().await;
+    // The lost claim blocks nobody, although the program still has it.
+    let next = peer.handle().claim_with(request).await.unwrap();
+    assert!(next.token() > claim.token() && claim.is_lost());
+}
+
+#[tokio::test]
+async fn four_rivals_in_a_loop_get_the_name_equally_often() {
+    let (network, seeds) = start_seeds(3).await;
+    let mut peers = Vec::new();
+    for _ in 0..4 {
+        peers.push(start_peer(&network).await);
+    }
+    let gate = peers[0].claim("job").await.unwrap();
+    let (granted, mut grants) = tokio::sync::mpsc::unbounded_channel();
+    for (rival, peer) in peers.iter().enumerate() {
+        peer.ready().await.unwrap();
+        let (peer, granted) = (peer.handle(), granted.clone());
+        let request = ClaimRequest { name: "job".into(), lease: PATIENCE, wait: PATIENCE };
+        tokio::spawn(async move {
+            while let Ok(_claim) = peer.claim_with(request.clone()).await
+                && granted.send(rival).is_ok()
+            {}
+        });
+    }
+    for seed in &seeds {
+        let waiters = || async { seed.handle().look(|seed| seed.claim_counts().1).await.unwrap() };
+        until("all rivals wait", waiters, |waiters| *waiters == 4).await;
+    }
+    drop(gate);
+    let mut order = Vec::new();
+    while order.len() < 400 {
+        order.push(grants.recv().await.unwrap());
+    }
+    assert!(order.chunks(4).all(|round| round == &order[..4]), "{order:?}");
+    assert_eq!(order[..4].iter().collect::<BTreeSet<_>>().len(), 4);
+}

@@ -11,8 +11,8 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::middleware::from_fn;
-use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::error::SendTimeoutError;
@@ -29,7 +29,7 @@ use crate::proto::message::Role;
 /// wait in a buffer that all clients share.
 const WAITING: usize = 16;
 /// How long a client's queue may stay full before it is disconnected. The client can then resume.
-const SLOW: Duration = Duration::from_secs(10);
+pub const SLOW: Duration = Duration::from_secs(10);
 /// Maximum number of clients that follow the log or the store. Streams stay open indefinitely, so
 /// without a limit they could use up all HTTP connections.
 const MAX_FOLLOWERS: usize = 128;
@@ -40,6 +40,19 @@ const COMMENT: Duration = Duration::from_secs(5);
 /// nginx buffers an answer unless it has this header.
 const UNBUFFERED: [(HeaderName, HeaderValue); 1] =
     [(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"))];
+
+/// The sending end of a stream.
+pub type EventSender = mpsc::Sender<Result<Event, Infallible>>;
+/// The end of a stream: an error if its client is gone or too slow.
+type Ended = Result<(), SendTimeoutError<Result<Event, Infallible>>>;
+
+/// Returns the sender of a new stream, and the answer that carries its events.
+pub fn open_stream() -> (EventSender, Response) {
+    let (sender, receiver) = mpsc::channel(WAITING);
+    let comments = KeepAlive::new().interval(COMMENT).text("still here");
+    let stream = Sse::new(ReceiverStream::new(receiver)).keep_alive(comments);
+    (sender, (UNBUFFERED, stream).into_response())
+}
 
 /// Limits the number of open event streams at one node.
 #[derive(Clone)]
@@ -77,24 +90,33 @@ impl Followers {
         first: impl IntoIterator<Item = Event, IntoIter: Send + 'static>,
         tell: impl FnMut(News<T>) -> Vec<Event> + Send + 'static,
     ) -> Served {
+        let first = first.into_iter();
+        self.stream(|client| pass_on(follower, first, tell, client))
+    }
+
+    /// Answers with a stream of the events that `send` produces, until the client is gone.
+    pub fn stream<F>(&self, send: impl FnOnce(EventSender) -> F) -> Served
+    where
+        F: Future<Output = Ended> + Send + 'static,
+    {
         let over_limit = Arc::clone(&self.over_limit);
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
             over_limit(Limit::Followers);
             let what = "too many follow the log or the store already";
             return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what));
         };
-        let (sender, receiver) = mpsc::channel(WAITING);
-        let first = first.into_iter();
+        let (client, answer) = open_stream();
+        let sending = send(client.clone());
         tokio::spawn(async move {
-            if let Err(SendTimeoutError::Timeout(_)) = pass_on(follower, first, tell, sender).await
-            {
-                over_limit(Limit::SlowFollower);
+            tokio::select! {
+                ended = sending => if let Err(SendTimeoutError::Timeout(_)) = ended {
+                    over_limit(Limit::SlowFollower);
+                },
+                () = client.closed() => {}
             }
             drop(place);
         });
-        let comments = KeepAlive::new().interval(COMMENT).text("still here");
-        let stream = Sse::new(ReceiverStream::new(receiver)).keep_alive(comments);
-        Ok((UNBUFFERED, stream).into_response())
+        Ok(answer)
     }
 }
 
@@ -103,23 +125,17 @@ async fn pass_on<T>(
     mut follower: Follower<T>,
     first: impl Iterator<Item = Event>,
     mut tell: impl FnMut(News<T>) -> Vec<Event>,
-    client: mpsc::Sender<Result<Event, Infallible>>,
-) -> Result<(), SendTimeoutError<Result<Event, Infallible>>> {
+    client: EventSender,
+) -> Ended {
     for event in first {
         client.send_timeout(Ok(event), SLOW).await?;
     }
-    loop {
-        let events = tokio::select! {
-            news = follower.next() => match news {
-                Some(news) => tell(news),
-                None => return Ok(()),
-            },
-            () = client.closed() => return Ok(()),
-        };
-        for event in events {
+    while let Some(news) = follower.next().await {
+        for event in tell(news) {
             client.send_timeout(Ok(event), SLOW).await?;
         }
     }
+    Ok(())
 }
 
 /// Returns the route of the log.

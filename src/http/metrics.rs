@@ -55,7 +55,7 @@ pub fn of_peer(peer: &PeerMachine) -> Sample {
 }
 
 fn gauges_of_peer(peer: &PeerMachine) -> Vec<Metric> {
-    let store = peer.replica().store();
+    let (store, (held, waiting)) = (peer.replica().store(), peer.claim_counts());
     vec![
         ("registered", "Whether a quorum of seeds has accepted it", peer.is_registered().into()),
         ("members", "Members as this peer knows them", number(peer.members().size())),
@@ -66,6 +66,8 @@ fn gauges_of_peer(peer: &PeerMachine) -> Vec<Metric> {
             "How far the clock that differs most is from this one's",
             peer.clocks().worst().unsigned_abs() / 1_000,
         ),
+        ("claims_held", "Names that this peer holds", number(held)),
+        ("claims_waiting", "Claims of this peer that wait for their name", number(waiting)),
         ("store_keys", "Keys of the store", number(store.keys().len())),
         (
             "store_bytes",
@@ -92,6 +94,7 @@ fn gauges_of_peer(peer: &PeerMachine) -> Vec<Metric> {
 
 pub fn of_seed(seed: &SeedMachine) -> Sample {
     let of = |status| seed.registry().iter().filter(|(_, record)| record.status == status).count();
+    let (held, waiting) = seed.claim_counts();
     Sample {
         gauges: vec![
             ("voting", "Whether this seed votes", seed.is_voting().into()),
@@ -102,6 +105,8 @@ pub fn of_seed(seed: &SeedMachine) -> Sample {
                 "How far the clock that differs most is from this one's",
                 seed.clocks().worst().unsigned_abs() / 1_000,
             ),
+            ("claims_held", "Names for which this seed has voted", number(held)),
+            ("claims_waiting", "Peers in this seed's lines for names", number(waiting)),
             ("members_dead", "Records of members voted dead", number(of(Status::Dead))),
             ("members_left", "Records of members that left", number(of(Status::Left))),
         ],

@@ -8,12 +8,14 @@
 //! | `answer`, `openapi` | JSON answers and errors; the description of the API |
 //! | `peer`, `seed`, `metrics`, `dashboard` | the routes of the two programs |
 //! | `store`, `keys`, `dump`, `backup` | the key-value store |
+//! | `claims` | names that one member holds at a time |
 //! | `metadata`, `condition` | causal metadata; conditional requests |
 //! | `event_stream` | the log, and any other stream of events |
 
 mod answer;
 mod auth;
 mod backup;
+mod claims;
 mod condition;
 mod dashboard;
 mod dump;

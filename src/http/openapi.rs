@@ -77,9 +77,9 @@ static OPERATIONS: LazyLock<BTreeMap<String, BTreeMap<String, OperationInput>>> 
                 };
                 (method.to_uppercase(), takes)
             });
-            // Keys may contain slashes, so the router uses a wildcard, which OpenAPI cannot
+            // Keys and names may contain slashes, so the router uses a wildcard, which OpenAPI cannot
             // express.
-            (path.replace("{key}", "{*key}"), inputs.collect())
+            (path.replace("{key}", "{*key}").replace("{name}", "{*name}"), inputs.collect())
         });
         all.collect()
     });

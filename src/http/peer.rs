@@ -1,15 +1,14 @@
-//! The routes of a peer, except those of the store and the dashboard.
+//! The routes of a peer, except those of the store, of claims and of the dashboard.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::routing::{get, post, put};
-use axum::{Extension, Router};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -20,12 +19,10 @@ use super::answer::{
 use super::event_stream::{self, Followers};
 use super::metadata::METADATA;
 use super::openapi::description;
-use super::server::ClientReader;
-use super::{dashboard, metrics, store};
+use super::{claims, dashboard, metrics, store};
 use crate::clock::wall_clock;
 use crate::json;
 use crate::node::{EventLog, PeerHandle};
-use crate::proto::claims::{ClaimError, ClaimRequest, DEFAULT_LEASE, NamedClaim};
 use crate::proto::commands::TopicError;
 use crate::proto::gossip::MessageId;
 use crate::proto::hex;
@@ -53,8 +50,6 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
         .route("/gossip/{id}/spread", get(spread))
         .route("/links", get(links))
         .route("/tags", put(tag))
-        .route("/claims", get(claims))
-        .route("/claims/{name}", put(claim).delete(release))
         .route("/view", view)
         .route("/view/{address}", get(writes_of))
         .route("/view/{address}/kvs", get(keys_of))
@@ -62,6 +57,7 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
         .route("/sync", post(sync))
         .route_layer(from_fn(as_documented))
         .route("/health", get(health))
+        .merge(claims::routes(followers.clone()))
         .merge(store::routes(followers.clone()))
         .with_state(peer)
         .merge(event_stream::routes(log, followers))
@@ -237,68 +233,6 @@ async fn refuse_where_seeds_decide(peer: &PeerHandle) -> Result<(), ApiError> {
     match peer.look(PeerMachine::has_seeds).await? {
         true => Err(seeds_decide()),
         false => Ok(()),
-    }
-}
-
-impl From<ClaimError> for ApiError {
-    fn from(error: ClaimError) -> Self {
-        let status = match error {
-            ClaimError::Held { .. } | ClaimError::NoSeeds => StatusCode::CONFLICT,
-            ClaimError::NoQuorum | ClaimError::Leaving => StatusCode::SERVICE_UNAVAILABLE,
-            _ => StatusCode::BAD_REQUEST,
-        };
-        let failure = ApiError::new(status, error.to_string());
-        match error {
-            ClaimError::Held { by } => failure.with("holder", by.to_string()),
-            _ => failure,
-        }
-    }
-}
-
-/// Lists all names that members hold (docs/design/claims.md).
-async fn claims(State(peer): State<PeerHandle>) -> Served {
-    let claim = |claim: &NamedClaim| json!({ "name": claim.name, "holder": claim.holder, "token": claim.token });
-    Ok(ok(&json!({ "claims": peer.claims().await?.iter().map(claim).collect::<Value>() })))
-}
-
-/// Claims a name, which this peer holds on behalf of the client until that releases it. `wait` and
-/// `lease` are times such as `30s`.
-async fn claim(
-    State(peer): State<PeerHandle>,
-    client: Option<Extension<ClientReader>>,
-    uri: Uri,
-    name: PathOf<String>,
-) -> Served {
-    let mut parameters = parameters_of(&uri)?;
-    let mut time_of = |name: &str, default| match parameters.remove(name) {
-        None => Ok(default),
-        Some(text) => humantime::parse_duration(&text)
-            .map_err(|error| bad(format!("{name} is a time such as 30s: {error}"))),
-    };
-    let (wait, lease) = (time_of("wait", Duration::ZERO)?, time_of("lease", DEFAULT_LEASE)?);
-    let request = ClaimRequest { name: path_of(name)?.into(), lease, wait };
-    let hung_up = async {
-        client.filter(|_| !wait.is_zero())?.closed().await;
-        Some(())
-    };
-    tokio::select! {
-        biased;
-        // A client that has given up would never release the name.
-        Some(()) = hung_up => Err(bad("the wait was cancelled; keep both sides of the connection open until the answer")),
-        claim = peer.claim_with(request) => Ok(ok(&json!({ "token": claim?.keep() }))),
-    }
-}
-
-/// Releases a name that this peer holds.
-async fn release(State(peer): State<PeerHandle>, name: PathOf<String>) -> Served {
-    let name: Arc<str> = path_of(name)?.into();
-    let of = Arc::clone(&name);
-    match peer.look(move |machine: &PeerMachine| machine.claim_token(&of)).await? {
-        Some(token) => {
-            peer.release(name, token).await?;
-            Ok(ok(&json!({ "result": "released" })))
-        }
-        None => Err(ApiError::new(StatusCode::NOT_FOUND, "this peer does not hold that name")),
     }
 }
 

@@ -1,18 +1,23 @@
 //! A name that a program holds: leader election and locks (docs/design/claims.md).
 
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::runtime;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::{oneshot, watch};
 
+use super::claim_waiters::{Grant, Lookup, Validity};
 #[cfg(feature = "http")]
 use super::handle::Stopped;
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
-use crate::proto::claims::{ClaimError, ClaimRequest, DEFAULT_LEASE, NamedClaim};
+use super::waiters::PeerWaiters;
+use crate::proto::claims::{
+    ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, NamedClaim,
+};
 use crate::proto::commands::PeerCommand;
+use crate::proto::peer::PeerMachine;
 
 /// The wait of [`Peer::claim`]: longer than any process runs.
 const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
@@ -25,31 +30,54 @@ const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
 pub struct Claim {
     name: Arc<str>,
     token: u64,
-    lost: CancellationToken,
-    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "it acts when it is dropped"))]
+    /// Its sender is dropped when the peer reports the loss.
+    validity: watch::Receiver<Validity>,
     guard: CancelOnDrop,
 }
 
-/// Ends a claim when the program drops it, or stops waiting for it.
+/// Ends a claim or a watch when the program drops it, or stops waiting for it.
 #[derive(Debug)]
 struct CancelOnDrop {
     peer: PeerHandle,
-    /// The number that the host has given to the claim's command. None if the name is to be kept.
-    command: Option<Arc<OnceLock<u64>>>,
+    /// The number that the host has given to the command. None once it is cancelled, or is to be kept.
+    command: Mutex<Option<Arc<OnceLock<u64>>>>,
     runtime: runtime::Handle,
 }
 
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        let Some(command) = self.command.take() else { return };
-        let cancel = Inbound::Ask(Box::new(move |_| {
-            Some(PeerCommand::CancelClaim { token: *command.get()? })
+impl CancelOnDrop {
+    /// Returns the guard, and the place for the number of its command.
+    fn new(peer: &PeerHandle) -> (Self, Arc<OnceLock<u64>>) {
+        let number = Arc::new(OnceLock::new());
+        let command = Mutex::new(Some(Arc::clone(&number)));
+        (Self { peer: peer.clone(), command, runtime: runtime::Handle::current() }, number)
+    }
+
+    fn disarm(&self) -> Option<Arc<OnceLock<u64>>> {
+        self.command.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    fn is_armed(&self) -> bool {
+        self.command.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    fn cancel(&self) {
+        let Some(command) = self.disarm() else { return };
+        let cancel = Inbound::<PeerMachine>::Ask(Box::new(move |waiting| {
+            let token = *command.get()?;
+            waiting.claims.lookups.remove(&token);
+            Some(PeerCommand::CancelClaim { token })
         }));
         // It is sent at once if possible, so that the program's next claim cannot overtake it.
         if let Err(TrySendError::Full(cancel)) = self.peer.inbox.try_send(cancel) {
             let inbox = self.peer.inbox.clone();
             self.runtime.spawn(async move { inbox.send(cancel).await.is_ok() });
         }
+    }
+}
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.cancel();
     }
 }
 
@@ -68,20 +96,56 @@ impl Claim {
 
     /// Waits until the peer no longer holds the name.
     pub async fn lost(&self) {
-        self.lost.cancelled().await;
+        let mut validity = self.validity.clone();
+        while !self.is_lost() {
+            let _ = validity.changed().await;
+        }
     }
 
-    /// Keeps the name until [`PeerHandle::release`], and returns the token.
+    /// Whether the peer no longer holds the name. It reads the clock, so it is right also in a program
+    /// that has blocked the peer's runtime, or was suspended. Once it is true, it stays true.
+    pub fn is_lost(&self) -> bool {
+        self.time_left().is_zero()
+    }
+
+    /// The time for which no other member gets the name, even if no seed answers any more. Each renewal
+    /// extends it, and [`Peer::leave`] ends it. Zero once the claim is lost.
+    pub fn time_left(&self) -> Duration {
+        let is_reported = self.validity.has_changed().is_err();
+        let left = self.validity.borrow().left();
+        if is_reported || left.is_zero() || !self.guard.is_armed() {
+            // A renewal that the peer was just counting must not bring the claim back.
+            self.guard.cancel();
+            return Duration::ZERO;
+        }
+        left
+    }
+
+    /// The moment at which [`Claim::time_left`] runs out, unless a renewal extends it. An `Instant` may
+    /// stand still while the machine sleeps, so read it again before each piece of work.
+    pub fn valid_until(&self) -> Instant {
+        Instant::now() + self.time_left()
+    }
+
+    /// Keeps the name until it is released or its time to live is over, and returns the token.
     #[cfg(feature = "http")]
-    pub(crate) fn keep(mut self) -> u64 {
-        self.guard.command = None;
+    pub(crate) fn keep(self) -> u64 {
+        self.guard.disarm();
         self.token
     }
 
-    /// Whether the peer no longer holds the name.
-    pub fn is_lost(&self) -> bool {
-        self.lost.is_cancelled()
+    /// The validity, for a client in another process. It closes with the loss, and keeps its last value.
+    #[cfg(feature = "http")]
+    pub(crate) fn validity(&self) -> watch::Receiver<Validity> {
+        self.validity.clone()
     }
+}
+
+/// The holder of a name, each time that it changes.
+#[cfg(feature = "http")]
+pub(crate) struct HolderWatch {
+    pub found: tokio::sync::mpsc::Receiver<Result<Vec<NamedClaim>, ClaimError>>,
+    _guard: CancelOnDrop,
 }
 
 impl PeerHandle {
@@ -91,29 +155,81 @@ impl PeerHandle {
     ///
     /// If somebody else holds the name for the whole wait, or no quorum of seeds answers.
     pub async fn claim_with(&self, request: ClaimRequest) -> Result<Claim, ClaimError> {
-        let (name, command) = (Arc::clone(&request.name), Arc::new(OnceLock::new()));
-        let guard = CancelOnDrop {
-            peer: self.clone(),
-            command: Some(Arc::clone(&command)),
-            runtime: runtime::Handle::current(),
-        };
-        let granted = self.ask(move |waiting, answer| {
-            let token = *command.get_or_init(|| waiting.next_token());
-            waiting.claimed.insert(token, (Arc::clone(&request.name), answer));
-            Some(PeerCommand::Claim { token, request })
-        });
-        let (token, lost) = granted.await.unwrap_or(Err(ClaimError::Leaving))?;
-        Ok(Claim { name, token, lost, guard })
+        self.claim_for(request, ClaimTerm::Program).await
     }
 
-    /// Gives up the name that was granted with this token.
+    pub(crate) async fn claim_for(
+        &self,
+        request: ClaimRequest,
+        term: ClaimTerm,
+    ) -> Result<Claim, ClaimError> {
+        let (name, (guard, number)) = (Arc::clone(&request.name), CancelOnDrop::new(self));
+        let granted = self.command_claims(move |waiting, answer| {
+            let command = *number.get_or_init(|| waiting.next_token());
+            waiting.claims.granted.insert(command, (Arc::clone(&request.name), answer));
+            ClaimCommand::Claim { command, request, term }
+        });
+        let Grant { token, validity } = granted.await??;
+        Ok(Claim { name, token, validity, guard })
+    }
+
+    /// Gives the machine the command that `ask` returns, and waits for the answer.
+    async fn command_claims<T: Send + 'static>(
+        &self,
+        ask: impl FnOnce(&mut PeerWaiters, oneshot::Sender<T>) -> ClaimCommand + Send + 'static,
+    ) -> Result<T, ClaimError> {
+        let (answer, answered) = oneshot::channel();
+        let act = Inbound::<PeerMachine>::Act(Box::new(|machine, waiting, now, effects| {
+            machine.handle_claim(now, ask(waiting, answer), effects);
+        }));
+        self.inbox.send(act).await.map_err(|_| ClaimError::Leaving)?;
+        answered.await.map_err(|_| ClaimError::Leaving)
+    }
+
+    /// Lets the claim with this token end after `ttl` from now.
     #[cfg(feature = "http")]
-    pub(crate) async fn release(&self, name: Arc<str>, token: u64) -> Result<(), Stopped> {
-        self.tell(move |waiting| {
-            waiting.held.remove(&(Arc::clone(&name), token));
-            Some(PeerCommand::Release { name, token })
-        })
-        .await
+    pub(crate) async fn renew(
+        &self,
+        name: Arc<str>,
+        token: u64,
+        ttl: Duration,
+    ) -> Result<(), ClaimError> {
+        let renewed = self.command_claims(move |waiting, answer| {
+            let command = waiting.next_token();
+            waiting.claims.granted.insert(command, (Arc::clone(&name), answer));
+            ClaimCommand::Renew { command, name, token, ttl }
+        });
+        renewed.await?.map(drop)
+    }
+
+    /// Gives up the name that was granted with this token. Without a token, it takes the name from
+    /// any claim at this peer. Returns false if there is no such claim.
+    #[cfg(feature = "http")]
+    pub(crate) async fn release(
+        &self,
+        name: Arc<str>,
+        token: Option<u64>,
+    ) -> Result<bool, Stopped> {
+        use crate::proto::machine::{Input, Machine};
+        let (answer, answered) = oneshot::channel();
+        let act = Inbound::<PeerMachine>::Act(Box::new(move |machine, waiting, now, effects| {
+            machine.handle(now, Input::Tick, effects);
+            let held = machine.claim_token(&name);
+            let _ = answer.send(held.is_some() && token.is_none_or(|token| held == Some(token)));
+            match token {
+                Some(token) => {
+                    waiting.claims.end(&name, token);
+                    machine.handle(
+                        now,
+                        Input::Command(PeerCommand::Release { name, token }),
+                        effects,
+                    );
+                }
+                None => machine.handle_claim(now, ClaimCommand::Revoke { name }, effects),
+            }
+        }));
+        self.inbox.send(act).await.map_err(|_| Stopped)?;
+        answered.await.map_err(|_| Stopped)
     }
 
     /// The names that are held in the network, in order.
@@ -124,17 +240,55 @@ impl PeerHandle {
     pub async fn claims(&self) -> Result<Vec<NamedClaim>, ClaimError> {
         self.ask(|waiting, answer| {
             let token = waiting.next_token();
-            waiting.listed.insert(token, answer);
+            waiting.claims.lookups.insert(token, Lookup::Once(answer));
             Some(PeerCommand::Claims { token })
         })
         .await
         .unwrap_or(Err(ClaimError::Leaving))
     }
+
+    /// The claim that holds a name. None if the name is free.
+    ///
+    /// # Errors
+    ///
+    /// If no quorum of seeds answers, the name is too long, or the peer has stopped.
+    pub async fn holder_of(
+        &self,
+        name: impl Into<Arc<str>>,
+    ) -> Result<Option<NamedClaim>, ClaimError> {
+        let name = name.into();
+        let found = self.command_claims(|waiting, answer| {
+            let command = waiting.next_token();
+            waiting.claims.lookups.insert(command, Lookup::Once(answer));
+            ClaimCommand::Look { command, name, watches: false }
+        });
+        Ok(found.await??.pop())
+    }
+
+    /// Follows the holder of a name. The watch ends if more than `room` results wait.
+    #[cfg(feature = "http")]
+    pub(crate) async fn watch_holder(
+        &self,
+        name: Arc<str>,
+        room: usize,
+    ) -> Result<HolderWatch, ClaimError> {
+        let ((to, found), (guard, number)) =
+            (tokio::sync::mpsc::channel(room), CancelOnDrop::new(self));
+        let begun = self.command_claims(move |waiting, begun| {
+            let command = *number.get_or_init(|| waiting.next_token());
+            waiting.claims.lookups.insert(command, Lookup::Watch(to));
+            let _ = begun.send(());
+            ClaimCommand::Look { command, name, watches: true }
+        });
+        begun.await?;
+        Ok(HolderWatch { found, _guard: guard })
+    }
 }
 
 impl Peer {
     /// Waits until this peer holds a name. At most one member holds it at any time, so this elects a
-    /// leader, or takes a lock. Claims of the same name at one peer take turns, too.
+    /// leader, or takes a lock. Claims are granted in the order in which they began to wait, also
+    /// those at one peer.
     ///
     /// ```no_run
     /// # async fn lead(peer: rumormill::Peer) -> Result<(), rumormill::ClaimError> {
@@ -147,7 +301,7 @@ impl Peer {
     ///
     /// # Errors
     ///
-    /// If the network has no seeds, the name is too long, or the peer leaves.
+    /// If the network has no seeds, the name is too long, too many names are held, or the peer leaves.
     pub async fn claim(&self, name: impl Into<Arc<str>>) -> Result<Claim, ClaimError> {
         let request = ClaimRequest { name: name.into(), lease: DEFAULT_LEASE, wait: FOR_EVER };
         self.handle().claim_with(request).await

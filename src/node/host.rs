@@ -264,6 +264,10 @@ impl<M: Hosted> Host<M> {
                     self.handle(now, Input::Command(command));
                 }
             }
+            Inbound::Act(act) => {
+                act(&mut self.machine, &mut self.waiters, now, &mut self.effects);
+                self.perform(now);
+            }
             Inbound::Look(look) => {
                 self.log.flush();
                 look(&self.machine);
@@ -323,6 +327,7 @@ impl<M: Hosted> Host<M> {
     /// Performs the effects of the machine, and everything that follows from them.
     fn perform(&mut self, now: Time) {
         loop {
+            self.machine.before_effects(&mut self.waiters, self.clock);
             let mut effects = std::mem::take(&mut self.effects);
             for effect in effects.drain(..) {
                 self.perform_one(effect);

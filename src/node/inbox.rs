@@ -7,10 +7,12 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::connection_limits::ConnectionSlots;
 use super::log::HostLog;
+use crate::clock::Clock;
 use crate::net::handshake::Opened;
 use crate::proto::commands::ConfiguredSeeds;
-use crate::proto::machine::{Conn, Machine, OpenError};
+use crate::proto::machine::{Conn, EffectOf, Machine, OpenError};
 use crate::proto::message::{Hello, Message, Role, Welcome};
+use crate::proto::time::Time;
 
 /// An input for the host of a machine.
 pub enum Inbound<M: Hosted> {
@@ -27,6 +29,8 @@ pub enum Inbound<M: Hosted> {
     Writable { conn: Conn },
     /// A request from this process.
     Ask(AskFn<M>),
+    /// A request from this process for which the machine has no command.
+    Act(ActFn<M>),
     /// A function that reads the machine between two inputs.
     Look(LookFn<M>),
     /// A request for the size in bytes of each connection's send queue.
@@ -44,6 +48,10 @@ pub enum Inbound<M: Hosted> {
 /// returns None if it only updates `Waiters`, as when subscribing.
 pub type AskFn<M> =
     Box<dyn FnOnce(&mut <M as Hosted>::Waiters) -> Option<<M as Machine>::Command> + Send>;
+
+/// A closure that registers its caller in `Waiters`, and calls the machine with the time and its effects.
+pub type ActFn<M> =
+    Box<dyn FnOnce(&mut M, &mut <M as Hosted>::Waiters, Time, &mut Vec<EffectOf<M>>) + Send>;
 
 /// A function that reads a machine.
 pub type LookFn<M> = Box<dyn FnOnce(&M) + Send>;
@@ -63,6 +71,9 @@ pub trait Hosted: Machine<Command: Send, Reply: Send, Change: Send> + Send + 'st
 
     /// The command for a CONFIG that was read again.
     fn configure(read: ConfiguredSeeds) -> Self::Command;
+
+    /// Updates the waiters with state that no reply carries. It runs before the effects of an input.
+    fn before_effects(&mut self, _waiting: &mut Self::Waiters, _clock: Clock) {}
 
     /// Passes a reply to the caller that waits for it. Log lines about the same event are written
     /// first.

@@ -4,6 +4,7 @@
 //! ones. Programs use a [`Peer`] or a [`Seed`].
 
 mod claim;
+mod claim_waiters;
 mod connection;
 mod connection_limits;
 mod handle;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
-use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::claim_waiters::ClaimWaiters;
 use super::inbox::Hosted;
 use super::log::HostLog;
 use super::recent::Recent;
-use crate::proto::claims::{ClaimError, NamedClaim};
+use crate::clock::Clock;
 use crate::proto::commands::{
     ConfiguredSeeds, Delivery, MemberEvent, PeerCommand, PeerReply, PublishError, ReplyTo,
 };
@@ -63,9 +63,6 @@ impl Subscriber {
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;
 
-/// The result of a claim.
-type Granted = Result<(u64, CancellationToken), ClaimError>;
-
 /// Callers that wait for answers of a peer, by the token of their request, and the subscribers.
 #[derive(Default)]
 pub struct PeerWaiters {
@@ -74,10 +71,7 @@ pub struct PeerWaiters {
     pub stored: HashMap<u64, oneshot::Sender<Reply>>,
     pub operated: HashMap<u64, oneshot::Sender<OperatorReply>>,
     pub replied: HashMap<u64, oneshot::Sender<Result<Bytes, String>>>,
-    pub claimed: HashMap<u64, (Arc<str>, oneshot::Sender<Granted>)>,
-    pub listed: HashMap<u64, oneshot::Sender<Result<Vec<NamedClaim>, ClaimError>>>,
-    /// The names that this peer holds, by fencing token. Each notifies its holder when it is removed.
-    pub held: HashMap<(Arc<str>, u64), DropGuard>,
+    pub claims: ClaimWaiters,
     pub subscribers: Vec<Subscriber>,
     /// The program that takes requests of other programs.
     pub calls: Option<mpsc::Sender<(ReplyTo, Addr, Bytes)>>,
@@ -136,6 +130,12 @@ impl Hosted for PeerMachine {
         PeerCommand::Configure(read)
     }
 
+    fn before_effects(&mut self, waiting: &mut PeerWaiters, clock: Clock) {
+        while let Some(renewal) = self.take_claim_renewal() {
+            waiting.claims.renewed(clock, renewal);
+        }
+    }
+
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply) {
         match reply {
             PeerReply::Published { token, result } => {
@@ -153,18 +153,14 @@ impl Hosted for PeerMachine {
                 }
             }
             PeerReply::Claimed { token, result } => {
-                let Some((name, caller)) = waiting.claimed.remove(&token) else { return };
                 log.flush();
-                let _ = caller.send(result.map(|token| {
-                    let lost = CancellationToken::new();
-                    waiting.held.insert((name, token), lost.clone().drop_guard());
-                    (token, lost)
-                }));
+                waiting.claims.answer(token, result);
             }
             PeerReply::ClaimLost { name, token } => {
-                waiting.held.remove(&(name, token));
+                log.flush();
+                waiting.claims.lost(name, token);
             }
-            PeerReply::Claims { token, claims } => answer(&mut waiting.listed, log, token, claims),
+            PeerReply::Claims { token, claims } => waiting.claims.found(token, claims),
             PeerReply::Operated { token, outcome } => {
                 answer(&mut waiting.operated, log, token, outcome);
             }

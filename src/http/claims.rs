@@ -1,0 +1,223 @@
+//! The routes of claims: taking, renewing and releasing a name, and finding its holder
+//! (docs/reference/http.md).
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, Uri};
+use axum::middleware::from_fn;
+use axum::response::sse::Event;
+use axum::routing::get;
+use axum::{Extension, Router};
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::answer::{ApiError, Served, as_documented, bad, flag_of, ok, parameters_of, path_of};
+use super::event_stream::{EventSender, Followers, SLOW, open_stream};
+use super::server::ClientReader;
+use crate::node::{Claim, PeerHandle};
+use crate::proto::claims::{
+    ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, LEASES, NamedClaim,
+};
+
+/// Time for which a claim that does not wait ignores that its client has closed the connection. A client
+/// such as `nc -N` closes its sending side at once, and still reads the answer.
+const HALF_CLOSED: Duration = Duration::from_millis(250);
+/// Longest time for which a release waits until the seeds have it. The peer repeats it afterwards.
+const RELEASING: Duration = Duration::from_millis(500);
+/// Maximum number of changes of a holder that wait for one client. Its stream ends at the next one.
+const WAITING_CHANGES: usize = 4_096;
+
+type Name = Result<Path<String>, PathRejection>;
+type Parameters = BTreeMap<String, String>;
+
+/// Returns the routes of claims.
+pub fn routes(followers: Followers) -> Router<PeerHandle> {
+    let holder = move |State(peer), uri, name| holder(peer, followers, uri, name);
+    Router::new()
+        .route("/claims", get(claims))
+        .route("/claims/{*name}", get(holder).put(claim).delete(release))
+        .route_layer(from_fn(as_documented))
+}
+
+impl From<ClaimError> for ApiError {
+    fn from(error: ClaimError) -> Self {
+        let status = match error {
+            ClaimError::Held { .. } | ClaimError::NoSeeds => StatusCode::CONFLICT,
+            ClaimError::NoQuorum | ClaimError::Leaving | ClaimError::Full => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+            ClaimError::Over => StatusCode::PRECONDITION_FAILED,
+            ClaimError::Name | ClaimError::Lease => StatusCode::BAD_REQUEST,
+        };
+        let failure = ApiError::new(status, error.to_string());
+        match error {
+            ClaimError::Held { by } => failure.with("holder", by.to_string()),
+            _ => failure,
+        }
+    }
+}
+
+fn time_of(parameters: &mut Parameters, name: &str) -> Result<Option<Duration>, ApiError> {
+    let time = parameters.remove(name).map(|text| humantime::parse_duration(&text));
+    time.transpose().map_err(|error| bad(format!("{name} is a time such as 30s: {error}")))
+}
+
+fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {
+    let token = parameters.remove("token").map(|text| text.parse());
+    token.transpose().map_err(|_| bad("token is the number that the grant has returned"))
+}
+
+// Holders.
+
+/// Lists all names that members hold.
+async fn claims(State(peer): State<PeerHandle>) -> Served {
+    let claim = |claim: &NamedClaim| json!({ "name": claim.name, "holder": claim.holder, "token": claim.token });
+    Ok(ok(&json!({ "claims": peer.claims().await?.iter().map(claim).collect::<Value>() })))
+}
+
+fn holder_json(claim: Option<&NamedClaim>) -> Value {
+    json!({ "holder": claim.map(|it| it.holder), "token": claim.map(|it| it.token) })
+}
+
+/// Answers with the holder of a name, or with a stream of its holders.
+async fn holder(peer: PeerHandle, followers: Followers, uri: Uri, name: Name) -> Served {
+    let name: Arc<str> = path_of(name)?.into();
+    if !flag_of(&mut parameters_of(&uri)?, "watch")? {
+        let free = || ApiError::new(StatusCode::NOT_FOUND, "no member holds that name");
+        return Ok(ok(&holder_json(Some(&peer.holder_of(name).await?.ok_or_else(free)?))));
+    }
+    let mut watch = peer.watch_holder(name, WAITING_CHANGES).await?;
+    let mut found = Ok(watch.found.recv().await.ok_or(ClaimError::Leaving)??);
+    followers.stream(|client| async move {
+        // The whole watch moves into the task, because dropping it ends the lookup.
+        let watch = &mut watch;
+        loop {
+            let event = match found {
+                Ok(claims) => Event::default().data(holder_json(claims.first()).to_string()),
+                Err(error) => named("unknown", &json!({ "error": ClaimError::to_string(&error) })),
+            };
+            client.send_timeout(Ok(event), SLOW).await?;
+            let Some(next) = watch.found.recv().await else { return Ok(()) };
+            found = next;
+        }
+    })
+}
+
+fn named(kind: &str, data: &Value) -> Event {
+    Event::default().event(kind).data(data.to_string())
+}
+
+// Taking a name.
+
+/// Claims a name on behalf of the client, or renews its time to live.
+async fn claim(
+    State(peer): State<PeerHandle>,
+    client: Option<Extension<ClientReader>>,
+    uri: Uri,
+    name: Name,
+) -> Served {
+    let (name, parameters) = (Arc::from(path_of(name)?), &mut parameters_of(&uri)?);
+    let (wait, lease) = (time_of(parameters, "wait")?, time_of(parameters, "lease")?);
+    let (ttl, token) = (time_of(parameters, "ttl")?, token_of(parameters)?);
+    if ttl.is_some_and(|ttl| !(LEASES.0..=LEASES.1).contains(&ttl)) {
+        return Err(bad("a ttl lasts half a second to ten minutes; renew it for longer work"));
+    }
+    let (term, usual_lease) = match (parameters.remove("hold").as_deref(), ttl, token) {
+        (None, Some(ttl), Some(token)) => {
+            peer.renew(name, token, ttl).await?;
+            return Ok(ok(&json!({ "token": token })));
+        }
+        (None, Some(ttl), None) => (ClaimTerm::Ttl(ttl), LEASES.0),
+        (None, None, None) => (ClaimTerm::Program, DEFAULT_LEASE),
+        (None, None, Some(_)) => {
+            return Err(bad("token renews a grant, and needs a ttl such as 10s"));
+        }
+        (Some("connection"), None, None) => (ClaimTerm::Client, DEFAULT_LEASE),
+        (Some("connection"), ..) => {
+            return Err(bad("hold=connection needs no renewal; leave out ttl and token"));
+        }
+        (Some(_), ..) => return Err(bad("hold can only be connection")),
+    };
+    let (wait, lease) = (wait.unwrap_or_default(), lease.unwrap_or(usual_lease));
+    let client = client.map(|Extension(client)| client);
+    let hung_up = async {
+        if wait.is_zero() {
+            sleep(HALF_CLOSED).await;
+        }
+        closed(client.as_ref()).await;
+    };
+    let claim = tokio::select! {
+        biased;
+        // A client that has given up would never release the name.
+        () = hung_up => return Err(bad("the wait was cancelled; keep both sides of the connection open until the answer")),
+        claim = peer.claim_for(ClaimRequest { name, lease, wait }, term) => claim?,
+    };
+    if term != ClaimTerm::Client {
+        return Ok(ok(&json!({ "token": claim.keep() })));
+    }
+    let (events, answer) = open_stream();
+    tokio::spawn(hold(claim, events, client));
+    Ok(answer)
+}
+
+/// Waits until the client has closed its connection. A client in this process has none.
+async fn closed(client: Option<&ClientReader>) {
+    match client {
+        Some(client) => client.closed().await,
+        None => pending().await,
+    }
+}
+
+/// Keeps a claim until its client closes the connection, and sends the client each time that is left.
+///
+/// If the claim or the stream ends in another way, the client may still be at work. So the name is
+/// released only when the client closes the connection, or the time that it was promised is over.
+async fn hold(claim: Claim, events: EventSender, client: Option<ClientReader>) {
+    let (token, mut validity) = (claim.token(), claim.validity());
+    let clock = validity.borrow().clock();
+    let granted = clock.now();
+    let follow = async {
+        let mut kind = "granted";
+        loop {
+            let held = clock.now().since(granted);
+            let left = validity.borrow_and_update().left();
+            let data =
+                json!({ "token": token, "left_ms": left.as_millis(), "held_ms": held.as_millis() });
+            // A client that does not read misses renewals, but is sent the loss.
+            let _ = timeout(left.max(HALF_CLOSED), events.send(Ok(named(kind, &data)))).await;
+            if kind == "lost" {
+                break;
+            }
+            kind = tokio::select! {
+                changed = validity.changed() => if changed.is_ok() { "renewed" } else { "lost" },
+                () = events.closed() => break,
+            };
+        }
+        let left = validity.borrow().left();
+        sleep(left).await;
+    };
+    tokio::select! {
+        () = closed(client.as_ref()) => {}
+        () = follow => {}
+    }
+}
+
+/// Releases a name that this peer holds. With `token` it releases only that grant.
+async fn release(State(peer): State<PeerHandle>, uri: Uri, name: Name) -> Served {
+    let (name, token) = (Arc::from(path_of(name)?), token_of(&mut parameters_of(&uri)?)?);
+    if !peer.release(Arc::clone(&name), token).await? {
+        return Err(match token {
+            Some(_) => ClaimError::Over.into(),
+            None => ApiError::new(StatusCode::NOT_FOUND, "this peer does not hold that name"),
+        });
+    }
+    // The lookup follows the release over each connection. So the client's next claim, at any peer,
+    // finds the name free.
+    let _ = timeout(RELEASING, peer.holder_of(name)).await;
+    Ok(ok(&json!({ "result": "released" })))
+}
