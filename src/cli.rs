@@ -9,6 +9,7 @@ use std::ffi::OsString;
 use std::future::Future;
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,8 @@ use self::exit_reason::{ExitReason, finish, parse, told, warn};
 use self::signals::{SignalRequest, Signals};
 use crate::client::Client;
 use crate::config::{
-    AttachArgs, Common, LogLevel, PeerArgs, SeedArgs, Token, may_list, unknown_variables,
+    AttachArgs, Common, LockArgs, LogLevel, PeerArgs, SeedArgs, Token, may_list, read_token,
+    unknown_variables,
 };
 use crate::console::{self, Command, Commands, Console, Failure, Style};
 use crate::http::{self, Gate, Origins, Source};
@@ -37,7 +39,9 @@ use crate::proto::event::Severity;
 use crate::proto::message::{Addr, Role};
 use crate::storage::{OpenReplica, OpenStore, has_secret, open_secret};
 
+mod descendants;
 mod exit_reason;
+mod lock;
 mod own_seed;
 mod signals;
 
@@ -177,7 +181,9 @@ fn wants(args: &[OsString], option: &str) -> bool {
     let is_yes = |text: &str| {
         matches!(text.to_lowercase().as_str(), "true" | "t" | "yes" | "y" | "on" | "1")
     };
-    let said = args.iter().rev().filter_map(|arg| arg.to_str()).find_map(|arg| {
+    // The words after `--` belong to a command.
+    let own = args.split(|arg| arg == "--").next().unwrap_or_default();
+    let said = own.iter().rev().filter_map(|arg| arg.to_str()).find_map(|arg| {
         let value = arg.strip_prefix("--")?.strip_prefix(option)?;
         if value.is_empty() { Some(true) } else { value.strip_prefix('=').map(is_yes) }
     });
@@ -195,11 +201,20 @@ fn wants_to_attach(args: &[OsString]) -> bool {
 }
 
 fn attach(args: Vec<OsString>) -> Result<(), ExitReason> {
-    let args: AttachArgs = parse(args)?;
-    attached(&args).map_err(|Failure { text, is_mistake }| match is_mistake {
-        true => ExitReason::Usage(text),
-        false => ExitReason::Running(text),
-    })
+    if LockArgs::is_wanted(&args) {
+        let lock: LockArgs = parse(args.clone())?;
+        let client = client_of(&lock.attach, lock.http_token_file.as_deref());
+        return lock::run(&lock, &args, client.map_err(ExitReason::of_failure)?);
+    }
+    attached(&parse(args)?).map_err(ExitReason::of_failure)
+}
+
+/// The client for `peer --attach`.
+fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure> {
+    let client = Client::new([address]).patience(ATTACH_PATIENCE).explaining();
+    let Some(file) = token_file else { return Ok(client) };
+    let token = read_token(file).map_err(|error| Failure::mistake(error.to_string()))?;
+    client.token(token.text()).map_err(|error| Failure::mistake(error.to_string()))
 }
 
 /// Runs the one command of `peer --attach`, or starts its prompt (docs/reference/console.md). This
@@ -212,10 +227,7 @@ fn attached(args: &AttachArgs) -> Result<(), Failure> {
         }
         command => command,
     };
-    let mut client = Client::new([args.attach.clone()]).patience(ATTACH_PATIENCE).explaining();
-    if let Some(token) = args.token().map_err(|error| Failure::mistake(error.to_string()))? {
-        client = client.token(token.text()).map_err(|error| Failure::mistake(error.to_string()))?;
-    }
+    let mut client = client_of(&args.attach, args.http_token_file.as_deref())?;
     let style = if args.json { Style::Json } else { Style::People };
     let running = |error: std::io::Error| Failure { text: error.to_string(), is_mistake: false };
     let mut runtime = tokio::runtime::Builder::new_multi_thread();

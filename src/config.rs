@@ -12,11 +12,14 @@ use std::time::SystemTime;
 
 mod args;
 mod environment;
+mod lock_args;
 mod secret_files;
 mod values;
 
 pub use args::{ArgsError, AttachArgs, Common, LogLevel, PeerArgs, SeedArgs, may_list};
 pub use environment::{command, unknown_variables};
+pub(crate) use lock_args::{CLAIM_TOKEN, LockArgs};
+pub(crate) use secret_files::read_token;
 pub use secret_files::{KeyFileError, Token, TokenError, read_keys};
 
 use crate::proto::commands::ConfiguredSeeds;

@@ -21,6 +21,8 @@ mod clients;
 mod http1;
 #[path = "http/keys.rs"]
 mod keys;
+#[path = "http/lock.rs"]
+mod lock;
 #[path = "http/openapi.rs"]
 mod openapi;
 #[path = "http/room.rs"]

@@ -10,6 +10,7 @@ use clap::Parser;
 use clap::error::ErrorKind;
 
 use crate::config::command;
+use crate::console::Failure;
 
 /// Why a program ends, other than by a clean stop.
 pub(super) enum ExitReason {
@@ -21,6 +22,8 @@ pub(super) enum ExitReason {
     Running(String),
     /// A second signal arrived before the node had stopped.
     SecondSignal,
+    /// The exit code of a command that this program has run.
+    Code(u8),
 }
 
 impl ExitReason {
@@ -30,6 +33,10 @@ impl ExitReason {
 
     pub fn running(error: impl fmt::Display) -> Self {
         Self::Running(error.to_string())
+    }
+
+    pub fn of_failure(Failure { text, is_mistake }: Failure) -> Self {
+        if is_mistake { Self::Usage(text) } else { Self::Running(text) }
     }
 }
 
@@ -59,6 +66,7 @@ pub(super) fn finish(program: &str, outcome: Result<(), ExitReason>) -> ExitCode
             let _ = help.print(); // to stdout, which may be closed
             return ExitCode::SUCCESS;
         }
+        Err(ExitReason::Code(code)) => return ExitCode::from(code),
         Err(ExitReason::Usage(text)) => (2, text),
         Err(ExitReason::Running(text)) => (1, text),
         Err(ExitReason::SecondSignal) => {

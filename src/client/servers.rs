@@ -153,7 +153,7 @@ impl Servers {
         Ok(answer)
     }
 
-    fn request(
+    pub fn request(
         &self,
         server: &Server,
         asked: ApiRequest<'_>,
@@ -175,7 +175,7 @@ impl Servers {
     }
 }
 
-fn error_of(server: &Server, method: &Method, trouble: ExchangeError) -> ClientError {
+pub(super) fn error_of(server: &Server, method: &Method, trouble: ExchangeError) -> ClientError {
     let address = server.to_string();
     let reason = match trouble {
         // Only a GET is safe to retry. Any other request may already have taken effect.
@@ -194,7 +194,7 @@ fn error_of(server: &Server, method: &Method, trouble: ExchangeError) -> ClientE
 }
 
 /// Connect timeout. Even an intercontinental connection opens in well under a second.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
 /// Timeout for the response headers and for each chunk of the body. It exceeds the time that a
 /// replica waits for missing writes (`--causal-wait`).
 pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(15);
@@ -268,7 +268,7 @@ impl HttpConnection {
         timeout(CONNECT_PATIENCE, open).await.map_err(late)?
     }
 
-    async fn over<S>(stream: S) -> Result<Self, ExchangeError>
+    pub async fn over<S>(stream: S) -> Result<Self, ExchangeError>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
@@ -289,17 +289,21 @@ impl HttpConnection {
         &mut self,
         request: Request<String>,
     ) -> Result<Response<Incoming>, ExchangeError> {
-        self.sender.ready().await.map_err(ExchangeError::Unsent)?;
-        let answer = timeout(ANSWER_PATIENCE, self.sender.try_send_request(request)).await;
+        let answer = timeout(ANSWER_PATIENCE, self.send_patiently(request)).await;
         self.used = Instant::now();
-        match answer {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(error)) if error.message().is_some() => {
-                Err(ExchangeError::Unsent(error.into_error()))
-            }
-            Ok(Err(error)) => Err(ExchangeError::Unanswered(error.into_error().to_string())),
-            Err(_) => Err(ExchangeError::Unanswered("no answer in time".to_owned())),
-        }
+        answer.unwrap_or_else(|_| Err(ExchangeError::Unanswered("no answer in time".to_owned())))
+    }
+
+    /// As `send`, without a time limit.
+    pub async fn send_patiently(
+        &mut self,
+        request: Request<String>,
+    ) -> Result<Response<Incoming>, ExchangeError> {
+        self.sender.ready().await.map_err(ExchangeError::Unsent)?;
+        self.sender.try_send_request(request).await.map_err(|error| match error.message() {
+            Some(_) => ExchangeError::Unsent(error.into_error()),
+            None => ExchangeError::Unanswered(error.into_error().to_string()),
+        })
     }
 }
 

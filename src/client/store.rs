@@ -54,7 +54,7 @@ pub enum Attempt {
 }
 
 /// An answer.
-struct HttpAnswer {
+pub(super) struct HttpAnswer {
     status: StatusCode,
     headers: HeaderMap,
     body: Value,
@@ -86,7 +86,7 @@ impl HttpAnswer {
         if self.status.is_success() { Ok(self) } else { Err(self.refused()) }
     }
 
-    fn refused(&self) -> ClientError {
+    pub(super) fn refused(&self) -> ClientError {
         let said = |name| self.body.get(name).and_then(Value::as_str);
         let reason = match (said("error"), said("reason")) {
             (Some(error), Some(more)) if self.explains => format!("{error}: {more}"),
@@ -393,7 +393,10 @@ impl Client {
     }
 
     /// Reads an answer to its end.
-    async fn read(&mut self, answer: Response<Incoming>) -> Result<HttpAnswer, ClientError> {
+    pub(super) async fn read(
+        &mut self,
+        answer: Response<Incoming>,
+    ) -> Result<HttpAnswer, ClientError> {
         let (head, body) = answer.into_parts();
         let bytes = whole(body).await.map_err(|reason| {
             self.servers.let_go();

@@ -612,6 +612,7 @@ const PEER_USAGE: &str = "\
 peer <IP> <PORT> <CONFIG> [OPTIONS]
        peer <IP> <PORT> --peers IP:PORT,... [OPTIONS]
        peer --attach <HTTP-ADDR> [COMMAND ...]
+       peer --attach <HTTP-ADDR> lock <NAME> [OPTIONS] -- <COMMAND>...
        peer --maelstrom [OPTIONS]
        peer --generate-key";
 
@@ -644,7 +645,8 @@ Examples:
   peer --attach 127.0.0.1:8000
   peer --attach 127.0.0.1:8000 put colour '\"blue\"'
   peer --attach 127.0.0.1:8000 get colour --json
-  peer --attach 127.0.0.1:8000 publish -- --this begins like an option";
+  peer --attach 127.0.0.1:8000 publish -- --this begins like an option
+  peer --attach 127.0.0.1:8000 lock backup -- ./backup.sh     see lock --help";
 
 /// Opens the console of a peer or a seed that runs elsewhere or in the background.
 #[derive(Parser, Clone, Debug)]
@@ -685,7 +687,7 @@ impl AttachArgs {
 }
 
 /// Parses `HOST:PORT`, or a URL of the form `http://HOST:PORT/`.
-fn address(text: &str) -> Result<String, String> {
+pub(super) fn address(text: &str) -> Result<String, String> {
     const HOW: &str = "write HOST:PORT, such as 127.0.0.1:8000";
     let text = text.trim();
     if text.starts_with("https://") {

@@ -36,7 +36,7 @@ fn unknown(commands: &[Command], set: impl Iterator<Item = (String, String)>) ->
     let known: Vec<&str> = options.filter_map(|option| option.get_env()?.to_str()).collect();
     let is_wrong = |(name, value): &(String, String)| {
         let is_of_tests = cfg!(feature = "planted") && name.starts_with(PLANTED);
-        let is_known = is_of_tests || known.contains(&name.as_str());
+        let is_known = is_of_tests || name == super::CLAIM_TOKEN || known.contains(&name.as_str());
         name.starts_with(START) && !is_known && !is_of_kubernetes(name, value)
     };
     let mut wrong: Vec<String> = set.filter(is_wrong).map(|(name, _)| name).collect();

@@ -111,6 +111,11 @@ impl Command {
                 return Ok(Self::GetPeer(address_of(name, address)?, key));
             }
             "member" => return address_of(name, rest).map(Self::Member),
+            "lock" => {
+                return Err(
+                    "lock runs from a shell: peer --attach ADDR lock NAME -- COMMAND".to_owned()
+                );
+            }
             "publish" if rest.is_empty() => {
                 return Err("a TEXT is missing: publish TEXT".to_owned());
             }

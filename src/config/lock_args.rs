@@ -1,0 +1,87 @@
+//! The options of `peer --attach ADDR lock`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{CommandFactory, Parser};
+
+use super::args::AttachArgs;
+use super::values;
+use crate::proto::claims::LEASES;
+
+/// The variable in which the command gets the fencing token.
+pub(crate) const CLAIM_TOKEN: &str = "RUMORMILL_CLAIM_TOKEN";
+
+const AFTER_HELP: &str = "\
+COMMAND gets the fencing token in RUMORMILL_CLAIM_TOKEN. If the name is lost, COMMAND and its children get
+SIGTERM and then SIGKILL, before another member gets the name.
+Exit codes: that of COMMAND; 1 if the name was not granted or was lost, 2 for a mistake.
+
+Examples:
+  peer --attach 127.0.0.1:8000 lock migration --wait 10m -- ./migrate.sh
+  peer --attach 127.0.0.1:8000 lock backup --at-least 1m -- ./backup.sh     from cron on several machines";
+
+/// Runs a command while the peer holds a name that no other member holds at the same time.
+#[derive(Parser, Clone, Debug)]
+#[command(name = "peer", bin_name = "peer", args_override_self = true, after_help = AFTER_HELP,
+          override_usage = "peer --attach <HTTP-ADDR> lock <NAME> [OPTIONS] -- <COMMAND>...")]
+pub(crate) struct LockArgs {
+    /// HOST:PORT at which the peer serves HTTP, as in its --http
+    #[arg(long, env = "RUMORMILL_ATTACH", value_name = "HTTP-ADDR", value_parser = super::args::address)]
+    pub attach: String,
+
+    /// File with the token that the peer demands
+    #[arg(long, env = "RUMORMILL_HTTP_TOKEN_FILE", value_name = "FILE")]
+    pub http_token_file: Option<std::path::PathBuf>,
+
+    #[arg(value_parser = ["lock"], hide = true)]
+    word: String,
+
+    /// The name to hold
+    #[arg(value_name = "NAME")]
+    pub name: String,
+
+    /// How long to wait while another claim holds the name
+    #[arg(long, value_name = "DUR", default_value = "0s", value_parser = values::wait)]
+    pub wait: Duration,
+
+    /// How long the name stays taken after a crash of the peer
+    #[arg(long, value_name = "DUR", default_value = "5s", value_parser = lease)]
+    pub lease: Duration,
+
+    /// Keep the name for this time from the grant, also if COMMAND ends earlier
+    #[arg(long, value_name = "DUR", default_value = "0s", value_parser = values::wait)]
+    pub at_least: Duration,
+
+    /// The program and its arguments; no shell reads them
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
+
+    /// The process that has started this one as its guard.
+    #[arg(long, hide = true)]
+    pub guard_of: Option<i32>,
+}
+
+impl LockArgs {
+    /// Whether the command in the arguments of `peer --attach` is `lock`.
+    pub fn is_wanted(args: &[OsString]) -> bool {
+        let commands = [AttachArgs::command(), Self::command()];
+        let options = commands.iter().flat_map(clap::Command::get_opts);
+        let with_value = options.filter(|option| !option.is_require_equals_set());
+        let with_value: Vec<&str> = with_value.filter_map(clap::Arg::get_long).collect();
+        let mut words = args.iter().skip(1).map(|word| word.to_string_lossy());
+        while let Some(word) = words.next().filter(|word| word != "--") {
+            match word.strip_prefix("--") {
+                Some(option) if with_value.contains(&option) => drop(words.next()),
+                Some(_) => {}
+                None => return word == "lock",
+            }
+        }
+        false
+    }
+}
+
+fn lease(text: &str) -> Result<Duration, String> {
+    let lease = Some(values::duration(text)?).filter(|lease| (LEASES.0..=LEASES.1).contains(lease));
+    lease.ok_or_else(|| "write a time from 500ms to 10m".to_owned())
+}
