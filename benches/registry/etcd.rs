@@ -1,4 +1,4 @@
-//! Measures puts at three etcd servers on the same disk, for comparison.
+//! Measures puts and locks at three etcd servers on the same disk, for comparison.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use super::{millis, show};
 
-struct Cluster {
+pub struct Cluster {
     _dir: tempfile::TempDir,
-    clients: Vec<SocketAddr>,
+    pub clients: Vec<SocketAddr>,
     running: Vec<Child>,
 }
 
@@ -22,7 +22,8 @@ impl Drop for Cluster {
     }
 }
 
-fn start() -> Option<Cluster> {
+/// Starts three servers, and waits until they answer. None if etcd is not installed.
+pub fn start() -> Option<Cluster> {
     Command::new("etcd").arg("--version").stdout(Stdio::null()).status().ok()?;
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let held: Vec<TcpListener> =
@@ -49,7 +50,21 @@ fn start() -> Option<Cluster> {
                 .unwrap()
         })
         .collect();
-    Some(Cluster { _dir: dir, clients: clients.to_vec(), running })
+    let cluster = Cluster { _dir: dir, clients: clients.to_vec(), running };
+    let deadline = Instant::now() + Duration::from_secs(30);
+    for &client in &cluster.clients {
+        while !connect(client).is_some_and(|mut stream| put(&mut stream, 0)) {
+            assert!(Instant::now() < deadline, "etcd does not start");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+    Some(cluster)
+}
+
+fn connect(server: SocketAddr) -> Option<TcpStream> {
+    let stream = TcpStream::connect(server).ok()?;
+    stream.set_nodelay(true).ok()?;
+    Some(stream)
 }
 
 /// One put over an open connection. Returns false if it failed.
@@ -83,20 +98,7 @@ pub fn puts(rounds: usize) {
     let Some(cluster) = start() else {
         return println!("{:<58}not installed", "etcd put, 3 members");
     };
-    let deadline = Instant::now() + Duration::from_secs(30);
-    let connect = |place: usize| {
-        let stream = TcpStream::connect(cluster.clients[place % 3]).ok()?;
-        stream.set_nodelay(true).ok()?;
-        Some(stream)
-    };
-    loop {
-        if connect(0).is_some_and(|mut stream| put(&mut stream, 0)) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "etcd does not start");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    let mut streams: Vec<TcpStream> = (0..3).filter_map(connect).collect();
+    let mut streams: Vec<TcpStream> = cluster.clients.iter().copied().filter_map(connect).collect();
     let mut times = Vec::new();
     for round in 0..rounds {
         let start = Instant::now();
