@@ -4,6 +4,9 @@
 //! a `match`, a program may have matched every variant, so no variant can be added.
 #![allow(clippy::unneeded_struct_pattern, unused_imports)]
 
+#[path = "released_api/patterns.rs"]
+mod patterns;
+
 #[test]
 #[rustfmt::skip] // a list, as short as it can be
 fn cli() {
