@@ -1,34 +1,19 @@
 //! Real processes whose wall clocks differ: no message is lost, and both sides log the difference.
 
 use std::fs;
-use std::path::Path;
 
 use crate::harness::Network;
-
-/// Paths at which Debian and other distributions install libfaketime.
-const LIBRARIES: [&str; 3] = [
-    "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
-    "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
-    "/usr/lib64/faketime/libfaketime.so.1",
-];
-
-fn library() -> Option<&'static str> {
-    let found = LIBRARIES.into_iter().find(|library| Path::new(library).exists());
-    if found.is_none() {
-        eprintln!("skipped: libfaketime is not installed; the simulator sets clocks as well");
-    }
-    found
-}
+use crate::require::{faketime, require};
 
 #[test]
 fn processes_with_clocks_that_disagree_hear_all_of_each_other_and_say_so() {
-    let Some(library) = library() else { return };
+    require!(Faketime);
     let mut network = Network::with_three_seeds();
     let options = ["--gossip-interval", "200ms", "--gossip-count", "3"];
     let mut peers = network.start_peers(2, &options);
     for clock in ["+10m", "-90m", "+20h"] {
         network.env = vec![
-            ("LD_PRELOAD", library.to_owned()),
+            ("LD_PRELOAD", faketime().to_owned()),
             ("FAKETIME", clock.to_owned()),
             ("DONT_FAKE_MONOTONIC", "1".to_owned()),
         ];
@@ -50,14 +35,14 @@ fn processes_with_clocks_that_disagree_hear_all_of_each_other_and_say_so() {
 
 #[test]
 fn a_member_that_boots_in_1970_gets_in_once_its_clock_is_set() {
-    let Some(library) = library() else { return };
+    require!(Faketime);
     let (mut network, peers) = Network::with_peers(2, &["--gossip-count", "0"]);
     let board = peers[1];
     network.kill(board);
     let clock = network.path("clock");
     fs::write(&clock, "@1970-01-01 00:00:09\n").unwrap();
     network.env = vec![
-        ("LD_PRELOAD", library.to_owned()),
+        ("LD_PRELOAD", faketime().to_owned()),
         ("FAKETIME_TIMESTAMP_FILE", clock.to_str().unwrap().to_owned()),
         ("FAKETIME_NO_CACHE", "1".to_owned()),
         ("DONT_FAKE_MONOTONIC", "1".to_owned()),

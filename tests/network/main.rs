@@ -29,6 +29,8 @@ mod log;
 mod moving;
 mod registrations;
 mod replay;
+#[path = "../require/mod.rs"]
+mod require;
 mod reserved;
 mod rounds;
 mod slow;

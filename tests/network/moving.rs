@@ -11,24 +11,36 @@ use serde_json::Value;
 use crate::harness::{ask, wait_until};
 use crate::keys::fresh_key;
 use crate::log::Log;
+use crate::require::require;
 use crate::spaces::Spaces;
 
-const SEED: &str = env!("CARGO_BIN_EXE_seed");
-const PEER: &str = env!("CARGO_BIN_EXE_peer");
+pub const SEED: &str = env!("CARGO_BIN_EXE_seed");
+pub const PEER: &str = env!("CARGO_BIN_EXE_peer");
 
 /// The port of the peers on each machine.
 const PORT: u16 = 6_000;
 
 /// Processes on several machines that share a directory.
-struct Machines {
-    spaces: Spaces,
+pub struct Machines {
+    pub spaces: Spaces,
     dir: tempfile::TempDir,
     log: Log,
     running: Vec<Child>,
 }
 
 impl Machines {
-    fn start(&mut self, place: usize, program: &str, args: &[&str]) -> usize {
+    /// Hosts without processes, with a key and these seeds in the file `c`.
+    pub fn new(hosts: u8, seeds: &[SocketAddr]) -> Self {
+        let (spaces, dir) = (Spaces::make(hosts).unwrap(), tempfile::tempdir().unwrap());
+        let list: String = seeds.iter().map(|seed| format!("{seed}\n")).collect();
+        fs::write(dir.path().join("c"), list).unwrap();
+        fs::write(dir.path().join("key"), fresh_key()).unwrap();
+        fs::set_permissions(dir.path().join("key"), Permissions::from_mode(0o600)).unwrap();
+        let log = Log::of(dir.path().join("outputfile.txt"));
+        Self { spaces, dir, log, running: Vec::new() }
+    }
+
+    pub fn start(&mut self, place: usize, program: &str, args: &[&str]) -> usize {
         let errors = File::options().create(true).append(true).open(self.dir.path().join("stderr"));
         let child = self
             .spaces
@@ -44,7 +56,7 @@ impl Machines {
         self.running.len() - 1
     }
 
-    fn wait_for(&mut self, what: &str, seen: impl Fn(&Log) -> bool) {
+    pub fn wait_for(&mut self, what: &str, seen: impl Fn(&Log) -> bool) {
         let log = &mut self.log;
         let found = wait_until(|| {
             log.read_more();
@@ -78,18 +90,9 @@ impl Drop for Machines {
 
 #[test]
 fn a_member_that_comes_back_at_another_address_is_the_same_and_nobody_misses_it() {
-    let Some(spaces) = Spaces::make(3) else {
-        println!("skipped: no network namespaces here (that takes root)");
-        return;
-    };
-    let dir = tempfile::tempdir().unwrap();
+    require!(Namespaces);
     let seeds: Vec<_> = (5_000..5_003).map(|port| SocketAddr::new(Spaces::host(0), port)).collect();
-    let list: String = seeds.iter().map(|seed| format!("{seed}\n")).collect();
-    fs::write(dir.path().join("c"), list).unwrap();
-    fs::write(dir.path().join("key"), fresh_key()).unwrap();
-    fs::set_permissions(dir.path().join("key"), Permissions::from_mode(0o600)).unwrap();
-    let log = Log::of(dir.path().join("outputfile.txt"));
-    let mut machines = Machines { spaces, dir, log, running: Vec::new() };
+    let mut machines = Machines::new(3, &seeds);
     let home = Spaces::host(0).to_string();
     for seed in &seeds {
         machines.start(0, SEED, &[&home, &seed.port().to_string(), "c"]);

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use nix::sched::{CloneFlags, setns};
 
+use crate::require::{Need, available};
+
 /// The number of sets made, since several tests of one process may each have one.
 static MADE: AtomicU32 = AtomicU32::new(0);
 
@@ -24,8 +26,12 @@ pub struct Spaces {
 }
 
 impl Spaces {
-    /// Makes hosts, or returns `None` if this machine does not allow it.
+    /// Makes hosts, or returns `None` after a notice if this machine does not allow it. With `CI=true`
+    /// that is a failure.
     pub fn make(count: u8) -> Option<Self> {
+        if !available(&[Need::Namespaces], "the partitions") {
+            return None;
+        }
         let set = MADE.fetch_add(1, Ordering::Relaxed);
         let name = |what: &str| format!("rumormill-{}-{set}-{what}", std::process::id());
         let made = Self {
@@ -50,7 +56,8 @@ impl Spaces {
                 && ip(&format!("-n {space} link set eth0 up"))
                 && ip(&format!("-n {space} link set lo up"));
         }
-        done.then_some(made)
+        assert!(done, "`ip netns` works where namespaces can be made");
+        Some(made)
     }
 
     /// The address of a host.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::follow::{ask, http_of};
 use crate::programs::{PEER, Place, Running, SEED, free_address};
+use crate::require::require;
 
 /// The text of all files below a directory.
 fn texts(dir: &Path) -> String {
@@ -155,14 +156,11 @@ fn images_have_a_tag_and_are_not_pulled_anew() {
 /// those of a secret.
 #[test]
 fn a_node_starts_again_on_a_volume_that_the_group_may_use() {
+    require!(Root);
     let place = Place::new();
     let run = |line: &str| assert!(place.sh(line).status().unwrap().success(), "{line}");
     // Numeric users and groups without names.
     let user = "setpriv --reuid 10001 --regid 10001 --groups 10002";
-    if !place.sh(&format!("{user} true")).status().is_ok_and(|status| status.success()) {
-        println!("skipped: only root can be somebody else");
-        return;
-    }
     run(&format!("umask 077; {PEER} --generate-key > key; echo 0123456789abcdef > token"));
     run("mkdir data; chown root:10002 key token data; chmod 440 key token; chmod 2775 data");
     run("chmod 755 .; touch outputfile.txt; chmod 666 outputfile.txt");

@@ -7,21 +7,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::programs::{PEER, Place, Running, free_address};
-
-/// True if this process may mount a small disk in a namespace of its own.
-pub fn may_mount() -> bool {
-    let may = Command::new("unshare").args(["-m", "true"]).status().is_ok_and(|s| s.success());
-    if !may {
-        println!("skipped: nothing can be mounted here");
-    }
-    may
-}
+use crate::require::require;
 
 #[test]
 fn a_seed_whose_disk_is_full_says_so_and_what_to_do() {
-    if !may_mount() {
-        return;
-    }
+    require!(Mounts);
     let place = Place::new();
     fs::create_dir(place.path("small")).unwrap();
     let line = format!(
@@ -60,9 +50,7 @@ fn a_seed_whose_disk_is_full_says_so_and_what_to_do() {
 
 #[test]
 fn the_log_on_a_full_disk_ends_with_a_whole_line() {
-    if !may_mount() {
-        return;
-    }
+    require!(Mounts);
     let place = Place::new();
     fs::create_dir(place.path("small")).unwrap();
     let line = format!(

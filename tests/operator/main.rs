@@ -10,6 +10,8 @@ mod disks;
 mod follow;
 mod names;
 mod programs;
+#[path = "../require/mod.rs"]
+mod require;
 #[path = "../network/reserved.rs"]
 mod reserved;
 mod signals;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::disks::may_mount;
 use crate::programs::{PEER, Place, Running, SEED, free_address};
+use crate::require::require;
 
 /// Local addresses that no other test uses.
 fn ip(last: u8) -> String {
@@ -24,11 +24,8 @@ struct Hosts {
 }
 
 impl Hosts {
-    /// Lists seeds of these names in CONFIG. Returns `None` if nothing can be mounted here.
-    fn new(seeds: &[&str]) -> Option<Self> {
-        if !may_mount() {
-            return None;
-        }
+    /// Lists seeds of these names in CONFIG.
+    fn new(seeds: &[&str]) -> Self {
         let hosts = Self { place: Place::new(), port: free_address().port() };
         // Names that the file lacks are not looked up anywhere else.
         fs::write(hosts.place.path("resolv"), "nameserver 127.0.0.1\noptions attempts:1\n")
@@ -38,7 +35,7 @@ impl Hosts {
         let key = format!("umask 077; exec {PEER} --generate-key > key");
         assert!(hosts.place.sh(&key).status().unwrap().success());
         hosts.lead(&[]);
-        Some(hosts)
+        hosts
     }
 
     /// From now on these names have these addresses, and all other names have none.
@@ -103,7 +100,8 @@ fn ask(to: SocketAddr, request: &str, body: &str) -> Option<Value> {
 #[test]
 fn seeds_are_found_by_name_late_and_elsewhere() {
     let names = ["one.test", "two.test", "three.test"];
-    let Some(hosts) = Hosts::new(&names) else { return };
+    require!(Mounts);
+    let hosts = Hosts::new(&names);
     hosts.lead(&[("one.test", 1), ("two.test", 2)]);
     let port = hosts.port;
     let (one, two, three) = (hosts.seed(1), hosts.seed(2), hosts.seed(3));
@@ -136,7 +134,8 @@ fn seeds_are_found_by_name_late_and_elsewhere() {
 
 #[test]
 fn a_seed_whose_name_leads_elsewhere_waits_for_it_and_names_what_it_found() {
-    let Some(hosts) = Hosts::new(&["one.test", "two.test"]) else { return };
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test", "two.test"]);
     // The old address, which a name server may still return for a while, and which a line of
     // /etc/hosts may have.
     hosts.lead(&[("one.test", 1), ("two.test", 8)]);
@@ -155,7 +154,8 @@ fn a_seed_whose_name_leads_elsewhere_waits_for_it_and_names_what_it_found() {
 
 #[test]
 fn a_seed_that_waits_for_its_name_rereads_config_and_the_key_file() {
-    let Some(hosts) = Hosts::new(&["one.test", "two.test"]) else { return };
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test", "two.test"]);
     hosts.lead(&[("one.test", 1)]);
     let one = hosts.seed(1);
     hosts.until(&one, &format!("seed one.test:{} listening", hosts.port));
@@ -181,7 +181,8 @@ fn a_seed_that_waits_for_its_name_rereads_config_and_the_key_file() {
 
 #[test]
 fn a_seed_that_no_name_can_mean_is_refused() {
-    let Some(hosts) = Hosts::new(&["one.test", "two.test"]) else { return };
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test", "two.test"]);
     // No name in the list has this seed's port, so the seed does not wait.
     let (code, said, _) = hosts.run(&format!("exec {SEED} {} 1 c --ephemeral", ip(1))).end();
     assert_eq!((code, said.lines().count()), (Some(2), 1), "{said}");
@@ -199,7 +200,8 @@ fn a_seed_that_no_name_can_mean_is_refused() {
 
 #[test]
 fn an_address_of_a_name_that_does_not_answer_keeps_nobody_from_the_next() {
-    let Some(hosts) = Hosts::new(&["one.test"]) else { return };
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test"]);
     // The system accepts connections to these addresses, but no process answers them.
     let _silent = [7, 8].map(|last| TcpListener::bind(hosts.at(last)).unwrap());
     hosts.lead(&[("one.test", 7), ("one.test", 1), ("one.test", 8)]);
@@ -210,7 +212,8 @@ fn an_address_of_a_name_that_does_not_answer_keeps_nobody_from_the_next() {
 
 #[test]
 fn replicas_find_each_other_by_name_wherever_it_leads() {
-    let Some(hosts) = Hosts::new(&["unused.test"]) else { return };
+    require!(Mounts);
+    let hosts = Hosts::new(&["unused.test"]);
     hosts.lead(&[("a.test", 1)]);
     let port = hosts.port;
     let view = format!("a.test:{port},b.test:{port}");
