@@ -520,14 +520,19 @@ fn evidence_of(error: &io::Error, has_network: impl Fn() -> bool) -> DialError {
         io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable => {
             DialError::Final(OpenError::TimedOut)
         }
+        // A `blackhole` route (EINVAL), a `prohibit` route (EACCES) or a firewall (EPERM) cuts this
+        // destination off, like a cut on the way.
+        io::ErrorKind::InvalidInput | io::ErrorKind::PermissionDenied => {
+            DialError::Final(OpenError::TimedOut)
+        }
         _ if error.raw_os_error() == Some(Errno::EHOSTDOWN as i32) => {
             DialError::Final(OpenError::TimedOut)
         }
         // There is no route. This host has a network, so the fault is elsewhere.
         io::ErrorKind::NetworkUnreachable if has_network() => DialError::Final(OpenError::TimedOut),
         // This host has no network (ENETUNREACH, ENETDOWN), no descriptors, memory or ports left
-        // (EMFILE, ENFILE, ENOBUFS, ENOMEM, EADDRNOTAVAIL, EADDRINUSE, EAGAIN), no IPv6
-        // (EAFNOSUPPORT), or a firewall that forbids the call (EACCES, EPERM).
+        // (EMFILE, ENFILE, ENOBUFS, ENOMEM, EADDRNOTAVAIL, EADDRINUSE, EAGAIN), or no IPv6
+        // (EAFNOSUPPORT).
         _ => DialError::Final(OpenError::Local),
     }
 }

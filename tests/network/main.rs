@@ -33,6 +33,7 @@ mod replay;
 mod require;
 mod reserved;
 mod rounds;
+mod routes;
 mod slow;
 mod spaces;
 mod strangers;

@@ -1,6 +1,6 @@
 //! Network namespaces: each process has a host of its own on a bridge, and the clients are on the
-//! bridge's host. A partition is a pair of blackhole routes, so that the clients still reach both
-//! sides. Making namespaces takes root.
+//! bridge's host. In a partition two hosts lose all packets to each other without any error, and the
+//! clients still reach both. Making namespaces takes root.
 
 use std::fs::File;
 use std::net::IpAddr;
@@ -93,13 +93,24 @@ impl Spaces {
         assert!(done, "links can be cut where hosts were made");
     }
 
-    /// Separates two hosts, or connects them again.
+    /// Separates two hosts, or connects them again. Each sends its packets for the other to a MAC
+    /// address that no host has. A route would make `connect` fail at once, unlike a real cut.
     pub fn cut(&self, one: usize, other: usize, apart: bool) {
-        let what = if apart { "add" } else { "del" };
-        let route = |from: usize, to: usize| {
-            ip(&format!("-n {} route {what} blackhole {}/32", self.hosts[from], Self::host(to)))
+        let (what, mac) = if apart {
+            ("replace", " lladdr 02:00:00:00:00:01 nud permanent")
+        } else {
+            ("del", "")
         };
-        assert!(route(one, other) & route(other, one), "routes can be set where hosts were made");
+        let set = |from: usize, to: usize| {
+            ip(&format!("-n {} neigh {what} {} dev eth0{mac}", self.hosts[from], Self::host(to)))
+        };
+        assert!(set(one, other) & set(other, one), "neighbours can be set where hosts were made");
+    }
+
+    /// Gives a host a route of this kind to another, such as `blackhole`.
+    pub fn route(&self, from: usize, to: usize, kind: &str) {
+        let done = ip(&format!("-n {} route add {kind} {}/32", self.hosts[from], Self::host(to)));
+        assert!(done, "routes can be set where hosts were made");
     }
 }
 

@@ -423,7 +423,8 @@ fn a_failed_connect_says_no_more_of_the_other_side_than_it_shows() {
         (&[ETIMEDOUT, EHOSTUNREACH, EHOSTDOWN, ENETUNREACH], known(OpenError::TimedOut)),
         (&[ECONNRESET, ECONNABORTED, EINTR], DialError::NoAnswer),
         (&[EMFILE, ENFILE, ENOBUFS, ENOMEM, EAGAIN, ENETDOWN], known(OpenError::Local)),
-        (&[EADDRNOTAVAIL, EADDRINUSE, EACCES, EPERM, EAFNOSUPPORT], known(OpenError::Local)),
+        (&[EINVAL, EACCES, EPERM], known(OpenError::TimedOut)),
+        (&[EADDRNOTAVAIL, EADDRINUSE, EAFNOSUPPORT], known(OpenError::Local)),
     ];
     for (errors, evidence) in table {
         for error in errors {
