@@ -40,6 +40,7 @@ use crate::storage::{OpenReplica, OpenStore, has_secret, open_secret};
 mod exit_reason;
 mod own_seed;
 mod signals;
+mod terminal;
 
 /// Number of threads that run the node. While one runs the machine, the other serves the sockets.
 const WORKERS: usize = 2;

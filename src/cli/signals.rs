@@ -14,6 +14,7 @@ use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::exit_reason::ExitReason;
+use super::terminal::Terminal;
 use crate::config::{Common, read_again, read_keys};
 use crate::console::Foreground;
 use crate::logging::LogHandle;
@@ -78,6 +79,7 @@ pub(super) struct Signals {
     terminate: Signal,
     reopen: Signal,
     reread: Signal,
+    terminal: Terminal,
     /// The running console command. While there is one, SIGINT cancels it and the node keeps
     /// running.
     pub foreground: Foreground,
@@ -90,6 +92,8 @@ pub(super) struct Signals {
 impl Signals {
     pub fn install() -> io::Result<Self> {
         Ok(Self {
+            // This comes first, because a handler hides that SIGHUP was ignored.
+            terminal: Terminal::of_process(),
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             reopen: signal(SignalKind::user_defined1())?,
@@ -133,8 +137,8 @@ impl Signals {
         self.config = Some((config.to_owned(), Box::new(tell)));
     }
 
-    /// Waits for SIGINT or SIGTERM. Meanwhile reopens the log at each SIGUSR1, and rereads the key
-    /// file and CONFIG at each SIGHUP.
+    /// Waits for SIGINT, SIGTERM or the hangup of the terminal. Meanwhile reopens the log at each
+    /// SIGUSR1, and rereads the key file and CONFIG at each SIGHUP.
     pub async fn stop_requested(&mut self, log: &LogHandle, voice: &NodeLog) {
         while self.asked(log, voice).await == SignalRequest::Reread {
             if let Some((file, security)) = &self.keys
@@ -151,14 +155,22 @@ impl Signals {
         }
     }
 
-    /// Waits for SIGINT, SIGTERM or SIGHUP. Meanwhile reopens the log at each SIGUSR1. No signal is
-    /// lost if the future is dropped.
+    /// Waits for SIGINT, SIGTERM, SIGHUP or the hangup of the terminal. Meanwhile reopens the log at
+    /// each SIGUSR1. No signal is lost if the future is dropped.
     pub async fn asked(&mut self, log: &LogHandle, voice: &NodeLog) -> SignalRequest {
         loop {
             tokio::select! {
                 _ = self.interrupt.recv() => if !self.foreground.end() { return SignalRequest::Stop },
                 _ = self.terminate.recv() => return SignalRequest::Stop,
-                _ = self.reread.recv() => return SignalRequest::Reread,
+                _ = self.reread.recv() => {
+                    if !self.terminal.sighup_received() {
+                        return SignalRequest::Reread;
+                    }
+                }
+                () = self.terminal.hung_up() => {
+                    voice.note(Severity::Info, "terminal closed", Vec::new());
+                    return SignalRequest::Stop;
+                }
                 _ = self.reopen.recv() => match log.reopen() {
                     Ok(()) => {}
                     Err(error) => {
@@ -179,6 +191,8 @@ impl Signals {
         stop: impl Future<Output = ()>,
     ) -> Result<(), ExitReason> {
         notify(&[NotifyState::Stopping]);
+        // A terminal that closes now is no second request to stop.
+        self.terminal = Terminal::default();
         let told = tokio::time::Instant::now();
         let stop = tokio::time::timeout(STOP_LIMIT, stop);
         tokio::pin!(stop);

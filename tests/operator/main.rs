@@ -8,6 +8,7 @@ mod contrib;
 mod crowds;
 mod disks;
 mod follow;
+mod hangup;
 mod names;
 mod programs;
 #[path = "../require/mod.rs"]
