@@ -88,7 +88,7 @@ pub use node::StartError;
 pub use node::{
     Claim, EventLog, Found, Logged, MemberEvents, Messages, Peer, PeerHandle, PeerStatus, Port,
     Publisher, Received, Request, RequestError, Requests, Seed, SeedHandle, SeedStatus, Stopped,
-    Store, Written, bind,
+    Store, TagChanges, Written, bind,
 };
 pub use proto::address::Addr;
 pub use proto::claims::{ClaimError, ClaimRequest, NamedClaim};

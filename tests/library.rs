@@ -1,6 +1,15 @@
 //! Tests the library as a program with embedded seeds and peers uses it.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+#[path = "library/requests.rs"]
+mod requests;
+#[path = "network/reserved.rs"]
+mod reserved;
+#[path = "library/stopping.rs"]
+mod stopping;
+#[path = "library/subscriptions.rs"]
+mod subscriptions;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -16,6 +25,8 @@ use rumormill::{
     RequestError, Seed, SeedConfig, StoreError, TopicError, Value, bind,
 };
 use serde_json::json;
+
+use crate::reserved::Reserved;
 
 const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -39,6 +50,14 @@ async fn start_peer(network: &Network) -> Peer {
     let listener = bind(SocketAddr::from(ANY)).await.unwrap();
     let config = PeerConfig::new(listener.local_addr().unwrap().into(), network.clone());
     Peer::start(listener, config.gossip_count(0)).unwrap()
+}
+
+/// A peer without seeds that knows no other.
+async fn start_alone() -> Peer {
+    let listener = bind(SocketAddr::from(ANY)).await.unwrap();
+    let me = listener.local_addr().unwrap().into();
+    let config = PeerConfig::new(me, Network::without_seeds("library")).gossip_count(0);
+    Peer::start(listener, config.membership(Membership::Open(Vec::new()))).unwrap()
 }
 
 /// Repeats a query until its answer is as expected, because no event announces that.

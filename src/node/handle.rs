@@ -6,9 +6,11 @@
 #[cfg(feature = "http")]
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 #[cfg(feature = "durable")]
 use super::host::DiskWriter;
@@ -96,7 +98,7 @@ impl<M: Hosted> Handle<M> {
     }
 
     /// Sends the host an input that carries a reply channel, and waits for the reply.
-    async fn call<T>(
+    pub(super) async fn call<T>(
         &self,
         input: impl FnOnce(oneshot::Sender<T>) -> Inbound<M>,
     ) -> Result<T, Stopped> {
@@ -135,6 +137,18 @@ impl<M: Hosted> Handle<M> {
         self.call(|answer| Inbound::Ask(Box::new(|waiting| ask(waiting, answer)))).await
     }
 
+    /// Runs a closure on the host's `Waiters`, and returns its result.
+    pub(super) async fn with_waiters<T: Send + 'static>(
+        &self,
+        access: impl FnOnce(&mut M::Waiters) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        self.ask(|waiting, answer| {
+            let _ = answer.send(access(waiting));
+            None
+        })
+        .await
+    }
+
     /// Sends a request that has no answer, and waits until the host has taken it.
     pub(super) async fn tell(
         &self,
@@ -154,6 +168,10 @@ impl<M: Hosted> Handle<M> {
 pub struct Node<M: Hosted> {
     handle: Handle<M>,
     task: JoinHandle<Result<(), String>>,
+    /// The result of `task`, once it has been awaited.
+    outcome: Option<Result<(), String>>,
+    /// The task that owns the port, until it has been awaited. The host aborts it when it ends.
+    listener: Option<JoinHandle<()>>,
 }
 
 impl<M: Hosted> fmt::Debug for Node<M> {
@@ -170,7 +188,12 @@ impl<M: Hosted> Node<M> {
     /// Starts a machine on the current tokio runtime.
     pub(super) fn run(machine: M, port: Port, me: Addr, network: Network) -> Self {
         let (host, handle) = Self::prepare(machine, port, me, network);
-        Self { handle, task: tokio::spawn(host.run()) }
+        Self::spawn(host, handle)
+    }
+
+    fn spawn(mut host: Host<M>, handle: Handle<M>) -> Self {
+        let listener = host.listener_task.take();
+        Self { handle, task: tokio::spawn(host.run()), outcome: None, listener }
     }
 
     fn prepare(machine: M, port: Port, address: Addr, network: Network) -> (Host<M>, Handle<M>) {
@@ -207,7 +230,7 @@ impl<M: Hosted> Node<M> {
             }),
         ))?;
         host.writer = Some(Box::new(writer));
-        Ok(Self { handle, task: tokio::spawn(host.run()) })
+        Ok(Self::spawn(host, handle))
     }
 
     /// The address at which the node listens.
@@ -220,16 +243,23 @@ impl<M: Hosted> Node<M> {
         self.handle.clone()
     }
 
-    /// Returns a handle that can abort the node's task.
-    pub(super) fn abort_handle(&self) -> AbortHandle {
-        self.task.abort_handle()
+    /// Sends the stop command, and waits until the node has ended.
+    pub(super) async fn end(mut self) {
+        self.request_end().await;
     }
 
-    /// Sends the stop command, and waits for the node's task to finish.
-    pub(super) async fn end(self) {
+    /// Like [`Node::end`], but aborts the node once `limit` has passed.
+    pub(super) async fn end_within(mut self, limit: Duration) {
+        if timeout(limit, self.request_end()).await.is_err() {
+            self.task.abort();
+            let _ = self.ended().await;
+        }
+    }
+
+    async fn request_end(&mut self) {
         let stop = Box::new(|_: &mut M::Waiters| Some(M::stop()));
         let _ = self.handle.inbox.send(Inbound::Ask(stop)).await;
-        let _ = self.task.await;
+        let _ = self.ended().await;
     }
 
     /// Ends the node at once, as a crash would. Other processes are not notified.
@@ -238,12 +268,21 @@ impl<M: Hosted> Node<M> {
     }
 
     /// Waits until the node has ended by itself. A seed does that when it is no longer in the seed
-    /// list.
+    /// list. Afterwards the port is free. Further calls return the same result.
     ///
     /// # Errors
     ///
     /// The reason, if it has failed.
     pub async fn ended(&mut self) -> Result<(), String> {
-        (&mut self.task).await.unwrap_or_else(|_| Err(ENDED.to_owned()))
+        let outcome = match &self.outcome {
+            Some(outcome) => outcome.clone(),
+            None => (&mut self.task).await.unwrap_or_else(|_| Err(ENDED.to_owned())),
+        };
+        self.outcome = Some(outcome.clone());
+        if let Some(listener) = &mut self.listener {
+            let _ = listener.await;
+            self.listener = None;
+        }
+        outcome
     }
 }

@@ -14,7 +14,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tokio::time::{sleep_until, timeout};
 
 use super::connection::{Connection, Flushed};
@@ -81,6 +81,8 @@ pub(super) struct Host<M: Hosted> {
     log: HostLog,
     inbox: mpsc::Receiver<Inbound<M>>,
     listener: AbortHandle,
+    /// The task that owns the port, for the one who waits until the port is free.
+    pub listener_task: Option<JoinHandle<()>>,
     conns: Conns<M>,
     effects: Vec<EffectOf<M>>,
     /// Inputs that result from effects. The machine handles them next.
@@ -118,6 +120,7 @@ impl<M: Hosted> Host<M> {
             log: HostLog::new(log),
             inbox,
             listener: listener.abort_handle(),
+            listener_task: Some(listener),
             conns: Conns::new(sender.clone(), security, most),
             effects: Vec::new(),
             follow_up: VecDeque::new(),
@@ -263,6 +266,10 @@ impl<M: Hosted> Host<M> {
                 if let Some(command) = ask(&mut self.waiters) {
                     self.handle(now, Input::Command(command));
                 }
+            }
+            Inbound::Act(act) => {
+                act(&mut self.machine, &mut self.waiters, now, &mut self.effects);
+                self.perform(now);
             }
             Inbound::Look(look) => {
                 self.log.flush();

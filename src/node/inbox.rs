@@ -9,8 +9,9 @@ use super::connection_limits::ConnectionSlots;
 use super::log::HostLog;
 use crate::net::handshake::Opened;
 use crate::proto::commands::ConfiguredSeeds;
-use crate::proto::machine::{Conn, Machine, OpenError};
+use crate::proto::machine::{Conn, EffectOf, Machine, OpenError};
 use crate::proto::message::{Hello, Message, Role, Welcome};
+use crate::proto::time::Time;
 
 /// An input for the host of a machine.
 pub enum Inbound<M: Hosted> {
@@ -27,6 +28,8 @@ pub enum Inbound<M: Hosted> {
     Writable { conn: Conn },
     /// A request from this process.
     Ask(AskFn<M>),
+    /// A request from this process for which [`Machine::Command`] has no variant.
+    Act(ActFn<M>),
     /// A function that reads the machine between two inputs.
     Look(LookFn<M>),
     /// A request for the size in bytes of each connection's send queue.
@@ -44,6 +47,10 @@ pub enum Inbound<M: Hosted> {
 /// returns None if it only updates `Waiters`, as when subscribing.
 pub type AskFn<M> =
     Box<dyn FnOnce(&mut <M as Hosted>::Waiters) -> Option<<M as Machine>::Command> + Send>;
+
+/// A closure that runs one turn of a machine at the given time, and adds its effects.
+pub type ActFn<M> =
+    Box<dyn FnOnce(&mut M, &mut <M as Hosted>::Waiters, Time, &mut Vec<EffectOf<M>>) + Send>;
 
 /// A function that reads a machine.
 pub type LookFn<M> = Box<dyn FnOnce(&M) + Send>;

@@ -3,6 +3,7 @@
 //! `host` runs either machine, `connection` is one of its connections, and `listener` accepts new
 //! ones. Programs use a [`Peer`] or a [`Seed`].
 
+mod backlog;
 mod claim;
 mod connection;
 mod connection_limits;
@@ -14,8 +15,11 @@ mod log;
 mod peer;
 mod queue;
 mod recent;
+mod request_queue;
+mod requests;
 mod seed;
 mod store;
+mod subscription;
 mod waiters;
 
 use std::io;
@@ -25,6 +29,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::net::{TcpListener, TcpSocket};
 
+pub use backlog::Received;
 pub use claim::Claim;
 #[cfg(feature = "durable")]
 pub use handle::StartError;
@@ -34,14 +39,11 @@ pub(crate) use inbox::Hosted;
 pub use listener::Port;
 #[cfg(feature = "programs")]
 pub(crate) use log::{Log, NodeLog};
-pub use peer::{
-    MemberEvents, Messages, Peer, PeerHandle, PeerStatus, Publisher, Request, RequestError,
-    Requests,
-};
+pub use peer::{MemberEvents, Messages, Peer, PeerHandle, PeerStatus, Publisher, TagChanges};
 pub use recent::{EventLog, Follower, Logged, Missed, News};
+pub use requests::{Request, RequestError, Requests};
 pub use seed::{Seed, SeedHandle, SeedStatus};
 pub use store::{Found, Store, Written};
-pub use waiters::Received;
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 1_024;

@@ -4,22 +4,23 @@
 //! requests to the machine. A slow subscriber never blocks the peer. It misses messages instead,
 //! and receives a count of them.
 
+use std::iter::from_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::time::timeout;
 
+use super::backlog::{Backlog, ChangeBacklog, MessageBacklog, Received};
 #[cfg(feature = "durable")]
 use super::handle::StartError;
 use super::handle::{Handle, Node, Stopped};
 use super::inbox::Inbound;
 use super::listener::Port;
 use super::store::Store;
-use super::waiters::{PeerWaiters, Received, Subscriber};
-use crate::proto::commands::{MemberEvent, PeerCommand, PublishError, ReplyTo, TopicError};
+use super::subscription::Subscription;
+use super::waiters::PeerWaiters;
+use crate::proto::commands::{MemberEvent, PeerCommand, PublishError, TopicError};
 use crate::proto::config::{InvalidConfig, PeerConfig, check_tags};
 use crate::proto::gossip::topic::with_topic;
 use crate::proto::gossip::{Counters, MAX_PAYLOAD, MessageId};
@@ -29,9 +30,6 @@ use crate::proto::peer::PeerMachine;
 use crate::proto::tags::TagMap;
 #[cfg(feature = "durable")]
 use crate::storage::{NeighboursFile, OpenReplica};
-
-/// Maximum number of messages queued for a subscriber. Further messages are dropped and counted.
-const MAX_UNTAKEN: usize = 65_536;
 
 /// Initial and maximum interval for polling a peer's readiness.
 const READY_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
@@ -76,42 +74,65 @@ impl PeerStatus {
 }
 
 /// The messages that a peer delivers.
+///
+/// Up to 65,536 unread messages with 32 MiB in all are kept. Further ones are reported as
+/// [`Received::Missed`].
 #[derive(Debug)]
-pub struct Messages(mpsc::Receiver<Received>);
+pub struct Messages(Subscription<MessageBacklog>);
 
 impl Messages {
     /// The next message. None once the peer has stopped.
     pub async fn next(&mut self) -> Option<Received> {
-        self.0.recv().await
+        self.0.next().await
     }
 
     /// Waits for one message, and takes all that have arrived by then, up to `limit`. Returns their
     /// number. Zero means that the peer has stopped.
     pub async fn next_many(&mut self, into: &mut Vec<Received>, limit: usize) -> usize {
-        self.0.recv_many(into, limit).await
+        let before = into.len();
+        if limit > 0 {
+            into.extend(self.0.next().await);
+            self.0.with_backlog(|rest| into.extend(from_fn(|| rest.pop()).take(limit - 1)));
+        }
+        into.len() - before
     }
 }
 
 /// The membership events of a peer.
+///
+/// Once 4,096 events are unread, a new one replaces the previous one of its kind about the same
+/// member. So the last events still show the present state. Beyond 32 MiB the oldest are dropped.
 #[derive(Debug)]
-pub struct MemberEvents(mpsc::UnboundedReceiver<MemberEvent>);
+pub struct MemberEvents(Subscription<ChangeBacklog<MemberEvent>>);
 
 impl MemberEvents {
     /// The next event. None once the peer has stopped.
     pub async fn next(&mut self) -> Option<MemberEvent> {
-        self.0.recv().await
+        self.0.next().await
+    }
+
+    /// Number of events that were replaced or dropped so far. [`Peer::status`] has the present
+    /// members.
+    pub fn missed(&self) -> u64 {
+        self.0.with_backlog(|backlog| backlog.missed)
     }
 }
 
-/// The changes of members' tags.
+/// The changes of members' tags. Unread ones are bounded like [`MemberEvents`].
 #[derive(Debug)]
-pub struct TagChanges(mpsc::UnboundedReceiver<(Addr, TagMap)>);
+pub struct TagChanges(Subscription<ChangeBacklog<(Addr, TagMap)>>);
 
 impl TagChanges {
     /// The next member whose tags have changed, with its present tags. It may be this peer. None once
     /// the peer has stopped.
     pub async fn next(&mut self) -> Option<(Addr, TagMap)> {
-        self.0.recv().await
+        self.0.next().await
+    }
+
+    /// Number of changes that were replaced or dropped so far. [`PeerHandle::tags_of`] has the
+    /// present tags.
+    pub fn missed(&self) -> u64 {
+        self.0.with_backlog(|backlog| backlog.missed)
     }
 }
 
@@ -189,13 +210,7 @@ impl PeerHandle {
     ///
     /// If the peer has stopped.
     pub async fn member_events(&self) -> Result<MemberEvents, Stopped> {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        self.tell(|waiting| {
-            waiting.watchers.push(sender);
-            None
-        })
-        .await?;
-        Ok(MemberEvents(receiver))
+        self.with_waiters(|waiting| MemberEvents(waiting.watchers.subscribe(None))).await
     }
 
     /// Subscribes to future changes of members' tags.
@@ -204,13 +219,7 @@ impl PeerHandle {
     ///
     /// If the peer has stopped.
     pub async fn tag_changes(&self) -> Result<TagChanges, Stopped> {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        self.tell(|waiting| {
-            waiting.tag_watchers.push(sender);
-            None
-        })
-        .await?;
-        Ok(TagChanges(receiver))
+        self.with_waiters(|waiting| TagChanges(waiting.tag_watchers.subscribe(None))).await
     }
 
     /// Waits until the peer is ready: [`PeerMachine::is_ready`].
@@ -247,12 +256,13 @@ impl PeerHandle {
     ///
     /// # Errors
     ///
-    /// If the tags are too long.
+    /// If the tags are too long, or the peer is leaving or has stopped.
     pub async fn set_tags(&self, tags: TagMap) -> Result<(), InvalidConfig> {
         check_tags(&tags)?;
-        // Ignore `Stopped`: the tags of a stopped peer no longer matter.
-        let _ = self.tell(|_| Some(PeerCommand::Tag(tags))).await;
-        Ok(())
+        if self.look(PeerMachine::is_leaving).await != Ok(false) {
+            return Err(InvalidConfig::Stopped);
+        }
+        self.tell(|_| Some(PeerCommand::Tag(tags))).await.map_err(|Stopped| InvalidConfig::Stopped)
     }
 
     /// The tags of a member. Empty if it has none.
@@ -404,13 +414,7 @@ impl Peer {
     }
 
     async fn subscribe(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
-        let (to, receiver) = mpsc::channel(MAX_UNTAKEN);
-        let subscribe = |waiting: &mut PeerWaiters| {
-            waiting.subscribers.push(Subscriber::new(topic, to));
-            None
-        };
-        self.handle().tell(subscribe).await?;
-        Ok(Messages(receiver))
+        self.handle().with_waiters(|waiting| Messages(waiting.subscribers.subscribe(topic))).await
     }
 
     /// Subscribes to future membership events.
@@ -422,8 +426,9 @@ impl Peer {
         self.handle().member_events().await
     }
 
-    /// Waits until the peer is ready: a quorum of seeds has registered it, and its store has the data
-    /// that other peers had. Without seeds, only the second part applies.
+    /// Waits until the peer is ready: a quorum of seeds has registered it, it knows the members and
+    /// their tags, and its store has the data that other peers had. Without seeds there is no
+    /// registration.
     ///
     /// # Errors
     ///
@@ -437,7 +442,7 @@ impl Peer {
     ///
     /// # Errors
     ///
-    /// If the tags are too long.
+    /// If the tags are too long, or the peer is leaving or has stopped.
     pub async fn set_tags(&self, tags: TagMap) -> Result<(), InvalidConfig> {
         self.handle().set_tags(tags).await
     }
@@ -452,140 +457,8 @@ impl Peer {
     }
 
     /// Leaves the network and stops. This takes at most 2 s, even if the leave announcement has not
-    /// reached all neighbours.
+    /// reached all neighbours. Afterwards the port is free.
     pub async fn leave(self) {
-        let abort = self.abort_handle();
-        if timeout(LEAVE_LIMIT, self.end()).await.is_err() {
-            abort.abort();
-        }
-    }
-}
-
-/// Maximum number of incoming requests queued for the program. Further requests get no reply.
-const MAX_REQUESTS: usize = 1_024;
-
-/// Why a request has no reply.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum RequestError {
-    /// The request is longer than a message may be.
-    #[error("a request has at most {MAX_PAYLOAD} bytes, and this one has {0}")]
-    TooLong(usize),
-    /// The member has not replied, for this reason.
-    #[error("no reply: {0}")]
-    NoReply(String),
-    /// This peer has stopped.
-    #[error("the peer has stopped")]
-    Stopped,
-}
-
-/// A request sent by the program at another member, or by this program to itself.
-#[derive(Debug)]
-pub struct Request {
-    /// The member that sent it.
-    pub from: Addr,
-    /// Its content.
-    pub payload: Bytes,
-    reply_to: ReplyTo,
-    peer: PeerHandle,
-}
-
-impl Request {
-    /// Sends the reply. Without one, the other program waits for 5 s.
-    ///
-    /// # Errors
-    ///
-    /// If the reply is longer than a message may be, or this peer has stopped.
-    pub async fn reply(self, payload: impl Into<Bytes>) -> Result<(), RequestError> {
-        let (payload, to) = (payload.into(), self.reply_to);
-        if payload.len() > MAX_PAYLOAD {
-            return Err(RequestError::TooLong(payload.len()));
-        }
-        let reply = move |_: &mut PeerWaiters| Some(PeerCommand::Reply { to, payload });
-        self.peer.tell(reply).await.map_err(|_| RequestError::Stopped)
-    }
-}
-
-/// A stream of incoming requests.
-#[derive(Debug)]
-pub struct Requests {
-    requests: mpsc::Receiver<(ReplyTo, Addr, Bytes)>,
-    peer: PeerHandle,
-}
-
-impl Requests {
-    /// The next request. None once the peer has stopped, or a later call to `requests` has replaced
-    /// this stream.
-    pub async fn next(&mut self) -> Option<Request> {
-        let (reply_to, from, payload) = self.requests.recv().await?;
-        Some(Request { from, payload, reply_to, peer: self.peer.clone() })
-    }
-}
-
-impl PeerHandle {
-    /// As [`Peer::request`].
-    ///
-    /// # Errors
-    ///
-    /// If there is no reply within 5 s.
-    pub async fn request(
-        &self,
-        to: Addr,
-        payload: impl Into<Bytes>,
-    ) -> Result<Bytes, RequestError> {
-        let payload = payload.into();
-        if payload.len() > MAX_PAYLOAD {
-            return Err(RequestError::TooLong(payload.len()));
-        }
-        let reply = self.ask(move |waiting, answer| {
-            let token = waiting.next_token();
-            waiting.replied.insert(token, answer);
-            Some(PeerCommand::Call { token, to, payload })
-        });
-        reply.await.map_err(|_| RequestError::Stopped)?.map_err(RequestError::NoReply)
-    }
-
-    /// As [`Peer::requests`].
-    ///
-    /// # Errors
-    ///
-    /// If the peer has stopped.
-    pub async fn requests(&self) -> Result<Requests, Stopped> {
-        let (sender, requests) = mpsc::channel(MAX_REQUESTS);
-        let take = |waiting: &mut PeerWaiters| {
-            waiting.calls = Some(sender);
-            Some(PeerCommand::TakeCalls)
-        };
-        self.tell(take).await?;
-        Ok(Requests { requests, peer: self.clone() })
-    }
-}
-
-impl Peer {
-    /// Sends a request to the program at another member, and returns its reply. Each may be up to 1
-    /// MiB. The log and `GET /events` do not mention them.
-    ///
-    /// Requests to one member share a connection, so a small one may wait behind large ones. They may
-    /// arrive in any order, and none is sent twice.
-    ///
-    /// # Errors
-    ///
-    /// If there is no reply within 5 s, or 1,024 other requests wait for replies. Without a reply,
-    /// the other program may still have received the request.
-    pub async fn request(
-        &self,
-        to: Addr,
-        payload: impl Into<Bytes>,
-    ) -> Result<Bytes, RequestError> {
-        self.handle().request(to, payload).await
-    }
-
-    /// Subscribes to requests from other members. Each call replaces the previous subscription.
-    ///
-    /// # Errors
-    ///
-    /// If the peer has stopped.
-    pub async fn requests(&self) -> Result<Requests, Stopped> {
-        self.handle().requests().await
+        self.end_within(LEAVE_LIMIT).await;
     }
 }

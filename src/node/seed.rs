@@ -168,7 +168,8 @@ impl Seed {
         self.handle().look(SeedMachine::topology).await
     }
 
-    /// Stops the seed. Queued messages are sent, then the connections close.
+    /// Stops the seed. Queued messages are sent, then the connections close. Afterwards the port is
+    /// free.
     pub async fn stop(self) {
         self.end().await;
     }

@@ -8,16 +8,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::backlog::{ChangeBacklog, MessageBacklog};
 use super::inbox::Hosted;
 use super::log::HostLog;
 use super::recent::Recent;
+use super::request_queue::RequestQueue;
+use super::subscription::Subscribers;
 use crate::proto::claims::{ClaimError, NamedClaim};
-use crate::proto::commands::{
-    ConfiguredSeeds, Delivery, MemberEvent, PeerCommand, PeerReply, PublishError, ReplyTo,
-};
+use crate::proto::commands::{ConfiguredSeeds, MemberEvent, PeerCommand, PeerReply, PublishError};
 use crate::proto::gossip::MessageId;
 use crate::proto::gossip::topic::topic_of;
 use crate::proto::kv::replica::{KeyChange, Reply};
@@ -25,40 +26,6 @@ use crate::proto::message::{Addr, Role};
 use crate::proto::operator::OperatorReply;
 use crate::proto::peer::PeerMachine;
 use crate::proto::tags::TagMap;
-
-/// A message for a program, or the number of messages that it has missed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Received {
-    /// A message. Each one is delivered once, including those of the peer itself.
-    Message(Delivery),
-    /// The program was too slow. This many messages were left out before the next one.
-    Missed(u64),
-}
-
-/// A program that takes messages, and the number that it has missed since its last one.
-pub struct Subscriber {
-    /// The topic of the messages. None for those without one.
-    topic: Option<Arc<str>>,
-    to: mpsc::Sender<Received>,
-    missed: u64,
-}
-
-impl Subscriber {
-    pub fn new(topic: Option<Arc<str>>, to: mpsc::Sender<Received>) -> Self {
-        Self { topic, to, missed: 0 }
-    }
-
-    /// Gives the program a message, or counts it as missed. Returns false if the program is gone.
-    fn offer(&mut self, delivery: &Delivery) -> bool {
-        if self.missed > 0 && self.to.try_send(Received::Missed(self.missed)).is_ok() {
-            self.missed = 0;
-        }
-        if self.missed > 0 || self.to.try_send(Received::Message(delivery.clone())).is_err() {
-            self.missed += 1;
-        }
-        !self.to.is_closed()
-    }
-}
 
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;
@@ -78,11 +45,11 @@ pub struct PeerWaiters {
     pub listed: HashMap<u64, oneshot::Sender<Result<Vec<NamedClaim>, ClaimError>>>,
     /// The names that this peer holds, by fencing token. Each notifies its holder when it is removed.
     pub held: HashMap<(Arc<str>, u64), DropGuard>,
-    pub subscribers: Vec<Subscriber>,
+    pub subscribers: Subscribers<MessageBacklog>,
     /// The program that takes requests of other programs.
-    pub calls: Option<mpsc::Sender<(ReplyTo, Addr, Bytes)>>,
-    pub watchers: Vec<mpsc::UnboundedSender<MemberEvent>>,
-    pub tag_watchers: Vec<mpsc::UnboundedSender<(Addr, TagMap)>>,
+    pub calls: Option<RequestQueue>,
+    pub watchers: Subscribers<ChangeBacklog<MemberEvent>>,
+    pub tag_watchers: Subscribers<ChangeBacklog<(Addr, TagMap)>>,
     /// The latest changes of the store, since it was first followed.
     pub(super) changes: Option<Recent<KeyChange>>,
 }
@@ -110,18 +77,16 @@ fn answer<T>(
 
 /// Sends events to those that watch the members, but none about `but`.
 fn notify_watchers(
-    watchers: &mut Vec<mpsc::UnboundedSender<MemberEvent>>,
+    watchers: &Subscribers<ChangeBacklog<MemberEvent>>,
     log: &mut HostLog,
     events: &[MemberEvent],
     but: Option<Addr>,
 ) {
     if !watchers.is_empty() {
         log.flush();
+        let events = events.iter().filter(|event| but.is_none() || event.peer() != but);
+        events.for_each(|event| watchers.send(None, event));
     }
-    watchers.retain(|watcher| {
-        let mut events = events.iter().filter(|event| but.is_none() || event.peer() != but);
-        events.all(|event| watcher.send(event.clone()).is_ok())
-    });
 }
 
 impl Hosted for PeerMachine {
@@ -168,32 +133,28 @@ impl Hosted for PeerMachine {
             PeerReply::Operated { token, outcome } => {
                 answer(&mut waiting.operated, log, token, outcome);
             }
-            PeerReply::Deliver(delivery) => {
-                if !waiting.subscribers.is_empty() {
-                    log.flush();
-                }
-                let Some((topic, payload)) = topic_of(&delivery.gossip.payload) else {
-                    waiting.subscribers.retain_mut(|it| it.topic.is_some() || it.offer(&delivery));
-                    return;
-                };
-                let mut delivery = delivery.clone();
-                delivery.gossip.payload = payload;
-                let wants = |it: &Subscriber| it.topic.as_deref() == Some(topic);
-                waiting.subscribers.retain_mut(|it| !wants(it) || it.offer(&delivery));
+            PeerReply::Deliver(_) if waiting.subscribers.is_empty() => {}
+            PeerReply::Deliver(mut delivery) => {
+                log.flush();
+                let whole = delivery.gossip.payload.clone();
+                let topic = topic_of(&whole).map(|(topic, payload)| {
+                    delivery.gossip.payload = payload;
+                    topic
+                });
+                waiting.subscribers.send(topic, &delivery);
             }
             PeerReply::Replied { token, result } => {
                 answer(&mut waiting.replied, log, token, result)
             }
             PeerReply::Called { reply_to, from, payload } => {
-                // If the application's queue is full, the request is dropped and its sender times out.
-                let _ = waiting.calls.as_ref().map(|to| to.try_send((reply_to, from, payload)));
+                if let Some(calls) = &waiting.calls {
+                    calls.offer(reply_to, from, payload);
+                }
             }
-            PeerReply::Tagged(member, tags) => {
-                waiting.tag_watchers.retain(|watcher| watcher.send((member, tags.clone())).is_ok());
-            }
-            PeerReply::Member(event) => notify_watchers(&mut waiting.watchers, log, &[event], None),
+            PeerReply::Tagged(member, tags) => waiting.tag_watchers.send(None, &(member, tags)),
+            PeerReply::Member(event) => notify_watchers(&waiting.watchers, log, &[event], None),
             PeerReply::Members { events, but } => {
-                notify_watchers(&mut waiting.watchers, log, &events, Some(but));
+                notify_watchers(&waiting.watchers, log, &events, Some(but));
             }
         }
     }

@@ -117,6 +117,9 @@ pub enum InvalidConfig {
     /// The exponent of the degree distribution is outside the supported range (2, 3].
     #[error("exponent is {0}; give more than 2 and at most 3")]
     Exponent(f64),
+    /// The settings were meant for a peer that is leaving or has stopped.
+    #[error("the peer is leaving or has stopped; give the settings to its next start")]
+    Stopped,
 }
 
 /// Rejects a duration that is zero or above `MAX_WAIT`.

@@ -2,7 +2,7 @@
 //! randomness (docs/architecture.md). So `proto` imports nothing from the rest of the crate.
 
 pub mod address;
-mod calls;
+pub(crate) mod calls;
 pub mod change;
 pub mod claims;
 pub mod clocks;

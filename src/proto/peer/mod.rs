@@ -54,10 +54,10 @@ pub use self::quorum_view::SharedMembers;
 use self::seed_client::SeedClient;
 use self::seedless::Seedless;
 use self::tag_table::TagTable;
-use super::calls::DirectCalls;
+use super::calls::{CallCommand, DirectCalls, REPLY_TIMEOUT};
 use super::claims::holder::PeerClaims;
 use super::clocks::Clocks;
-use super::commands::{MemberEvent, PeerCommand, PeerReply, PublishError};
+use super::commands::{MemberEvent, PeerCommand, PeerReply, PublishError, ReplyTo};
 use super::config::{Membership, Network, PeerConfig};
 use super::event::{Event, Severity};
 use super::gossip::Counters;
@@ -128,6 +128,16 @@ impl PeerMachine {
     /// The tags of a member. None if it has none.
     pub fn tags_of(&self, member: &Addr) -> Option<&TagMap> {
         self.tags.of(member)
+    }
+
+    /// Whether this peer has begun to leave.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.cx.leaving
+    }
+
+    /// Whether the caller of a direct request can still get the reply.
+    pub(crate) fn is_reply_awaited(&self, to: ReplyTo) -> bool {
+        self.calls.is_awaited(&self.cx, to)
     }
 
     /// The fencing token of this peer's claim on `name`. None if this peer does not hold that
@@ -465,7 +475,8 @@ impl PeerMachine {
                 self.tags.set(&mut self.cx, links, tags);
             }
             PeerCommand::Call { token, to, payload } => {
-                self.calls.call(&mut self.cx, token, to, payload)
+                let call = CallCommand::Call { token, to, payload, limit: REPLY_TIMEOUT };
+                self.calls.command(&mut self.cx, call);
             }
             PeerCommand::TakeCalls => self.calls.is_serving = true,
             PeerCommand::Reply { to, payload } => self.calls.reply(&mut self.cx, to, Ok(payload)),
@@ -857,16 +868,24 @@ impl PeerMachine {
     }
 }
 
-impl Machine for PeerMachine {
-    type Command = PeerCommand;
-    type Reply = PeerReply;
-    type Change = StoreChange;
-
-    fn handle(
+/// Turns.
+impl PeerMachine {
+    /// Handles a command about direct requests, as [`Machine::handle`] does with other inputs.
+    pub(crate) fn handle_call(
         &mut self,
         now: Time,
-        input: Input<Self::Command>,
+        command: CallCommand,
         effects: &mut Vec<EffectOf<Self>>,
+    ) {
+        self.run_turn(now, effects, |peer| peer.calls.command(&mut peer.cx, command));
+    }
+
+    /// Runs `act`, and then all timers that are due.
+    fn run_turn(
+        &mut self,
+        now: Time,
+        effects: &mut Vec<EffectOf<Self>>,
+        act: impl FnOnce(&mut Self),
     ) {
         self.cx.now = now;
         std::mem::swap(&mut self.cx.effects, effects);
@@ -879,6 +898,27 @@ impl Machine for PeerMachine {
         {
             self.wake_up(now.since(due));
         }
+        act(self);
+        self.carry();
+        while let Some((_, timer)) = self.cx.timers.due(now) {
+            self.fire(timer);
+        }
+        let cx = &mut self.cx;
+        let turn = &mut PeerTurn { now, ahead: cx.ahead, effects: &mut cx.effects };
+        self.gossip.plumtree.tick(turn, &mut cx.rng);
+        if let Some(conn) = self.gossip.plumtree.take_hanging_parent() {
+            self.cx.hangs(conn);
+            self.carry();
+        }
+        if self.replica.wake_at().is_some_and(|at| at <= now) {
+            let (me, members) = (self.cx.me(), self.cx.members.clone());
+            let is_member = |at: SocketAddr| me == at.into() || members.lives_on(&at.into());
+            self.replica.tick(&mut self.cx.turn(), &self.gossip.plumtree.paths(), is_member);
+        }
+        std::mem::swap(&mut self.cx.effects, effects);
+    }
+
+    fn input(&mut self, input: Input<PeerCommand>) {
         match input {
             Input::Start => self.start(),
             Input::Incoming { conn, hello } => self.incoming(conn, &hello),
@@ -909,23 +949,21 @@ impl Machine for PeerMachine {
             }
             Input::Command(command) => self.command(command),
         }
-        self.carry();
-        while let Some((_, timer)) = self.cx.timers.due(now) {
-            self.fire(timer);
-        }
-        let cx = &mut self.cx;
-        let turn = &mut PeerTurn { now, ahead: cx.ahead, effects: &mut cx.effects };
-        self.gossip.plumtree.tick(turn, &mut cx.rng);
-        if let Some(conn) = self.gossip.plumtree.take_hanging_parent() {
-            self.cx.hangs(conn);
-            self.carry();
-        }
-        if self.replica.wake_at().is_some_and(|at| at <= now) {
-            let (me, members) = (self.cx.me(), self.cx.members.clone());
-            let is_member = |at: SocketAddr| me == at.into() || members.lives_on(&at.into());
-            self.replica.tick(&mut self.cx.turn(), &self.gossip.plumtree.paths(), is_member);
-        }
-        std::mem::swap(&mut self.cx.effects, effects);
+    }
+}
+
+impl Machine for PeerMachine {
+    type Command = PeerCommand;
+    type Reply = PeerReply;
+    type Change = StoreChange;
+
+    fn handle(
+        &mut self,
+        now: Time,
+        input: Input<Self::Command>,
+        effects: &mut Vec<EffectOf<Self>>,
+    ) {
+        self.run_turn(now, effects, |peer| peer.input(input));
     }
 
     fn set_clock(&mut self, now: Time, ahead: i64, effects: &mut Vec<EffectOf<Self>>) {

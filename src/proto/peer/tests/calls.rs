@@ -146,3 +146,32 @@ fn a_leaving_peer_refuses_new_requests_and_sends_its_last_replies() {
     stage.pass(SECOND * 2);
     assert_eq!(sent(&stage), 2);
 }
+
+#[test]
+fn a_request_that_is_given_up_before_it_is_sent_is_never_sent() {
+    let mut stage = Stage::new(3, 0);
+    let conn = call(&mut stage, 0, 1, 1).unwrap();
+    stage.give(Input::Congested { conn });
+    call(&mut stage, 1, 1, 1);
+    stage.peer.handle_call(stage.now, CallCommand::Cancel { token: 1 }, &mut stage.effects);
+    stage.give(Input::Relieved { conn });
+    assert_eq!((ended(&stage), sent(&stage)), (vec![(1, false)], 0));
+}
+
+#[test]
+fn a_long_time_limit_keeps_the_connection_open_at_both_ends() {
+    let (mut caller, mut server) = (Stage::new(3, 0), Stage::new(3, 0));
+    let conn = call(&mut caller, 0, 1, 1).unwrap();
+    let (to, payload, limit) = (addr(1), "?".into(), SECOND * 90);
+    let command = CallCommand::Call { token: 1, to, payload, limit };
+    caller.peer.handle_call(caller.now, command, &mut caller.effects);
+    let Some(Effect::Send { message, .. }) = caller.effects.pop() else { panic!("it is sent") };
+    called_by(&mut server, 1, 901);
+    server.hear(901, message);
+    for (stage, conn) in [(&mut caller, conn), (&mut server, 901)] {
+        stage.pass(SECOND * 89);
+        assert!(!stage.effects.contains(&Effect::Close { conn }));
+        stage.pass(SECOND * 32);
+        assert!(stage.effects.contains(&Effect::Close { conn }));
+    }
+}

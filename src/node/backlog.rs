@@ -1,0 +1,201 @@
+//! The items that a subscriber has not read yet, and which of them it loses if it falls behind.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::hash::Hash;
+
+use crate::proto::commands::{Delivery, MemberEvent};
+use crate::proto::message::Addr;
+use crate::proto::tags::{self, TagMap};
+
+/// Maximum number of messages queued for a subscriber. Further messages are dropped and counted.
+const MAX_UNTAKEN: usize = 65_536;
+/// Maximum bytes queued for one subscriber to messages, members or tags. It has room for the joins of
+/// the largest network.
+const MAX_UNTAKEN_BYTES: usize = 32 << 20;
+/// Maximum number of unread changes of members or tags that are all kept. Beyond it, a change
+/// replaces the previous one of its kind about the same member.
+const MAX_UNMERGED: usize = 4_096;
+/// Estimated bytes that a change takes in a backlog, without its tags.
+const CHANGE_BYTES: usize = 192;
+/// Estimated bytes that a tag takes in addition to its name and value.
+const TAG_BYTES: usize = 96;
+
+/// A bounded queue of items for one subscriber.
+pub trait Backlog: Default {
+    type In: Clone;
+    type Out;
+
+    fn push(&mut self, item: Self::In);
+    fn pop(&mut self) -> Option<Self::Out>;
+}
+
+/// A message for a program, or the number of messages that it has missed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Received {
+    /// A message. Each one is delivered once, including those of the peer itself.
+    Message(Delivery),
+    /// The program was too slow. This many messages were left out at this place.
+    Missed(u64),
+}
+
+/// Unread messages. If it is full, new messages are only counted.
+#[derive(Default)]
+pub struct MessageBacklog {
+    items: VecDeque<Received>,
+    bytes: usize,
+}
+
+impl Backlog for MessageBacklog {
+    type In = Delivery;
+    type Out = Received;
+
+    fn push(&mut self, delivery: Delivery) {
+        let bytes = self.bytes + delivery.gossip.payload.len();
+        if self.items.len() < MAX_UNTAKEN && bytes <= MAX_UNTAKEN_BYTES {
+            self.bytes = bytes;
+            self.items.push_back(Received::Message(delivery));
+        } else if let Some(Received::Missed(count)) = self.items.back_mut() {
+            *count += 1;
+        } else {
+            self.items.push_back(Received::Missed(1));
+        }
+    }
+
+    fn pop(&mut self) -> Option<Received> {
+        let item = self.items.pop_front()?;
+        if let Received::Message(delivery) = &item {
+            self.bytes -= delivery.gossip.payload.len();
+        }
+        Some(item)
+    }
+}
+
+/// A change of some state, which a later change of the same subject makes obsolete.
+pub trait Change: Clone {
+    type Subject: Eq + Hash;
+
+    fn subject(&self) -> Self::Subject;
+    fn bytes(&self) -> usize;
+}
+
+/// The state of a member that an event changes.
+#[derive(PartialEq, Eq, Hash)]
+pub enum Aspect {
+    Membership,
+    Suspicion,
+    Link,
+}
+
+impl Change for MemberEvent {
+    type Subject = (Option<Addr>, Aspect);
+
+    fn subject(&self) -> Self::Subject {
+        use MemberEvent::*;
+        let aspect = match self {
+            Registered | Joined(..) | Left(_) | Dead(_) | Forgotten(_) => Aspect::Membership,
+            Suspected(_) | Refuted(_) => Aspect::Suspicion,
+            NeighbourUp(_) | NeighbourDown(_) => Aspect::Link,
+        };
+        (self.peer(), aspect)
+    }
+
+    fn bytes(&self) -> usize {
+        CHANGE_BYTES
+    }
+}
+
+impl Change for (Addr, TagMap) {
+    type Subject = Addr;
+
+    fn subject(&self) -> Addr {
+        self.0
+    }
+
+    fn bytes(&self) -> usize {
+        CHANGE_BYTES + self.1.len() * TAG_BYTES + tags::size_of(&self.1)
+    }
+}
+
+/// Unread changes. A long backlog drops obsolete changes, so its reader still arrives at the present
+/// state. A full one drops the oldest.
+pub struct ChangeBacklog<C: Change> {
+    changes: BTreeMap<u64, C>,
+    /// The number of the latest unread change of each subject.
+    latest: HashMap<C::Subject, u64>,
+    numbers_used: u64,
+    bytes: usize,
+    /// Number of changes that were dropped.
+    pub missed: u64,
+}
+
+impl<C: Change> Default for ChangeBacklog<C> {
+    fn default() -> Self {
+        let (changes, latest) = Default::default();
+        Self { changes, latest, numbers_used: 0, bytes: 0, missed: 0 }
+    }
+}
+
+impl<C: Change> Backlog for ChangeBacklog<C> {
+    type In = C;
+    type Out = C;
+
+    fn push(&mut self, change: C) {
+        self.numbers_used += 1;
+        if let Some(previous) = self.latest.insert(change.subject(), self.numbers_used)
+            && self.changes.len() >= MAX_UNMERGED
+            && let Some(obsolete) = self.changes.remove(&previous)
+        {
+            self.bytes -= obsolete.bytes();
+            self.missed += 1;
+        }
+        self.bytes += change.bytes();
+        self.changes.insert(self.numbers_used, change);
+        while self.bytes > MAX_UNTAKEN_BYTES && self.pop().is_some() {
+            self.missed += 1;
+        }
+    }
+
+    fn pop(&mut self) -> Option<C> {
+        let (number, change) = self.changes.pop_first()?;
+        self.bytes -= change.bytes();
+        if self.latest.get(&change.subject()) == Some(&number) {
+            self.latest.remove(&change.subject());
+        }
+        Some(change)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(number: u32) -> Addr {
+        (number.to_be_bytes(), 1).into()
+    }
+
+    #[test]
+    fn unread_member_events_are_bounded_and_end_with_the_present_state() {
+        let mut backlog = ChangeBacklog::default();
+        let last = [MemberEvent::NeighbourDown(member(1)), MemberEvent::Dead(member(1))];
+        for incarnation in 0..50_000 {
+            backlog.push(MemberEvent::Joined(member(1), incarnation));
+            backlog.push(MemberEvent::NeighbourUp(member(1)));
+            last.iter().for_each(|event| backlog.push(event.clone()));
+        }
+        let read: Vec<_> = std::iter::from_fn(|| backlog.pop()).collect();
+        assert!(read.len() == MAX_UNMERGED && read.ends_with(&last));
+        assert_eq!(backlog.missed + read.len() as u64, 200_000);
+        assert!(backlog.latest.is_empty() && backlog.bytes == 0);
+    }
+
+    #[test]
+    fn a_backlog_holds_the_joins_of_the_largest_network_and_drops_the_oldest_beyond_its_bytes() {
+        let mut backlog = ChangeBacklog::default();
+        let join = |number| MemberEvent::Joined(member(number), 1);
+        (0..131_072).for_each(|number| backlog.push(join(number)));
+        assert_eq!(backlog.missed, 0);
+        (131_072..200_000).for_each(|number| backlog.push(join(number)));
+        assert!(backlog.missed > 0 && backlog.bytes <= MAX_UNTAKEN_BYTES);
+        assert_eq!(backlog.pop(), Some(join(u32::try_from(backlog.missed).unwrap())));
+    }
+}

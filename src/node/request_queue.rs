@@ -1,0 +1,64 @@
+//! The direct requests that wait for this peer's program. A request that does not fit is refused at
+//! once.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::Instant;
+
+use crate::proto::calls::NOT_SERVED;
+use crate::proto::commands::ReplyTo;
+use crate::proto::message::Addr;
+
+/// Maximum number of incoming requests queued for the program. Further requests are refused.
+const MAX_REQUESTS: usize = 1_024;
+/// Maximum bytes of incoming requests queued for the program. Further requests are refused.
+const MAX_REQUEST_BYTES: usize = 256 << 20;
+
+/// The reason for refusing a request that does not fit.
+const FULL: &str = "too many requests wait for the program at that peer; try again later";
+
+/// A request that the program has not taken yet.
+#[derive(Debug)]
+pub struct QueuedRequest {
+    pub reply_to: ReplyTo,
+    pub from: Addr,
+    pub payload: Bytes,
+    pub arrived: Instant,
+    _room: OwnedSemaphorePermit,
+}
+
+/// The host's end of the queue.
+pub struct RequestQueue {
+    requests: mpsc::Sender<QueuedRequest>,
+    /// A permit for each byte that may still be queued.
+    room: Arc<Semaphore>,
+    refuse: Box<dyn Fn(ReplyTo, &'static str) + Send>,
+}
+
+impl RequestQueue {
+    /// Returns both ends of a queue. `refuse` gets each request that is not queued, with the reason.
+    pub fn new(
+        refuse: impl Fn(ReplyTo, &'static str) + Send + 'static,
+    ) -> (Self, mpsc::Receiver<QueuedRequest>) {
+        let (requests, receiver) = mpsc::channel(MAX_REQUESTS);
+        let room = Arc::new(Semaphore::new(MAX_REQUEST_BYTES));
+        (Self { requests, room, refuse: Box::new(refuse) }, receiver)
+    }
+
+    /// Queues a request, or refuses it.
+    pub fn offer(&self, reply_to: ReplyTo, from: Addr, payload: Bytes) {
+        let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
+        let Ok(_room) = Arc::clone(&self.room).try_acquire_many_owned(bytes) else {
+            return (self.refuse)(reply_to, FULL);
+        };
+        let request = QueuedRequest { reply_to, from, payload, arrived: Instant::now(), _room };
+        match self.requests.try_send(request) {
+            Ok(()) => {}
+            Err(TrySendError::Full(_)) => (self.refuse)(reply_to, FULL),
+            Err(TrySendError::Closed(_)) => (self.refuse)(reply_to, NOT_SERVED),
+        }
+    }
+}
