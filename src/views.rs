@@ -209,7 +209,8 @@ pub fn votes(machine: &SeedMachine) -> VotesView {
 }
 
 /// Returns the number of connected seeds, this one included, the number of all seeds, and whether
-/// there is a quorum.
+/// the seed is ready: it is connected to a quorum, and has the members.
 pub fn seed_readiness(machine: &SeedMachine) -> (usize, usize, bool) {
-    (machine.seeds_reachable(), machine.seeds_configured(), machine.has_quorum())
+    let is_ready = machine.has_quorum() && machine.is_voting();
+    (machine.seeds_reachable(), machine.seeds_configured(), is_ready)
 }

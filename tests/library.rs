@@ -18,6 +18,7 @@ use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Securi
 use rumormill::node::Port;
 use rumormill::proto::kv::replica::Edit;
 use rumormill::proto::message::{ChangeKind, Standing};
+use rumormill::proto::peer::PeerMachine;
 use rumormill::proto::registry::Status;
 use rumormill::storage::OpenReplica;
 use rumormill::{
@@ -517,5 +518,34 @@ async fn a_name_can_be_claimed_again_right_after_it_was_dropped() {
         let request = ClaimRequest { name: "job".into(), lease: PATIENCE, wait: Duration::ZERO };
         let token = peer.handle().claim_with(request).await.unwrap().token();
         assert!(token > std::mem::replace(&mut last, token));
+    }
+}
+
+#[tokio::test]
+async fn a_ready_peer_knows_all_members_and_their_tags() {
+    let (network, _seeds) = start_seeds(3).await;
+    let mut peers: Vec<Peer> = Vec::new();
+    for _ in 0..8 {
+        let listener = bind(SocketAddr::from(ANY)).await.unwrap();
+        let config = PeerConfig::new(listener.local_addr().unwrap().into(), network.clone());
+        let mut config = config.gossip_count(0).tag("role", "web");
+        // Without a replica there is no data to wait for.
+        config.store.replicates = false;
+        let peer = Peer::start(listener, config).unwrap();
+        // This is what `ready()` polls. It is checked after each turn, so no early answer is missed.
+        let tagged = |machine: &PeerMachine| {
+            let members = machine.members().members();
+            let count = members.filter(|(member, _)| machine.tags_of(member).is_some()).count();
+            machine.is_ready().then_some(count)
+        };
+        let began = Instant::now();
+        let count = loop {
+            if let Some(count) = peer.handle().look(tagged).await.unwrap() {
+                break count;
+            }
+            assert!(began.elapsed() < PATIENCE);
+        };
+        assert_eq!(count, peers.len() + 1);
+        peers.push(peer);
     }
 }

@@ -24,9 +24,10 @@ use super::server::ClientReader;
 use super::{dashboard, metrics, store};
 use crate::clock::wall_clock;
 use crate::json;
-use crate::node::{EventLog, PeerHandle};
+use crate::node::{EventLog, PeerHandle, Stopped};
 use crate::proto::claims::{ClaimError, ClaimRequest, DEFAULT_LEASE, NamedClaim};
 use crate::proto::commands::TopicError;
+use crate::proto::config::InvalidConfig;
 use crate::proto::gossip::MessageId;
 use crate::proto::hex;
 use crate::proto::message::{Addr, Role};
@@ -81,10 +82,20 @@ async fn seeds(State(peer): State<PeerHandle>) -> Served {
     Ok(ok(&json::seeds(&peer.look(views::seeds_of_peer).await?)))
 }
 
+/// Answers 503 while the peer's list is incomplete. A load balancer would drop the missing members.
+async fn require_members(peer: &PeerHandle) -> Result<(), ApiError> {
+    let why =
+        |machine: &PeerMachine| (!machine.knows_members()).then(|| machine.readiness().reason);
+    let Some(why) = peer.look(why).await? else { return Ok(()) };
+    let what = format!("the members are not known yet: {why}; try again, or ask another peer");
+    Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what))
+}
+
 async fn members(State(peer): State<PeerHandle>, uri: Uri) -> Served {
     let wanted = parameters_of(&uri)?.remove("tag");
     let wanted = wanted.as_deref().map(|tag| tag.split_once('=').ok_or("tag is NAME=VALUE"));
     let wanted = wanted.transpose().map_err(bad)?;
+    require_members(&peer).await?;
     let mut members = peer.look(views::members).await?;
     members.retain(|member| {
         wanted.is_none_or(|(name, value)| member.tags.get(name).is_some_and(|tag| **tag == *value))
@@ -102,7 +113,10 @@ async fn tag(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     if let Some(name) = tags.keys().find(|name| name.is_empty() || name.contains('=')) {
         return Err(bad(format!("the tag name {name:?} is empty or has a =; choose another one")));
     }
-    peer.set_tags(tags.clone()).await.map_err(|error| bad(error.to_string()))?;
+    peer.set_tags(tags.clone()).await.map_err(|error| match error {
+        InvalidConfig::Stopped => Stopped.into(),
+        error => bad(error.to_string()),
+    })?;
     Ok(ok(&json!({ "tags": json::tags(&tags) })))
 }
 
@@ -144,6 +158,10 @@ async fn publish(State(peer): State<PeerHandle>, body: Bytes) -> Served {
 }
 
 async fn view(State(peer): State<PeerHandle>) -> Served {
+    // Without seeds the view begins as the list in the settings, and operators edit it from there.
+    if peer.look(PeerMachine::has_seeds).await? {
+        require_members(&peer).await?;
+    }
     let view: Vec<Addr> = peer
         .look(|machine| machine.members().members().map(|(address, _)| *address).collect())
         .await?;

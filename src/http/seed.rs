@@ -47,6 +47,7 @@ async fn ready(State(seed): State<SeedHandle>) -> Served {
     let (reachable, of, ready) = seed.look(views::seed_readiness).await?;
     let reason = match ready {
         true => "connected to a quorum of seeds",
+        false if reachable > of / 2 => "connected to a quorum of seeds; fetching the members",
         false => "not connected to a quorum of seeds",
     };
     Ok(readiness(ready, reason, reachable, of))
@@ -60,10 +61,20 @@ async fn seeds(State(seed): State<SeedHandle>) -> Served {
     Ok(ok(&json::seeds(&seed.look(views::seeds_of_seed).await?)))
 }
 
+/// Answers 503 while the registry may lack members, as after a start with an empty disk. A seed
+/// votes once it has them all.
+async fn require_members(seed: &SeedHandle) -> Result<(), ApiError> {
+    let what = "the members are not known yet: this seed has not compared its registry with \
+                enough other seeds; try again, or ask another seed";
+    let is_voting = seed.look(SeedMachine::is_voting).await?;
+    is_voting.then_some(()).ok_or_else(|| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what))
+}
+
 async fn members(State(seed): State<SeedHandle>, uri: Uri) -> Served {
     if parameters_of(&uri)?.contains_key("tag") {
         return Err(bad("seeds do not know the tags of members; ask a peer"));
     }
+    require_members(&seed).await?;
     let members = seed.look(views::registry).await?;
     let members: Vec<Value> = members.iter().map(json::member).collect();
     Ok(ok(&json!({ "members": members })))
@@ -76,6 +87,7 @@ async fn member(
     let Ok(address) = path_of(address)?.parse::<Addr>() else {
         return Err(bad("that is no IP:PORT"));
     };
+    require_members(&seed).await?;
     match seed.look(move |machine| views::history(machine, &address)).await? {
         Some(views::HistoryView { member, identity, votes, history, since }) => {
             let mut member = json::member(&member);

@@ -49,6 +49,8 @@ fn get(network: &mut Network, process: SocketAddr, path: &str) -> Value {
 
 /// The state and incarnation of each member at a process.
 fn members(network: &mut Network, process: SocketAddr) -> BTreeMap<String, (String, u64)> {
+    let http = network.http_of(process);
+    wait_until(|| ask(http, "GET /members", "").0.starts_with("http/1.1 200").then_some(()));
     let known = get(network, process, "/members");
     let entries = known["members"].as_array().unwrap().iter().map(|member| {
         let text = |key: &str| member[key].as_str().unwrap().to_owned();

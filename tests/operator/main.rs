@@ -15,5 +15,6 @@ mod programs;
 mod require;
 #[path = "../network/reserved.rs"]
 mod reserved;
+mod restarts;
 mod signals;
 mod words;

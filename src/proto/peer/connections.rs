@@ -12,7 +12,7 @@ use crate::proto::time::Time;
 
 /// Maximum duration of a one-off session, such as a suspect notice or an inspection. A suspect
 /// notice is answered only after a probe, which takes most of this time. For direct requests, it
-/// counts from the last one.
+/// counts from the end of their time limits.
 pub(super) const MAX_SHORT_SESSION: Duration = Duration::from_secs(30);
 
 /// Penalty added to a path's latency for each hop. It accounts for forwarding and for noise in the
@@ -43,7 +43,7 @@ pub(in crate::proto) enum Session {
     QuestionReceived { from: Addr, since: Time },
     /// This peer's program sends direct requests to that member.
     CallsSent(Addr),
-    /// The program at `from` sends direct requests. The last one arrived at `since`.
+    /// The program at `from` sends direct requests. Their time limits have ended by `since`.
     CallsReceived { from: Addr, since: Time },
 }
 
@@ -96,6 +96,8 @@ pub(in crate::proto) enum Dial {
     Calls(Addr),
     /// A probe of a host name, to learn the address of the peer that runs there.
     Name(Addr),
+    /// A probe of a lost peer. Only an answer has a consequence.
+    Search(Addr),
 }
 
 impl Dial {
@@ -109,6 +111,7 @@ impl Dial {
             | Dial::Sync(to)
             | Dial::Question { to, .. }
             | Dial::Calls(to)
+            | Dial::Search(to)
             | Dial::Name(to) => (to, Role::Peer),
         }
     }

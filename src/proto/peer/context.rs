@@ -95,6 +95,10 @@ pub(in crate::proto) enum Timer {
     FindNames,
     /// Check whether the replica of a starting peer has all data that others had.
     InitialSync,
+    /// Probe lost peers in a network without seeds.
+    Search,
+    /// Check whether a starting peer has the tags of the other members.
+    Tags,
 }
 
 /// How membership is decided.

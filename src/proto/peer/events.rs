@@ -43,7 +43,7 @@ impl PeerMachine {
                     return;
                 }
                 if unexpected && !self.detector.is_departing(&self.cx, &peer) {
-                    self.overlay.link_lost(&self.cx, peer, since);
+                    self.overlay.link_lost(&self.cx, (peer, incarnation), since);
                     self.detector.link_lost(&mut self.cx, (peer, incarnation));
                     self.carry();
                 }
@@ -325,6 +325,7 @@ impl PeerMachine {
     /// Raises this peer's incarnation above `known`, and announces the new incarnation.
     fn exceed(&mut self, known: Incarnation) {
         self.cx.exceed(known);
+        self.tags.renew(&mut self.cx);
         match self.cx.authority() {
             Authority::Seeds => self.seeds.register_anew(&mut self.cx),
             Authority::Peers => self.seedless.announce_self(&mut self.cx),
@@ -391,13 +392,29 @@ impl PeerMachine {
 
     // The store.
 
-    fn check_initial_sync(&mut self) {
+    /// Whether the seeds, or a neighbour that has caught up, have sent the list of members.
+    pub(super) fn has_member_list(&self) -> bool {
         let cx = &self.cx;
-        let knows_others = match cx.authority() {
+        match cx.authority() {
             Authority::Seeds => {
                 let has_lists = self.seeds.lists_received() >= cx.quorum();
                 cx.registered && (has_lists || !cx.config.network.has_seeds())
             }
+            Authority::Peers => self.seedless.has_list(),
+            Authority::Nobody => true,
+        }
+    }
+
+    fn check_initial_sync(&mut self) {
+        if self.cx.authority() == Authority::Peers && self.initial_sync.is_under_way() {
+            let has_fetched = self.initial_sync.has_fetched(self.cx.now, self.replica.store());
+            if self.seedless.awaits_data(&mut self.cx, has_fetched) {
+                return;
+            }
+        }
+        let cx = &self.cx;
+        let knows_others = match cx.authority() {
+            Authority::Seeds => self.has_member_list(),
             Authority::Peers => {
                 self.seedless.are_names_tried(self.cx.now) && cx.connections.dialled_links() == 0
             }
@@ -413,6 +430,7 @@ impl PeerMachine {
         if self.cx.authority() == Authority::Peers {
             let parts = (&self.overlay, self.replica.store(), &self.initial_sync);
             self.seedless.check_caught_up(&mut self.cx, parts);
+            self.carry();
         }
     }
 

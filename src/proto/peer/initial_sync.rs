@@ -2,7 +2,8 @@
 //!
 //! This peer requests the contexts of other replicas. The sync is complete once it has every write
 //! in them. Until then requests to its store wait, or get 503. If no other replica has any data, or
-//! none answers, the peer serves its clients within [`ANSWER_TIMEOUT`].
+//! none answers, the peer serves its clients within [`ANSWER_TIMEOUT`]. Without seeds, an empty
+//! replica waits for as long as a running peer may have its data (`seedless`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -147,6 +148,11 @@ impl InitialSync {
         cx.timers.cancel(&Timer::InitialSync);
         self.complete();
         cx.report(PeerEvent::ServeStore);
+    }
+
+    /// Whether a replica has answered, and the store has all writes that were listed.
+    pub fn has_fetched(&mut self, now: Time, store: &StoreState) -> bool {
+        !self.targets.is_empty() && self.has_all(now, store)
     }
 
     /// Whether the store has all writes that other replicas have listed so far.

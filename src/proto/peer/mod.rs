@@ -11,12 +11,13 @@
 //! | `seed_client` | registers with the seeds, polls for membership changes, leaves |
 //! | `quorum_view` | the records on which a quorum of seeds agrees |
 //! | `seedless` | membership without seeds |
+//! | `search` | finds lost peers again in a network without seeds |
 //! | `overlay` | which links to hold |
 //! | `failure_detector`, `probes` | from a suspicion to a death; handshakes that show whether a process runs |
 //! | `dissemination` | the parent in the tree of gossip, own messages, and when to compare with which peers |
 //! | `initial_sync` | the data that a starting replica fetches first |
 //! | `inspect` | requests for the data of other peers |
-//! | `tag_table` | the tags of all members |
+//! | `tag_table`, `tag_fetch` | the tags of all members; when a starting peer has them |
 //!
 //! Outside this folder, `claims` manages this peer's exclusive names, `calls` carries direct
 //! requests, `gossip` spreads messages and `kv` keeps the store. This file passes each input and
@@ -32,8 +33,10 @@ mod inspect;
 mod overlay;
 mod probes;
 mod quorum_view;
+mod search;
 mod seed_client;
 mod seedless;
+mod tag_fetch;
 mod tag_table;
 
 use std::net::SocketAddr;
@@ -127,7 +130,13 @@ pub struct PeerMachine {
 impl PeerMachine {
     /// The tags of a member. None if it has none.
     pub fn tags_of(&self, member: &Addr) -> Option<&TagMap> {
-        self.tags.of(member)
+        self.tags.of(&self.cx.members, member)
+    }
+
+    /// Whether this peer has received the list of members and their tags since its start. Until then
+    /// [`members`](Self::members) and [`tags_of`](Self::tags_of) may lack some.
+    pub fn knows_members(&self) -> bool {
+        self.tags.fetch.is_complete()
     }
 
     /// Whether this peer has begun to leave.
@@ -211,7 +220,8 @@ impl PeerMachine {
     }
 
     /// Whether the peer is ready for use. With seeds, a quorum of them has accepted it. Without
-    /// seeds, its replica has the data of an existing one.
+    /// seeds, its replica has the data of an existing one. In both cases it knows the members and
+    /// their tags.
     pub fn is_ready(&self) -> bool {
         self.readiness().ready
     }
@@ -240,6 +250,10 @@ impl PeerMachine {
         } else {
             (true, "registered with a quorum of seeds".into())
         };
+        if ready && !self.knows_members() {
+            let reason = "fetching the members and their tags".into();
+            return Readiness { ready: false, reason, seeds_reachable, of };
+        }
         Readiness { ready, reason, seeds_reachable, of }
     }
 
@@ -352,13 +366,15 @@ impl PeerMachine {
         match self.cx.config.membership.clone() {
             Membership::Open(contacts) => {
                 let known = (contacts, std::mem::take(&mut self.earlier_neighbours));
-                self.seedless.start(&mut self.cx, known);
+                self.seedless.start(&mut self.cx, self.replica.store(), known);
             }
             Membership::Fixed(members) => {
                 for (at, peer) in (0..).zip(members) {
                     let record = Record::plain(0, Status::Alive, at, Vec::new());
                     self.cx.members.merge(peer, record);
                 }
+                // A fixed member may never start, so its tags are not waited for.
+                self.tags.fetch.complete();
                 self.cx.turn().member(MemberEvent::Registered);
             }
             // Without seeds, a vote on membership is impossible. Such settings are refused before
@@ -551,7 +567,10 @@ impl PeerMachine {
             Purpose::Ask => {
                 self.cx.insert_short(conn, Session::QuestionReceived { from, since });
             }
-            _ => self.cx.turn().close(conn),
+            _ => {
+                self.seedless.probed();
+                self.cx.turn().close(conn);
+            }
         }
         self.carry();
         self.cx.connections.set_proven(conn, hello.identity);
@@ -631,7 +650,7 @@ impl PeerMachine {
             }
             Err(error) => Err(error),
         };
-        if matches!(dial, Dial::Probe(_) | Dial::Name(_)) && result.is_ok() {
+        if matches!(dial, Dial::Probe(_) | Dial::Name(_) | Dial::Search(_)) && result.is_ok() {
             self.cx.turn().close(conn);
         }
         let cx = &mut self.cx;
@@ -648,6 +667,7 @@ impl PeerMachine {
             }
             Dial::Calls(to) => self.calls.dial_ended(cx, (conn, to), result),
             Dial::Name(name) => self.seedless.name_answered(cx, (name, result)),
+            Dial::Search(_) => result.iter().for_each(|welcome| self.seedless.found(cx, welcome)),
         }
         self.carry();
         self.cx.connections.set_proven(conn, identity);
@@ -753,6 +773,7 @@ impl PeerMachine {
                 cx.turn().send(conn, Message::Pong(number));
             }
             Message::Pong(number) => {
+                self.tags.fetch.pong_received(cx.now, conn);
                 let sent = Time::from_micros(number).shifted(cx.ahead.saturating_neg());
                 if sent <= cx.now && sent >= cx.clock_set {
                     let round_trip = cx.now.since(sent);
@@ -835,6 +856,9 @@ impl PeerMachine {
             Timer::First | Timer::InitialSync => self.check_caught_up(),
             Timer::CloseOverdue => self.close_overdue(),
             Timer::FindNames => self.seedless.find_names(cx),
+            Timer::Search => self.seedless.search(cx),
+            // Each turn ends with that check.
+            Timer::Tags => {}
         }
         self.carry();
     }
@@ -902,6 +926,9 @@ impl PeerMachine {
         self.carry();
         while let Some((_, timer)) = self.cx.timers.due(now) {
             self.fire(timer);
+        }
+        if !self.knows_members() && self.has_member_list() {
+            self.tags.check_fetch(&mut self.cx);
         }
         let cx = &mut self.cx;
         let turn = &mut PeerTurn { now, ahead: cx.ahead, effects: &mut cx.effects };

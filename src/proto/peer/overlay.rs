@@ -32,6 +32,9 @@ const AVOID: Duration = Duration::from_secs(3);
 /// that member gets no link for `AVOID`. Otherwise a member that accepts and drops links would be
 /// redialled in a tight loop.
 const MAX_BRIEF_LINKS: u32 = 2;
+/// The same limit for a member that calls in a later incarnation. Its links broke because it was
+/// restarted, and it is not ready without a new one.
+const MAX_BRIEF_RESTARTS: u32 = 16;
 /// Grace period for a neighbour to appear in the member list, after which its link is closed. It is
 /// more than twice the interval at which peers request updates from the seeds.
 const REGISTRATION_TIME: Duration = Duration::from_secs(30);
@@ -54,9 +57,9 @@ pub(super) struct Overlay {
     had_links: bool,
     /// Members in their dial cooldown, and when each cooldown ends.
     avoided: BTreeMap<Addr, Time>,
-    /// Members with flapping links: the number of consecutive early breaks, and when that count
-    /// expires.
-    brief: BTreeMap<Addr, (u32, Time)>,
+    /// Members with flapping links: the number of consecutive early breaks, when that count
+    /// expires, and the incarnation at the last break.
+    brief: BTreeMap<Addr, (u32, Time, Incarnation)>,
 }
 
 impl Overlay {
@@ -82,7 +85,7 @@ impl Overlay {
         if is_gone && cx.authority() != Authority::Peers {
             return plain(Refused::NotMember);
         }
-        if self.is_brief(cx.now, &hello.from) {
+        if self.is_brief(cx.now, &hello.from, hello.incarnation) {
             cx.turn().over_limit(Limit::Brief, Some(hello.from));
             return plain(Refused::Full);
         }
@@ -186,10 +189,15 @@ impl Overlay {
 
     /// Keeps a member from being dialled after its link broke, until the failure detector has
     /// probed it.
-    pub fn link_lost(&mut self, cx: &Context, peer: Addr, since: Time) {
+    pub fn link_lost(
+        &mut self,
+        cx: &Context,
+        (peer, incarnation): (Addr, Incarnation),
+        since: Time,
+    ) {
         if cx.members.alive(&peer).is_some() {
             self.avoid(cx.now, peer);
-            self.count_broken(cx.now, peer, since);
+            self.count_broken(cx.now, (peer, incarnation), since);
         }
     }
 
@@ -284,19 +292,21 @@ impl Overlay {
     }
 
     /// Counts a broken link, if it had been up only for a short time.
-    fn count_broken(&mut self, now: Time, peer: Addr, since: Time) {
+    fn count_broken(&mut self, now: Time, (peer, incarnation): (Addr, Incarnation), since: Time) {
         if now.since(since) >= AVOID {
             self.brief.remove(&peer);
             return;
         }
-        let (times, until) = self.brief.entry(peer).or_default();
-        (*times, *until) = (times.saturating_add(1), now + AVOID);
+        let times = self.brief.get(&peer).map_or(0, |(times, ..)| *times);
+        self.brief.insert(peer, (times.saturating_add(1), now + AVOID, incarnation));
     }
 
     /// Whether the links with a member keep breaking shortly after they open.
-    fn is_brief(&self, now: Time, peer: &Addr) -> bool {
-        let is_brief = |(times, until): &(u32, Time)| *times >= MAX_BRIEF_LINKS && *until > now;
-        self.brief.get(peer).is_some_and(is_brief)
+    fn is_brief(&self, now: Time, peer: &Addr, incarnation: Incarnation) -> bool {
+        self.brief.get(peer).is_some_and(|(times, until, last)| {
+            let most = if incarnation > *last { MAX_BRIEF_RESTARTS } else { MAX_BRIEF_LINKS };
+            *times >= most && *until > now
+        })
     }
 
     /// Allows a member to be dialled again, because it has answered.
@@ -306,12 +316,12 @@ impl Overlay {
 
     /// Whether a member must not be dialled now.
     pub fn is_avoided(&self, now: Time, peer: &Addr) -> bool {
-        self.avoided.get(peer).is_some_and(|until| *until > now) || self.is_brief(now, peer)
+        self.avoided.get(peer).is_some_and(|until| *until > now) || self.is_brief(now, peer, 0)
     }
 
     fn forget_avoided(&mut self, now: Time) {
         self.avoided.retain(|_, until| *until > now);
-        self.brief.retain(|_, (_, until)| *until > now);
+        self.brief.retain(|_, (_, until, _)| *until > now);
     }
 
     fn may_link(&self, cx: &Context, detector: &FailureDetector, peer: &Addr) -> bool {
@@ -624,17 +634,28 @@ mod tests {
     fn a_member_whose_links_break_at_once_is_avoided_for_a_while() {
         let (mut overlay, peer, second) = (Overlay::default(), addr(1), Duration::from_secs(1));
         let start = Time::from_millis(1_000_000);
-        overlay.count_broken(start, peer, start);
+        overlay.count_broken(start, (peer, 1), start);
         assert!(!overlay.is_avoided(start, &peer), "once can happen");
-        overlay.count_broken(start, peer, start);
+        overlay.count_broken(start, (peer, 1), start);
         overlay.is_reachable(&peer);
         assert!(overlay.is_avoided(start + second, &peer), "though it answers");
         assert!(!overlay.is_avoided(start + AVOID, &peer));
         overlay.forget_avoided(start + AVOID);
         assert!(overlay.brief.is_empty());
-        overlay.count_broken(start, peer, start);
-        overlay.count_broken(start + AVOID, peer, start);
-        overlay.count_broken(start + AVOID, peer, start + AVOID);
-        assert!(!overlay.is_brief(start + AVOID, &peer), "there was a lasting link between");
+        overlay.count_broken(start, (peer, 1), start);
+        overlay.count_broken(start + AVOID, (peer, 1), start);
+        overlay.count_broken(start + AVOID, (peer, 1), start + AVOID);
+        assert!(!overlay.is_brief(start + AVOID, &peer, 1), "there was a lasting link between");
+    }
+
+    #[test]
+    fn a_member_that_restarts_quickly_gets_links_up_to_a_limit() {
+        let (mut overlay, peer, now) = (Overlay::default(), addr(1), Time::from_millis(1_000_000));
+        for run in 1..=u64::from(MAX_BRIEF_RESTARTS) {
+            assert!(!overlay.is_brief(now, &peer, run));
+            overlay.count_broken(now, (peer, run), now);
+            assert_eq!(overlay.is_brief(now, &peer, run), run > 1);
+        }
+        assert!(overlay.is_brief(now, &peer, u64::MAX));
     }
 }

@@ -12,7 +12,8 @@
 //! join again.
 //!
 //! A replica has *caught up* once it has all data that one existing replica had. If all replicas
-//! are new, the oldest has nothing to fetch, and counts as caught up.
+//! are new, the oldest has nothing to fetch, and counts as caught up. An empty replica first waits
+//! a moment, because it may have lost its data. Its old network then finds it (`search`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,6 +27,7 @@ use super::context::{
 use super::failure_detector::FailureDetector;
 use super::initial_sync::InitialSync;
 use super::overlay::Overlay;
+use super::search;
 use crate::proto::commands::MemberEvent;
 use crate::proto::event::{Event, Severity};
 use crate::proto::kv::clock::VersionVector;
@@ -50,12 +52,19 @@ const LISTS_A_MINUTE: u32 = 60;
 /// Initial and maximum backoff for retrying host names at which no member was found.
 const FIND_AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
+/// Time for which an empty peer waits to be found before it founds a network. It is no longer than
+/// a request waits by default. A peer that is linked with one of its contacts waits half as long,
+/// because programs that start several new peers write to them within a second.
+const LOOK_TIME: Duration = Duration::from_secs(1);
+/// Time after its loss for which a peer is searched for, unless it is a contact. It covers a reboot.
+const SEARCH_TIME: Duration = Duration::from_secs(600);
+
 /// How far the replica of this peer has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
     /// It waits for the data of other replicas.
     Waits,
-    /// It has no link and no data. Until this time a peer with data may still connect.
+    /// It has no data. Until this time a peer with data may still connect.
     LooksUntil(Time),
     CaughtUp,
 }
@@ -72,9 +81,11 @@ pub(super) struct Seedless {
     /// By link: the writes that a neighbour had when it reported that it has caught up.
     ahead: BTreeMap<Conn, VersionVector>,
     caught_up: bool,
-    /// Time until which a peer without links and data does not found a network. The peer may have
-    /// lost its disk, in which case its old network will dial it.
-    look_until: Time,
+    started: Time,
+    /// Whether the store was empty at the start. The peer may have lost its disk.
+    was_empty: bool,
+    /// Whether a process has probed this peer. Its old network may be about to open a link.
+    was_probed: bool,
     /// Whether an operator has removed this peer from the network.
     removed: bool,
     /// Past members, and when this peer learned of each death or leave.
@@ -95,6 +106,16 @@ impl Seedless {
         self.caught_up
     }
 
+    /// Whether this peer has the member list of its network.
+    pub fn has_list(&self) -> bool {
+        self.caught_up || !self.ahead.is_empty()
+    }
+
+    /// Notes that a process has probed this peer.
+    pub fn probed(&mut self) {
+        self.was_probed = true;
+    }
+
     /// Whether the wait for contacts given by host name is over.
     pub fn are_names_tried(&self, now: Time) -> bool {
         self.names.are_tried(now)
@@ -109,6 +130,7 @@ impl Seedless {
     pub fn start(
         &mut self,
         cx: &mut Context,
+        store: &StoreState,
         (contacts, earlier_neighbours): (Vec<Addr>, Vec<Addr>),
     ) {
         let me = cx.me();
@@ -121,17 +143,17 @@ impl Seedless {
             cx.members.merge(*peer, record_now(cx, 0, Status::Alive));
             cx.report(PeerEvent::Expected(*peer));
         }
-        let detection = &cx.config.detection;
-        self.begin(cx.now + detection.ping_interval + detection.probe_timeout, contacts);
-        self.names.begin(cx.now + detection.suspect_timeout, names);
+        self.begin(cx.now, store, contacts);
+        self.names.begin(cx.now + cx.config.detection.suspect_timeout, names);
         self.find_names(cx);
+        search::schedule(cx);
         for peer in earlier_neighbours.into_iter().filter(|peer| *peer != me) {
             cx.call(peer);
         }
     }
 
-    fn begin(&mut self, look_until: Time, contacts: Vec<Addr>) {
-        self.look_until = look_until;
+    fn begin(&mut self, now: Time, store: &StoreState, contacts: Vec<Addr>) {
+        (self.started, self.was_empty) = (now, store.context().is_empty());
         self.untried.extend(&contacts);
         self.contacts.extend(contacts);
     }
@@ -326,6 +348,7 @@ impl Seedless {
             });
             cx.turn().member(event);
         }
+        search::schedule(cx);
         cx.report(PeerEvent::MembersChanged);
     }
 
@@ -396,6 +419,37 @@ impl Seedless {
 
     // Finding peers.
 
+    /// Probes the lost peers that are most likely to come back: contacts that do not run, and then
+    /// the latest losses.
+    pub fn search(&mut self, cx: &mut Context) {
+        if cx.leaving || !search::is_searcher(cx) {
+            return;
+        }
+        self.drop_long_gone(cx.now, &mut cx.members);
+        let is_lost = |peer: &&Addr| cx.members.alive(peer).is_none_or(|it| it.incarnation == 0);
+        let mut lost: Vec<Addr> = self.contacts.iter().filter(is_lost).copied().collect();
+        lost.extend(self.names.lost(&cx.members));
+        let recent = self.gone.iter().filter(|(peer, since)| {
+            cx.now.since(**since) < SEARCH_TIME && !self.contacts.contains(peer)
+        });
+        let mut recent: Vec<(u64, Addr)> =
+            recent.filter_map(|(peer, _)| Some((cx.members.get(peer)?.at, *peer))).collect();
+        recent.sort_unstable();
+        lost.extend(recent.into_iter().rev().map(|(_, peer)| peer));
+        search::probe(cx, lost);
+    }
+
+    /// Handles the answer of a lost peer to the search.
+    pub fn found(&self, cx: &mut Context, welcome: &Welcome) {
+        let has_left = |record: &Record| {
+            record.status == Status::Left && record.incarnation >= welcome.incarnation
+        };
+        let may_link = !(self.removed || cx.leaving || welcome.leaving);
+        if may_link && !cx.members.get(&welcome.from).is_some_and(has_left) {
+            cx.call(welcome.from);
+        }
+    }
+
     /// Dials one of the past members, or of the contacts that were never seen.
     pub fn call_lost(&mut self, cx: &mut Context) {
         self.drop_long_gone(cx.now, &mut cx.members);
@@ -443,11 +497,10 @@ impl Seedless {
         self.dropped.get(peer).is_some_and(|(last, _)| *last >= incarnation)
     }
 
-    /// Dials a peer that had left and has now answered in a later incarnation.
+    /// Dials a peer that has answered a probe in a later incarnation than that of its record. It has
+    /// restarted, and may know no other peer.
     pub fn answered(&self, cx: &mut Context, (peer, incarnation): (Addr, Incarnation)) {
-        let had_left =
-            |record: &Record| record.status == Status::Left && record.incarnation < incarnation;
-        if cx.members.get(&peer).is_some_and(had_left) {
+        if cx.members.get(&peer).is_some_and(|record| record.incarnation < incarnation) {
             cx.call(peer);
         }
     }
@@ -593,6 +646,29 @@ impl Seedless {
         self.ahead.remove(&conn).is_some()
     }
 
+    /// Until when this peer waits to be found by a network that has its data. None if it does not.
+    fn looks_until(&self, now: Time, has_link: bool) -> Option<Time> {
+        let has_contacts = !self.contacts.is_empty() || !self.names.is_empty();
+        let time = match (has_link, has_contacts) {
+            (true, true) => LOOK_TIME / 2,
+            (false, _) if self.was_probed => LOOK_TIME * 2,
+            _ => LOOK_TIME,
+        };
+        Some(self.started + time).filter(|until| self.was_empty && !self.caught_up && now < *until)
+    }
+
+    /// Whether a replica that started empty has to keep its clients waiting, however long that takes.
+    /// It has to while it may still be found, and while it lacks the data of a running peer.
+    pub fn awaits_data(&self, cx: &mut Context, has_fetched: bool) -> bool {
+        if let Some(until) = self.looks_until(cx.now, !cx.neighbours.is_empty()) {
+            cx.timers.set(Timer::First, until);
+            return true;
+        }
+        let runs = |(peer, record): (&Addr, &Record)| *peer != cx.me() && record.incarnation > 0;
+        let has_others = || !cx.neighbours.is_empty() || cx.members.members().any(runs);
+        self.was_empty && !self.caught_up && !self.removed && !has_fetched && has_others()
+    }
+
     /// Checks whether this replica has all data that an existing one had, or is the first of a
     /// network in which all are new. If so, announces that it has caught up.
     pub fn check_caught_up(
@@ -621,6 +697,7 @@ impl Seedless {
         let keys = vec![("keys", store.keys().count().to_string())];
         cx.turn().note(Severity::Info, "caught up", keys);
         cx.turn().member(MemberEvent::Registered);
+        cx.report(PeerEvent::CheckInitialSync);
         // Other replicas may wait for a neighbour that has caught up.
         let mine = cx.members.get(&me).map(|record| (me, record.clone()));
         let links = cx.links();
@@ -649,8 +726,8 @@ impl Seedless {
     ) -> Progress {
         let are_tried = self.untried.is_empty() && self.names.are_tried(now);
         let is_first = self.waits_for_nobody(me, members) && are_tried;
-        if is_first && store.context().is_empty() && has_no_link && now < self.look_until {
-            return Progress::LooksUntil(self.look_until);
+        if is_first && let Some(until) = self.looks_until(now, !has_no_link) {
+            return Progress::LooksUntil(until);
         }
         if !is_first && !self.ahead.values().any(|theirs| store.covers(theirs)) {
             return Progress::Waits;
@@ -736,6 +813,12 @@ impl HostNames {
         self.found.iter().filter(|(_, found)| !is_there(found)).map(|(name, _)| *name).collect()
     }
 
+    /// The host names that led to a member that is gone now.
+    fn lost(&self, members: &Registry) -> impl Iterator<Item = Addr> {
+        let is_gone = |found: &Option<Addr>| found.is_some_and(|at| members.alive(&at).is_none());
+        self.found.iter().filter(move |(_, found)| is_gone(found)).map(|(name, _)| *name)
+    }
+
     /// Delay before the next lookup: `usual` if no name is `missing`, else exponential backoff.
     fn pause(&mut self, missing: usize, usual: Duration) -> Duration {
         if missing == 0 {
@@ -784,7 +867,7 @@ mod tests {
     use super::*;
 
     const NOW: Time = Time::from_millis(1_000);
-    const LOOK: Duration = Duration::from_secs(2);
+    const LOOK: Duration = LOOK_TIME;
 
     fn addr(port: u16) -> Addr {
         ([127, 0, 0, 1], port).into()
@@ -817,13 +900,14 @@ mod tests {
         let table: &[Case<'_>] = &[
             ("alone, it looks for others", &[], false, None, LOOK / 2, looks),
             ("and is the first if nobody has called", &[], false, None, LOOK, caught_up),
-            ("with a link, if it is the oldest", &[(2, 9, 5)], true, None, LOOK / 2, caught_up),
+            ("also beside an empty peer", &[(2, 9, 5)], true, None, LOOK / 2, looks),
+            ("with a link, if it is the oldest", &[(2, 9, 5)], true, None, LOOK, caught_up),
             ("it waits if it is not", &[(2, 9, 0)], true, None, LOOK, waits),
             ("and for the data of another", &[(2, 9, 5)], true, Some(2), LOOK, waits),
         ];
         for (what, others, linked, ahead, after, expected) in table {
             let mut seedless = Seedless::default();
-            seedless.begin(NOW + LOOK, Vec::new());
+            seedless.begin(NOW, &store, Vec::new());
             seedless.ahead.extend(ahead.iter().map(|conn| (*conn, far.clone())));
             let mut all = members(others);
             all.merge(me, record(8, Status::Alive, 1));
@@ -837,11 +921,11 @@ mod tests {
     fn the_oldest_peer_calls_running_contacts_and_waits_for_the_others_while_they_are_members() {
         let (me, running, starting) = (addr(1), addr(2), addr(3));
         let mut seedless = Seedless::default();
-        seedless.begin(NOW + LOOK, vec![running, starting]);
+        let store = StoreState::new("1".into());
+        seedless.begin(NOW, &store, vec![running, starting]);
         let mut all = members(&[(1, 8, 1), (2, 9, 5), (3, 0, 0)]);
         assert_eq!(seedless.contacts_to_call(me, &all), [running]);
         assert!(seedless.contacts_to_call(running, &all).is_empty(), "it is not the oldest");
-        let store = StoreState::new("1".into());
         let progress = |seedless: &mut Seedless, all: &Registry| {
             seedless.progress(NOW + LOOK, (me, all), &store, false)
         };

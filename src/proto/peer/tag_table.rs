@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::context::Context;
+use super::tag_fetch::TagFetch;
 use crate::proto::commands::PeerReply;
 use crate::proto::frames::frames;
 use crate::proto::machine::Conn;
-use crate::proto::message::{Addr, Breach};
-use crate::proto::registry::Status;
+use crate::proto::message::{Addr, Breach, Incarnation};
+use crate::proto::registry::{Registry, Status};
 use crate::proto::tags::{MAX_TAGS, TagMap, TaggedMember, Tags, size_of};
 
 /// Maximum number of members whose tags are kept: as many as a network may have members.
@@ -22,6 +23,9 @@ const PER_MESSAGE: usize = 1_024;
 /// Maximum number of members whose tags are sent at a time, so that the queue of a link has room for
 /// them. If there are more, the next comparison sends the rest.
 const AT_ONCE: usize = 8 * PER_MESSAGE;
+/// Rise of a member's incarnation above which it has restarted. A start sets the incarnation to the
+/// time in milliseconds, and a running member raises it only in steps of one.
+const RESTART_RISE: Incarnation = 16;
 
 /// The tags that this peer knows, its own included.
 #[derive(Debug, Default)]
@@ -33,12 +37,28 @@ pub(super) struct TagTable {
     last_sent: Option<Addr>,
     /// Whether this table is empty and has already requested that of a neighbour.
     is_fetching: bool,
+    pub fetch: TagFetch,
 }
 
 impl TagTable {
-    /// The tags of a member.
-    pub fn of(&self, member: &Addr) -> Option<&TagMap> {
-        self.members.get(member).map(|tagged| &tagged.tags).filter(|tags| !tags.is_empty())
+    /// The tags of a member's present run.
+    pub fn of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
+        let tagged = self.members.get(member).filter(|tagged| !is_outdated(members, tagged));
+        tagged.map(|tagged| &tagged.tags).filter(|tags| !tags.is_empty())
+    }
+
+    /// Checks whether a starting peer has the tags of all members. Call it once they are known.
+    pub fn check_fetch(&mut self, cx: &mut Context) {
+        let unfinished = self.fetch.check(cx, self.sum);
+        self.compare(cx, unfinished);
+    }
+
+    /// Sends this peer's tags again if its incarnation has risen.
+    pub fn renew(&mut self, cx: &mut Context) {
+        let own = self.members.get(&cx.me()).map(|own| own.tags.clone());
+        if let Some(own) = own.filter(|own| !own.is_empty()) {
+            self.set(cx, cx.links(), own);
+        }
     }
 
     /// Sets the tags of this peer, and sends them to its neighbours.
@@ -74,15 +94,15 @@ impl TagTable {
 
     /// Compares the tags with a new neighbour. A peer that has rejoined first sends its own again.
     pub fn link_up(&mut self, cx: &mut Context, conn: Conn) {
-        if let Some(own) = self.of(&cx.me()).cloned() {
-            self.set(cx, cx.links(), own);
-        }
+        self.fetch.link_up(cx.now, conn);
+        self.renew(cx);
         self.compare(cx, vec![conn]);
     }
 
     /// Sends the sum of this table over these links. Without any tags in the network it sends nothing.
-    pub fn compare(&self, cx: &mut Context, links: Vec<Conn>) {
-        if !self.members.is_empty() {
+    pub fn compare(&mut self, cx: &mut Context, links: Vec<Conn>) {
+        if !self.members.is_empty() && !links.is_empty() {
+            links.iter().for_each(|conn| self.fetch.sum_sent(*conn));
             cx.turn().send_many(links, Tags::Sum(self.sum));
         }
     }
@@ -95,11 +115,18 @@ impl TagTable {
 
     /// Handles a message of a neighbour.
     pub fn received(&mut self, cx: &mut Context, conn: Conn, message: Tags) -> Result<(), Breach> {
+        if let Tags::Sum(sum) = message
+            && self.fetch.sum_received(conn, sum)
+            && sum != self.sum
+        {
+            self.compare(cx, vec![conn]);
+        }
         match message {
             Tags::Sum(sum) if sum == self.sum => {}
             // A peer without tags starts no comparison, so it has to answer with its sum.
             Tags::Sum(_) if self.members.is_empty() => {
                 self.is_fetching = true;
+                self.fetch.sum_sent(conn);
                 cx.turn().send(conn, Tags::Sum(self.sum));
             }
             Tags::Sum(_) => {
@@ -111,16 +138,23 @@ impl TagTable {
                 for tagged in frames(all, PER_MESSAGE, |_| 1) {
                     cx.turn().send(conn, Tags::Changed(tagged));
                 }
+                if self.members.len() <= AT_ONCE {
+                    cx.turn().send(conn, Tags::Changed(Vec::new()));
+                }
             }
+            Tags::Changed(tagged) if tagged.is_empty() => self.fetch.table_received(cx.now, conn),
             Tags::Changed(tagged) => {
                 if tagged.iter().any(|tagged| size_of(&tagged.tags) > MAX_TAGS) {
                     return Err(Breach);
                 }
                 let own =
                     self.members.get(&cx.me()).map(|own| own.tags.clone()).unwrap_or_default();
-                let was_empty = self.members.is_empty();
+                let (was_empty, is_full) = (self.members.is_empty(), tagged.len() >= PER_MESSAGE);
                 let news: Vec<TaggedMember> =
                     tagged.into_iter().filter(|tagged| self.learn(cx, tagged)).collect();
+                if is_full && !news.is_empty() {
+                    self.fetch.part_received(cx.now, conn);
+                }
                 let mut links = cx.links();
                 links.retain(|link| *link != conn);
                 if news.iter().any(|tagged| tagged.member == cx.me() && tagged.tags != own) {
@@ -149,7 +183,7 @@ impl TagTable {
             return false;
         }
         self.insert(tagged.clone());
-        if tagged.member != cx.me() {
+        if tagged.member != cx.me() && !is_outdated(&cx.members, tagged) {
             cx.turn().reply(PeerReply::Tagged(tagged.member, tagged.tags.clone()));
         }
         true
@@ -168,6 +202,13 @@ impl TagTable {
             self.sum = self.sum.wrapping_sub(hash_of(&tagged));
         }
     }
+}
+
+/// Whether the member has restarted since it set these tags. The entry stays in the table all the
+/// same, because the member replaces it at all peers only after it has received it.
+fn is_outdated(members: &Registry, tagged: &TaggedMember) -> bool {
+    let record = members.get(&tagged.member);
+    record.is_some_and(|it| it.incarnation.saturating_sub(tagged.incarnation) > RESTART_RISE)
 }
 
 /// The FNV-1a hash of an entry (<http://www.isthe.com/chongo/tech/comp/fnv/>). All builds have to

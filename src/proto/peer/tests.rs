@@ -84,6 +84,11 @@ impl Stage {
         }
     }
 
+    /// Ends the wait for tags, so that only other reasons keep the peer from being ready.
+    fn skip_tags(&mut self) {
+        self.peer.tags.fetch.complete();
+    }
+
     fn give(&mut self, input: Input<PeerCommand>) {
         self.peer.handle(self.now, input, &mut self.effects);
     }
@@ -305,6 +310,7 @@ fn a_suspect_refutes_by_raising_its_incarnation_but_not_for_every_liar() {
 #[test]
 fn a_suspect_stays_a_member_while_no_quorum_of_seeds_could_let_it_in_again() {
     let mut stage = Stage::new(5, 3);
+    stage.skip_tags();
     let links = [stage.link(3), stage.link(4)];
     let (before, me) = (stage.peer.incarnation(), addr(5));
     let seed =

@@ -146,23 +146,47 @@ fn who_is_told_of_its_own_death_rises_above_it() {
 
 #[test]
 fn one_that_is_alone_and_has_nothing_waits_for_a_call_before_it_is_ready() {
-    // The peer may have lost its disk. It waits for its old network, whose members dial a lost
-    // member in every ping interval.
+    // The peer may have lost its disk. It waits for its old network, whose oldest members probe it.
     let mut alone = stage(&[]);
-    assert!(!alone.peer.is_ready(), "in its first moment");
-    alone.pass(Duration::from_secs(5));
-    assert!(!alone.peer.is_ready(), "a ping interval and the time of a handshake");
-    alone.pass(Duration::from_millis(1_100));
-    assert!(alone.peer.is_ready(), "nobody has called");
+    alone.pass(Duration::from_millis(990));
+    assert!(!alone.peer.is_ready() && alone.peer.replica.is_on_hold(), "it may still be found");
+    alone.pass(Duration::from_millis(10));
+    assert!(alone.peer.is_ready() && !alone.peer.replica.is_on_hold(), "nobody has called");
     // A peer that is dialled during that wait also waits for the caller's data.
     let mut called = stage(&[]);
-    called.pass(Duration::from_secs(3));
+    called.skip_tags();
+    called.pass(Duration::from_millis(900));
     let link = called.shake_hands(1, &[]);
     let context: VersionVector = [("127.0.0.1:6001@7".into(), 3)].into_iter().collect();
     let records = vec![told(1, 7, Status::Alive)];
     called.hear(link, Message::Members(Members::Peers { records, context, caught_up: true }));
-    called.pass(Duration::from_secs(10));
+    called.pass(Duration::from_secs(12));
     assert!(!called.peer.is_ready(), "it lacks what that one has");
+    assert!(called.peer.replica.is_on_hold(), "and would answer that keys do not exist");
+}
+
+#[test]
+fn an_empty_peer_serves_nothing_while_a_running_peer_has_not_answered() {
+    let mut stage = stage(&[]);
+    stage.shake_hands(1, &[]);
+    stage.pass(Duration::from_secs(5));
+    assert!(stage.peer.replica.is_on_hold() && !stage.peer.knows_members());
+}
+
+#[test]
+fn only_the_oldest_members_search_and_a_lost_contact_comes_before_any_number_of_deaths() {
+    for (older, probes) in [(1, 4), (3, 0)] {
+        let mut stage = stage(&[9]);
+        let mut records: Vec<_> = (100..200).map(|n| told(n, 7, Status::Dead)).collect();
+        records.extend((1..=older).map(|number| told(number, 7, Status::Alive)));
+        stage.shake_hands(1, &records);
+        stage.effects.clear();
+        stage.pass(Duration::from_secs(1));
+        let dials = stage.peer.cx.connections.dials();
+        let searches = || dials.iter().filter(|(_, dial)| matches!(dial, Dial::Search(_)));
+        let of_contact: Vec<_> = searches().filter(|(_, it)| it.to().0 == addr(9)).collect();
+        assert_eq!((of_contact.len(), searches().count()), (probes, 16 * probes));
+    }
 }
 
 #[test]
@@ -196,6 +220,7 @@ fn one_that_was_named_has_time_to_start() {
 #[test]
 fn a_replica_is_ready_once_it_has_seen_what_another_had() {
     let mut stage = stage(&[1]);
+    stage.skip_tags();
     let link = stage.dialled(addr(1)).unwrap();
     stage.welcome(link, addr(1), Role::Peer, 7);
     let context: VersionVector = [("127.0.0.1:6001@7".into(), 1)].into_iter().collect();
@@ -230,6 +255,7 @@ fn a_replica_is_ready_once_it_has_seen_what_another_had() {
 #[test]
 fn the_oldest_asks_those_that_it_heard_of_and_has_no_link_with() {
     let mut stage = stage(&[1, 2, 3, 4]);
+    stage.skip_tags();
     let younger = |number| {
         let (peer, record) = told(number, 7, Status::Alive);
         (peer, record.with(|facts| facts.at = NOW.millis() + 1))
@@ -251,6 +277,7 @@ fn the_oldest_asks_those_that_it_heard_of_and_has_no_link_with() {
     }
     assert!(stage.peer.cx.connections.dials().is_empty(), "it has links enough");
     stage.hear(links[0].1, Message::Members(Members::Changed(vec![younger(4)])));
+    stage.pass(Duration::from_millis(500));
     assert!(!stage.peer.is_ready(), "that one may have something");
     let call = stage.dialled(addr(4)).expect("nobody else is going to link the two");
     stage.welcome(call, addr(4), Role::Peer, 7);
@@ -367,12 +394,12 @@ fn a_peer_is_found_by_its_name_and_known_by_its_address() {
 fn a_name_that_leads_nowhere_is_waited_for_and_one_where_nobody_listens_is_not() {
     // The seconds after which this peer counts as the first of its network.
     for (error, earliest, latest) in [
-        (OpenError::Unreachable, 5, 12),
+        (OpenError::Unreachable, 1, 1),
         (OpenError::Unresolved, 15, 21),
         // A peer of another version runs there, and may have data.
         (refused(Refused::Version, Vec::new()), 30, 30),
-        (refused(Refused::Network, Vec::new()), 5, 12),
-        (refused(Refused::Myself, Vec::new()), 5, 12),
+        (refused(Refused::Network, Vec::new()), 1, 1),
+        (refused(Refused::Myself, Vec::new()), 1, 1),
     ] {
         let mut stage = stage_of(vec![named()]);
         let fail = |stage: &mut Stage| {

@@ -38,7 +38,8 @@ impl Voted {
     /// Returns a peer that is registered with all three seeds. They have records of it and of peers
     /// 0 to 3.
     fn new() -> Self {
-        let voted = Self::among(4);
+        let mut voted = Self::among(4);
+        voted.stage.skip_tags();
         assert_eq!(voted.seed_conns.len(), 3, "a peer hears all seeds");
         voted
     }
@@ -640,5 +641,42 @@ fn a_name_is_held_once_a_quorum_has_confirmed_its_votes() {
         requests.into_iter().take(2).for_each(|(conn, answer)| voted.stage.hear(conn, answer));
         let held = voted.stage.peer.claims_held(voted.stage.now).count();
         assert_eq!(held == 1, is_held, "round {round}");
+    }
+}
+
+#[test]
+fn the_tags_of_a_member_end_with_its_restart_and_not_with_a_refutation() {
+    let mut stage = Stage::new(3, 0);
+    let (conn, member) = (stage.link(0), addr(1));
+    let tags = [("role".into(), "old".into())].into();
+    stage.hear(
+        conn,
+        Tags::Changed(vec![TaggedMember { member, incarnation: 1, number: 1, tags }]).into(),
+    );
+    let seed = stage.peer.cx.connections.matching(|it| it == Session::Seed(seed_addr()))[0];
+    for (incarnation, has_tags) in [(2, true), (500, false)] {
+        let record = Record::plain(incarnation, Status::Alive, 1, vec![0]);
+        stage.hear(seed, Message::ToPeer(ToPeer::Update([(member, record)].into())));
+        assert_eq!(stage.peer.tags_of(&member).is_some(), has_tags, "{incarnation}");
+    }
+}
+
+#[test]
+fn a_starting_peer_knows_the_members_once_a_neighbour_has_sent_its_tags_or_has_none() {
+    let (sum, pong) = (|| Message::from(Tags::Sum(7)), || Message::Pong(0));
+    let end = Tags::Changed(Vec::new()).into();
+    // The messages of the only other member, and whether they suffice at once and after a second.
+    for (messages, expected) in [
+        (vec![], (false, false)),
+        (vec![pong()], (true, true)),
+        (vec![sum(), pong(), end], (true, true)),
+        (vec![sum(), pong()], (false, true)), // an earlier release marks no end
+    ] {
+        let mut stage = Stage::new(1, 0);
+        let conn = stage.link(0);
+        messages.iter().for_each(|message| stage.hear(conn, message.clone()));
+        let at_once = stage.peer.is_ready();
+        stage.pass(Duration::from_secs(1));
+        assert_eq!((at_once, stage.peer.knows_members()), expected, "{messages:?}");
     }
 }

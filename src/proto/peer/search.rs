@@ -1,0 +1,54 @@
+//! The search for lost peers in a network without seeds.
+//!
+//! The first peer of a network names only itself. If it restarts without its data, it knows no
+//! other peer, and founds a new network unless its old one finds it first (`seedless`). So the
+//! oldest members probe lost peers several times a second.
+
+use std::time::Duration;
+
+use super::connections::Dial;
+use super::context::{Context, Timer};
+use crate::proto::message::{Addr, Purpose};
+
+/// Interval between two probes of a lost peer. Four fit into the time that an empty peer waits
+/// before it founds a network.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of members that search for lost peers. They are the oldest ones. So the cost does
+/// not grow with the network.
+const MAX_SEARCHERS: usize = 3;
+/// Maximum number of lost peers that a member probes four times a second: its contacts, then the
+/// latest losses. One of the others is dialled in each ping interval.
+const MAX_SEARCHED: usize = 16;
+/// Maximum time for the answer to a probe of a lost peer. It bounds the probes in flight to a silent
+/// host.
+const MAX_SEARCH_WAIT: Duration = Duration::from_secs(1);
+
+/// Schedules the next round, unless one is scheduled.
+pub(super) fn schedule(cx: &mut Context) {
+    cx.timers.set_if_unset(Timer::Search, cx.now + SEARCH_INTERVAL);
+}
+
+/// Whether this peer is among the oldest running members.
+pub(super) fn is_searcher(cx: &Context) -> bool {
+    let me = cx.me();
+    let Some(mine) = cx.members.alive(&me).map(|record| (record.at, me)) else { return false };
+    let running = cx.members.members().filter(|(_, record)| record.incarnation > 0);
+    let older = running.filter(|(peer, record)| (record.at, **peer) < mine);
+    older.take(MAX_SEARCHERS).count() < MAX_SEARCHERS
+}
+
+/// Probes the first of these peers, and schedules the next round if there is any. A host name is
+/// looked up once at a time.
+pub(super) fn probe(cx: &mut Context, lost: Vec<Addr>) {
+    let within = cx.config.detection.probe_timeout.min(MAX_SEARCH_WAIT);
+    for peer in lost.into_iter().take(MAX_SEARCHED) {
+        schedule(cx);
+        if peer.is_of_name() {
+            if !cx.connections.is_dialling(Dial::Name(peer)) {
+                cx.dial(peer, Purpose::Probe, Dial::Name(peer));
+            }
+        } else if !cx.neighbours.contains_key(&peer) {
+            cx.dial_within(peer, Purpose::Probe, Dial::Search(peer), within);
+        }
+    }
+}
