@@ -44,6 +44,7 @@ mod exit_reason;
 mod lock;
 mod own_seed;
 mod signals;
+mod terminal;
 
 /// Number of threads that run the node. While one runs the machine, the other serves the sockets.
 const WORKERS: usize = 2;

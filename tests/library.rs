@@ -1,6 +1,15 @@
 //! Tests the library as a program with embedded seeds and peers uses it.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+#[path = "library/requests.rs"]
+mod requests;
+#[path = "network/reserved.rs"]
+mod reserved;
+#[path = "library/stopping.rs"]
+mod stopping;
+#[path = "library/subscriptions.rs"]
+mod subscriptions;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -9,6 +18,7 @@ use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Securi
 use rumormill::node::Port;
 use rumormill::proto::kv::replica::Edit;
 use rumormill::proto::message::{ChangeKind, Standing};
+use rumormill::proto::peer::PeerMachine;
 use rumormill::proto::registry::Status;
 use rumormill::storage::OpenReplica;
 use rumormill::{
@@ -16,6 +26,8 @@ use rumormill::{
     RequestError, Seed, SeedConfig, StoreError, TopicError, Value, bind,
 };
 use serde_json::json;
+
+use crate::reserved::Reserved;
 
 const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -39,6 +51,14 @@ async fn start_peer(network: &Network) -> Peer {
     let listener = bind(SocketAddr::from(ANY)).await.unwrap();
     let config = PeerConfig::new(listener.local_addr().unwrap().into(), network.clone());
     Peer::start(listener, config.gossip_count(0)).unwrap()
+}
+
+/// A peer without seeds that knows no other.
+async fn start_alone() -> Peer {
+    let listener = bind(SocketAddr::from(ANY)).await.unwrap();
+    let me = listener.local_addr().unwrap().into();
+    let config = PeerConfig::new(me, Network::without_seeds("library")).gossip_count(0);
+    Peer::start(listener, config.membership(Membership::Open(Vec::new()))).unwrap()
 }
 
 /// Repeats a query until its answer is as expected, because no event announces that.
@@ -548,4 +568,33 @@ async fn four_rivals_in_a_loop_get_the_name_equally_often() {
     }
     assert!(order.chunks(4).all(|round| round == &order[..4]), "{order:?}");
     assert_eq!(order[..4].iter().collect::<BTreeSet<_>>().len(), 4);
+}
+
+#[tokio::test]
+async fn a_ready_peer_knows_all_members_and_their_tags() {
+    let (network, _seeds) = start_seeds(3).await;
+    let mut peers: Vec<Peer> = Vec::new();
+    for _ in 0..8 {
+        let listener = bind(SocketAddr::from(ANY)).await.unwrap();
+        let config = PeerConfig::new(listener.local_addr().unwrap().into(), network.clone());
+        let mut config = config.gossip_count(0).tag("role", "web");
+        // Without a replica there is no data to wait for.
+        config.store.replicates = false;
+        let peer = Peer::start(listener, config).unwrap();
+        // This is what `ready()` polls. It is checked after each turn, so no early answer is missed.
+        let tagged = |machine: &PeerMachine| {
+            let members = machine.members().members();
+            let count = members.filter(|(member, _)| machine.tags_of(member).is_some()).count();
+            machine.is_ready().then_some(count)
+        };
+        let began = Instant::now();
+        let count = loop {
+            if let Some(count) = peer.handle().look(tagged).await.unwrap() {
+                break count;
+            }
+            assert!(began.elapsed() < PATIENCE);
+        };
+        assert_eq!(count, peers.len() + 1);
+        peers.push(peer);
+    }
 }

@@ -29,7 +29,7 @@ pub enum Inbound<M: Hosted> {
     Writable { conn: Conn },
     /// A request from this process.
     Ask(AskFn<M>),
-    /// A request from this process for which the machine has no command.
+    /// A request from this process for which [`Machine::Command`] has no variant.
     Act(ActFn<M>),
     /// A function that reads the machine between two inputs.
     Look(LookFn<M>),
@@ -49,7 +49,7 @@ pub enum Inbound<M: Hosted> {
 pub type AskFn<M> =
     Box<dyn FnOnce(&mut <M as Hosted>::Waiters) -> Option<<M as Machine>::Command> + Send>;
 
-/// A closure that registers its caller in `Waiters`, and calls the machine with the time and its effects.
+/// A closure that runs one turn of a machine at the given time, and adds its effects.
 pub type ActFn<M> =
     Box<dyn FnOnce(&mut M, &mut <M as Hosted>::Waiters, Time, &mut Vec<EffectOf<M>>) + Send>;
 

@@ -29,8 +29,11 @@ mod log;
 mod moving;
 mod registrations;
 mod replay;
+#[path = "../require/mod.rs"]
+mod require;
 mod reserved;
 mod rounds;
+mod routes;
 mod slow;
 mod spaces;
 mod strangers;

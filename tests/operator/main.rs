@@ -8,9 +8,13 @@ mod contrib;
 mod crowds;
 mod disks;
 mod follow;
+mod hangup;
 mod names;
 mod programs;
+#[path = "../require/mod.rs"]
+mod require;
 #[path = "../network/reserved.rs"]
 mod reserved;
+mod restarts;
 mod signals;
 mod words;

@@ -11,12 +11,13 @@
 //! | `seed_client` | registers with the seeds, polls for membership changes, leaves |
 //! | `quorum_view` | the records on which a quorum of seeds agrees |
 //! | `seedless` | membership without seeds |
+//! | `search` | finds lost peers again in a network without seeds |
 //! | `overlay` | which links to hold |
 //! | `failure_detector`, `probes` | from a suspicion to a death; handshakes that show whether a process runs |
 //! | `dissemination` | the parent in the tree of gossip, own messages, and when to compare with which peers |
 //! | `initial_sync` | the data that a starting replica fetches first |
 //! | `inspect` | requests for the data of other peers |
-//! | `tag_table` | the tags of all members |
+//! | `tag_table`, `tag_fetch` | the tags of all members; when a starting peer has them |
 //!
 //! Outside this folder, `claims` manages this peer's exclusive names, `calls` carries direct
 //! requests, `gossip` spreads messages and `kv` keeps the store. This file passes each input and
@@ -32,8 +33,10 @@ mod inspect;
 mod overlay;
 mod probes;
 mod quorum_view;
+mod search;
 mod seed_client;
 mod seedless;
+mod tag_fetch;
 mod tag_table;
 
 use std::net::SocketAddr;
@@ -54,11 +57,11 @@ pub use self::quorum_view::SharedMembers;
 use self::seed_client::SeedClient;
 use self::seedless::Seedless;
 use self::tag_table::TagTable;
-use super::calls::DirectCalls;
+use super::calls::{CallCommand, DirectCalls, REPLY_TIMEOUT};
 use super::claims::holder::PeerClaims;
 use super::claims::{ClaimCommand, ClaimTerm};
 use super::clocks::Clocks;
-use super::commands::{MemberEvent, PeerCommand, PeerReply, PublishError};
+use super::commands::{MemberEvent, PeerCommand, PeerReply, PublishError, ReplyTo};
 use super::config::{Membership, Network, PeerConfig};
 use super::event::{Event, Severity};
 use super::gossip::Counters;
@@ -128,7 +131,23 @@ pub struct PeerMachine {
 impl PeerMachine {
     /// The tags of a member. None if it has none.
     pub fn tags_of(&self, member: &Addr) -> Option<&TagMap> {
-        self.tags.of(member)
+        self.tags.of(&self.cx.members, member)
+    }
+
+    /// Whether this peer has received the list of members and their tags since its start. Until then
+    /// [`members`](Self::members) and [`tags_of`](Self::tags_of) may lack some.
+    pub fn knows_members(&self) -> bool {
+        self.tags.fetch.is_complete()
+    }
+
+    /// Whether this peer has begun to leave.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.cx.leaving
+    }
+
+    /// Whether the caller of a direct request can still get the reply.
+    pub(crate) fn is_reply_awaited(&self, to: ReplyTo) -> bool {
+        self.calls.is_awaited(&self.cx, to)
     }
 
     /// The fencing token of this peer's claim on `name`. None if this peer does not hold that
@@ -155,11 +174,7 @@ impl PeerMachine {
         command: ClaimCommand,
         effects: &mut Vec<EffectOf<Self>>,
     ) {
-        self.handle(now, Input::Tick, effects);
-        std::mem::swap(&mut self.cx.effects, effects);
-        self.claims.command(&mut self.cx, command);
-        self.carry();
-        std::mem::swap(&mut self.cx.effects, effects);
+        self.run_turn(now, effects, |peer| peer.claims.command(&mut peer.cx, command));
     }
 
     /// Takes a held name whose validity has changed, with its token and the time up to which it is valid
@@ -237,7 +252,8 @@ impl PeerMachine {
     }
 
     /// Whether the peer is ready for use. With seeds, a quorum of them has accepted it. Without
-    /// seeds, its replica has the data of an existing one.
+    /// seeds, its replica has the data of an existing one. In both cases it knows the members and
+    /// their tags.
     pub fn is_ready(&self) -> bool {
         self.readiness().ready
     }
@@ -266,6 +282,10 @@ impl PeerMachine {
         } else {
             (true, "registered with a quorum of seeds".into())
         };
+        if ready && !self.knows_members() {
+            let reason = "fetching the members and their tags".into();
+            return Readiness { ready: false, reason, seeds_reachable, of };
+        }
         Readiness { ready, reason, seeds_reachable, of }
     }
 
@@ -378,13 +398,15 @@ impl PeerMachine {
         match self.cx.config.membership.clone() {
             Membership::Open(contacts) => {
                 let known = (contacts, std::mem::take(&mut self.earlier_neighbours));
-                self.seedless.start(&mut self.cx, known);
+                self.seedless.start(&mut self.cx, self.replica.store(), known);
             }
             Membership::Fixed(members) => {
                 for (at, peer) in (0..).zip(members) {
                     let record = Record::plain(0, Status::Alive, at, Vec::new());
                     self.cx.members.merge(peer, record);
                 }
+                // A fixed member may never start, so its tags are not waited for.
+                self.tags.fetch.complete();
                 self.cx.turn().member(MemberEvent::Registered);
             }
             // Without seeds, a vote on membership is impossible. Such settings are refused before
@@ -502,7 +524,8 @@ impl PeerMachine {
                 self.tags.set(&mut self.cx, links, tags);
             }
             PeerCommand::Call { token, to, payload } => {
-                self.calls.call(&mut self.cx, token, to, payload)
+                let call = CallCommand::Call { token, to, payload, limit: REPLY_TIMEOUT };
+                self.calls.command(&mut self.cx, call);
             }
             PeerCommand::TakeCalls => self.calls.is_serving = true,
             PeerCommand::Reply { to, payload } => self.calls.reply(&mut self.cx, to, Ok(payload)),
@@ -577,7 +600,10 @@ impl PeerMachine {
             Purpose::Ask => {
                 self.cx.insert_short(conn, Session::QuestionReceived { from, since });
             }
-            _ => self.cx.turn().close(conn),
+            _ => {
+                self.seedless.probed();
+                self.cx.turn().close(conn);
+            }
         }
         self.carry();
         self.cx.connections.set_proven(conn, hello.identity);
@@ -657,7 +683,7 @@ impl PeerMachine {
             }
             Err(error) => Err(error),
         };
-        if matches!(dial, Dial::Probe(_) | Dial::Name(_)) && result.is_ok() {
+        if matches!(dial, Dial::Probe(_) | Dial::Name(_) | Dial::Search(_)) && result.is_ok() {
             self.cx.turn().close(conn);
         }
         let cx = &mut self.cx;
@@ -679,6 +705,7 @@ impl PeerMachine {
             }
             Dial::Calls(to) => self.calls.dial_ended(cx, (conn, to), result),
             Dial::Name(name) => self.seedless.name_answered(cx, (name, result)),
+            Dial::Search(_) => result.iter().for_each(|welcome| self.seedless.found(cx, welcome)),
         }
         self.carry();
         self.cx.connections.set_proven(conn, identity);
@@ -787,6 +814,7 @@ impl PeerMachine {
                 cx.turn().send(conn, Message::Pong(number));
             }
             Message::Pong(number) => {
+                self.tags.fetch.pong_received(cx.now, conn);
                 let sent = Time::from_micros(number).shifted(cx.ahead.saturating_neg());
                 if sent <= cx.now && sent >= cx.clock_set {
                     let round_trip = cx.now.since(sent);
@@ -869,6 +897,9 @@ impl PeerMachine {
             Timer::First | Timer::InitialSync => self.check_caught_up(),
             Timer::CloseOverdue => self.close_overdue(),
             Timer::FindNames => self.seedless.find_names(cx),
+            Timer::Search => self.seedless.search(cx),
+            // Each turn ends with that check.
+            Timer::Tags => {}
         }
         self.carry();
     }
@@ -902,16 +933,24 @@ impl PeerMachine {
     }
 }
 
-impl Machine for PeerMachine {
-    type Command = PeerCommand;
-    type Reply = PeerReply;
-    type Change = StoreChange;
-
-    fn handle(
+/// Turns.
+impl PeerMachine {
+    /// Handles a command about direct requests, as [`Machine::handle`] does with other inputs.
+    pub(crate) fn handle_call(
         &mut self,
         now: Time,
-        input: Input<Self::Command>,
+        command: CallCommand,
         effects: &mut Vec<EffectOf<Self>>,
+    ) {
+        self.run_turn(now, effects, |peer| peer.calls.command(&mut peer.cx, command));
+    }
+
+    /// Runs `act`, and then all timers that are due.
+    fn run_turn(
+        &mut self,
+        now: Time,
+        effects: &mut Vec<EffectOf<Self>>,
+        act: impl FnOnce(&mut Self),
     ) {
         self.cx.now = now;
         std::mem::swap(&mut self.cx.effects, effects);
@@ -924,6 +963,30 @@ impl Machine for PeerMachine {
         {
             self.wake_up(now.since(due));
         }
+        act(self);
+        self.carry();
+        while let Some((_, timer)) = self.cx.timers.due(now) {
+            self.fire(timer);
+        }
+        if !self.knows_members() && self.has_member_list() {
+            self.tags.check_fetch(&mut self.cx);
+        }
+        let cx = &mut self.cx;
+        let turn = &mut PeerTurn { now, ahead: cx.ahead, effects: &mut cx.effects };
+        self.gossip.plumtree.tick(turn, &mut cx.rng);
+        if let Some(conn) = self.gossip.plumtree.take_hanging_parent() {
+            self.cx.hangs(conn);
+            self.carry();
+        }
+        if self.replica.wake_at().is_some_and(|at| at <= now) {
+            let (me, members) = (self.cx.me(), self.cx.members.clone());
+            let is_member = |at: SocketAddr| me == at.into() || members.lives_on(&at.into());
+            self.replica.tick(&mut self.cx.turn(), &self.gossip.plumtree.paths(), is_member);
+        }
+        std::mem::swap(&mut self.cx.effects, effects);
+    }
+
+    fn input(&mut self, input: Input<PeerCommand>) {
         match input {
             Input::Start => self.start(),
             Input::Incoming { conn, hello } => self.incoming(conn, &hello),
@@ -954,23 +1017,21 @@ impl Machine for PeerMachine {
             }
             Input::Command(command) => self.command(command),
         }
-        self.carry();
-        while let Some((_, timer)) = self.cx.timers.due(now) {
-            self.fire(timer);
-        }
-        let cx = &mut self.cx;
-        let turn = &mut PeerTurn { now, ahead: cx.ahead, effects: &mut cx.effects };
-        self.gossip.plumtree.tick(turn, &mut cx.rng);
-        if let Some(conn) = self.gossip.plumtree.take_hanging_parent() {
-            self.cx.hangs(conn);
-            self.carry();
-        }
-        if self.replica.wake_at().is_some_and(|at| at <= now) {
-            let (me, members) = (self.cx.me(), self.cx.members.clone());
-            let is_member = |at: SocketAddr| me == at.into() || members.lives_on(&at.into());
-            self.replica.tick(&mut self.cx.turn(), &self.gossip.plumtree.paths(), is_member);
-        }
-        std::mem::swap(&mut self.cx.effects, effects);
+    }
+}
+
+impl Machine for PeerMachine {
+    type Command = PeerCommand;
+    type Reply = PeerReply;
+    type Change = StoreChange;
+
+    fn handle(
+        &mut self,
+        now: Time,
+        input: Input<Self::Command>,
+        effects: &mut Vec<EffectOf<Self>>,
+    ) {
+        self.run_turn(now, effects, |peer| peer.input(input));
     }
 
     fn set_clock(&mut self, now: Time, ahead: i64, effects: &mut Vec<EffectOf<Self>>) {
