@@ -13,10 +13,15 @@ use crate::proto::kv::replica::{Done, Edit, Edited, KeyChange, Request, StoreErr
 use crate::proto::kv::request::{Condition, ETag};
 use crate::proto::kv::store::{Entry, Listing, Version};
 use crate::proto::kv::value::Value;
+use crate::proto::kv::view::View;
 use crate::proto::peer::PeerMachine;
 
 /// Maximum count and total bytes of the store changes buffered for resuming followers.
 const MAX_CHANGES: (usize, usize) = (16_384, 16 << 20);
+
+/// Maximum number of keys that the machine lists itself. A longer list is made from a view, so that
+/// it does not hold up the peer.
+const MAX_LISTED: usize = 1_000;
 
 /// The store at one peer. Cheap to clone.
 ///
@@ -199,8 +204,50 @@ impl Store {
         listing: Listing,
         seen: Option<Seen>,
     ) -> Result<(Vec<Entry>, Seen), StoreError> {
-        let Done { entries, seen, .. } = self.ask(Request::List(listing), seen).await?;
-        Ok((entries, seen))
+        if let Some(short) = self.short_list(&listing, seen.clone()).await? {
+            return Ok(short);
+        }
+        let view = self.view(seen.clone()).await?;
+        aside(move || (view.entries(&listing).collect(), view.seen_with(&listing, seen.as_ref())))
+            .await
+    }
+
+    /// Lists keys like [`Store::list`], unless they are more than `MAX_LISTED`.
+    pub(crate) async fn short_list(
+        &self,
+        listing: &Listing,
+        seen: Option<Seen>,
+    ) -> Result<Option<(Vec<Entry>, Seen)>, StoreError> {
+        let limit = Some(listing.limit.unwrap_or(usize::MAX).min(MAX_LISTED + 1));
+        let request = Request::List(Listing { limit, ..listing.clone() });
+        let Done { entries, seen, .. } = self.ask(request, seen).await?;
+        Ok((entries.len() <= MAX_LISTED).then_some((entries, seen)))
+    }
+
+    /// Waits until this replica serves clients, has everything in `seen`, and has its present state
+    /// on disk.
+    pub(crate) async fn settle(&self, seen: Option<Seen>) -> Result<(), StoreError> {
+        let nothing = Listing { limit: Some(0), ..Listing::default() };
+        self.ask(Request::List(nothing), seen).await.map(drop)
+    }
+
+    /// The whole store at one moment, with everything in `seen`. It is on disk, like any answer.
+    pub(crate) async fn view(&self, seen: Option<Seen>) -> Result<View, StoreError> {
+        self.settle(seen).await?;
+        let view = self.0.look(|peer| peer.replica().view()).await;
+        self.settle(None).await?;
+        view.map_err(|Stopped| StoreError::Stopped)
+    }
+
+    /// The metadata of a client after it was shown a list from a view.
+    #[cfg(feature = "http")]
+    pub(crate) async fn seen_with(
+        view: &View,
+        listing: &Listing,
+        seen: Option<Seen>,
+    ) -> Result<Seen, StoreError> {
+        let (view, listing) = (view.clone(), listing.clone());
+        aside(move || view.seen_with(&listing, seen.as_ref())).await
     }
 
     /// Follows the changes of keys at this peer, including writes from other peers. It begins now,
@@ -234,6 +281,16 @@ impl Store {
         clock: VersionVector,
     ) -> Result<(), StoreError> {
         self.ask(Request::Relayed(key.into(), value, clock), None).await.map(|_| ())
+    }
+}
+
+/// Does work that grows with the store on a thread that runs no task of the peer.
+async fn aside<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, StoreError> {
+    match tokio::runtime::Handle::try_current() {
+        Ok(runtime) => runtime.spawn_blocking(work).await.map_err(|_| StoreError::Stopped),
+        Err(_) => Ok(work()),
     }
 }
 

@@ -1,9 +1,10 @@
-//! A sorted map that is cheap to copy (copy-on-write), for long lists that rarely change.
+//! A sorted map that is cheap to copy (copy-on-write), for long lists of which copies are kept.
 //!
 //! The entries are in chunks. A copy shares all chunks with its original, and a change copies only
 //! one chunk. Keys ascend within each chunk and from one chunk to the next, and no chunk is empty.
 //! Two maps are equal if their entries are, even if their chunks differ.
 
+use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -24,26 +25,74 @@ pub(crate) struct CowMap<K, V> {
     len: usize,
 }
 
+/// A position in one map. It is valid until that map changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Cursor {
+    chunk: usize,
+    place: usize,
+}
+
 impl<K, V> Default for CowMap<K, V> {
     fn default() -> Self {
         Self { firsts: Vec::new(), chunks: Vec::new(), len: 0 }
     }
 }
 
-impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
+impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
     /// Index of the chunk that contains `key`, or where `key` would be inserted.
-    fn chunk_of(&self, key: &K) -> usize {
+    fn chunk_of<Q: Ord + ?Sized>(&self, key: &Q) -> usize
+    where
+        K: Borrow<Q>,
+    {
         // Fast path: whole lists are inserted in sorted order, so check the last chunk first.
         match self.firsts.last() {
-            Some(last) if last <= key => self.firsts.len() - 1,
-            _ => self.firsts.partition_point(|first| first <= key).saturating_sub(1),
+            Some(last) if last.borrow() <= key => self.firsts.len() - 1,
+            _ => self.firsts.partition_point(|first| first.borrow() <= key).saturating_sub(1),
         }
     }
 
-    pub fn get(&self, key: &K) -> Option<&V> {
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
         let chunk = self.chunks.get(self.chunk_of(key))?;
-        let place = chunk.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
+        let place = chunk.binary_search_by(|(other, _)| other.borrow().cmp(key)).ok()?;
         chunk.get(place).map(|(_, value)| value)
+    }
+
+    /// The position of the first key for which `is_before` is false.
+    pub fn seek(&self, is_before: impl Fn(&K) -> bool) -> Cursor {
+        let chunk = self.firsts.partition_point(&is_before).saturating_sub(1);
+        let entries = self.chunks.get(chunk).map_or(&[][..], |entries| entries);
+        match entries.partition_point(|(key, _)| is_before(key)) {
+            place if place < entries.len() => Cursor { chunk, place },
+            _ => Cursor { chunk: chunk + 1, place: 0 },
+        }
+    }
+
+    /// The entry at a position. None at the end.
+    pub fn at(&self, cursor: Cursor) -> Option<(&K, &V)> {
+        self.chunks.get(cursor.chunk)?.get(cursor.place).map(|(key, value)| (key, value))
+    }
+
+    /// Returns the entry at a position, and moves the position to the next one.
+    pub fn advance(&self, cursor: &mut Cursor) -> Option<(&K, &V)> {
+        let entries = self.chunks.get(cursor.chunk)?;
+        let (key, value) = entries.get(cursor.place)?;
+        cursor.place += 1;
+        if cursor.place == entries.len() {
+            *cursor = Cursor { chunk: cursor.chunk + 1, place: 0 };
+        }
+        Some((key, value))
+    }
+
+    /// Removes the last chunk. Returns the number of entries that this has freed, which is zero if a
+    /// copy shares the chunk. None if the map is empty.
+    pub fn drop_chunk(&mut self) -> Option<usize> {
+        self.firsts.pop();
+        let chunk = self.chunks.pop()?;
+        self.len -= chunk.len();
+        Some(Arc::into_inner(chunk).map_or(0, |entries| entries.len()))
     }
 
     pub fn contains_key(&self, key: &K) -> bool {
@@ -55,7 +104,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         let at = self.chunk_of(&key);
         let is_last = at + 1 >= self.chunks.len();
         let Some(shared) = self.chunks.get_mut(at) else {
-            self.firsts.push(key);
+            self.firsts.push(key.clone());
             self.chunks.push(Arc::new(vec![(key, value)]));
             self.len = 1;
             return None;
@@ -78,7 +127,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
             } else {
                 put(&mut upper, place - middle, (key, value));
             }
-            self.firsts.extend(upper.first().map(|(first, _)| *first));
+            self.firsts.extend(upper.first().map(|(first, _)| first.clone()));
             self.chunks.push(Arc::new(upper));
             if let (Some(firsts), Some(chunks)) =
                 (self.firsts.get_mut(at + 1..), self.chunks.get_mut(at + 1..))
@@ -89,7 +138,9 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         } else {
             put(Arc::make_mut(shared), place, (key, value));
         }
-        self.note_first(at);
+        if place == 0 {
+            self.note_first(at);
+        }
         None
     }
 
@@ -103,14 +154,20 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         if chunk.is_empty() {
             self.chunks.remove(at);
             self.firsts.remove(at);
-        } else {
+            return Some(value);
+        }
+        if chunk.capacity() > 2 * chunk.len() + GROWTH {
+            chunk.shrink_to_fit();
+        }
+        if place == 0 {
             self.note_first(at);
         }
         Some(value)
     }
 
     fn note_first(&mut self, at: usize) {
-        let first = self.chunks.get(at).and_then(|chunk| chunk.first()).map(|(first, _)| *first);
+        let first =
+            self.chunks.get(at).and_then(|chunk| chunk.first()).map(|(first, _)| first.clone());
         if let (Some(place), Some(first)) = (self.firsts.get_mut(at), first) {
             *place = first;
         }
@@ -121,7 +178,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
     }
 
     pub fn keys(&self) -> impl Iterator<Item = K> {
-        self.iter().map(|(key, _)| *key)
+        self.iter().map(|(key, _)| key.clone())
     }
 
     /// Cumulative chunk lengths: chunks of 64, 64 and 10 entries give `[64, 128, 138]`.
@@ -162,7 +219,7 @@ fn put<T>(chunk: &mut Vec<T>, place: usize, entry: T) {
     chunk.insert(place, entry);
 }
 
-impl<K: Copy + Ord, V: Clone + Eq> PartialEq for CowMap<K, V> {
+impl<K: Clone + Ord, V: Clone + Eq> PartialEq for CowMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
         let is_same = |(one, other): (&Chunk<K, V>, &Chunk<K, V>)| one == other;
         self.len == other.len
@@ -171,9 +228,9 @@ impl<K: Copy + Ord, V: Clone + Eq> PartialEq for CowMap<K, V> {
     }
 }
 
-impl<K: Copy + Ord, V: Clone + Eq> Eq for CowMap<K, V> {}
+impl<K: Clone + Ord, V: Clone + Eq> Eq for CowMap<K, V> {}
 
-impl<K: Copy + Ord + Hash, V: Clone + Hash> Hash for CowMap<K, V> {
+impl<K: Clone + Ord + Hash, V: Clone + Hash> Hash for CowMap<K, V> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.len.hash(state);
         self.iter().for_each(|entry| entry.hash(state));
@@ -186,10 +243,10 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
+    impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         fn is_sound(&self) -> bool {
-            let firsts = self.chunks.iter().filter_map(|chunk| Some(chunk.first()?.0));
-            firsts.eq(self.firsts.iter().copied())
+            let firsts = self.chunks.iter().filter_map(|chunk| Some(chunk.first()?.0.clone()));
+            firsts.eq(self.firsts.iter().cloned())
                 && self.chunks.len() == self.firsts.len()
                 && self.chunks.iter().all(|chunk| (1..=CHUNK).contains(&chunk.len()))
                 && self.iter().zip(self.iter().skip(1)).all(|((one, _), (next, _))| one < next)
@@ -224,6 +281,10 @@ mod tests {
                     prop_assert_eq!(sorted.nth(&ends, place), Some((key, value)));
                 }
                 prop_assert_eq!(sorted.nth(&ends, map.len()), None);
+                for from in (0..400).step_by(37) {
+                    let mut cursor = sorted.seek(|key| *key < from);
+                    prop_assert!(std::iter::from_fn(|| sorted.advance(&mut cursor)).eq(map.range(from..)));
+                }
                 let mut again = CowMap::default();
                 map.iter().rev().for_each(|(key, value)| assert_eq!(again.insert(*key, *value), None));
                 prop_assert_eq!(again, sorted);

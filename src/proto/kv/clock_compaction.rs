@@ -58,8 +58,10 @@ impl StoreState {
         }
         self.seals.compact_seen(seen);
         seen.raise_floor(&self.context);
-        seen.absorb(|clock, single| !self.live.any_between(clock.get(&single.replica), single));
-        seen.extra.retain(|single| self.live.contains(single));
+        seen.absorb(|clock, single| {
+            !self.table.is_any_live_between(clock.get(&single.replica), single)
+        });
+        seen.extra.retain(|single| self.table.is_live(single));
         truncate_extra(MAX_SHOWN, seen, was_just_shown);
     }
 
@@ -234,6 +236,7 @@ impl Replication {
             && let Some(write) = self.store.seal(turn.now, &last)
         {
             self.counters.seals += 1;
+            self.note_for_merge(std::slice::from_ref(&write));
             self.durability.persist(turn, vec![StoreChange::Write(write.clone())]);
             self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
             self.durability.when_durable(turn, DeferredAction::PushWrites(vec![write]), paths);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::request::{KeyChange, Reply, StoreChange};
 use super::write::Write;
-use crate::proto::machine::Conn;
+use crate::proto::machine::{Conn, DiskRoom};
 use crate::proto::message::{Message, StoreSync};
 use crate::proto::operator::OperatorReply;
 use crate::proto::turn::PeerTurn;
@@ -65,6 +65,8 @@ pub(super) struct DurableQueue {
     /// Bytes of each batch that is not durable yet, and their sum.
     unwritten: (VecDeque<usize>, usize),
     deferred: VecDeque<(u64, DeferredAction)>,
+    /// None if the host does not report it.
+    pub room: Option<DiskRoom>,
 }
 
 impl DurableQueue {
@@ -95,6 +97,32 @@ impl DurableQueue {
     /// dropped.
     pub fn is_far_behind(&self) -> bool {
         self.unwritten.1 > MAX_UNWRITTEN
+    }
+
+    /// Number of the last batch that was given to the disk.
+    pub fn last_batch(&self) -> u64 {
+        self.batches_used
+    }
+
+    pub fn is_durable(&self, batch: u64) -> bool {
+        batch <= self.durable
+    }
+
+    /// Whether writes for this link wait for the disk.
+    pub fn has_writes_for(&self, link: Conn) -> bool {
+        self.deferred.iter().any(|(_, action)| {
+            matches!(action, DeferredAction::Send(conn, Message::StoreSync(StoreSync::Writes(_))) if *conn == link)
+        })
+    }
+
+    /// Whether the disk has room for changes of this many bytes that a client requests.
+    pub fn has_room_for_client(&self, bytes: usize) -> bool {
+        self.room.is_none_or(|room| (self.unwritten.1 + bytes) as u64 <= room.for_clients)
+    }
+
+    /// Whether the disk has room for changes of this many bytes that another replica has accepted.
+    pub fn has_room_for_replica(&self, bytes: usize) -> bool {
+        self.room.is_none_or(|room| (self.unwritten.1 + bytes) as u64 <= room.for_replicas)
     }
 
     /// Runs an action once all batches given to the disk so far are durable.

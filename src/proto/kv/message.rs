@@ -69,19 +69,24 @@ impl StoreSync {
         only.map(Self::Write).into_iter().chain(many.map(Self::Writes))
     }
 
-    /// The TTLs of the expiring values in this message, each with its value's index.
+    /// The TTLs of the expiring values in this message, each with its value's index. If a part of a
+    /// TTL has passed, a second entry with the same index has the time that is left. A receiver that
+    /// knows only one entry for each value keeps the last one, so it expires the value in time too.
     pub(crate) fn ttls(&self) -> Vec<ValueTtl> {
-        let of = |value: Option<&Value>| value.and_then(Value::ttl);
-        let ttls: Vec<Option<Duration>> = match self {
-            Self::Write(write) => vec![of(write.value.as_ref())],
-            Self::Writes(writes) => writes.iter().map(|write| of(write.value.as_ref())).collect(),
+        let values: Vec<Option<&Value>> = match self {
+            Self::Write(write) => vec![write.value.as_ref()],
+            Self::Writes(writes) => writes.iter().map(|write| write.value.as_ref()).collect(),
             Self::SnapshotPart { entries, .. } => {
                 let versions = entries.iter().flat_map(|(_, versions)| versions);
-                versions.map(|version| version.value.ttl()).collect()
+                versions.map(|version| Some(&version.value)).collect()
             }
             Self::Context { .. } | Self::SnapshotOffer | Self::SnapshotAsk { .. } => Vec::new(),
         };
-        (0..).zip(ttls).filter_map(|(place, ttl)| Some((place, ttl?))).collect()
+        let values = (0..).zip(values).filter_map(|(place, value)| Some((place, value?)));
+        let times = |(place, value): (u32, &Value)| {
+            [value.ttl(), value.time_left()].into_iter().flatten().map(move |time| (place, time))
+        };
+        values.flat_map(times).collect()
     }
 
     /// Applies the TTLs that follow this message on the wire. Returns false if an index does not
@@ -99,7 +104,12 @@ impl StoreSync {
         ttls.into_iter().all(|(place, ttl)| {
             let value = usize::try_from(place).ok().and_then(|place| values.get_mut(place));
             let value = value.and_then(|value| value.as_deref_mut());
-            value.map(|value| *value = value.clone().with_ttl(ttl)).is_some()
+            let Some(value) = value else { return false };
+            match value.ttl() {
+                None => *value = value.clone().with_ttl(ttl),
+                Some(_) => value.set_time_left(ttl),
+            }
+            true
         })
     }
 }

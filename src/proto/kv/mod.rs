@@ -7,8 +7,10 @@
 //!   their requests and answers, and conditions on versions.
 //! - `clock` has the version vectors. `clock_compaction` keeps them short with the seals in `seal`.
 //!   `name` is how replicas are named.
-//! - `snapshot` sends a replica what it lacks, if that is more than the log holds.
-//! - `write` and `value` are what is stored.
+//! - `snapshot` sends a replica what it lacks, if that is more than the log holds, and `merge`
+//!   takes it in.
+//! - `write` and `value` are what is stored. `table` holds the current versions, and a `view` is a
+//!   cheap copy of them.
 //! - `durability` delays all effects until the changes are on disk, and `neighbour_limits` bounds
 //!   what a neighbour can cause.
 //!
@@ -22,6 +24,7 @@ mod causal_buffer;
 pub mod clock;
 mod clock_compaction;
 mod durability;
+mod merge;
 pub mod message;
 mod name;
 mod neighbour_limits;
@@ -30,7 +33,9 @@ pub mod request;
 pub mod seal;
 pub mod snapshot;
 pub mod store;
+mod table;
 pub mod value;
+pub(crate) mod view;
 pub mod write;
 
 #[doc(hidden)] // the names of these modules in earlier releases

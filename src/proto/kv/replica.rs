@@ -29,28 +29,36 @@ pub use super::request::{
     StoreError, check_key, seen_of,
 };
 use super::seal;
-use super::snapshot::{FETCH_PATIENCE, Merged, PartOutcome, Snapshot, SnapshotTransfers};
+use super::snapshot::{FETCH_PATIENCE, PartOutcome, Snapshot, SnapshotTransfers};
 use super::store::{ReceiveResult, StoreState, Version, Write, WriteError};
 use super::value::Value;
+use super::view::View;
 use crate::proto::config::StoreConfig;
 use crate::proto::event::Severity;
 use crate::proto::frames::{frames, with_more};
 use crate::proto::limits::Limit;
-use crate::proto::machine::Conn;
+use crate::proto::machine::{Conn, DiskRoom};
 use crate::proto::message::{Breach, Inspection, StoreSync};
 use crate::proto::operator::{Arrival, Holding, OperatorReply};
 use crate::proto::time::Time;
 use crate::proto::timers::Timers;
 use crate::proto::turn::PeerTurn;
 
+mod backlog;
 mod clients;
 mod expiry;
+mod steps;
 
 /// Delay between a write and announcing the context to all neighbours. The announcement lets a
 /// neighbour request a write whose push was lost in a tree change.
 pub(super) const ANNOUNCE_DELAY: Duration = Duration::from_millis(100);
+/// Pause between two steps of a long job. Any pause ends the turn, so other inputs come first.
+const STEP_PAUSE: Duration = Duration::from_millis(1);
 /// Maximum bytes of the latest writes that a replica hands over when it leaves.
 const MAX_HANDED_OVER: usize = 4 << 20;
+/// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
+/// requests the next ones.
+const MAX_REPAIRED: usize = 4_096;
 /// Maximum characters of a key that the log shows for a refused write.
 const MAX_KEY_SHOWN: usize = 50;
 /// Maximum number of requests that wait for writes at the same time: as many as there may be HTTP
@@ -71,6 +79,8 @@ pub(super) enum ReplicaTimer {
     CompactClocks,
     /// Delete expired values.
     Expire,
+    /// Continue the long jobs.
+    Step,
 }
 
 #[derive(Debug)]
@@ -93,14 +103,31 @@ pub struct Replication {
     pub(super) transfers: SnapshotTransfers,
     pub(super) counters: StoreCounters,
     expiries: expiry::Expiries,
+    jobs: steps::Jobs,
+    backlog: backlog::Backlog,
+    basis: Basis,
+    /// Time of the last request or message.
+    now: Time,
     limits: Limits,
     /// Whether client requests are blocked until the initial sync ends.
     is_on_hold: bool,
-    /// Time at which the last part of a snapshot arrived.
+    /// Time at which a snapshot last made progress: a part arrived, or was merged.
     last_part: Time,
     /// Whether the application has subscribed to the changes of the store.
     is_followed: bool,
     pub(super) timers: Timers<ReplicaTimer>,
+}
+
+/// What shows that this replica has the data of the network, and not just the writes of its own
+/// clients.
+#[derive(Debug)]
+enum Basis {
+    /// It began empty, and no other replica has reported any write.
+    Nothing,
+    /// Another replica has reported these writes.
+    Expected(VersionVector),
+    /// It began with the data on its disk, or has had all writes of another replica.
+    Data,
 }
 
 /// The result of receiving the writes of one message.
@@ -115,6 +142,7 @@ struct ReceivedWrites {
 impl Replication {
     pub fn new(store: StoreState, config: StoreConfig) -> Self {
         Self {
+            basis: if store.context().is_empty() { Basis::Nothing } else { Basis::Data },
             store,
             config,
             durability: DurableQueue::default(),
@@ -125,6 +153,9 @@ impl Replication {
             transfers: SnapshotTransfers::default(),
             counters: StoreCounters::default(),
             expiries: expiry::Expiries::default(),
+            jobs: steps::Jobs::default(),
+            backlog: backlog::Backlog::default(),
+            now: Time::default(),
             limits: Limits::default(),
             is_on_hold: false,
             last_part: Time::default(),
@@ -151,9 +182,34 @@ impl Replication {
         self.is_on_hold
     }
 
-    /// Time at which the last part of a snapshot arrived.
+    /// Time at which a snapshot last made progress: a part arrived, or was merged.
     pub(crate) fn last_part(&self) -> Time {
         self.last_part
+    }
+
+    /// The store as it is now. It may have writes that are not on disk yet.
+    pub(crate) fn view(&self) -> View {
+        View::of(&self.store, self.now)
+    }
+
+    /// Whether this replica has data from its disk, or all that another replica once reported. None
+    /// if it began empty, and knows of no writes elsewhere.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub(crate) fn has_data_of_network(&self) -> Option<bool> {
+        match &self.basis {
+            Basis::Nothing if self.transfers.is_fetching_any() || self.jobs.is_merging() => {
+                Some(false)
+            }
+            Basis::Nothing => {
+                (self.counters.snapshots + self.counters.received > 0).then_some(true)
+            }
+            Basis::Expected(theirs) => Some(self.store.covers(theirs)),
+            Basis::Data => Some(true),
+        }
+    }
+
+    pub(crate) fn set_disk_room(&mut self, room: DiskRoom) {
+        self.durability.room = Some(room);
     }
 
     /// Makes requests wait from now on, because other replicas may hold newer writes.
@@ -164,6 +220,8 @@ impl Replication {
     /// Serves requests from now on.
     pub(crate) fn release_requests(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
         if std::mem::take(&mut self.is_on_hold) {
+            self.expiries.resume(turn.now);
+            self.schedule_expiry();
             self.serve_blocked(turn, paths);
         }
     }
@@ -174,10 +232,8 @@ impl Replication {
         self.store.rename(fresh_name.clone());
         self.durability.persist(turn, vec![StoreChange::Named(fresh_name)]);
         self.schedule_compaction(turn);
-        // It is unknown how long this replica was down, so all times to live begin anew.
-        let expiring = self.store.versions.iter().filter(|(_, versions)| expiry::expires(versions));
-        let keys: Vec<Arc<str>> = expiring.map(|(key, _)| Arc::clone(key)).collect();
-        self.track_expiries(turn, &keys);
+        self.date_recovered(turn);
+        self.schedule_expiry();
     }
 
     /// Records that all batches up to this one are on disk.
@@ -270,8 +326,9 @@ impl Replication {
         let writes = applied.iter().cloned().map(StoreChange::Write);
         let changes = writes.chain(self.versions_of(keys.iter().cloned())).collect();
         self.durability.persist(turn, changes);
-        self.track_expiries(turn, &keys);
-        self.notify_follower(turn, keys, paths);
+        self.note_for_merge(applied);
+        self.schedule_expiry();
+        self.notify_follower(turn, (keys, 0), paths);
         self.schedule_compaction(turn);
     }
 
@@ -299,6 +356,10 @@ impl Replication {
     fn send_context(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, answer: bool) {
         if self.store.name().is_empty() {
             return; // this peer holds no replica
+        }
+        if !self.backlog.is_empty() {
+            // The neighbour would send the writes in the backlog again.
+            return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         }
         self.neighbours.record_context_sent(turn.now, conn);
         let context = self.store.context_with_own();
@@ -346,7 +407,7 @@ impl Replication {
     /// push cannot request the write once this peer is gone.
     pub(crate) fn hand_over(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
         let settled = self.announced.settled(turn.now);
-        let latest = self.store.latest_beyond(settled, MAX_HANDED_OVER);
+        let latest = expiry::exported(self.store.latest_beyond(settled, MAX_HANDED_OVER), turn.now);
         for frame in frames(latest, FRAME, |write| write.size()) {
             let later = DeferredAction::SendAll(paths.all.clone(), StoreSync::Writes(frame));
             self.durability.when_durable(turn, later, paths);
@@ -355,14 +416,32 @@ impl Replication {
 
     pub(crate) fn link_down(&mut self, conn: Conn) {
         self.neighbours.link_down(conn);
+        self.backlog.link_down(conn);
         self.timers.cancel(&ReplicaTimer::Repair(conn));
         if self.transfers.link_down(conn) {
             self.timers.cancel(&ReplicaTimer::FetchTimeout);
         }
+        self.schedule_step(self.now);
     }
 
     /// Handles a message about the store. Returns a breach if it is invalid.
     pub(crate) fn on_message(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        message: StoreSync,
+        paths: &Paths,
+    ) -> Result<(), Breach> {
+        self.now = turn.now;
+        let result = match self.put_off(turn, conn, message)? {
+            Some(message) => self.dispatch(turn, conn, message, paths),
+            None => Ok(()),
+        };
+        self.schedule_step(turn.now);
+        result
+    }
+
+    fn dispatch(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
@@ -412,6 +491,7 @@ impl Replication {
         writes: Vec<Arc<Write>>,
         paths: &Paths,
     ) -> Result<(), Breach> {
+        self.note_deletes(turn.now, &writes);
         if self.durability.is_far_behind() {
             turn.over_limit(Limit::Unwritten, None);
             return Ok(());
@@ -422,13 +502,14 @@ impl Replication {
             self.forward(turn, conn, applied, paths);
             self.serve_blocked(turn, paths);
         }
-        if gap && sane {
+        if gap && sane && conn != backlog::NO_LINK {
             self.request_context(turn, conn);
         }
         if sane { Ok(()) } else { Err(Breach) }
     }
 
-    /// Processes writes from another replica, up to the first invalid one.
+    /// Processes writes from another replica, up to the first invalid one. Those beyond the
+    /// allowance of this turn go to the backlog.
     fn receive_all(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -436,7 +517,21 @@ impl Replication {
         writes: Vec<Arc<Write>>,
     ) -> ReceivedWrites {
         let mut received = ReceivedWrites { applied: Vec::new(), has_gap: false, is_valid: true };
-        for write in writes {
+        let (mut added, mut writes, mut ready) = (0, writes.into_iter(), Vec::new());
+        while self.backlog.allowance(turn.now) > 0 {
+            let Some(mut write) = writes.next() else { break };
+            if write.value.is_some() && !self.store.has(&write.dot) {
+                // The disk gets the write and the version that it creates.
+                added += 2 * write.size();
+                if !self.durability.has_room_for_replica(added) {
+                    // Anti-entropy resends it, and the later writes, when there is room again.
+                    turn.over_limit(Limit::Unwritten, None);
+                    return received;
+                }
+                if conn != backlog::NO_LINK {
+                    expiry::import(&mut write, turn.now);
+                }
+            }
             if write.is_seal()
                 && !self.store.has(&write.dot)
                 && !self.neighbours.allows_seal(turn.now, conn)
@@ -449,11 +544,19 @@ impl Replication {
             if write.is_sane() {
                 self.rename_if_ended(turn, &write);
             }
-            match self.store.receive(write) {
-                Ok(ReceiveResult::Applied(writes)) => received.applied.extend(writes),
+            let most = self.backlog.allowance(turn.now) - 1;
+            match self.store.receive_some(write, most, &mut ready) {
+                Ok(ReceiveResult::Applied(writes)) => {
+                    self.backlog.count(turn.now, writes.len());
+                    received.applied.extend(writes);
+                }
                 Ok(ReceiveResult::Known) => self.counters.duplicates += 1,
-                Ok(ReceiveResult::Held) => received.has_gap = true,
+                Ok(ReceiveResult::Held) => {
+                    self.backlog.count(turn.now, 1);
+                    received.has_gap = true;
+                }
                 Ok(ReceiveResult::Dropped) => {
+                    self.backlog.count(turn.now, 1);
                     turn.over_limit(Limit::Held, None);
                     received.has_gap = true;
                 }
@@ -476,10 +579,12 @@ impl Replication {
                     // Stop at this write, but do not return yet: the earlier writes were applied,
                     // and have to be persisted.
                     received.is_valid = false;
-                    break;
+                    return received;
                 }
             }
         }
+        self.backlog.put_back(conn, writes.collect());
+        self.backlog.put_back(backlog::NO_LINK, ready);
         received
     }
 
@@ -498,7 +603,7 @@ impl Replication {
         // them. A neighbour that has them drops them.
         let onward: Vec<Conn> =
             paths.eager.iter().copied().filter(|eager| *eager != conn).collect();
-        for message in StoreSync::of(applied) {
+        for message in StoreSync::of(expiry::exported(applied, turn.now)) {
             turn.send_many(onward.clone(), message);
         }
     }
@@ -545,6 +650,10 @@ impl Replication {
         theirs: &VersionVector,
         had: Option<&VersionVector>,
     ) {
+        if self.durability.has_writes_for(conn) {
+            // The last repair is not even sent. The announcement makes the neighbour ask again.
+            return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
+        }
         self.neighbours.record_repair(turn.now, conn, 0);
         // The neighbour's context may have entries that clock compaction has removed here. Send
         // this replica's counts for those entries, so the neighbour can detect missing writes.
@@ -559,12 +668,18 @@ impl Replication {
                 if let Some(had) = had {
                     writes.retain(|write| self.store.is_known_with(had, &write.dot));
                 }
+                let has_more = writes.len() > MAX_REPAIRED;
+                writes.truncate(MAX_REPAIRED);
                 self.counters.repaired += writes.len() as u64;
                 let bytes = writes.iter().map(|write| write.size()).sum();
                 self.neighbours.record_repair(turn.now, conn, bytes);
-                for frame in frames(writes, FRAME, |write| write.size()) {
+                for frame in frames(expiry::exported(writes, turn.now), FRAME, |write| write.size())
+                {
                     let message = StoreSync::Writes(frame);
                     self.durability.send_when_durable(turn, conn, message);
+                }
+                if has_more {
+                    self.send_context(turn, conn, true);
                 }
             }
             None => turn.send(conn, StoreSync::SnapshotOffer),
@@ -579,6 +694,13 @@ impl Replication {
         answer: bool,
     ) {
         self.rename_if_behind(turn, theirs);
+        match self.basis {
+            _ if theirs.is_empty() => {}
+            Basis::Data => {}
+            _ if self.store.covers(theirs) => self.basis = Basis::Data,
+            Basis::Nothing => self.basis = Basis::Expected(theirs.clone()),
+            Basis::Expected(_) => {}
+        }
         if !self.store.is_covered_by(theirs) {
             self.repair(turn, conn, theirs);
         }
@@ -620,6 +742,7 @@ impl Replication {
                 }
                 ReplicaTimer::CompactClocks => self.compact_clocks(turn, paths, &is_member),
                 ReplicaTimer::Expire => self.delete_expired(turn, paths),
+                ReplicaTimer::Step => self.step(turn, paths),
                 ReplicaTimer::Announce => {
                     self.announced.record(turn.now, self.store.context());
                     for conn in paths.all.clone() {
@@ -628,6 +751,7 @@ impl Replication {
                 }
             }
         }
+        self.schedule_step(turn.now);
     }
 }
 
@@ -636,7 +760,7 @@ impl Replication {
     /// missing here. An offer is accepted only in reply to this replica's context. Unsolicited
     /// offers are ignored, because a snapshot can remove versions.
     fn on_snapshot_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        if !self.neighbours.accepts_offer(turn.now, conn) {
+        if !self.neighbours.accepts_offer(turn.now, conn) || !self.jobs.may_fetch(turn.now) {
             return;
         }
         // No need to wait until the context is durable: the request does not change the other
@@ -674,7 +798,10 @@ impl Replication {
         paths: &Paths,
     ) -> Result<(), Breach> {
         let versions = part.versions.iter_mut().flat_map(|(_, versions)| versions);
-        versions.for_each(|version| version.value.make_readable());
+        for Version { value, .. } in versions {
+            value.make_readable();
+            value.import(turn.now);
+        }
         self.last_part = turn.now;
         if !part.is_sane() {
             return Err(Breach);
@@ -696,7 +823,7 @@ impl Replication {
             }
             PartOutcome::Complete(snapshot) => {
                 self.timers.cancel(&ReplicaTimer::FetchTimeout);
-                return self.take_over(turn, conn, snapshot, paths);
+                return self.begin_merge(turn, snapshot, paths);
             }
         }
         Ok(())
@@ -708,42 +835,6 @@ impl Replication {
         self.timers.cancel(&ReplicaTimer::FetchTimeout);
         turn.note(Severity::Warn, "snapshot refused", vec![("reason", reason.to_owned())]);
         Err(Breach)
-    }
-
-    /// Merges a snapshot of which all parts have arrived. Returns a breach if it is invalid.
-    fn take_over(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        snapshot: Snapshot,
-        paths: &Paths,
-    ) -> Result<(), Breach> {
-        let replicas = snapshot.context.len().to_string();
-        let Merged { changed, seals } = match self.store.merge(snapshot) {
-            Ok(merged) => merged,
-            Err(error) => {
-                let keys = vec![("replicas", replicas), ("reason", error.to_string())];
-                turn.note(Severity::Warn, "snapshot refused", keys);
-                // The merged version vector would be too large, and other replicas would refuse
-                // every message that carried it. The sender may still be honest, so keep the link.
-                return if error == WriteError::Replica { Ok(()) } else { Err(Breach) };
-            }
-        };
-        self.counters.snapshots += 1;
-        let mut changes: Vec<StoreChange> = seals.into_iter().map(StoreChange::Write).collect();
-        changes.extend(self.versions_of(changed.iter().cloned()));
-        let (context, lamport) = (self.store.context().clone(), self.store.lamport());
-        changes.push(StoreChange::Seen(context, lamport));
-        self.durability.persist(turn, changes);
-        self.track_expiries(turn, &changed);
-        self.notify_follower(turn, changed, paths);
-        self.schedule_compaction(turn);
-        self.serve_blocked(turn, paths);
-        // Neighbours further down the tree may lack these writes as well.
-        for other in paths.all.iter().filter(|other| **other != conn) {
-            self.begin_sync(turn, *other);
-        }
-        Ok(())
     }
 }
 

@@ -144,6 +144,9 @@ pub enum StoreError {
     /// The peer has stopped.
     #[error("the peer has stopped")]
     Stopped,
+    /// The volume with this peer's data has no room for the write.
+    #[error("Disk is full; delete keys, or free some space on the volume of --data-dir")]
+    DiskFull,
 }
 
 /// Why a key cannot be written.
@@ -294,12 +297,19 @@ pub enum StoreChange {
 }
 
 impl StoreChange {
+    /// The first change of a batch with a piece of a snapshot. The piece takes effect with the next
+    /// batch that has a real `Seen`. A batch with nothing but this mark discards the pieces so far.
+    /// Only hosts of this crate get such batches.
+    pub(crate) fn piece_mark() -> Self {
+        Self::Seen(VersionVector::new(), u64::MAX)
+    }
+
     /// Upper bound on its bytes.
     pub(super) fn size(&self) -> usize {
         match self {
             StoreChange::Named(name) => name.len(),
             StoreChange::Write(write) => write.size(),
-            StoreChange::Versions(key, versions) => size_of([(key, versions)]),
+            StoreChange::Versions(key, versions) => size_of(key, versions),
             StoreChange::Seen(clock, _) => clock.size(),
         }
     }

@@ -1,26 +1,24 @@
 //! Snapshots: state transfer to a replica that is too far behind for the write log.
 //!
-//! The two states are merged as optimised OR-sets. If only one side has a version, there are two
-//! cases. Either the other side has never seen it, and the version stays. Or the other side has
-//! seen it, so it was overwritten or deleted there, and is removed. So a replica that requests a
-//! snapshot sends its context. It gets the versions beyond that context. For versions that it has
-//! already seen, it gets only the dots that are still live, as runs of numbers.
+//! A replica that requests a snapshot sends its context. It gets the versions beyond that context.
+//! For versions that it has already seen, it gets only the dots that are still live, as runs of
+//! numbers. That is all that the merge needs.
 //!
 //! A snapshot is the state of one moment, and is merged as a whole, so nothing is ever shown
 //! without its causal past. It is sent part by part, over one link at a time. Parts of two moments
 //! or of two requests are never put together, and no part may be missing. A snapshot that is larger
 //! than it claims, or larger than any store, is refused.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clock::{Dot, MAX_COUNT, Replica, VersionVector};
+use super::clock::{MAX_COUNT, Replica, VersionVector};
 use super::message::FRAME;
-use super::seal::{ClockView, ENDED_BYTES};
-use super::store::{MAX_KEY, StoreState, Version, Write, WriteError};
-use super::write::{size_of, sort_versions};
+use super::seal::ENDED_BYTES;
+use super::store::{MAX_KEY, StoreState, Version, Write};
+use super::table::{Garbage, MAX_STEP, Table};
+use crate::proto::cow_map::Cursor;
 use crate::proto::gossip::runs;
 use crate::proto::machine::Conn;
 use crate::proto::message::{Runs, StoreSync};
@@ -51,28 +49,6 @@ pub struct Merged {
 }
 
 impl Snapshot {
-    /// The version at position `(key index, version index)`.
-    pub(super) fn version(&self, (key, place): (usize, usize)) -> Option<(&Arc<str>, &Version)> {
-        let (key, of) = self.versions.get(key)?;
-        Some((key, of.get(place)?))
-    }
-
-    /// The position that follows this one.
-    pub(super) fn after(&self, (key, place): (usize, usize)) -> (usize, usize) {
-        let is_last = self.versions.get(key).is_none_or(|(_, of)| place + 1 >= of.len());
-        if is_last { (key + 1, 0) } else { (key, place + 1) }
-    }
-
-    /// Whether the sender's context `seen` includes every version and its causal past. It must also
-    /// include `seals`, the seals new to the receiver, and the writes that they cover.
-    fn is_whole(&self, seen: &ClockView<'_>, seals: &[Arc<Write>]) -> bool {
-        let is_whole =
-            |version: &Version| seen.contains(&version.dot) && seen.includes(&version.past);
-        let ends = seals.iter().flat_map(|seal| &seal.replaces);
-        self.versions.iter().flat_map(|(_, of)| of).all(is_whole)
-            && ends.chain(seals.iter().map(|seal| &seal.dot)).all(|dot| seen.contains(dot))
-    }
-
     /// Whether the snapshot is well-formed and within limits. Check every received snapshot.
     pub fn is_sane(&self) -> bool {
         let Self { context, lamport, seals, standing, versions } = self;
@@ -92,14 +68,6 @@ impl Snapshot {
     }
 }
 
-fn is_current(standing: &BTreeMap<&str, &Runs>, dot: &Dot) -> bool {
-    standing.get(&*dot.replica).is_some_and(|of| {
-        let after = of.partition_point(|(first, _)| *first <= dot.count);
-        let before = after.checked_sub(1).and_then(|place| of.get(place));
-        before.is_some_and(|(first, many)| dot.count - first < *many)
-    })
-}
-
 impl StoreState {
     /// The present state, without the versions that a replica with context `seen` already has.
     /// Values are shared, not copied.
@@ -113,7 +81,7 @@ impl StoreState {
         let mut standing: BTreeMap<&Replica, Vec<u64>> = BTreeMap::new();
         let mut versions = Vec::new();
         let theirs = self.seals.view(seen);
-        for (key, of) in &self.versions {
+        for (key, of) in self.iter() {
             let (known, news): (Vec<_>, Vec<_>) = of.iter().partition(|v| theirs.contains(&v.dot));
             for Version { dot, .. } in known {
                 standing.entry(&dot.replica).or_default().push(dot.count);
@@ -134,149 +102,6 @@ impl StoreState {
             versions,
         }
     }
-
-    /// Merges the state of another replica.
-    ///
-    /// # Errors
-    ///
-    /// If the snapshot is inconsistent, or the merged version vector would be too large. The store
-    /// is then unchanged.
-    pub fn merge(&mut self, snapshot: Snapshot) -> Result<Merged, WriteError> {
-        let mut merged = Merged::default();
-        if self.covers(&snapshot.context) {
-            return Ok(merged);
-        }
-        let mut seals = Cow::Borrowed(&self.seals);
-        merged.seals = snapshot.seals.iter().filter(|seal| !self.has(&seal.dot)).cloned().collect();
-        let lamport = merged.seals.iter().map(|seal| seal.lamport).fold(snapshot.lamport, u64::max);
-        if !merged.seals.iter().all(|seal| seals.to_mut().insert(seal))
-            || !seals.has_all_of(&snapshot.context)
-        {
-            return Err(WriteError::Metadata);
-        }
-        let mut both = self.context.clone();
-        both.merge(&snapshot.context);
-        seals.compact(&mut both);
-        if !both.is_sane() {
-            return Err(WriteError::Replica);
-        }
-        let (ours, theirs) = (seals.view(&self.context), seals.view(&snapshot.context));
-        if !snapshot.is_whole(&theirs, &merged.seals)
-            || self.would_lose(&snapshot, &theirs) > self.unseen(&snapshot)
-        {
-            return Err(WriteError::Metadata);
-        }
-        merged.changed = merge_versions(
-            &mut self.versions,
-            snapshot.versions,
-            &snapshot.standing,
-            &snapshot.context,
-            (&ours, &theirs),
-        );
-        // Recompute `live` and `bytes` from scratch. The merge has visited every key anyway.
-        self.live = self.versions.values().flatten().map(|version| &version.dot).collect();
-        self.bytes = size_of(&self.versions);
-        self.context = both;
-        if let Cow::Owned(seals) = seals {
-            self.seals = seals;
-        }
-        self.raise_deletes();
-        self.raise_lamport(lamport);
-        self.clear_log();
-        self.release_into(&mut merged);
-        Ok(merged)
-    }
-
-    /// Applies the buffered writes whose causal past arrived with the snapshot. Adds their changes
-    /// to `merged`, so that the caller persists them too.
-    fn release_into(&mut self, merged: &mut Merged) {
-        let (released, keys): (Vec<_>, Vec<_>) =
-            self.apply_all_ready().into_iter().partition(|write| write.is_seal());
-        merged.seals.extend(released);
-        merged.changed.extend(keys.iter().map(|write| write.key.clone()));
-        merged.changed.sort();
-        merged.changed.dedup();
-    }
-}
-
-impl StoreState {
-    /// Number of writes that the snapshot's sender has seen and this replica has not. Writes of
-    /// ended incarnations count too.
-    fn unseen(&self, snapshot: &Snapshot) -> u64 {
-        let named = snapshot.context.iter();
-        let ended = snapshot.seals.iter().flat_map(|seal| &seal.replaces);
-        let all = named.chain(ended.map(|last| (&last.replica, last.count)));
-        let unseen = all.map(|(replica, count)| count.saturating_sub(self.count(replica)));
-        unseen.fold(0, u64::saturating_add)
-    }
-
-    /// Number of keys that would lose a version in the merge. Each such key needs its own overwrite
-    /// or delete that this replica has not seen, so the result must not exceed `unseen`. Without
-    /// that check, a malicious peer could wipe the store by claiming to have seen everything and
-    /// hold nothing.
-    fn would_lose(&self, snapshot: &Snapshot, theirs: &ClockView<'_>) -> u64 {
-        let standing = by_replica(&snapshot.standing);
-        let news: BTreeMap<&str, &[Version]> =
-            snapshot.versions.iter().map(|(key, of)| (&**key, of.as_slice())).collect();
-        let loses = |(key, of): &(&Arc<str>, &[Version])| {
-            let news = news.get(&***key).copied().unwrap_or_default();
-            of.iter().any(|version| !survives_merge(theirs, &standing, news, &version.dot))
-        };
-        self.iter().filter(loses).count() as u64
-    }
-}
-
-fn by_replica(standing: &[(Replica, Runs)]) -> BTreeMap<&str, &Runs> {
-    standing.iter().map(|(replica, runs)| (&**replica, runs)).collect()
-}
-
-/// Whether a version of this replica stays when a snapshot is merged. `news` are the versions of
-/// its key in the snapshot.
-fn survives_merge(
-    theirs: &ClockView<'_>,
-    standing: &BTreeMap<&str, &Runs>,
-    news: &[Version],
-    dot: &Dot,
-) -> bool {
-    !theirs.contains(dot)
-        || is_current(standing, dot)
-        || news.iter().any(|version| version.dot == *dot)
-}
-
-/// Adds the versions that this replica has not seen, and drops those that the other replica has
-/// seen and no longer holds. Returns the keys that have changed.
-fn merge_versions(
-    held: &mut BTreeMap<Arc<str>, Vec<Version>>,
-    news: Vec<(Arc<str>, Vec<Version>)>,
-    standing: &[(Replica, Runs)],
-    context: &VersionVector,
-    (ours, theirs): (&ClockView<'_>, &ClockView<'_>),
-) -> Vec<Arc<str>> {
-    let mut changed = Vec::new();
-    let standing = by_replica(standing);
-    let mut news: BTreeMap<Arc<str>, Vec<Version>> = news.into_iter().collect();
-    for (key, versions) in &mut *held {
-        let news = news.remove(key).unwrap_or_default();
-        let before: Vec<Dot> = versions.iter().map(|version| version.dot.clone()).collect();
-        versions.retain(|version| survives_merge(theirs, &standing, &news, &version.dot));
-        versions.extend(news.into_iter().filter(|version| !ours.contains(&version.dot)));
-        sort_versions(versions);
-        if !versions.iter().map(|version| &version.dot).eq(before.iter()) {
-            changed.push(key.clone());
-        }
-    }
-    held.retain(|_, versions| !versions.is_empty());
-    for (key, mut versions) in news {
-        versions.retain(|version| !ours.contains(&version.dot));
-        if !versions.is_empty() {
-            versions.iter_mut().for_each(|version| version.intern(context));
-            sort_versions(&mut versions);
-            versions.shrink_to_fit();
-            changed.push(key.clone());
-            held.insert(key, versions);
-        }
-    }
-    changed
 }
 
 /// Approximate bytes of a run of numbers in a frame.
@@ -317,15 +142,22 @@ struct SnapshotFetch {
 #[derive(Debug)]
 struct SnapshotServe {
     round: u64,
-    snapshot: Arc<Snapshot>,
+    /// The versions, the context and the Lamport time of the moment at which it began.
+    table: Arc<Table>,
+    context: VersionVector,
+    lamport: u64,
+    /// Number of writes that the receiver has seen of each replica with current versions.
+    known: BTreeMap<Replica, u64>,
     parts: u64,
     /// Seals that are still to be sent, by number.
     seals: VecDeque<u32>,
-    /// The unsent part of `Snapshot::standing`: dots that the receiver has seen and that are still
-    /// current.
-    standing: VecDeque<(Replica, Runs)>,
-    /// Position of the next version: `(key index, version index)`.
-    next: (usize, usize),
+    /// The replicas whose live dots are still to be sent, each with the position of its next one.
+    standing: VecDeque<(Replica, Cursor)>,
+    /// Position of the next key, and index of its next version.
+    next: (Cursor, usize),
+    /// The part that was requested, as far as it is made, and its bytes. Making it takes several
+    /// steps if the receiver lacks few of many keys.
+    requested: Option<(Snapshot, usize)>,
     began: Time,
     /// Time of the last request for a part.
     asked: Time,
@@ -341,39 +173,77 @@ pub(super) struct SnapshotTransfers {
     serving: BTreeMap<Conn, SnapshotServe>,
     /// Time at which the last snapshot was begun over each link.
     begun: BTreeMap<Conn, Time>,
+    /// The data of ended transfers and merges.
+    pub garbage: Garbage,
 }
 
 impl Default for SnapshotTransfers {
     fn default() -> Self {
         let (serving, begun) = (BTreeMap::new(), BTreeMap::new());
-        Self { fetching: None, limit: MAX_FETCHED, rounds: 0, serving, begun }
+        let garbage = Garbage::default();
+        Self { fetching: None, limit: MAX_FETCHED, rounds: 0, serving, begun, garbage }
     }
 }
 
 impl SnapshotTransfers {
     /// Ends the transfers over a link. Returns true if a snapshot was being fetched over it.
     pub fn link_down(&mut self, conn: Conn) -> bool {
-        self.serving.remove(&conn);
+        self.end_serving(|of, _| of == conn);
         self.begun.remove(&conn);
         let fetched = self.fetching.as_ref().is_some_and(|fetching| fetching.from == conn);
         if fetched {
-            self.fetching = None;
+            self.give_up();
         }
         fetched
     }
 
     /// Gives up the snapshot being fetched.
     pub fn give_up(&mut self) {
-        self.fetching = None;
+        if let Some(fetching) = self.fetching.take() {
+            self.garbage.add_entries(fetching.snapshot.versions);
+        }
+    }
+
+    /// Whether a snapshot is being fetched.
+    pub fn is_fetching_any(&self) -> bool {
+        self.fetching.is_some()
+    }
+
+    fn end_serving(&mut self, ends: impl Fn(Conn, &SnapshotServe) -> bool) {
+        let ended = self.serving.iter().filter(|(conn, serving)| ends(**conn, serving));
+        for conn in ended.map(|(conn, _)| *conn).collect::<Vec<_>>() {
+            if let Some(serving) = self.serving.remove(&conn) {
+                self.garbage.add_table(serving.table);
+            }
+        }
+    }
+
+    /// Whether `step` has work to do.
+    pub fn is_busy(&self) -> bool {
+        !self.garbage.is_empty() || self.serving.values().any(|it| it.requested.is_some())
+    }
+
+    /// Continues the requested parts, and frees some garbage. Returns the parts that are complete.
+    pub fn step(&mut self, store: &StoreState, now: Time) -> Vec<(Conn, StoreSync)> {
+        self.garbage.step();
+        let conns: Vec<Conn> = self.serving.keys().copied().collect();
+        let part = |conn| Some((conn, self.continue_part(store, now, conn)?));
+        conns.into_iter().filter_map(part).collect()
+    }
+
+    fn continue_part(&mut self, store: &StoreState, now: Time, conn: Conn) -> Option<StoreSync> {
+        let part = self.serving.get_mut(&conn)?.continue_part(store, now)?;
+        self.end_serving(|of, serving| of == conn && serving.is_over());
+        Some(part)
     }
 
     /// Whether a new snapshot may be served over this link. Timed-out transfers do not count
     /// towards `MAX_SERVED`. Each link may start one snapshot per `MIN_SERVE_INTERVAL`.
     fn may_serve(&mut self, now: Time, conn: Conn) -> bool {
-        self.serving.retain(|_, serving| now.since(serving.asked) < FETCH_PATIENCE);
+        self.end_serving(|_, serving| now.since(serving.asked) >= FETCH_PATIENCE);
         self.begun.retain(|_, at| now.since(*at) < MIN_SERVE_INTERVAL);
         if self.serving.len() >= MAX_SERVED {
-            self.serving.retain(|_, serving| !serving.is_slow(now));
+            self.end_serving(|_, serving| serving.is_slow(now));
         }
         let has_room = self.serving.len() < MAX_SERVED || self.serving.contains_key(&conn);
         has_room && !self.begun.contains_key(&conn)
@@ -409,6 +279,7 @@ impl SnapshotTransfers {
         if !self.fetching.as_ref().is_none_or(gives_way) {
             return None;
         }
+        self.give_up();
         self.rounds += 1;
         let (round, snapshot) = (self.rounds, Snapshot::default());
         self.fetching = Some(SnapshotFetch {
@@ -427,7 +298,8 @@ impl SnapshotTransfers {
 
     /// Returns the first part of a snapshot for a replica that has seen `seen`. Without `seen`,
     /// returns the next part. None if this snapshot is not being served, or if there are too many.
-    /// The other replica then requests it again after the next comparison.
+    /// The other replica then requests it again after the next comparison. Also None if the part
+    /// needs more steps: `step` then returns it.
     pub fn serve(
         &mut self,
         store: &StoreState,
@@ -439,23 +311,14 @@ impl SnapshotTransfers {
             if !self.may_serve(now, conn) {
                 return None;
             }
-            let mut snapshot = store.snapshot_without_seals(&seen);
-            let seals = store.seals().unseen_by(&seen).into();
-            let standing = split_runs(std::mem::take(&mut snapshot.standing));
-            let snapshot = Arc::new(snapshot);
-            let (parts, next, began, asked) = (0, (0, 0), now, now);
-            let serving =
-                SnapshotServe { round, snapshot, parts, seals, standing, next, began, asked };
-            self.serving.insert(conn, serving);
+            self.end_serving(|of, _| of == conn);
+            self.serving.insert(conn, SnapshotServe::new(store, now, round, &seen));
             self.begun.insert(conn, now);
         }
         let serving = self.serving.get_mut(&conn).filter(|serving| serving.round == round)?;
         serving.asked = now;
-        let message = serving.next_part(store);
-        if serving.is_over() {
-            self.serving.remove(&conn);
-        }
-        Some(message)
+        serving.requested.get_or_insert_default();
+        self.continue_part(store, now, conn)
     }
 
     /// Whether a part with this `round` and from this link belongs to the snapshot being fetched.
@@ -476,7 +339,7 @@ impl SnapshotTransfers {
         // Stop if a part was skipped, or if the snapshot has nothing new. The latter happens if the
         // writes arrived meanwhile, or the sender lacked a seal needed to compare contexts.
         if store.covers(&part.context) || number != fetching.parts {
-            self.fetching = None;
+            self.give_up();
             return PartOutcome::Ended;
         }
         if let Some(reason) = fetching.check_part(&part, self.limit) {
@@ -553,6 +416,29 @@ fn is_slow(since: Duration, bytes: u64) -> bool {
 }
 
 impl SnapshotServe {
+    fn new(store: &StoreState, now: Time, round: u64, seen: &VersionVector) -> Self {
+        let theirs = store.seals().view(seen);
+        let writers = || store.table.live().keys().cloned();
+        Self {
+            round,
+            table: store.table.clone(),
+            context: store.context().clone(),
+            lamport: store.lamport(),
+            known: writers().map(|writer| (writer.clone(), theirs.count(&writer))).collect(),
+            parts: 0,
+            seals: store.seals().unseen_by(seen).into(),
+            standing: writers().map(|writer| (writer, Cursor::default())).collect(),
+            next: (Cursor::default(), 0),
+            requested: None,
+            began: now,
+            asked: now,
+        }
+    }
+
+    fn is_known(&self, replica: &str, count: u64) -> bool {
+        self.known.get(replica).is_some_and(|known| count <= *known)
+    }
+
     /// Whether the receiver requests parts so slowly that this transfer may be dropped to serve
     /// another replica.
     fn is_slow(&self, now: Time) -> bool {
@@ -561,46 +447,93 @@ impl SnapshotServe {
 
     /// Whether all parts have been made.
     fn is_over(&self) -> bool {
-        self.snapshot.version(self.next).is_none()
+        self.table.versions().at(self.next.0).is_none()
             && self.standing.is_empty()
             && self.seals.is_empty()
     }
 
-    /// Builds the next part, and advances the position in the snapshot past it.
-    fn next_part(&mut self, store: &StoreState) -> StoreSync {
-        let snapshot = self.snapshot.clone();
-        let (mut seals, mut standing, mut entries) = (Vec::new(), Vec::new(), Vec::new());
-        let mut size = 0;
+    /// Does one step on the requested part. Returns the part if it is complete.
+    fn continue_part(&mut self, store: &StoreState, now: Time) -> Option<StoreSync> {
+        let (mut part, mut size) = self.requested.take()?;
+        let mut seals = Vec::new();
         while size < FRAME
             && let Some(seal) = self.seals.pop_front()
         {
             size += store.seals().size(seal);
             seals.push(seal);
         }
-        let seals = store.seals().writes(&seals);
-        while size < FRAME
-            && let Some((replica, runs)) = self.standing.pop_front()
-        {
-            size += RUN_BYTES * (runs.len() + replica.len());
-            standing.push((replica, runs));
+        part.seals.extend(store.seals().writes(&seals));
+        let mut is_full = size >= FRAME;
+        for _ in 0..MAX_STEP {
+            if is_full || self.is_over() {
+                let Snapshot { seals, standing, versions: entries, .. } = part;
+                let (round, part, more) = (self.round, self.parts, !self.is_over());
+                self.parts += 1;
+                let (context, lamport) = (self.context.clone(), self.lamport);
+                return Some(StoreSync::SnapshotPart {
+                    round,
+                    part,
+                    context,
+                    lamport,
+                    seals,
+                    standing,
+                    entries,
+                    more,
+                });
+            }
+            if self.standing.is_empty() {
+                is_full = !self.add_version(&mut part, &mut size, now);
+            } else {
+                self.add_standing(&mut part, &mut size);
+            }
+            is_full |= size >= FRAME;
         }
-        // Add version by version, because the versions of one key may be more than a frame holds.
-        while size < FRAME
-            && let Some((key, version)) = snapshot.version(self.next)
-        {
+        self.requested = Some((part, size));
+        None
+    }
+
+    /// Adds the next live dot that the receiver has seen, or goes on to the next replica.
+    fn add_standing(&mut self, part: &mut Snapshot, size: &mut usize) {
+        let Some((replica, mut cursor)) = self.standing.pop_front() else { return };
+        let next = self.table.live().get(&replica).and_then(|live| live.advance(&mut cursor));
+        let Some((&count, ())) = next.filter(|(count, ())| self.is_known(&replica, **count)) else {
+            return;
+        };
+        match part.standing.last_mut() {
+            Some((last, runs)) if *last == replica => match runs.last_mut() {
+                Some((first, many)) if *first + *many == count => *many += 1,
+                _ => {
+                    *size += RUN_BYTES;
+                    runs.push((count, 1));
+                }
+            },
+            _ => {
+                *size += RUN_BYTES * (1 + replica.len());
+                part.standing.push((replica.clone(), vec![(count, 1)]));
+            }
+        }
+        self.standing.push_front((replica, cursor));
+    }
+
+    /// Adds the next version, unless the receiver has seen it. Returns false if it does not fit. The
+    /// versions of one key may be more than a frame holds.
+    fn add_version(&mut self, part: &mut Snapshot, size: &mut usize, now: Time) -> bool {
+        let (mut cursor, index) = self.next;
+        let Some((key, versions)) = self.table.versions().advance(&mut cursor) else { return true };
+        let is_new = |it: &&Version| !self.is_known(&it.dot.replica, it.dot.count);
+        if let Some(version) = versions.get(index).filter(is_new) {
             let bytes = key.len() + version.size();
             // A frame holds one value of any length, or many small ones.
-            if size > 0 && size + bytes > FRAME {
-                break;
+            if *size > 0 && *size + bytes > FRAME {
+                return false;
             }
-            size += bytes;
-            push(&mut entries, key.clone(), [version.clone()]);
-            self.next = snapshot.after(self.next);
+            *size += bytes;
+            let mut version = version.clone();
+            version.value.export(now);
+            push(&mut part.versions, key.clone(), [version]);
         }
-        let (round, part, more) = (self.round, self.parts, !self.is_over());
-        self.parts += 1;
-        let (context, lamport) = (snapshot.context.clone(), snapshot.lamport);
-        StoreSync::SnapshotPart { round, part, context, lamport, seals, standing, entries, more }
+        self.next = if index + 1 < versions.len() { (self.next.0, index + 1) } else { (cursor, 0) };
+        true
     }
 }
 
@@ -614,13 +547,4 @@ fn push(
         Some((last, before)) if *last == key => before.extend(versions),
         _ => entries.push((key, versions.into_iter().collect())),
     }
-}
-
-/// Splits runs into pieces that fit a frame, in order.
-fn split_runs(standing: Vec<(Replica, Runs)>) -> VecDeque<(Replica, Runs)> {
-    let parts = standing.into_iter().flat_map(|(replica, runs)| {
-        let parts = runs.chunks(FRAME / RUN_BYTES).map(<[_]>::to_vec).collect::<Vec<Runs>>();
-        parts.into_iter().map(move |part| (replica.clone(), part))
-    });
-    parts.collect()
 }

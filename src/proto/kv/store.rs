@@ -8,17 +8,18 @@
 //! The newest writes are kept in the order in which they were applied, so that another replica gets
 //! just those that it lacks. A replica that lacks older ones gets a snapshot ([`super::snapshot`]).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::causal_buffer::CausalBuffer;
-use super::clock::{Dot, MAX_COUNT, Replica, Seen, VersionVector};
+use super::clock::{Dot, MAX_COUNT, MAX_SHOWN, Replica, Seen, VersionVector};
 use super::name;
 use super::seal::Seals;
+use super::table::Table;
 use super::value::{Value, ValueError};
-use super::write::{Edit, Edited, key_size, size_of, sort_versions};
+use super::write::{Edit, Edited, key_size, sort_versions};
 pub use super::write::{Version, Write};
+use crate::proto::cow_map::Cursor;
 use crate::proto::time::Time;
 
 /// Longest key in characters that replicas accept from each other. A peer may set a lower limit,
@@ -90,11 +91,7 @@ pub struct StoreState {
     /// The writes that this replica has seen. Entries removed by clock compaction are in `seals`.
     pub(super) context: VersionVector,
     pub(super) seals: Seals,
-    pub(super) versions: BTreeMap<Arc<str>, Vec<Version>>,
-    /// The dots of all current versions.
-    pub(super) live: LiveDots,
-    /// Bytes of the keys and their versions.
-    pub(super) bytes: usize,
+    pub(super) table: Arc<Table>,
     buffer: CausalBuffer,
     log: WriteLog,
     /// A version vector that covers each delete that was seen, and perhaps more. It is not kept on
@@ -121,13 +118,14 @@ impl StoreState {
         let mut kept = Seals::default();
         seals.into_iter().for_each(|seal| _ = kept.insert(&seal));
         kept.compact(&mut context);
-        let mut of: BTreeMap<Arc<str>, Vec<Version>> = versions.into_iter().collect();
-        for versions in of.values_mut() {
-            for version in versions.iter_mut() {
+        let mut table = Table::default();
+        for (key, mut versions) in versions {
+            for version in &mut versions {
                 version.intern(&context);
                 version.value.make_readable();
             }
-            sort_versions(versions);
+            sort_versions(&mut versions);
+            table.set(&key, versions);
         }
         let lamport = lamport.min(total(&context, &kept).saturating_add(MAX_LAMPORT_STEP));
         Self {
@@ -137,11 +135,31 @@ impl StoreState {
             deletes: context.clone(),
             context,
             seals: kept,
-            live: of.values().flatten().map(|version| &version.dot).collect(),
-            bytes: size_of(&of),
-            versions: of,
+            table: Arc::new(table),
             buffer: CausalBuffer::default(),
         }
+    }
+
+    /// A copy without the log and the waiting writes. It shares the versions, so it is cheap.
+    pub(super) fn fork(&self) -> Self {
+        Self {
+            me: self.me.clone(),
+            lamport: self.lamport,
+            context: self.context.clone(),
+            seals: self.seals.clone(),
+            table: self.table.clone(),
+            buffer: CausalBuffer::default(),
+            log: WriteLog { writes: VecDeque::new(), size: 0, starts_after: self.context.clone() },
+            deletes: self.deletes.clone(),
+        }
+    }
+
+    /// Continues with a fork that has all writes of this state. Returns the state that it replaces.
+    pub(super) fn adopt(&mut self, mut fork: Self) -> Self {
+        fork.me = self.me.clone();
+        fork.lamport = fork.lamport.max(self.lamport);
+        fork.buffer = std::mem::take(&mut self.buffer);
+        std::mem::replace(self, fork)
     }
 
     pub fn name(&self) -> &Replica {
@@ -227,18 +245,18 @@ impl StoreState {
 
     /// Keys in order.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &Arc<str>> {
-        self.versions.keys()
+        self.table.iter().map(|(key, _)| key)
     }
 
     /// Keys and their versions, in order of key.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &[Version])> {
-        self.versions.iter().map(|(key, versions)| (key, versions.as_slice()))
+        self.table.iter()
     }
 
     /// The versions of a key, by descending Lamport time, then replica name. The first is the
     /// default version to display.
     pub fn get(&self, key: &str) -> &[Version] {
-        self.versions.get(key).map_or(&[], Vec::as_slice)
+        self.table.get(key)
     }
 
     /// The metadata of a client after it was shown all versions of a key. The client has now seen
@@ -429,7 +447,18 @@ impl StoreState {
     ///
     /// If the write is invalid, its value does not match its `cid`, or there is no room for its
     /// replica.
-    pub fn receive(&mut self, mut write: Arc<Write>) -> Result<ReceiveResult, WriteError> {
+    pub fn receive(&mut self, write: Arc<Write>) -> Result<ReceiveResult, WriteError> {
+        self.receive_some(write, usize::MAX, &mut Vec::new())
+    }
+
+    /// Like [`Self::receive`], but applies at most `most` of the writes that waited for this one.
+    /// Further ones that are ready leave the buffer for `ready`, and have to be received again.
+    pub(super) fn receive_some(
+        &mut self,
+        mut write: Arc<Write>,
+        most: usize,
+        ready: &mut Vec<Arc<Write>>,
+    ) -> Result<ReceiveResult, WriteError> {
         if let Some(write) = Arc::get_mut(&mut write) {
             self.context.intern(&mut write.dot.replica);
             write.past.intern(&self.context);
@@ -471,9 +500,9 @@ impl StoreState {
             return Err(WriteError::Metadata);
         }
         self.apply(&write);
-        let ready = self.buffer.take_ready(&write.dot);
+        ready.extend(self.buffer.take_ready(&write.dot));
         let mut applied = vec![write];
-        applied.extend(self.apply_ready(ready));
+        applied.extend(self.apply_ready(ready, most));
         Ok(ReceiveResult::Applied(applied))
     }
 
@@ -505,10 +534,13 @@ impl StoreState {
         write.replaces.iter().all(|replaced| write.had_seen(|dot| past.contains(dot), replaced))
     }
 
-    /// Applies waiting writes whose past is now complete, and those that waited for them.
-    fn apply_ready(&mut self, mut ready: Vec<Arc<Write>>) -> Vec<Arc<Write>> {
+    /// Applies waiting writes whose past is now complete, and those that waited for them, up to
+    /// `most`.
+    fn apply_ready(&mut self, ready: &mut Vec<Arc<Write>>, most: usize) -> Vec<Arc<Write>> {
         let mut applied = Vec::new();
-        while let Some(write) = ready.pop() {
+        while applied.len() < most
+            && let Some(write) = ready.pop()
+        {
             if self.has(&write.dot) {
                 continue;
             }
@@ -525,8 +557,13 @@ impl StoreState {
 
     /// Applies all waiting writes whose past is now complete, after a snapshot.
     pub(super) fn apply_all_ready(&mut self) -> Vec<Arc<Write>> {
-        let all = self.buffer.take_all();
-        self.apply_ready(all)
+        let mut all = self.take_waiting();
+        self.apply_ready(&mut all, usize::MAX)
+    }
+
+    /// Removes all writes that wait for their causal past.
+    pub(super) fn take_waiting(&mut self) -> Vec<Arc<Write>> {
+        self.buffer.take_all()
     }
 
     pub(super) fn apply(&mut self, write: &Arc<Write>) {
@@ -552,30 +589,11 @@ impl StoreState {
 
     fn apply_to_key(&mut self, write: &Write) {
         let past = self.seals.view(&write.past.clock);
-        let versions = self.versions.entry(write.key.clone()).or_default();
-        if versions.is_empty() {
-            self.bytes += key_size(&write.key);
-        }
-        versions.retain(|version| {
-            let stays = !write.had_seen(|dot| past.contains(dot), &version.dot);
-            if !stays {
-                self.live.remove(&version.dot);
-                self.bytes -= version.size();
-            }
-            stays
-        });
-        if let Some(version) = write.version() {
-            self.live.add(&version.dot);
-            self.bytes += version.size();
-            // Most keys have one version, but `push` alone would allocate room for four.
-            versions.reserve_exact(1);
-            versions.push(version);
-            sort_versions(versions);
-        }
-        if versions.is_empty() {
-            self.versions.remove(&write.key);
-            self.bytes -= key_size(&write.key);
-        }
+        let stays = |version: &&Version| !write.had_seen(|dot| past.contains(dot), &version.dot);
+        let staying = self.table.get(&write.key).iter().filter(stays).cloned();
+        let mut versions: Vec<Version> = staying.chain(write.version()).collect();
+        sort_versions(&mut versions);
+        Arc::make_mut(&mut self.table).set(&write.key, versions);
         if write.value.is_none() {
             self.deletes.add(&write.dot);
         }
@@ -588,7 +606,7 @@ impl StoreState {
         let reaches = theirs.covers(&self.log.starts_after);
         let lacking = self.log.writes.iter().filter(|write| !theirs.contains(&write.dot));
         let lacking: Vec<Arc<Write>> = reaches.then(|| lacking.cloned().collect())?;
-        (lacking.len() <= MIN_SNAPSHOT_WRITES.max(2 * self.versions.len())).then_some(lacking)
+        (lacking.len() <= MIN_SNAPSHOT_WRITES.max(2 * self.keys().len())).then_some(lacking)
     }
 
     /// The latest logged writes that are not in a context, up to this many bytes, in an order in
@@ -647,50 +665,6 @@ impl StoreState {
 /// Lamport time exceeds this number, since each write raises the highest time by at most 1.
 fn total(context: &VersionVector, seals: &Seals) -> u64 {
     context.total().saturating_add(seals.total())
-}
-
-/// The dots of all current versions, by replica. Clients can read only these versions, so client
-/// metadata can omit all other dots.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct LiveDots(BTreeMap<Replica, BTreeSet<u64>>);
-
-impl LiveDots {
-    pub fn add(&mut self, dot: &Dot) {
-        match self.0.get_mut(&dot.replica) {
-            Some(counts) => _ = counts.insert(dot.count),
-            None => _ = self.0.insert(dot.replica.clone(), BTreeSet::from([dot.count])),
-        }
-    }
-
-    pub fn remove(&mut self, dot: &Dot) {
-        if let Some(counts) = self.0.get_mut(&dot.replica) {
-            counts.remove(&dot.count);
-            if counts.is_empty() {
-                self.0.remove(&dot.replica);
-            }
-        }
-    }
-
-    pub fn contains(&self, dot: &Dot) -> bool {
-        self.0.get(&dot.replica).is_some_and(|counts| counts.contains(&dot.count))
-    }
-
-    /// Whether `before.replica` has a live dot strictly between `after` and `before.count`.
-    pub fn any_between(&self, after: u64, before: &Dot) -> bool {
-        after + 1 < before.count
-            && self
-                .0
-                .get(&before.replica)
-                .is_some_and(|counts| counts.range(after + 1..before.count).next().is_some())
-    }
-}
-
-impl<'a> FromIterator<&'a Dot> for LiveDots {
-    fn from_iter<I: IntoIterator<Item = &'a Dot>>(dots: I) -> Self {
-        let mut live = Self::default();
-        dots.into_iter().for_each(|dot| live.add(dot));
-        live
-    }
 }
 
 /// The result of writes that were made for a client.
@@ -774,28 +748,63 @@ pub struct Listing {
 /// A listed key, with its versions if they were requested.
 pub type Entry = (Arc<str>, Vec<Version>);
 
+/// The position of a listing in a state that does not change.
+#[derive(Clone, Debug)]
+pub(super) struct ListCursor {
+    cursor: Cursor,
+    prefix: String,
+    left: usize,
+}
+
+impl ListCursor {
+    pub fn new(table: &Table, Listing { prefix, after, limit, .. }: &Listing) -> Self {
+        let is_before = |key: &Arc<str>| {
+            **key < **prefix || after.as_deref().is_some_and(|after| **key <= *after)
+        };
+        let cursor = table.versions().seek(is_before);
+        Self { cursor, prefix: prefix.clone(), left: limit.unwrap_or(usize::MAX) }
+    }
+
+    pub fn next<'a>(&mut self, table: &'a Table) -> Option<(&'a Arc<str>, &'a [Version])> {
+        self.left = self.left.checked_sub(1)?;
+        let (key, versions) = table.versions().advance(&mut self.cursor)?;
+        key.starts_with(&self.prefix).then_some((key, versions))
+    }
+}
+
 impl StoreState {
     /// Lists keys, in order.
     pub fn list(&self, listing: &Listing) -> Vec<Entry> {
-        let Listing { prefix, after, limit, values } = listing;
-        let first = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after.as_str()),
-            _ => Bound::Included(prefix.as_str()),
+        let mut cursor = ListCursor::new(&self.table, listing);
+        let entry = |(key, versions): (&Arc<str>, &[Version])| {
+            (key.clone(), if listing.values { versions.to_vec() } else { Vec::new() })
         };
-        let from = self.versions.range::<str, _>((first, Bound::Unbounded));
-        let keys = from.take_while(|(key, _)| key.starts_with(prefix.as_str()));
-        let entry = |(key, versions): (&Arc<str>, &Vec<Version>)| {
-            (key.clone(), if *values { versions.clone() } else { Vec::new() })
-        };
-        keys.take(limit.unwrap_or(usize::MAX)).map(entry).collect()
+        std::iter::from_fn(|| cursor.next(&self.table)).map(entry).collect()
     }
 
     /// The metadata of a client after it was shown this list. The list also shows which keys are
     /// absent, and any write here may have caused that. So from now on, only replicas with all of
     /// this replica's writes may serve the client.
     pub fn seen_with_list(&self, entries: &[Entry], before: Option<&Seen>) -> Seen {
+        self.seen_with_listed(entries.iter().flat_map(|(_, versions)| versions), before)
+    }
+
+    /// The metadata of a client after it was shown a list with these versions.
+    pub(super) fn seen_with_listed<'a>(
+        &self,
+        versions: impl Iterator<Item = &'a Version>,
+        before: Option<&Seen>,
+    ) -> Seen {
         let mut seen = before.cloned().unwrap_or_default();
-        entries.iter().flat_map(|(_, versions)| versions).for_each(|of| of.add_to_seen(&mut seen));
+        let mut distinct = MAX_SHOWN;
+        for version in versions {
+            version.add_to_seen(&mut seen);
+            // Many versions may have the same single writes in their past.
+            if seen.extra.len() > 2 * distinct {
+                seen.add([]);
+                distinct = distinct.max(seen.extra.len());
+            }
+        }
         seen.raise_floor(self.context());
         self.limit_extra(&mut seen, |_| true);
         self.compact_seen(&mut seen);
@@ -806,7 +815,7 @@ impl StoreState {
 impl StoreState {
     /// Approximate bytes of the keys, and of the values and metadata of their versions.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.table.bytes()
     }
 
     /// Whether a client may make these writes, each to a different key, in a store of at most
@@ -827,7 +836,7 @@ impl StoreState {
             new_values += write.value.as_ref().map_or(0, length);
             added += write.version_size() + if here.is_empty() { key_size(&write.key) } else { 0 };
         }
-        new_values <= old_values || self.bytes - freed + added <= most
+        new_values <= old_values || self.bytes() - freed + added <= most
     }
 }
 

@@ -6,6 +6,8 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use crate::proto::hex::Hex;
+use crate::proto::ignored_in_eq::IgnoredInEq;
+use crate::proto::time::Time;
 use bytes::Bytes;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -44,8 +46,27 @@ pub const MAX_TTL: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 pub struct Value {
     text: Bytes,
     cid: Cid,
-    /// Milliseconds after which the value expires. None if it never does.
-    ttl: Option<NonZeroU64>,
+    /// None if the value never expires.
+    lifetime: Option<Box<Lifetime>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Lifetime {
+    /// Milliseconds from the write until the value expires.
+    ttl: NonZeroU64,
+    /// It differs between the replicas of one value, so it is not compared.
+    end: IgnoredInEq<End>,
+}
+
+/// When a value expires.
+#[derive(Clone, Copy, Debug)]
+enum End {
+    /// No replica has counted any time yet.
+    Unknown,
+    /// Within a replica: a time of its own clock.
+    At(Time),
+    /// On the way to a client or another replica, which has another clock: the time that is left.
+    After(Duration),
 }
 
 /// The JSON form of a value on disk, with its TTL inline. On the wire, TTLs follow the message
@@ -57,6 +78,8 @@ struct ValueOnDisk {
     cid: Cid,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ttl: Option<NonZeroU64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deadline: Option<Time>,
 }
 
 /// Serializes the bytes as a string. An array of numbers also deserializes, but is four times as
@@ -70,9 +93,10 @@ fn as_string<S: Serializer>(text: &Bytes, serializer: S) -> Result<S::Ok, S::Err
 
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { text, cid, ttl } = self;
+        let Self { text, cid, lifetime } = self;
         if serializer.is_human_readable() {
-            ValueOnDisk { text: text.clone(), cid: *cid, ttl: *ttl }.serialize(serializer)
+            let (ttl, deadline) = (lifetime.as_ref().map(|it| it.ttl), self.deadline());
+            ValueOnDisk { text: text.clone(), cid: *cid, ttl, deadline }.serialize(serializer)
         } else {
             (text, cid).serialize(serializer)
         }
@@ -82,8 +106,9 @@ impl Serialize for Value {
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         if from.is_human_readable() {
-            let ValueOnDisk { text, cid, ttl } = Deserialize::deserialize(from)?;
-            Ok(Self { text, cid, ttl })
+            let ValueOnDisk { text, cid, ttl, deadline } = Deserialize::deserialize(from)?;
+            let end = IgnoredInEq(deadline.map_or(End::Unknown, End::At));
+            Ok(Self { text, cid, lifetime: ttl.map(|ttl| Box::new(Lifetime { ttl, end })) })
         } else {
             let (text, cid) = Deserialize::deserialize(from)?;
             Ok(Self::from_parts(text, cid))
@@ -123,7 +148,10 @@ impl Value {
         if text.len() > MAX_VALUE {
             return Err(ValueError::TooLong);
         }
-        if read(&text).ok().as_ref() != Some(json) {
+        // Only this name changes what is read back, and a second tree may take a hundred times the
+        // bytes of the text.
+        let has_raw = str::from_utf8(&text).is_ok_and(|text| text.contains(RAW));
+        if has_raw && read(&text).ok().as_ref() != Some(json) {
             let what = format!("an object has the reserved name {RAW:?}; use another name");
             return Err(ValueError::NotJson(what));
         }
@@ -159,7 +187,7 @@ impl Value {
         if cid(&json).is_ok_and(|cid| cid == self.cid)
             && let Ok(readable) = Self::new(&readable)
         {
-            *self = Self { ttl: self.ttl, ..readable };
+            *self = Self { lifetime: self.lifetime.take(), ..readable };
         }
     }
 
@@ -178,21 +206,71 @@ impl Value {
 
     /// A value that was stored or received. [`Value::check`] checks whether it is valid.
     pub fn from_parts(text: Bytes, cid: Cid) -> Self {
-        Self { text, cid, ttl: None }
+        Self { text, cid, lifetime: None }
     }
 
-    /// Sets the time to live. Each replica counts the time from when it received the value, so no
-    /// two clocks have to agree. Times are rounded to milliseconds, from 1 ms to [`MAX_TTL`].
+    /// Sets the time to live. It begins when the value is written. Each replica counts it by its own
+    /// clock, so no two clocks have to agree. Times are rounded to milliseconds, from 1 ms to [`MAX_TTL`].
     #[must_use]
     pub fn with_ttl(mut self, ttl: Duration) -> Self {
         let millis = u64::try_from(ttl.min(MAX_TTL).as_millis()).unwrap_or(u64::MAX);
-        self.ttl = Some(NonZeroU64::new(millis).unwrap_or(NonZeroU64::MIN));
+        let ttl = NonZeroU64::new(millis).unwrap_or(NonZeroU64::MIN);
+        self.lifetime = Some(Box::new(Lifetime { ttl, end: IgnoredInEq(End::Unknown) }));
         self
     }
 
     /// The time after which the value expires. None if it never does.
     pub fn ttl(&self) -> Option<Duration> {
-        self.ttl.map(|millis| Duration::from_millis(millis.get()))
+        self.lifetime.as_ref().map(|it| Duration::from_millis(it.ttl.get()))
+    }
+
+    /// The part of the time to live that was left when the value was read from the store, at least
+    /// 1 ms. None if the value never expires, or was not read from a running peer.
+    pub fn time_left(&self) -> Option<Duration> {
+        match *self.lifetime.as_ref()?.end {
+            End::After(left) => Some(left),
+            End::Unknown | End::At(_) => None,
+        }
+    }
+
+    /// The time at which the value expires, by the clock of the replica that holds it.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        match *self.lifetime.as_ref()?.end {
+            End::At(deadline) => Some(deadline),
+            End::Unknown | End::After(_) => None,
+        }
+    }
+
+    /// Sets the deadline of a value that expires.
+    pub(crate) fn set_deadline(&mut self, deadline: Time) {
+        if let Some(lifetime) = &mut self.lifetime {
+            *lifetime.end = End::At(deadline);
+        }
+    }
+
+    /// Sets the time that is left of a value that expires, in whole milliseconds.
+    pub(super) fn set_time_left(&mut self, left: Duration) {
+        if let Some(lifetime) = &mut self.lifetime {
+            let millis = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+            *lifetime.end = End::After(Duration::from_millis(millis.clamp(1, lifetime.ttl.get())));
+        }
+    }
+
+    /// Begins the whole time to live at `now`.
+    pub(super) fn begin_ttl(&mut self, now: Time) {
+        self.set_deadline(now + self.ttl().unwrap_or_default());
+    }
+
+    /// Takes the value into a replica: the time that is left becomes a deadline.
+    pub(super) fn import(&mut self, now: Time) {
+        self.set_deadline(now + self.time_left().or(self.ttl()).unwrap_or_default());
+    }
+
+    /// Takes the value out of a replica: its deadline becomes the time that is left.
+    pub(super) fn export(&mut self, now: Time) {
+        if let Some(deadline) = self.deadline() {
+            self.set_time_left(deadline.since(now));
+        }
     }
 }
 

@@ -70,14 +70,16 @@ pub(super) fn key_size(key: &str) -> usize {
     KEY_OVERHEAD + key.len()
 }
 
-/// Bytes of these keys and their versions.
-pub(super) fn size_of<'a>(
-    keys: impl IntoIterator<Item = (&'a Arc<str>, &'a Vec<Version>)>,
-) -> usize {
-    let of = |(key, versions): (&Arc<str>, &Vec<Version>)| {
-        key_size(key) + versions.iter().map(Version::size).sum::<usize>()
-    };
-    keys.into_iter().map(of).sum()
+/// Bytes of a key with these versions.
+pub(super) fn size_of(key: &str, versions: &[Version]) -> usize {
+    key_size(key) + versions.iter().map(Version::size).sum::<usize>()
+}
+
+/// Copies versions for a client or another replica, with the time that is left at `now`.
+pub(super) fn exported(versions: &[Version], now: Time) -> Vec<Version> {
+    let mut versions = versions.to_vec();
+    versions.iter_mut().for_each(|version| version.value.export(now));
+    versions
 }
 
 /// A write, a delete or a seal ([`super::seal`]), as it is sent.

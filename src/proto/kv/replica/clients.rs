@@ -13,6 +13,11 @@ use super::{
 use crate::proto::kv::request::Condition;
 use crate::proto::kv::store::EditResult;
 use crate::proto::kv::store::Listing;
+use crate::proto::kv::write::exported;
+
+/// Approximate bytes that the disk gets for a write in addition to its key and value, which it gets
+/// twice: in the write and in the key's versions.
+const WRITE_OVERHEAD: usize = 256;
 
 impl Replication {
     /// Maximum number of characters in a key that a client of this peer writes.
@@ -29,6 +34,7 @@ impl Replication {
         seen: Option<&Seen>,
         paths: &Paths,
     ) {
+        self.now = turn.now;
         let short = seen.map(|seen| self.store.compacted(seen));
         let seen = short.as_ref();
         let reply = match request {
@@ -47,11 +53,13 @@ impl Replication {
 
     /// The versions of a key, possibly none, and the client's metadata after reading them.
     fn versions_and_seen(&self, key: &str, seen: Option<&Seen>) -> (Vec<Version>, Seen) {
-        (self.store.get(key).to_vec(), self.store.seen_with(key, seen))
+        (exported(self.store.get(key), self.now), self.store.seen_with(key, seen))
     }
 
     fn list(&self, listing: &Listing, seen: Option<&Seen>) -> Done {
-        let entries = self.store.list(listing);
+        let mut entries = self.store.list(listing);
+        let versions = entries.iter_mut().flat_map(|(_, versions)| versions);
+        versions.for_each(|version| version.value.export(self.now));
         let seen = self.store.seen_with_list(&entries, seen);
         Done { entries, seen, ..Done::default() }
     }
@@ -135,13 +143,15 @@ impl Replication {
     fn write(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        edits: Vec<Edit>,
+        mut edits: Vec<Edit>,
         seen: Option<&Seen>,
         paths: &Paths,
     ) -> Reply {
         if !self.store.has_room_to_write() {
             return Err(StoreError::TooManyReplicas);
         }
+        let values = edits.iter_mut().filter_map(|edit| Some((&*edit.key, edit.value.as_mut()?)));
+        self.admit(turn, values)?;
         let own = edits.iter().map(|edit| (edit.key.clone(), usize::from(edit.value.is_some())));
         let own: Vec<(Arc<str>, usize)> = own.collect();
         let most = self.config.max_bytes;
@@ -157,19 +167,39 @@ impl Replication {
         Ok(Done { edited, beside, seen, ..Done::default() })
     }
 
+    /// Begins the times to live of values that are about to be written, and checks that the disk has
+    /// room for them. A delete needs none, so clients can always make room.
+    fn admit<'a>(
+        &self,
+        turn: &mut PeerTurn<'_>,
+        values: impl Iterator<Item = (&'a str, &'a mut Value)>,
+    ) -> Result<(), StoreError> {
+        let mut bytes = 0;
+        for (key, value) in values {
+            value.begin_ttl(turn.now);
+            bytes += 2 * (WRITE_OVERHEAD + key.len() + value.text().len());
+        }
+        if bytes > 0 && !self.durability.has_room_for_client(bytes) {
+            turn.over_limit(Limit::StoreBytes, None);
+            return Err(StoreError::DiskFull);
+        }
+        Ok(())
+    }
+
     /// Applies a write that a replica of another program relays. It is accepted even if the store
     /// is full, like any write from another replica, because all replicas have to hold the same
     /// data.
     fn relay(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        (key, value): (Arc<str>, Option<Value>),
+        (key, mut value): (Arc<str>, Option<Value>),
         clock: &VersionVector,
         paths: &Paths,
     ) -> Reply {
         if !self.store.has_room_for(clock) {
             return Err(StoreError::TooManyReplicas);
         }
+        self.admit(turn, value.iter_mut().map(|value| (&*key, value)))?;
         if let Some(write) = self.store.apply_relayed(turn.wall(), &key, value, clock) {
             self.push_own(turn, vec![write], paths);
         }
@@ -193,7 +223,7 @@ impl Replication {
 
 /// Maximum number of changed keys reported to the application in one turn. A snapshot may change
 /// every key. The excess is only counted, and the application then has to read the store again.
-const MAX_CHANGES: usize = 1_024;
+pub(super) const MAX_CHANGES: usize = 1_024;
 
 impl Replication {
     /// Reports each change from now on.
@@ -201,11 +231,12 @@ impl Replication {
         self.is_followed = true;
     }
 
-    /// Reports that these keys have just changed, once the change is on disk.
+    /// Reports that these keys have just changed, once the change is on disk. `earlier` is the
+    /// number of changed keys that are not named.
     pub(super) fn notify_follower(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        keys: impl IntoIterator<Item = Arc<str>, IntoIter: ExactSizeIterator>,
+        (keys, earlier): (impl IntoIterator<Item = Arc<str>, IntoIter: ExactSizeIterator>, u64),
         paths: &Paths,
     ) {
         let keys = keys.into_iter();
@@ -214,13 +245,13 @@ impl Replication {
         }
         let missed = keys.len().saturating_sub(MAX_CHANGES);
         let change = |key: Arc<str>| {
-            let versions = self.store.get(&key).to_vec();
+            let versions = exported(self.store.get(&key), turn.now);
             KeyChange { versions, seen: self.store.seen_with(&key, None), key }
         };
         let changes = keys.skip(missed).map(change).collect();
         self.durability.when_durable(
             turn,
-            DeferredAction::NotifyFollower(changes, missed as u64),
+            DeferredAction::NotifyFollower(changes, earlier + missed as u64),
             paths,
         );
     }

@@ -1,132 +1,194 @@
 //! Values that expire.
 //!
-//! Each replica counts the time to live from when it received the value, so clocks need not agree.
-//! The replica that wrote a value deletes it on expiry, and that delete replicates like any other.
-//! If the writer has crashed or is cut off, another replica deletes the value a little later.
+//! Each replica keeps a deadline by its own clock, and sends others the time that is left. So clocks
+//! need not agree. The replica that wrote a value deletes it on expiry, and that delete replicates
+//! like any other. If the writer has crashed or is cut off, another replica deletes the value a
+//! little later.
+//!
+//! For the values of each writer, the replicas have a fixed order. A replica waits as long as it
+//! receives such deletes from one that comes before it. So one replica makes nearly all deletes,
+//! however many values expire at once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Dot, Edit, Paths, PeerTurn, ReplicaTimer, Replication, Seen, Time, Version};
+use super::{
+    Edit, Paths, PeerTurn, Replica, ReplicaTimer, Replication, STEP_PAUSE, Seen, Time, Write,
+};
+use crate::proto::cow_map::Cursor;
 
 /// How long other replicas wait for the writer of an expired value to delete it.
 const GRACE: Duration = Duration::from_millis(500);
 /// Maximum jitter added to `GRACE`, so that usually only one replica makes the delete.
 const SPREAD: Duration = Duration::from_secs(2);
 /// Maximum number of expired keys deleted in one turn, because a turn blocks all other work.
-const MAX_TOGETHER: usize = 1_000;
+const MAX_TOGETHER: usize = 500;
 /// Retry interval for expiry while this replica cannot write.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
+/// Age from which a write is sent with the time that its value has left. A younger one is sent with
+/// its time to live alone, which is shorter on the wire.
+const FRESH: Duration = Duration::from_millis(50);
 
-/// The values that will expire.
+/// What delays the deletes of this replica.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
-    /// By key: its writes that expire, each with the time at which this replica deletes it.
-    keys: BTreeMap<Arc<str>, Vec<(Dot, Time)>>,
-    /// Keys ordered by their earliest deadline.
-    queue: BTreeSet<(Time, Arc<str>)>,
+    /// By writer: the last time at which an earlier replica in the order deleted an expired value.
+    deleted_elsewhere: BTreeMap<Replica, Time>,
+    /// Time at which this replica began to serve. Others may have begun at the same time.
+    serving_since: Time,
+    /// Earliest time of the next deletes.
+    next_step: Time,
+    /// The batch with the last deletes. The next ones wait for it, so that no queue builds up in
+    /// front of the clients' writes.
+    batch: u64,
 }
 
 impl Expiries {
-    /// Updates a key's deadlines to match its current versions.
-    fn key_changed(&mut self, now: Time, me: &str, key: &Arc<str>, versions: &[Version]) {
-        let before = self.keys.remove(key).unwrap_or_default();
-        if let Some(first) = first_of(&before) {
-            self.queue.remove(&(first, Arc::clone(key)));
-        }
-        let due = |version: &Version| {
-            let ttl = version.value.ttl()?;
-            let known = before.iter().find(|(dot, _)| *dot == version.dot);
-            let due =
-                known.map_or_else(|| now + ttl + head_start(me, &version.dot), |known| known.1);
-            Some((version.dot.clone(), due))
-        };
-        let expiring: Vec<(Dot, Time)> = versions.iter().filter_map(due).collect();
-        if let Some(first) = first_of(&expiring) {
-            self.queue.insert((first, Arc::clone(key)));
-            self.keys.insert(Arc::clone(key), expiring);
-        }
-    }
-
-    /// Time at which the next value is to be deleted.
-    fn next(&self) -> Option<Time> {
-        self.queue.first().map(|(at, _)| *at)
-    }
-
-    /// Removes the next key that is due, and returns its writes that have expired.
-    fn take_due(&mut self, now: Time) -> Option<(Arc<str>, Vec<Dot>)> {
-        let (_, key) = self.queue.first().filter(|(at, _)| *at <= now)?.clone();
-        self.queue.pop_first();
-        // Siblings that are not due keep their deadlines. `key_changed` queues the key again.
-        let due = self.keys.get_mut(&key)?.extract_if(.., |(_, at)| *at <= now).map(|(dot, _)| dot);
-        Some((key, due.collect()))
+    /// Records that this replica serves from now on.
+    pub fn resume(&mut self, now: Time) {
+        (self.serving_since, self.next_step) = (now, now);
     }
 }
 
-/// Whether any of these versions expires.
-pub(super) fn expires(versions: &[Version]) -> bool {
-    versions.iter().any(|version| version.value.ttl().is_some())
-}
-
-fn first_of(expiring: &[(Dot, Time)]) -> Option<Time> {
-    expiring.iter().map(|(_, at)| *at).min()
-}
-
-/// Delay between a value's expiry and its deletion here: zero at the writer, else `GRACE` plus
-/// jitter.
-fn head_start(me: &str, dot: &Dot) -> Duration {
-    if *dot.replica == *me {
+/// Delay between the expiry of a writer's value and its deletion by `replica`: zero at the writer's
+/// address, else `GRACE` plus jitter.
+fn delay(replica: &str, writer: &str) -> Duration {
+    if replica.split('@').next() == writer.split('@').next() {
         return Duration::ZERO;
     }
     let mut hasher = DefaultHasher::new();
-    (me, dot).hash(&mut hasher);
+    (replica, writer).hash(&mut hasher);
     GRACE + SPREAD.mul_f64(f64::from(hasher.finish() as u32) / f64::from(u32::MAX))
 }
 
+/// Gives the value of a received write its deadline. It has none, or one of the sender's clock.
+pub(super) fn import(write: &mut Arc<Write>, now: Time) {
+    if write.value.as_ref().is_some_and(|value| value.ttl().is_some())
+        && let Some(value) = &mut Arc::make_mut(write).value
+    {
+        value.import(now);
+    }
+}
+
+/// Prepares writes for another replica: each value has the time that it has left.
+pub(super) fn exported(mut writes: Vec<Arc<Write>>, now: Time) -> Vec<Arc<Write>> {
+    for write in &mut writes {
+        let times = write.value.as_ref().and_then(|value| value.ttl().zip(value.deadline()));
+        if times.is_some_and(|(ttl, deadline)| deadline.since(now) + FRESH < ttl)
+            && let Some(value) = &mut Arc::make_mut(write).value
+        {
+            value.export(now);
+        }
+    }
+    writes
+}
+
 impl Replication {
-    /// Notes which values of these keys expire.
-    pub(super) fn track_expiries<'a>(
-        &mut self,
-        turn: &PeerTurn<'_>,
-        keys: impl IntoIterator<Item = &'a Arc<str>>,
-    ) {
-        for key in keys {
-            let versions = self.store.get(key);
-            if expires(versions) || self.expiries.keys.contains_key(key) {
-                self.expiries.key_changed(turn.now, self.store.name(), key, versions);
+    /// Begins the time to live of values that were recovered without a deadline. The disk of this
+    /// crate has none of them, but that of an embedding program may.
+    pub(super) fn date_recovered(&mut self, turn: &mut PeerTurn<'_>) {
+        if !self.store.table.has_undated() {
+            return;
+        }
+        let (before, mut keys) = (self.store.table.clone(), Vec::new());
+        for (key, versions) in before.iter() {
+            let mut versions = versions.to_vec();
+            let values = versions.iter_mut().map(|version| &mut version.value);
+            let undated = values.filter(|it| it.ttl().is_some() && it.deadline().is_none());
+            if undated.map(|value| value.import(turn.now)).count() > 0 {
+                Arc::make_mut(&mut self.store.table).set(key, versions);
+                keys.push(key.clone());
             }
         }
-        match self.expiries.next() {
-            Some(next) => self.timers.set(ReplicaTimer::Expire, next),
+        let changes = self.versions_of(keys).collect();
+        self.durability.persist(turn, changes);
+    }
+
+    /// Notes the deletes of expired values among writes that are not applied yet.
+    pub(super) fn note_deletes(&mut self, now: Time, writes: &[Arc<Write>]) {
+        let (me, deadlines) = (self.store.name(), self.store.table.deadlines());
+        for write in writes.iter().filter(|write| write.value.is_none() && !write.is_seal()) {
+            let Some(dot) = write.replaces.first() else { continue };
+            let (writer, by) = (&dot.replica, &write.dot.replica);
+            if !deadlines.contains_key(writer)
+                || self.expiries.deleted_elsewhere.get(writer) == Some(&now)
+            {
+                continue;
+            }
+            // The version is missing if this replica has deleted it too.
+            let version = self.store.get(&write.key).iter().find(|version| version.dot == *dot);
+            let is_expired =
+                version.is_none_or(|it| it.value.deadline().is_some_and(|at| at <= now + GRACE));
+            if is_expired && (delay(by, writer), by) < (delay(me, writer), me) {
+                self.expiries.deleted_elsewhere.insert(writer.clone(), now);
+            }
+        }
+    }
+
+    /// The time of this replica's next delete, and the writer of that value.
+    fn next_expiry(&self) -> Option<(Time, &Replica)> {
+        // A snapshot under way may bring the deletes.
+        let since = self.expiries.serving_since.max(self.last_part);
+        let first = self.store.table.deadlines().iter().filter_map(|(writer, deadlines)| {
+            let (&(deadline, _), _) = deadlines.at(Cursor::default())?;
+            let elsewhere = self.expiries.deleted_elsewhere.get(writer).copied();
+            let from = deadline.max(since).max(elsewhere.unwrap_or_default());
+            Some((from + delay(self.store.name(), writer), writer))
+        });
+        first.min()
+    }
+
+    /// Sets the timer for the next value that expires.
+    pub(super) fn schedule_expiry(&mut self) {
+        let deadlines = self.store.table.deadlines();
+        self.expiries.deleted_elsewhere.retain(|writer, _| deadlines.contains_key(writer));
+        match self.next_expiry() {
+            Some((at, _)) => self.timers.set(ReplicaTimer::Expire, at.max(self.expiries.next_step)),
             None => self.timers.cancel(&ReplicaTimer::Expire),
         }
     }
 
-    /// Deletes expired values.
+    /// Deletes some expired values.
     pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
-        if self.is_on_hold() || !self.store.has_room_to_write() {
-            self.timers.set(ReplicaTimer::Expire, turn.now + TRY_AGAIN);
-            return;
+        let can_write = !self.is_on_hold() && self.store.has_room_to_write();
+        self.expiries.next_step = turn.now + if can_write { STEP_PAUSE } else { TRY_AGAIN };
+        if can_write && self.durability.is_durable(self.expiries.batch) {
+            let mut writes = Vec::new();
+            while self.add_deletes(turn, &mut writes) {}
+            self.push_own(turn, writes, paths);
+            self.expiries.batch = self.durability.last_batch();
         }
-        let (mut writes, mut touched) = (Vec::new(), Vec::new());
-        while touched.len() < MAX_TOGETHER
-            && let Some((key, expired)) = self.expiries.take_due(turn.now)
-        {
-            // Act as a client that has seen only the expired versions, so their siblings survive.
+        self.schedule_expiry();
+    }
+
+    /// Deletes the next expired values of one writer, if they are due here. Returns whether it has
+    /// added to `writes`.
+    fn add_deletes(&mut self, turn: &PeerTurn<'_>, writes: &mut Vec<Arc<Write>>) -> bool {
+        let Some((_, writer)) = self.next_expiry().filter(|(at, _)| *at <= turn.now) else {
+            return false;
+        };
+        let delay = delay(self.store.name(), writer);
+        let deadlines =
+            self.store.table.deadlines().get(writer).into_iter().flat_map(|it| it.iter());
+        let due = deadlines.take_while(|((deadline, _), _)| *deadline + delay <= turn.now);
+        let due =
+            due.take(MAX_TOGETHER - writes.len()).map(|((_, count), key)| (*count, key.clone()));
+        let (due, writer): (Vec<_>, _) = (due.collect(), writer.clone());
+        let before = writes.len();
+        for (count, key) in due {
+            // Act as a client that has seen only the expired version, so its siblings survive.
             let mut seen = Seen::default();
-            let versions = self.store.get(&key).iter();
-            versions
-                .filter(|it| expired.contains(&it.dot))
-                .for_each(|it| it.add_to_seen(&mut seen));
+            let mut versions = self.store.get(&key).iter();
+            let expired = versions.find(|it| it.dot.count == count && it.dot.replica == writer);
+            let Some(expired) = expired else { continue };
+            expired.add_to_seen(&mut seen);
             self.store.compact_seen(&mut seen);
-            let edit = Edit { key: Arc::clone(&key), value: None };
+            let edit = Edit { key, value: None };
             let edited = self.store.edit_within(usize::MAX, turn.wall(), vec![edit], Some(&seen));
             writes.extend(edited.into_iter().flat_map(|edited| edited.writes));
-            touched.push(key);
         }
-        self.push_own(turn, writes, paths);
-        self.track_expiries(turn, &touched);
+        writes.len() > before
     }
 }

@@ -12,6 +12,7 @@ use crate::proto::message::Message;
 
 mod clients;
 mod expiry;
+mod large;
 mod liars;
 
 type Effect = machine::Effect<PeerReply, StoreChange>;

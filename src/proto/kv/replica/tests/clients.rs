@@ -163,6 +163,10 @@ fn of_a_great_change_the_end_is_told_and_how_much_there_was_before() {
             }
         }
         stage.persisted();
+        while stage.replica.jobs.is_merging() {
+            stage.pass(STEP_PAUSE);
+            stage.persisted();
+        }
     }
     let told = stage.told();
     let [(missed, changes)] = &told[..] else { panic!("{} times", told.len()) };

@@ -59,23 +59,66 @@ fn a_value_whose_writer_is_silent_is_deleted_by_another_replica() {
     assert_eq!(left, [json!("beside")]);
 }
 
-#[test]
-fn a_replica_that_was_down_begins_all_times_anew() {
-    let mut stage = TestReplica::new();
-    stage.put("session", value(json!("on")).with_ttl(TTL));
-    let on_disk = serde_json::to_vec(stage.replica.store().get("session")).unwrap();
-    let versions: Vec<Version> = serde_json::from_slice(&on_disk).unwrap();
-    let context = stage.replica.store().context().clone();
+/// A replica that starts at the same address with these versions of the key `session`.
+fn restarted(before: &TestReplica, versions: Vec<Version>) -> TestReplica {
+    let context = before.replica.store().context().clone();
     let kept = [("session".into(), versions)];
     let store = StoreState::recovered("127.0.0.1:1@7".into(), context, 1, [], kept);
-    let mut again = TestReplica::new();
-    again.replica = Replication::new(store, StoreConfig::default());
+    let replica = Replication::new(store, StoreConfig::default());
+    let mut again = TestReplica { replica, now: before.now, effects: Vec::new() };
     let turn = &mut PeerTurn { now: again.now, ahead: 0, effects: &mut again.effects };
     again.replica.start(turn, "127.0.0.1:1@8".into());
-    again.pass(TTL);
+    again.persisted();
+    again
+}
+
+#[test]
+fn a_restart_keeps_the_deadline() {
+    let mut stage = TestReplica::new();
+    stage.put("session", value(json!("on")).with_ttl(TTL));
+    stage.pass(TTL / 2);
+    let on_disk = serde_json::to_vec(stage.replica.store().get("session")).unwrap();
+    let mut again = restarted(&stage, serde_json::from_slice(&on_disk).unwrap());
+    again.pass(TTL / 2 - Duration::from_millis(1));
     assert!(again.has("session"));
-    again.pass(Duration::from_secs(3));
+    again.pass(Duration::from_millis(1));
     assert!(!again.has("session"));
+}
+
+#[test]
+fn a_value_that_was_stored_without_a_deadline_gets_one() {
+    let mut stage = TestReplica::new();
+    stage.put("session", value(json!("on")).with_ttl(TTL));
+    let mut versions = stage.replica.store().get("session").to_vec();
+    versions[0].value = value(json!("on")).with_ttl(TTL);
+    let mut again = restarted(&stage, versions);
+    let is_dated = |change: &StoreChange| matches!(change, StoreChange::Versions(_, of) if of[0].value.deadline() == Some(NOW + TTL));
+    assert!(again.kept().iter().any(is_dated));
+    again.pass(TTL);
+    assert!(!again.has("session"));
+}
+
+#[test]
+fn a_repair_carries_the_whole_time_to_live_and_then_the_time_that_is_left() {
+    let mut stage = TestReplica::new();
+    stage.put("session", value(json!("on")).with_ttl(TTL));
+    stage.pass(TTL / 3);
+    stage.effects.clear();
+    stage.hear(StoreSync::Context { context: VersionVector::new(), answer: false }.into());
+    let ttls = stage.effects.iter().find_map(|effect| match effect {
+        Effect::Send { message: Message::StoreSync(it @ StoreSync::Writes(_)), .. } => {
+            Some(it.ttls())
+        }
+        _ => None,
+    });
+    assert_eq!(ttls, Some(vec![(0, TTL), (0, TTL * 2 / 3)]));
+
+    let mut writer = StoreState::new("127.0.0.1:2@7".into());
+    let write = Write::clone(&writer.put(NOW, "session", value(json!("on")), None).0);
+    let (mut message, mut other) = (StoreSync::Write(Arc::new(write)), TestReplica::new());
+    assert!(message.set_ttls(ttls.unwrap()) && other.hear(message.into()));
+    let value = &other.replica.store().get("session")[0].value;
+    assert_eq!((value.ttl(), value.deadline()), (Some(TTL), Some(NOW + TTL * 2 / 3)));
 }
 
 #[test]
@@ -88,6 +131,7 @@ fn a_sibling_keeps_its_deadline_when_another_one_expires() {
     }
     stage.pass(TTL);
     assert_eq!(stage.replica.store().get("session").len(), 1);
+    stage.persisted();
     stage.pass(TTL);
     assert!(!stage.has("session"));
 }

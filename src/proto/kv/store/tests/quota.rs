@@ -43,13 +43,13 @@ fn full() -> (StoreState, usize) {
 fn a_full_store_takes_nothing_more_and_stays_as_it_is() {
     let (mut store, most) = full();
     assert!(store.bytes() <= most && store.bytes() > most - 400, "{}", store.bytes());
-    let (before, context) = (store.versions.clone(), store.context().clone());
+    let (before, context) = (store.table.clone(), store.context().clone());
     assert_eq!(store.put_within(most, NOW, "new", text(100), None), None);
     assert_eq!(store.put_within(most, NOW, "k1", text(500), None), None);
     // If a client has not seen the existing versions, its write adds a sibling.
     let unseen = Seen::default();
     assert_eq!(store.put_within(most, NOW, "k1", text(100), Some(&unseen)), None);
-    assert_eq!((&store.versions, store.context()), (&before, &context));
+    assert_eq!((&store.table, store.context()), (&before, &context));
 }
 
 #[test]

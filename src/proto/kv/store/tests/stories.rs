@@ -1,6 +1,6 @@
 //! Random sequences of steps by replicas and clients, checked against what each write had seen.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -177,7 +177,7 @@ impl Story {
     fn crash(&mut self, at: usize) {
         let store = &self.stores[at];
         let (name, context) = (store.name().clone(), store.context().clone());
-        let kept = store.versions.clone();
+        let kept = store.list(&Listing { values: true, ..Listing::default() });
         self.stores[at] = StoreState::recovered(
             name,
             context,
@@ -250,7 +250,7 @@ impl Story {
                 let mut other = self.stores[to].clone();
                 other.merge(self.stores[from].snapshot(&nothing)).unwrap();
                 self.stores[to].merge(snapshot).unwrap();
-                assert_eq!(other.versions, self.stores[to].versions);
+                assert_eq!(other.table, self.stores[to].table);
             }
         }
     }
@@ -269,7 +269,8 @@ impl Story {
 
     fn check(&self) -> Result<(), TestCaseError> {
         for (at, store) in self.stores.iter().enumerate() {
-            prop_assert_eq!(store.bytes(), size_of(&store.versions), "bytes of replica {}", at);
+            let bytes = store.iter().map(|(key, of)| crate::proto::kv::write::size_of(key, of));
+            prop_assert_eq!(store.bytes(), bytes.sum::<usize>(), "bytes of replica {}", at);
             let context = self.full(&store.context);
             for write in self.writes.iter().filter(|w| context.contains(&w.dot)) {
                 prop_assert!(store.has(&write.dot), "replica {at} says that it lacks {write:?}");
@@ -315,7 +316,7 @@ proptest! {
         story.check()?;
         let first = &story.stores[0];
         for store in &story.stores[1..] {
-            prop_assert_eq!(&store.versions, &first.versions);
+            prop_assert_eq!(&store.table, &first.table);
             prop_assert_eq!(&store.context, &first.context);
             let nothing = VersionVector::new();
             prop_assert_eq!(store.snapshot(&nothing), first.snapshot(&nothing));

@@ -1,0 +1,130 @@
+//! Writes of other replicas that wait for a later turn.
+//!
+//! During an import or a mass expiry, several links deliver thousands of writes at once. A turn
+//! applies only some hundred. The others wait here in their order, with the contexts between them.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::{Breach, Conn, Limit, Paths, PeerTurn, Replication, StoreSync, Time, Write};
+
+/// Maximum number of received writes that one turn applies or buffers. In a large store each takes some
+/// microseconds.
+const MAX_APPLIED: usize = 500;
+/// Maximum bytes of received messages that wait. Further ones are dropped, and anti-entropy brings
+/// their writes again.
+const MAX_BACKLOG: usize = 32 << 20;
+/// Maximum bytes of waiting messages that one turn handles. Duplicates do not count as applied.
+const MAX_HANDLED: usize = 1 << 20;
+/// Approximate bytes of a waiting message without its content.
+const MESSAGE_BYTES: usize = 256;
+/// The link of writes that have waited for their causal past. They have their deadlines already.
+pub(super) const NO_LINK: Conn = Conn::MAX;
+
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// Each with its link and its bytes.
+    messages: VecDeque<(Conn, StoreSync, usize)>,
+    bytes: usize,
+    /// The time of the last turn that has applied writes, and their number.
+    applied: (Time, usize),
+    /// Links on which a waiting message was invalid. Their next message closes them.
+    breached: BTreeSet<Conn>,
+}
+
+/// Approximate bytes of a message that may have to wait. None for those of snapshots, which have
+/// steps of their own.
+fn size_of(message: &StoreSync) -> Option<usize> {
+    let content = match message {
+        StoreSync::Write(write) => write.size(),
+        StoreSync::Writes(writes) => writes.iter().map(|write| write.size()).sum(),
+        // An answer to it would request the writes that wait before it.
+        StoreSync::Context { context, .. } => context.size(),
+        _ => return None,
+    };
+    Some(MESSAGE_BYTES + content)
+}
+
+impl Backlog {
+    pub fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// Number of writes that the turn at `now` may still apply.
+    pub fn allowance(&self, now: Time) -> usize {
+        MAX_APPLIED.saturating_sub(if self.applied.0 == now { self.applied.1 } else { 0 })
+    }
+
+    /// Counts writes that were applied or buffered.
+    pub fn count(&mut self, now: Time, writes: usize) {
+        self.applied = (now, MAX_APPLIED - self.allowance(now) + writes);
+    }
+
+    /// Makes these writes the next ones to be handled.
+    pub fn put_back(&mut self, conn: Conn, writes: Vec<Arc<Write>>) {
+        if !writes.is_empty() {
+            let message = StoreSync::Writes(writes);
+            let bytes = size_of(&message).unwrap_or(0);
+            self.bytes += bytes;
+            self.messages.push_front((conn, message, bytes));
+        }
+    }
+
+    /// The writes of a link that has ended stay, because they may be the last ones of a leaving peer.
+    pub fn link_down(&mut self, conn: Conn) {
+        self.breached.remove(&conn);
+    }
+}
+
+impl Replication {
+    /// Puts a message at the end of the backlog if there is one. Otherwise returns it.
+    pub(super) fn put_off(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        message: StoreSync,
+    ) -> Result<Option<StoreSync>, Breach> {
+        let backlog = &mut self.backlog;
+        if backlog.breached.remove(&conn) {
+            return Err(Breach);
+        }
+        let bytes = (!backlog.is_empty()).then(|| size_of(&message)).flatten();
+        let Some(bytes) = bytes else { return Ok(Some(message)) };
+        if backlog.bytes + bytes > MAX_BACKLOG {
+            turn.over_limit(Limit::Unwritten, None);
+        } else {
+            backlog.bytes += bytes;
+            backlog.messages.push_back((conn, message, bytes));
+        }
+        Ok(None)
+    }
+
+    /// Receives the writes again that wait for their causal past, which a snapshot may have brought.
+    pub(super) fn retry_waiting(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+        let waiting = self.store.take_waiting();
+        // They were checked when they arrived.
+        let _ = self.on_writes(turn, NO_LINK, waiting, paths);
+    }
+
+    /// Handles the first messages of the backlog.
+    pub(super) fn continue_backlog(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+        let mut handled = 0;
+        while handled < MAX_HANDLED
+            && self.backlog.allowance(turn.now) > 0
+            && let Some((conn, message, bytes)) = self.backlog.messages.pop_front()
+        {
+            self.backlog.bytes -= bytes;
+            handled += bytes;
+            let is_up = paths.all.contains(&conn);
+            if !is_up && matches!(message, StoreSync::Context { .. }) {
+                continue;
+            }
+            let result = self.dispatch(turn, conn, message, paths);
+            if !is_up {
+                self.neighbours.link_down(conn);
+            } else if result.is_err() {
+                self.backlog.breached.insert(conn);
+            }
+        }
+    }
+}

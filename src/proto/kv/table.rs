@@ -1,0 +1,200 @@
+//! The current versions of all keys, with their indexes.
+//!
+//! A copy of a table shares nearly all memory with its original. So a snapshot or an export keeps
+//! the state of one moment while writes continue.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::clock::{Dot, Replica};
+use super::write::{Version, size_of};
+use crate::proto::cow_map::{CowMap, Cursor};
+use crate::proto::time::Time;
+
+/// Work that one step of a long job may do, counted in keys visited. A step takes a few
+/// milliseconds, in which the machine handles no other input.
+pub(super) const MAX_STEP: usize = 16_000;
+/// Work of changing or freeing one key, counted in keys visited.
+pub(super) const CHANGE: usize = 10;
+
+/// The keys of the values that expire, by deadline and number of the write.
+pub(super) type Deadlines = CowMap<(Time, u64), Arc<str>>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Table {
+    versions: CowMap<Arc<str>, Arc<[Version]>>,
+    /// The dots of all current versions, by replica. Clients can read only these versions, so
+    /// client metadata can omit all other dots.
+    live: BTreeMap<Replica, CowMap<u64, ()>>,
+    /// By the replica that wrote the value.
+    deadlines: BTreeMap<Replica, Deadlines>,
+    /// Number of versions with a time to live but no deadline.
+    undated: usize,
+    /// Bytes of the keys and their versions.
+    bytes: usize,
+}
+
+impl Table {
+    pub fn versions(&self) -> &CowMap<Arc<str>, Arc<[Version]>> {
+        &self.versions
+    }
+
+    pub fn live(&self) -> &BTreeMap<Replica, CowMap<u64, ()>> {
+        &self.live
+    }
+
+    pub fn deadlines(&self) -> &BTreeMap<Replica, Deadlines> {
+        &self.deadlines
+    }
+
+    pub fn has_undated(&self) -> bool {
+        self.undated > 0
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn get(&self, key: &str) -> &[Version] {
+        self.versions.get(key).map_or(&[], |versions| versions)
+    }
+
+    /// Keys and their versions, in order of key.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &[Version])> {
+        Iter { table: self, cursor: Cursor::default(), left: self.versions.len() }
+    }
+
+    /// Replaces the versions of a key. Without versions, the key is removed.
+    pub fn set(&mut self, key: &Arc<str>, versions: Vec<Version>) {
+        let versions = (!versions.is_empty()).then(|| Arc::<[Version]>::from(versions));
+        let before = match &versions {
+            Some(versions) => self.versions.insert(key.clone(), versions.clone()),
+            None => self.versions.remove(key),
+        };
+        if let Some(before) = before {
+            self.bytes -= size_of(key, &before);
+            before.iter().for_each(|version| self.unindex(version));
+        }
+        if let Some(versions) = versions {
+            self.bytes += size_of(key, &versions);
+            versions.iter().for_each(|version| self.index(key, version));
+        }
+    }
+
+    fn index(&mut self, key: &Arc<str>, Version { dot, value, .. }: &Version) {
+        self.live.entry(dot.replica.clone()).or_default().insert(dot.count, ());
+        match value.deadline() {
+            Some(deadline) => {
+                let deadlines = self.deadlines.entry(dot.replica.clone()).or_default();
+                deadlines.insert((deadline, dot.count), key.clone());
+            }
+            None => self.undated += usize::from(value.ttl().is_some()),
+        }
+    }
+
+    fn unindex(&mut self, Version { dot, value, .. }: &Version) {
+        remove(&mut self.live, &dot.replica, &dot.count);
+        match value.deadline() {
+            Some(deadline) => remove(&mut self.deadlines, &dot.replica, &(deadline, dot.count)),
+            None => self.undated -= usize::from(value.ttl().is_some()),
+        }
+    }
+
+    /// Whether a current version has this dot.
+    pub fn is_live(&self, dot: &Dot) -> bool {
+        self.live.get(&dot.replica).is_some_and(|counts| counts.contains_key(&dot.count))
+    }
+
+    /// Whether `before.replica` has a live dot strictly between `after` and `before.count`.
+    pub fn is_any_live_between(&self, after: u64, before: &Dot) -> bool {
+        after + 1 < before.count
+            && self.live.get(&before.replica).is_some_and(|counts| {
+                let next = counts.at(counts.seek(|count| *count <= after));
+                next.is_some_and(|(count, ())| *count < before.count)
+            })
+    }
+}
+
+fn remove<K: Clone + Ord, V: Clone>(
+    index: &mut BTreeMap<Replica, CowMap<K, V>>,
+    replica: &Replica,
+    key: &K,
+) {
+    if let Some(entries) = index.get_mut(replica) {
+        entries.remove(key);
+        if entries.len() == 0 {
+            index.remove(replica);
+        }
+    }
+}
+
+struct Iter<'a> {
+    table: &'a Table,
+    cursor: Cursor,
+    left: usize,
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = (&'a Arc<str>, &'a [Version]);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (key, versions) = self.table.versions.advance(&mut self.cursor)?;
+        self.left -= 1;
+        Some((key, versions))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl ExactSizeIterator for Iter<'_> {}
+
+/// Data that is no longer needed. It is freed in steps, because freeing a million keys takes about
+/// a second.
+#[derive(Debug, Default)]
+pub(super) struct Garbage {
+    tables: Vec<Table>,
+    entries: Vec<VecDeque<(Arc<str>, Vec<Version>)>>,
+}
+
+impl Garbage {
+    /// Takes a table. If it has another owner, that one frees it.
+    pub fn add_table(&mut self, table: Arc<Table>) {
+        self.tables.extend(Arc::into_inner(table));
+    }
+
+    pub fn add_entries(&mut self, entries: impl Into<VecDeque<(Arc<str>, Vec<Version>)>>) {
+        self.entries.extend(Some(entries.into()).filter(|entries| !entries.is_empty()));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.tables.is_empty() && self.entries.is_empty()
+    }
+
+    /// Frees as much as one step allows.
+    pub fn step(&mut self) {
+        let mut work = 0;
+        while work < MAX_STEP
+            && let Some(table) = self.tables.last_mut()
+        {
+            let freed = table.versions.drop_chunk().or_else(|| {
+                let mut deadlines = table.deadlines.last_entry()?;
+                let freed = deadlines.get_mut().drop_chunk();
+                freed.or_else(|| Some(deadlines.remove().len()))
+            });
+            if freed.is_none() {
+                self.tables.pop();
+            }
+            work += 1 + CHANGE * freed.unwrap_or(0);
+        }
+        while work < MAX_STEP
+            && let Some(entries) = self.entries.last_mut()
+        {
+            if entries.pop_back().is_none() {
+                self.entries.pop();
+            }
+            work += CHANGE;
+        }
+    }
+}

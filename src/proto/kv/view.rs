@@ -1,0 +1,60 @@
+//! The store as it was at one moment, for answers with many keys.
+//!
+//! A view shares its memory with the store, so taking one is quick. The caller reads it outside the
+//! machine, which goes on meanwhile.
+
+use std::sync::Arc;
+
+use super::clock::{Seen, VersionVector};
+use super::store::{Entry, ListCursor, Listing, StoreState};
+use super::write::exported;
+use crate::proto::time::Time;
+
+/// The state of a replica at one moment. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct View {
+    store: Arc<StoreState>,
+    now: Time,
+}
+
+impl View {
+    pub(super) fn of(store: &StoreState, now: Time) -> Self {
+        Self { store: Arc::new(store.fork()), now }
+    }
+
+    /// The writes that the replica had seen.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub fn context(&self) -> &VersionVector {
+        self.store.context()
+    }
+
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub fn key_count(&self) -> usize {
+        self.store.keys().len()
+    }
+
+    /// Lists keys in order, one at a time.
+    pub fn entries(&self, listing: &Listing) -> impl Iterator<Item = Entry> + use<> {
+        let (table, now, values) = (self.store.table.clone(), self.now, listing.values);
+        let mut cursor = ListCursor::new(&table, listing);
+        std::iter::from_fn(move || {
+            let (key, versions) = cursor.next(&table)?;
+            Some((key.clone(), if values { exported(versions, now) } else { Vec::new() }))
+        })
+    }
+
+    /// The metadata of a client after it was shown this list. With values, this may visit every
+    /// listed key.
+    pub fn seen_with(&self, listing: &Listing, before: Option<&Seen>) -> Seen {
+        let Listing { prefix, after, limit, values } = listing;
+        let is_all = prefix.is_empty() && after.is_none() && limit.is_none();
+        let mut before = before.cloned().unwrap_or_default();
+        if is_all && *values {
+            before.clock.merge(self.store.context());
+        }
+        let mut cursor = ListCursor::new(&self.store.table, listing);
+        let listed = std::iter::from_fn(|| cursor.next(&self.store.table));
+        let listed = listed.take_while(|_| *values && !is_all);
+        self.store.seen_with_listed(listed.flat_map(|(_, versions)| versions), Some(&before))
+    }
+}
