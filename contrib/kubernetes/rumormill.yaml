@@ -157,4 +157,6 @@ spec:
         - { name: secret, secret: { secretName: rumormill, defaultMode: 0400 } }
   volumeClaimTemplates:
     - metadata: { name: data }
+      # A store takes up to three times its size on disk, so this holds about 300 MiB. Writes beyond
+      # that get 507. The default of --max-store-bytes needs 3Gi.
       spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Gi } } }

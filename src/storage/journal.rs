@@ -1,12 +1,19 @@
 //! A write-ahead journal for a database.
 //!
 //! A database commit writes many pages and syncs several times. The journal appends one record and
-//! syncs once. Later, a checkpoint applies many records to the database in one commit, and stores
-//! the last record's number. After a crash, the records beyond that number are replayed.
+//! syncs once. Later, a checkpoint applies many records to the database, and stores the last
+//! record's number. After a crash, the records beyond that number are replayed.
 //!
 //! After a checkpoint, the journal is overwritten from the start. The file keeps its length, which
 //! makes syncing faster. Records are numbered consecutively, so a break in the sequence marks the
 //! end of the new ones.
+//!
+//! A crash can tear only the last record, which was not confirmed. A mark with the next number
+//! follows each record once it is synced. So an intact record or mark behind a bad record proves
+//! damage.
+//!
+//! The journal begins with an *epoch*, a random number that the database has too. Each start takes a
+//! new one, so no other database and no backup of this one matches. Format 4 has no epoch.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -15,26 +22,52 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
-/// Size in bytes of a record header: the length, the record number, and a checksum over the number
-/// and content.
+/// The first bytes of a journal with an epoch. As the length of a record, they would exceed any
+/// file of format 4.
+const MAGIC: [u8; 8] = *b"\xffrm\xffjrnl";
+/// Size in bytes of `MAGIC` and the epoch.
+const FILE_HEADER: usize = 16;
+/// Size in bytes of a record header: the length, the record number, and a checksum over the epoch,
+/// the number and the content.
 const HEADER: usize = 4 + 8 + CHECKSUM;
 const CHECKSUM: usize = 8;
+/// The length in the header of a mark, which has no content.
+const MARK: u32 = u32::MAX;
+/// Largest gap in record numbers that the search behind a bad record considers. It spares the
+/// checksum at nearly all offsets.
+const MAX_GAP: u64 = 1 << 32;
 
 /// An open journal.
 #[derive(Debug)]
 pub(super) struct Journal {
     file: File,
     path: PathBuf,
-    /// Bytes up to the end of the last record.
+    epoch: Option<u64>,
+    /// Whether the file begins with the header of `epoch`.
+    has_header: bool,
+    /// Bytes of the records.
     length: u64,
     /// Number of the last record.
     last: u64,
 }
 
+/// The content of a journal.
+#[derive(Debug, Default)]
+pub(super) struct Replay {
+    /// The records that the database lacks.
+    pub records: Vec<Vec<u8>>,
+    /// Whether the journal has an epoch, but ends neither with its header nor with a mark.
+    pub is_cut: bool,
+}
+
 impl Journal {
-    /// Opens the journal, creating it if needed. Returns the records after number `known`, the last
-    /// one that the database contains.
-    pub fn open(path: &Path, known: u64) -> io::Result<(Self, Vec<Vec<u8>>)> {
+    /// Opens the journal of a database with this epoch, creating it if needed. `known` is the number
+    /// of the last record that the database contains.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidData` if the journal is damaged or belongs to another database. It is not changed.
+    pub fn open(path: &Path, epoch: Option<u64>, known: u64) -> io::Result<(Self, Replay)> {
         let is_new = !path.try_exists()?;
         let mut options = OpenOptions::new();
         let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
@@ -44,26 +77,89 @@ impl Journal {
         }
         let mut content = Vec::new();
         file.read_to_end(&mut content)?;
-        let (mut records, mut first, mut last) = (Vec::new(), None, None);
-        let mut rest = &content[..];
-        while let Some((number, record, next)) = take(rest) {
+        let header = header_of(epoch);
+        let has_header = content.starts_with(&header);
+        let is_foreign = !has_header || epoch.is_none() && content.starts_with(&MAGIC);
+        if is_foreign && content.len() > FILE_HEADER {
+            return Err(invalid("it belongs to another database, or to a newer copy of this one"));
+        }
+        let body = content.get(header.len()..).filter(|_| !is_foreign).unwrap_or_default();
+        let mut journal =
+            Self { file, path: path.to_owned(), epoch, has_header, length: 0, last: known };
+        let mut replay = journal.read(body)?;
+        replay.is_cut = epoch.is_some() && (replay.is_cut || content.len() < FILE_HEADER);
+        Ok((journal, replay))
+    }
+
+    /// Reads the records, and continues after the last one that the database lacks.
+    fn read(&mut self, body: &[u8]) -> io::Result<Replay> {
+        let (mut records, mut rest, mut previous) = (Vec::new(), body, None);
+        while let Some((number, Some(record), next)) = self.take(rest) {
             // A break in the numbering marks a stale record from before the last rewind.
-            if last.is_some_and(|last| number != last + 1) {
+            if previous.is_some_and(|previous| number.checked_sub(1) != Some(previous)) {
                 break;
             }
-            first.get_or_insert(number);
-            last = Some(number);
-            if number > known {
-                records.push(record.to_vec());
+            if number.saturating_sub(1) > self.last {
+                return Err(invalid("it begins after the end of the database, an older copy"));
             }
-            rest = next;
+            (previous, rest) = (Some(number), next);
+            if number > self.last {
+                records.push(record.to_vec());
+                (self.last, self.length) = (number, (body.len() - rest.len()) as u64);
+            }
         }
-        if first.is_some_and(|first| first > known + 1) {
-            let what = "it begins after the end of the database, which seems to be an older copy";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        let missing = self.last.saturating_add(1);
+        if (0..rest.len()).any(|at| rest.get(at..).is_some_and(|it| self.proves(it, missing))) {
+            let at = header_of(self.epoch).len() + body.len() - rest.len();
+            return Err(invalid(&format!(
+                "the record at byte {at} is bad, and intact ones behind it show that it was confirmed"
+            )));
         }
-        let last = last.unwrap_or_default().max(known);
-        Ok((Self { file, path: path.to_owned(), length: 0, last }, records))
+        let is_cut = !body.is_empty() && !matches!(self.take(rest), Some((_, None, _)));
+        Ok(Replay { records, is_cut })
+    }
+
+    /// Whether these bytes begin with something that was written after record `missing` was whole.
+    fn proves(&self, bytes: &[u8], missing: u64) -> bool {
+        let number = bytes.get(4..).and_then(<[u8]>::first_chunk).copied().map(u64::from_le_bytes);
+        number.and_then(|number| number.checked_sub(missing)).is_some_and(|gap| gap < MAX_GAP)
+            && self.take(bytes).is_some_and(|(number, it, _)| it.is_some() || number > missing)
+    }
+
+    /// Parses the first record into its number, its content and the remaining bytes. A mark has no
+    /// content. None if there is no intact record, as after a crash in mid-write.
+    fn take<'a>(&self, bytes: &'a [u8]) -> Option<(u64, Option<&'a [u8]>, &'a [u8])> {
+        let (length, rest) = bytes.split_first_chunk()?;
+        let (number, rest) = rest.split_first_chunk()?;
+        let (sum, rest) = rest.split_first_chunk::<CHECKSUM>()?;
+        let number = u64::from_le_bytes(*number);
+        let (record, rest) = match u32::from_le_bytes(*length) {
+            MARK => (None, rest),
+            length => {
+                let (record, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+                (Some(record), rest)
+            }
+        };
+        (*sum == self.checksum(number, record)).then_some((number, record, rest))
+    }
+
+    fn encode(&self, number: u64, record: Option<&[u8]>) -> io::Result<Vec<u8>> {
+        let length = record.map_or(Ok(MARK), |record| u32::try_from(record.len()));
+        let mut bytes = Vec::with_capacity(HEADER + record.map_or(0, <[u8]>::len));
+        bytes.extend(length.map_err(io::Error::other)?.to_le_bytes());
+        bytes.extend(number.to_le_bytes());
+        bytes.extend(self.checksum(number, record));
+        bytes.extend(record.unwrap_or_default());
+        Ok(bytes)
+    }
+
+    fn checksum(&self, number: u64, record: Option<&[u8]>) -> [u8; CHECKSUM] {
+        // Clients do not know the epoch, so no key or value can look like a record.
+        let hash = Sha256::new().chain_update(header_of(self.epoch));
+        let hash = hash.chain_update(number.to_le_bytes()).chain_update(record.unwrap_or(&MAGIC));
+        let mut sum = [0; CHECKSUM];
+        sum.iter_mut().zip(hash.finalize()).for_each(|(byte, of)| *byte = of);
+        sum
     }
 
     /// Number of the last record.
@@ -80,18 +176,30 @@ impl Journal {
         &self.path
     }
 
+    fn start(&self) -> u64 {
+        if self.epoch.is_some() { FILE_HEADER as u64 } else { 0 }
+    }
+
     /// Appends a record, and waits until it is on disk.
     pub fn append(&mut self, record: &[u8]) -> io::Result<()> {
+        self.write_header()?;
         let number = self.last + 1;
-        let length = u32::try_from(record.len()).map_err(io::Error::other)?;
-        let mut bytes = Vec::with_capacity(HEADER + record.len());
-        bytes.extend(length.to_le_bytes());
-        bytes.extend(number.to_le_bytes());
-        bytes.extend(checksum(number, record));
-        bytes.extend(record);
-        self.file.write_all_at(&bytes, self.length)?;
+        let bytes = self.encode(number, Some(record))?;
+        self.file.write_all_at(&bytes, self.start() + self.length)?;
         self.file.sync_data()?;
         (self.last, self.length) = (number, self.length + bytes.len() as u64);
+        // The mark is not synced, and the next record overwrites it. Without it nothing is lost, but
+        // damage of this record looks like a crash.
+        let _ = self.file.write_all_at(&self.encode(number + 1, None)?, self.start() + self.length);
+        Ok(())
+    }
+
+    fn write_header(&mut self) -> io::Result<()> {
+        if !self.has_header {
+            self.file.write_all_at(&header_of(self.epoch), 0)?;
+            self.file.sync_data()?;
+            self.has_header = true;
+        }
         Ok(())
     }
 
@@ -103,27 +211,29 @@ impl Journal {
     /// Removes all records. They must already be in the database.
     pub fn clear(&mut self) -> io::Result<()> {
         self.rewind();
-        self.file.set_len(0)
+        self.file.set_len(if self.has_header { self.start() } else { 0 })
+    }
+
+    /// Removes all records durably, so that the database may take another epoch.
+    pub fn end_epoch(&mut self) -> io::Result<()> {
+        self.clear()?;
+        self.file.sync_data()
+    }
+
+    /// Continues with the epoch that the database has taken after `end_epoch`.
+    pub fn begin_epoch(&mut self, epoch: Option<u64>) -> io::Result<()> {
+        (self.epoch, self.has_header) = (epoch, epoch.is_none());
+        self.write_header()?;
+        self.clear()
     }
 }
 
-/// Parses the first record into its number, its content and the remaining bytes. None if there is
-/// no intact record, as after a crash in mid-write.
-fn take(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
-    let (length, rest) = bytes.split_first_chunk()?;
-    let (number, rest) = rest.split_first_chunk()?;
-    let (sum, rest) = rest.split_first_chunk::<CHECKSUM>()?;
-    let number = u64::from_le_bytes(*number);
-    let (record, rest) =
-        rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)?;
-    (*sum == checksum(number, record)).then_some((number, record, rest))
+fn header_of(epoch: Option<u64>) -> Vec<u8> {
+    epoch.map(|epoch| [MAGIC, epoch.to_le_bytes()].concat()).unwrap_or_default()
 }
 
-fn checksum(number: u64, record: &[u8]) -> [u8; CHECKSUM] {
-    let hash = Sha256::new().chain_update(number.to_le_bytes()).chain_update(record).finalize();
-    let mut sum = [0; CHECKSUM];
-    sum.iter_mut().zip(hash).for_each(|(byte, of)| *byte = of);
-    sum
+fn invalid(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
 #[cfg(test)]
@@ -132,49 +242,85 @@ mod tests {
 
     use super::*;
 
-    fn read(path: &Path, known: u64) -> Vec<String> {
-        let (_, records) = Journal::open(path, known).unwrap();
-        records.into_iter().map(|record| String::from_utf8(record).unwrap()).collect()
+    const EPOCH: Option<u64> = Some(7);
+    const RECORDS: [&str; 3] = ["one", "", "three"];
+
+    fn read(path: &Path, epoch: Option<u64>, known: u64) -> io::Result<Vec<String>> {
+        let (_, replay) = Journal::open(path, epoch, known)?;
+        Ok(replay.records.into_iter().map(|record| String::from_utf8(record).unwrap()).collect())
+    }
+
+    fn written(epoch: Option<u64>) -> (tempfile::TempDir, PathBuf, Journal) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("journal");
+        let (mut journal, replay) = Journal::open(&path, epoch, 0).unwrap();
+        assert!(replay.records.is_empty());
+        RECORDS.iter().for_each(|record| journal.append(record.as_bytes()).unwrap());
+        (dir, path, journal)
     }
 
     #[test]
     fn records_come_back_up_to_the_last_whole_one() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("journal");
-        let (mut journal, records) = Journal::open(&path, 0).unwrap();
-        assert!(records.is_empty());
-        for record in ["one", "", "three"] {
-            journal.append(record.as_bytes()).unwrap();
-        }
-        assert_eq!(read(&path, 0), ["one", "", "three"]);
-        assert_eq!(read(&path, 2), ["three"], "the database has the others");
+        let (_dir, path, _) = written(EPOCH);
+        assert_eq!(read(&path, EPOCH, 0).unwrap(), RECORDS);
+        assert!(!Journal::open(&path, EPOCH, 0).unwrap().1.is_cut);
+        assert_eq!(read(&path, EPOCH, 2).unwrap(), ["three"], "the database has the others");
         let whole = fs::read(&path).unwrap();
-        for length in 0..whole.len() {
+        for length in 0..whole.len() - HEADER {
             fs::write(&path, &whole[..length]).unwrap();
-            let found = read(&path, 0);
-            assert!(
-                found.len() < 3
-                    && ["one", "", "three"]
-                        .starts_with(&found.iter().map(|it| &**it).collect::<Vec<_>>()),
-                "{found:?}"
-            );
+            let found = read(&path, EPOCH, 0).unwrap();
+            assert!(found.len() < 3 && found == RECORDS[..found.len()], "{found:?}");
+            let is_cut = Journal::open(&path, EPOCH, 0).unwrap().1.is_cut;
+            assert_eq!(is_cut, length != FILE_HEADER, "{length} bytes");
         }
     }
 
     #[test]
+    fn no_changed_bit_loses_a_record_unnoticed() {
+        for epoch in [EPOCH, None] {
+            let (_dir, path, _) = written(epoch);
+            let whole = fs::read(&path).unwrap();
+            for bit in 0..8 * whole.len() {
+                let mut changed = whole.clone();
+                changed[bit / 8] ^= 1 << (bit % 8);
+                fs::write(&path, &changed).unwrap();
+                match read(&path, epoch, 0) {
+                    Ok(found) => assert_eq!(found, RECORDS, "bit {bit}"),
+                    Err(error) => assert_eq!(error.kind(), io::ErrorKind::InvalidData),
+                }
+                assert_eq!(fs::read(&path).unwrap(), changed);
+            }
+        }
+    }
+
+    #[test]
+    fn records_are_replayed_only_in_their_epoch() {
+        for (own, other) in [(EPOCH, Some(8)), (EPOCH, None), (None, EPOCH)] {
+            let (_dir, path, mut journal) = written(own);
+            let error = read(&path, other, 0).unwrap_err();
+            assert!(error.to_string().contains("another database"), "{error}");
+            journal.end_epoch().unwrap();
+            assert_eq!(read(&path, other, 0).unwrap(), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn a_reopened_journal_continues_after_its_last_record() {
+        let (_dir, path, _) = written(EPOCH);
+        Journal::open(&path, EPOCH, 1).unwrap().0.append(b"four").unwrap();
+        assert_eq!(read(&path, EPOCH, 1).unwrap(), ["", "three", "four"]);
+    }
+
+    #[test]
     fn a_journal_that_begins_anew_keeps_no_record_of_the_last_round() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("journal");
-        let (mut journal, _) = Journal::open(&path, 0).unwrap();
-        ["a", "b", "c"].iter().for_each(|it| journal.append(it.as_bytes()).unwrap());
+        let (_dir, path, mut journal) = written(EPOCH);
         journal.rewind();
-        assert_eq!(read(&path, 3), [""; 0]);
+        assert_eq!(read(&path, EPOCH, 3).unwrap(), [""; 0]);
         journal.append(b"d").unwrap();
-        assert_eq!(read(&path, 3), ["d"]);
-        let error = Journal::open(&path, 1).unwrap_err();
+        assert_eq!(read(&path, EPOCH, 3).unwrap(), ["d"]);
+        let error = read(&path, EPOCH, 1).unwrap_err();
         assert!(error.to_string().contains("older copy"), "{error}");
-        journal.rewind();
         journal.clear().unwrap();
-        assert_eq!(read(&path, 1), [""; 0]);
+        assert_eq!(read(&path, EPOCH, 1).unwrap(), [""; 0]);
     }
 }

@@ -10,15 +10,15 @@ mod journal;
 mod neighbours;
 mod registry;
 mod replica;
+mod volume;
 
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
-use std::time::Duration;
 use std::{fs, io};
 
-use crate::proto::machine::Batch;
+use crate::proto::machine::{Batch, DiskRoom};
 use redb::{Builder, Database, DatabaseError, ReadableTable, TableDefinition, WriteTransaction};
 
 #[cfg(feature = "encryption")]
@@ -31,6 +31,8 @@ pub use replica::{OpenReplica, ReplicaStore};
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 /// Key of the format's version in `META`.
 const VERSION_KEY: &str = "format";
+/// Name of a replica's journal in the data directory.
+const JOURNAL: &str = "store.journal";
 /// Bytes of a file that redb may cache. This is small, because a process reads the whole file at
 /// its start and holds the content in memory.
 const CACHE: usize = 128 << 10;
@@ -50,7 +52,7 @@ pub enum StorageError {
     #[error("{} is in use by another process; stop it, or choose another --data-dir", .0.display())]
     InUse(PathBuf),
     /// The file is damaged, or was not written by this program.
-    #[error("{} is damaged or not ours ({what}); it was left as it is: move it away, or choose another --data-dir", file.display())]
+    #[error("{} is damaged or not ours ({what}); it was left as it is: {}", file.display(), way_on(file))]
     Damaged {
         /// The file.
         file: PathBuf,
@@ -71,7 +73,7 @@ pub enum StorageError {
         reads: u64,
     },
     /// The system does not allow this program to read or write the file.
-    #[error("cannot use {}: {source}; {}", file.display(), what_to_do(source))]
+    #[error("cannot use {}: {source}; {}", file.display(), what_to_do(file, source))]
     Disk {
         /// The file.
         file: PathBuf,
@@ -83,10 +85,26 @@ pub enum StorageError {
     Thread(std::io::Error),
 }
 
+/// Advice for the operator about a file that cannot be read.
+fn way_on(file: &Path) -> &'static str {
+    if file.ends_with(JOURNAL) {
+        "restore it together with its store.redb, or give up the writes in it, which then come back \
+         only from other replicas: move it away and create an empty file of that name"
+    } else {
+        "move it away, or choose another --data-dir"
+    }
+}
+
 /// Advice for the operator about a disk error.
-fn what_to_do(error: &std::io::Error) -> &'static str {
-    use std::io::ErrorKind::{FileTooLarge, PermissionDenied, QuotaExceeded, StorageFull};
+fn what_to_do(file: &Path, error: &std::io::Error) -> &'static str {
+    use std::io::ErrorKind::{
+        FileTooLarge, NotFound, PermissionDenied, QuotaExceeded, StorageFull,
+    };
     match error.kind() {
+        NotFound if file.ends_with(JOURNAL) => {
+            "put it back, or give up the writes in it, which then come back only from other \
+             replicas: create an empty file of that name"
+        }
         StorageFull | QuotaExceeded | FileTooLarge => {
             "free some space there and start it again: nothing that was answered is lost"
         }
@@ -113,6 +131,18 @@ fn classify_error(file: &Path, error: redb::Error) -> StorageError {
 /// Suffix of a file's name while the file is being created.
 const UNFINISHED: &str = ".new";
 
+/// The settings with which every database is opened.
+fn builder() -> Builder {
+    let mut builder = Database::builder();
+    // All pages are read and compared with their checksums. Without this, redb trusts a file that
+    // was closed properly. If such a file was damaged later, redb panics at some point, and a
+    // second panic during unwinding aborts the process. One case is still not detected: the process
+    // was killed, and a page of the very last commit is damaged as well. Then redb treats that
+    // commit as unfinished.
+    builder.set_cache_size(CACHE).set_check_integrity_on_open(true);
+    builder
+}
+
 /// Opens a database in `dir`, creating the directory and the file if needed.
 ///
 /// A new database has a temporary name until it is complete. Otherwise a crash during creation
@@ -122,13 +152,7 @@ fn open(dir: &Path, name: &str) -> Result<(Database, PathBuf), StorageError> {
     fs::create_dir_all(dir).map_err(directory)?;
     let file = dir.join(name);
     let unfinished = dir.join(format!("{name}{UNFINISHED}"));
-    let mut builder = Database::builder();
-    // All pages are read and compared with their checksums. Without this, redb trusts a file that
-    // was closed properly. If such a file was damaged later, redb panics at some point, and a
-    // second panic during unwinding aborts the process. One case is still not detected: the process
-    // was killed, and a page of the very last commit is damaged as well. Then redb treats that
-    // commit as unfinished.
-    builder.set_cache_size(CACHE).set_check_integrity_on_open(true);
+    let builder = builder();
     let wrong = |error: DatabaseError| classify_error(&file, error.into());
     let failed = |source| StorageError::Disk { file: file.clone(), source };
     // An empty file is refused and not replaced, because it may be all that is left of a registry
@@ -268,42 +292,7 @@ fn put_in_place(unfinished: &Path, file: &Path) -> io::Result<()> {
     fs::File::open(dir)?.sync_all()
 }
 
-/// Minimum free bytes for which a file is compacted. Smaller amounts are soon reused anyway.
-const MIN_FREED: u64 = 16 << 20;
-/// Minimum ratio of file size to live data for compaction. Compaction moves about 40 MB per second,
-/// and blocks all commits while it runs.
-const SPARSE: u64 = 4;
-/// Maximum bytes of live data to compact while clients may be waiting. That takes a second or two.
-/// Larger files are compacted at the next start.
-const MAX_MOVED_WHILE_RUNNING: u64 = 64 << 20;
-
-/// Whether a file of `length` bytes with `content` bytes of live data is worth compacting.
-fn is_sparse(content: u64, length: u64) -> bool {
-    length.saturating_sub(content) >= MIN_FREED && content.saturating_mul(SPARSE) <= length
-}
-
-/// Compacts the file if it is mostly free space and its live data does not exceed `most` bytes.
-/// Compaction uses normal commits, so a crash loses nothing.
-fn shrink(database: &mut Database, file: &Path, most: u64) -> Result<(), redb::Error> {
-    let length = fs::metadata(file)?.len();
-    if !is_sparse(0, length) {
-        return Ok(());
-    }
-    let transaction = database.begin_write()?;
-    let stats = transaction.stats()?;
-    transaction.abort()?;
-    let pages = u64::try_from(stats.page_size()).unwrap_or(u64::MAX);
-    let content = stats.allocated_pages().saturating_mul(pages);
-    if content <= most && is_sparse(content, length) {
-        database.compact()?;
-    }
-    Ok(())
-}
-
-/// Idle time after which a writer does its deferred work.
-const IDLE: Duration = Duration::from_secs(1);
-
-/// How one kind of store writes its changes.
+/// How a store without a journal writes its changes.
 trait Backend<T>: Send + 'static {
     /// Makes all batches in `group` durable.
     fn write(
@@ -312,20 +301,23 @@ trait Backend<T>: Send + 'static {
         file: &Path,
         group: &[Batch<T>],
     ) -> Result<(), redb::Error>;
+}
 
-    /// Whether there is deferred work, such as journal records to apply to the database.
-    fn has_rest(&self) -> bool {
-        false
+/// The room on a disk, as its writer has last measured it.
+#[derive(Clone, Debug)]
+struct SharedRoom(Arc<Mutex<DiskRoom>>);
+
+impl SharedRoom {
+    fn new(room: DiskRoom) -> Self {
+        Self(Arc::new(Mutex::new(room)))
     }
 
-    /// Does the deferred work if enough has accumulated or the writer is idle.
-    fn write_rest(&mut self, _: &Database, _is_idle: bool) -> Result<(), redb::Error> {
-        Ok(())
+    fn get(&self) -> DiskRoom {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Frees disk space where that is worthwhile. Called at startup and after each `write`.
-    fn tidy(&mut self, _: &mut Database, _: &Path) -> Result<(), redb::Error> {
-        Ok(())
+    fn set(&self, room: DiskRoom) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = room;
     }
 }
 
@@ -335,53 +327,51 @@ pub struct Writer<T> {
     batches: Option<mpsc::Sender<Vec<Batch<T>>>>,
     /// The thread returns whether everything was written.
     thread: Option<JoinHandle<bool>>,
+    room: SharedRoom,
+    warning: Option<String>,
 }
 
 impl<T: Send + 'static> Writer<T> {
     /// Starts the thread. It calls `durable` with the number of the last batch on disk.
     fn start(
-        (mut database, file): (OpenDatabase, PathBuf),
+        (database, file): (OpenDatabase, PathBuf),
         name: &str,
         mut backend: impl Backend<T>,
         mut durable: impl FnMut(u64) + Send + 'static,
+        failed: impl FnOnce(String) + Send + 'static,
+    ) -> Result<Self, StorageError> {
+        let path = file.clone();
+        let write_all = move |batches: mpsc::Receiver<Vec<Batch<T>>>| {
+            while let Ok(mut group) = batches.recv() {
+                group.extend(batches.try_iter().flatten());
+                backend.write(database.get()?, &file, &group)?;
+                if let Some((last, _)) = group.last() {
+                    durable(*last);
+                }
+            }
+            Ok(())
+        };
+        Self::spawn(path, name, write_all, failed)
+    }
+
+    /// Starts a thread that gives the submitted batches to `write_all`.
+    fn spawn(
+        file: PathBuf,
+        name: &str,
+        write_all: impl FnOnce(mpsc::Receiver<Vec<Batch<T>>>) -> Result<(), redb::Error>
+        + Send
+        + 'static,
         failed: impl FnOnce(String) + Send + 'static,
     ) -> Result<Self, StorageError> {
         // The channel is unbounded to avoid a deadlock: the host could block on it while the writer
         // blocks on the host's inbox. Instead, the machines limit the changes that wait for the
         // disk. A seed limits the number of simultaneous votes, and a replica has `MAX_UNWRITTEN`.
         let (sender, batches) = mpsc::channel::<Vec<Batch<T>>>();
-        let path = file.clone();
-        let mut write_all = move || {
-            let mut is_over = false;
-            loop {
-                // Ignore compaction errors. If the disk is at fault, the next write fails too and
-                // reports it.
-                let tidy = || backend.tidy(database.get_mut()?, &file);
-                let _ = catch_panic(tidy, redb::Error::Corrupted);
-                if is_over {
-                    return Ok(());
-                }
-                let next = match backend.has_rest() {
-                    true => batches.recv_timeout(IDLE),
-                    false => batches.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                };
-                let is_idle = next.is_err();
-                is_over = matches!(next, Err(RecvTimeoutError::Disconnected));
-                if let Ok(mut group) = next {
-                    group.extend(batches.try_iter().flatten());
-                    backend.write(database.get()?, &file, &group)?;
-                    if let Some((last, _)) = group.last() {
-                        durable(*last);
-                    }
-                }
-                backend.write_rest(database.get()?, is_idle)?;
-            }
-        };
         // A disk that has failed once may fail to store the next change too, so the writer stops.
-        let write = move || match catch_panic(&mut write_all, redb::Error::Corrupted) {
+        let write = move || match catch_panic(|| write_all(batches), redb::Error::Corrupted) {
             Ok(()) => true,
             Err(error) => {
-                failed(classify_error(&path, error).to_string());
+                failed(classify_error(&file, error).to_string());
                 false
             }
         };
@@ -389,7 +379,18 @@ impl<T: Send + 'static> Writer<T> {
             .name(name.to_owned())
             .spawn(write)
             .map_err(StorageError::Thread)?;
-        Ok(Self { batches: Some(sender), thread: Some(thread) })
+        let room = SharedRoom::new(DiskRoom::UNLIMITED);
+        Ok(Self { batches: Some(sender), thread: Some(thread), room, warning: None })
+    }
+
+    /// The room that is left on the disk.
+    pub(crate) fn room(&self) -> DiskRoom {
+        self.room.get()
+    }
+
+    /// Why confirmed changes may be missing from the files that were opened.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.warning.clone()
     }
 
     /// Submits a batch. The numbers have to ascend. Returns false if the writer has failed.
@@ -541,7 +542,8 @@ mod tests {
 
     #[test]
     fn formats_of_released_programs_are_brought_up_and_others_are_left_alone() {
-        for (format, released) in [(&registry::FORMAT, [1, 4]), (&replica::FORMAT, [2, 3])] {
+        for (format, released) in [(&registry::FORMAT, &[1, 4][..]), (&replica::FORMAT, &[2, 3, 4])]
+        {
             for version in 0..=format.version + 1 {
                 let dir = tempfile::tempdir().unwrap();
                 let (database, _) = open(dir.path(), format.name).unwrap();

@@ -120,6 +120,16 @@ impl Replicas {
         }
     }
 
+    /// Waits until a replica ends by itself. Returns its exit code, and takes what is on stderr.
+    pub fn end(&mut self, place: usize) -> (Option<i32>, String) {
+        let child = self.running[place].as_mut().unwrap();
+        let code = until("the replica ends", || child.try_wait().unwrap()).code();
+        self.running[place] = None;
+        let errors = fs::read_to_string(self.path("stderr")).unwrap();
+        fs::write(self.path("stderr"), "").unwrap();
+        (code, errors)
+    }
+
     /// Calls the shell's `kill`, because a bare machine has no program of that name.
     pub fn signal(&self, place: usize, name: &str) {
         let line = format!("kill -{name} {}", self.running[place].as_ref().unwrap().id());

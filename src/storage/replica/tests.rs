@@ -1,0 +1,345 @@
+//! Tests of a replica's files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::*;
+use crate::proto::kv::clock::VersionVector;
+use crate::proto::kv::store::Write;
+use crate::proto::kv::value::Value;
+use crate::proto::time::Time;
+use serde_json::json;
+
+const FILE: &str = FORMAT.name;
+const NOW: Time = Time::from_millis(1_800_000_000_000);
+
+fn applied(store: &StoreState, write: Arc<Write>) -> Vec<StoreChange> {
+    let versions = store.get(&write.key).to_vec();
+    vec![StoreChange::Versions(write.key.clone(), versions), StoreChange::Write(write)]
+}
+
+#[test]
+fn a_replica_comes_back_with_what_it_had() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut open = OpenReplica::open(dir.path()).unwrap();
+    let mut store = open.take_store();
+    assert_eq!(&**store.name(), "");
+    let writer = open.start(|_| {}, |error| panic!("{error}")).unwrap();
+    store.rename("127.0.0.1:6000@7".into());
+    writer.submit(1, vec![StoreChange::Named(store.name().clone())]);
+    for number in 0..100_u64 {
+        let key = format!("key {}", number % 10);
+        let value = Value::new(&json!({"number": number, "ü": [null, 1.5]})).unwrap();
+        let (write, _) = store.put(NOW, &key, value, None);
+        writer.submit(2 + number, applied(&store, write));
+    }
+    let (gone, _) = store.delete(NOW, "key 3", None).unwrap();
+    writer.submit(102, applied(&store, gone));
+    let mut other = StoreState::new("127.0.0.1:6001@8".into());
+    other.put(NOW, "theirs", Value::new(&json!("x")).unwrap(), None);
+    let changed = store.merge(other.snapshot(&VersionVector::new())).unwrap().changed;
+    let mut changes: Vec<StoreChange> = changed
+        .into_iter()
+        .map(|key| StoreChange::Versions(key.clone(), store.get(&key).to_vec()))
+        .collect();
+    changes.push(StoreChange::Seen(store.context().clone(), store.lamport()));
+    writer.submit(103, changes);
+    // Once a seal ends an incarnation, the seal counts its writes and the context no longer
+    // does.
+    let last = [("127.0.0.1:6001@8".into(), 1)].into_iter().collect();
+    let seal = store.seal(NOW, &last).unwrap();
+    writer.submit(104, vec![StoreChange::Write(seal)]);
+    assert_eq!(store.context().get("127.0.0.1:6001@8"), 0);
+    drop(writer);
+    let again = OpenReplica::open(dir.path()).unwrap();
+    assert_eq!(again.store().name(), store.name());
+    assert_eq!(
+        again.store().snapshot(&VersionVector::new()),
+        store.snapshot(&VersionVector::new())
+    );
+    assert_eq!(again.store().keys().count(), 10);
+    assert_eq!(again.store().context(), store.context());
+    assert_eq!(again.store().count("127.0.0.1:6001@8"), 1);
+}
+
+/// Copying both files while the writer runs simulates a crash.
+#[test]
+fn what_is_on_disk_is_there_after_a_kill_whichever_file_has_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut open = OpenReplica::open(dir.path()).unwrap();
+    let mut store = open.take_store();
+    store.rename("127.0.0.1:6000@7".into());
+    let (sender, durable) = std::sync::mpsc::channel();
+    let writer =
+        open.start(move |batch| sender.send(batch).unwrap(), |error| panic!("{error}")).unwrap();
+    let value = Value::new(&json!("x".repeat(20_000))).unwrap();
+    for number in 1..=200_u64 {
+        let value = value.clone().with_ttl(Duration::from_secs(number));
+        let (write, _) = store.put(NOW, &(number % 90).to_string(), value, None);
+        writer.submit(number, applied(&store, write));
+        assert_eq!(durable.recv(), Ok(number));
+        if number % 7 == 0 {
+            let copy = tempfile::tempdir().unwrap();
+            // The journal is copied first. A commit between the two copies must not matter.
+            for name in [JOURNAL, FILE] {
+                fs::copy(dir.path().join(name), copy.path().join(name)).unwrap();
+            }
+            let again = OpenReplica::open(copy.path()).unwrap();
+            let of = |store: &StoreState| store.snapshot(&VersionVector::new());
+            assert_eq!(of(again.store()), of(&store), "after {number} writes");
+        }
+    }
+    assert!(writer.finish());
+    assert_eq!(fs::metadata(dir.path().join(JOURNAL)).unwrap().len(), 0);
+    assert_eq!(OpenReplica::open(dir.path()).unwrap().store().keys().count(), 90);
+}
+
+#[test]
+fn the_space_of_deleted_keys_is_given_back_at_once_and_else_at_the_next_start() {
+    for is_running in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(FILE);
+        let size = || fs::metadata(&file).unwrap().len();
+        let mut open = OpenReplica::open(dir.path()).unwrap();
+        let mut store = open.take_store();
+        store.rename("127.0.0.1:6000@7".into());
+        let value = Value::new(&json!("x".repeat(1_000_000))).unwrap();
+        let commit_one = |database: &redb::Database, changes: Vec<StoreChange>| {
+            let mut pending = Pending::default();
+            pending::Entry::of(changes, 0).into_iter().for_each(|entry| pending.add(entry));
+            let timeline = &database::read_meta(database).unwrap().timeline;
+            let keys = pending.keys.take(usize::MAX, u64::MAX);
+            let ending = database::Ending::Checkpoint { head: &pending.head, last: 0, timeline };
+            database::commit(database, &keys, &ending).unwrap();
+        };
+        drop(open);
+        let (database, _) = super::open(dir.path(), FILE).unwrap();
+        for key in 0..40 {
+            let (write, _) = store.put(NOW, &key.to_string(), value.clone(), None);
+            commit_one(&database, applied(&store, write));
+        }
+        let mut deletes = Vec::new();
+        for key in 0..39 {
+            let (gone, _) = store.delete(NOW, &key.to_string(), None).unwrap();
+            deletes.push(applied(&store, gone));
+        }
+        if is_running {
+            drop(database);
+            let open = OpenReplica::open(dir.path()).unwrap();
+            let writer = open.start(|_| {}, |error| panic!("{error}")).unwrap();
+            deletes.into_iter().for_each(|changes| assert!(writer.submit(1, changes)));
+            assert!(writer.finish());
+        } else {
+            deletes.into_iter().for_each(|changes| commit_one(&database, changes));
+            drop(database);
+            assert!(size() > 20_000_000, "{}", size());
+            let open = OpenReplica::open(dir.path()).unwrap();
+            assert!(open.start(|_| {}, |error| panic!("{error}")).unwrap().finish());
+        }
+        assert!(size() < 20_000_000, "{}", size());
+        let again = OpenReplica::open(dir.path()).unwrap();
+        assert_eq!(
+            again.store().snapshot(&VersionVector::new()),
+            store.snapshot(&VersionVector::new())
+        );
+    }
+}
+
+#[test]
+fn seals_are_read_in_the_order_in_which_they_came_whatever_their_lamport_times() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut open = OpenReplica::open(dir.path()).unwrap();
+    let mut store = open.take_store();
+    let writer = open.start(|_| {}, |error| panic!("{error}")).unwrap();
+    store.rename("127.0.0.1:6000@7".into());
+    let mut liar = StoreState::new("127.0.0.1:6001@7".into());
+    for (number, time) in [(1, u64::MAX >> 11), (2, u64::MAX >> 11), (3, 1)] {
+        let mut over = StoreState::new(format!("127.0.0.1:6002@{number}").into());
+        let (write, _) = over.put(NOW, "k", Value::new(&json!(number)).unwrap(), None);
+        let last = over.context().clone();
+        liar.receive(write.clone()).unwrap();
+        store.receive(write.clone()).unwrap();
+        let mut seal = Write::clone(&liar.seal(NOW, &last).unwrap());
+        seal.lamport = time;
+        let seal = Arc::new(seal);
+        store.receive(seal.clone()).unwrap();
+        writer.submit(number, [applied(&store, write), vec![StoreChange::Write(seal)]].concat());
+    }
+    drop(writer);
+    let again = OpenReplica::open(dir.path()).unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(again.store().seals().len(), 3);
+    assert_eq!(again.store().context(), store.context());
+}
+
+/// A running writer, and the store that it keeps.
+struct Running {
+    store: StoreState,
+    writer: ReplicaStore,
+    durable: std::sync::mpsc::Receiver<u64>,
+}
+
+impl Running {
+    fn start(dir: &Path) -> Self {
+        let mut open = OpenReplica::open(dir).unwrap();
+        let (mut store, (sender, durable)) = (open.take_store(), std::sync::mpsc::channel());
+        store.rename("127.0.0.1:6000@7".into());
+        let writer = open.start(move |batch| _ = sender.send(batch), |error| panic!("{error}"));
+        Self { store, writer: writer.unwrap(), durable }
+    }
+
+    fn write(&self, changes: Vec<StoreChange>) {
+        assert!(self.writer.submit(1, changes) && self.durable.recv().is_ok());
+    }
+
+    fn put(&mut self, key: &str, value: Value) {
+        let (write, _) = self.store.put(NOW, key, value, None);
+        self.write(applied(&self.store, write));
+    }
+}
+
+fn one() -> Value {
+    Value::new(&json!(1)).unwrap()
+}
+
+/// The files as a crash would leave them.
+fn crashed(dir: &Path) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    for name in [JOURNAL, FILE] {
+        fs::copy(dir.join(name), copy.path().join(name)).unwrap();
+    }
+    copy
+}
+
+fn keys_in(dir: &Path) -> Vec<String> {
+    OpenReplica::open(dir).unwrap().store().keys().map(|key| key.to_string()).collect()
+}
+
+fn format_of(dir: &Path) -> Option<u64> {
+    database::read_meta(&open(dir, FILE).unwrap().0).unwrap().format
+}
+
+#[test]
+fn the_pieces_of_a_snapshot_take_effect_together_or_not_at_all() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = Running::start(dir.path());
+    running.put("old", one());
+    let mut other = StoreState::new("127.0.0.1:6001@7".into());
+    // The pieces are longer than the journal may be without a checkpoint.
+    let long = Value::new(&json!("x".repeat(600_000))).unwrap();
+    let mut piece = |key: &str| {
+        other.put(NOW, key, long.clone(), None);
+        vec![StoreChange::piece_mark(), StoreChange::Versions(key.into(), other.get(key).to_vec())]
+    };
+    running.write(piece("abandoned"));
+    running.write(vec![StoreChange::piece_mark()]);
+    ["a", "b", "c"].into_iter().for_each(|key| running.write(piece(key)));
+    running.write(vec![StoreChange::piece_mark(), StoreChange::Versions("old".into(), Vec::new())]);
+    running.put("meanwhile", one());
+    assert_eq!(keys_in(crashed(dir.path()).path()), ["meanwhile", "old"]);
+    let last = StoreChange::Versions("c".into(), Vec::new());
+    running.write(vec![last, StoreChange::Seen(other.context().clone(), 4)]);
+    drop(running);
+    assert_eq!(keys_in(dir.path()), ["a", "b", "meanwhile"]);
+}
+
+#[test]
+fn a_checkpoint_of_many_slices_keeps_the_latest_version_of_each_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = Running::start(dir.path());
+    for round in 0..60 {
+        let mut changes = Vec::new();
+        for key in (0..400).map(|key| format!("k{}", (key * 31 + round * 977) % 9_000)) {
+            let value = Value::new(&json!(round)).unwrap();
+            let deleted = running.store.delete(NOW, &key, None).filter(|_| round % 3 == 0);
+            let (write, _) = deleted.unwrap_or_else(|| running.store.put(NOW, &key, value, None));
+            changes.extend(applied(&running.store, write));
+        }
+        running.write(changes);
+    }
+    assert!(running.writer.finish());
+    let again = OpenReplica::open(dir.path()).unwrap();
+    assert!(again.store().iter().eq(running.store.iter()));
+    assert_eq!(again.store().context(), running.store.context());
+}
+
+#[test]
+fn a_deadline_is_the_same_after_a_crash_and_after_a_stop() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = Running::start(dir.path());
+    let deadline = crate::clock::wall_clock() + Duration::from_secs(100);
+    let mut value = one().with_ttl(Duration::from_secs(3_600));
+    value.set_deadline(deadline);
+    running.put("k", value);
+    let copy = crashed(dir.path());
+    drop(running);
+    for dir in [copy.path(), dir.path(), dir.path()] {
+        let found = OpenReplica::open(dir).unwrap().store().get("k")[0].value.deadline().unwrap();
+        assert!(found.micros().abs_diff(deadline.micros()) < 50_000, "{found} for {deadline}");
+    }
+}
+
+#[test]
+fn a_clean_stop_leaves_the_format_of_the_previous_release() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = Running::start(dir.path());
+    running.put("k", one());
+    assert_eq!(format_of(crashed(dir.path()).path()), Some(5));
+    drop(running);
+    assert_eq!(format_of(dir.path()), Some(4));
+    assert_eq!(fs::read(dir.path().join(JOURNAL)).unwrap(), b"");
+    fs::remove_file(dir.path().join(JOURNAL)).unwrap();
+    let open = OpenReplica::open(dir.path()).unwrap();
+    assert!(
+        open.warning.as_ref().is_some_and(|it| it.contains("is missing")),
+        "{:?}",
+        open.warning
+    );
+    assert_eq!(open.store().keys().len(), 1);
+}
+
+/// A database of an earlier format with the key `stored`, whose value has a time to live.
+fn released(format: u64) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = StoreState::new("127.0.0.1:6000@7".into());
+    store.put(Time::from_millis(1), "stored", one().with_ttl(Duration::from_secs(60)), None);
+    let (database, _) = open(dir.path(), FILE).unwrap();
+    let transaction = database.begin_write().unwrap();
+    let versions = serde_json::to_vec(store.get("stored")).unwrap();
+    let table = redb::TableDefinition::<&str, &[u8]>::new("versions");
+    transaction.open_table(table).unwrap().insert("stored", &versions[..]).unwrap();
+    let table = redb::TableDefinition::<&str, u64>::new("context");
+    transaction.open_table(table).unwrap().insert("127.0.0.1:6000@7", 1).unwrap();
+    transaction.open_table(crate::storage::META).unwrap().insert("format", format).unwrap();
+    transaction.commit().unwrap();
+    dir
+}
+
+/// The journal that release f5c14d9 left after a start and a PUT of the key `journaled`.
+const RELEASED_JOURNAL: &str = "\
+    8a000000010000000000000097c4a2c11ed6d9e403001d3132372e302e302e313a33333234354031373938323239\
+    3934333830330100007f000001fbdd81fdfb65dbaea2010000010103096a6f75726e616c65640100007f000001fb\
+    dd81fdfb65dbaea2010000010000000001fd196606097b63060001316b86b273ff34fce19d6b804eff5a3f5747ad\
+    a4eaa22f1d49c01e52ddb7875b4b0101fb100e00";
+
+#[test]
+fn released_formats_open_whole_and_their_times_to_live_begin_only_once() {
+    let journal = crate::proto::hex::parse(RELEASED_JOURNAL).unwrap();
+    for format in [2, 3, 4] {
+        let dir = released(format);
+        fs::write(dir.path().join(JOURNAL), &journal).unwrap();
+        if format < 4 {
+            let error = OpenReplica::open(dir.path()).unwrap_err().to_string();
+            assert!(error.contains("another database"), "{error}");
+            assert_eq!(format_of(dir.path()), Some(format), "it is left as it is");
+            fs::remove_file(dir.path().join(JOURNAL)).unwrap();
+        }
+        let deadline = || {
+            let open = OpenReplica::open(dir.path()).unwrap();
+            assert_eq!(open.store().get("journaled").len(), usize::from(format == 4));
+            assert_eq!(open.warning, None);
+            open.store().get("stored")[0].value.deadline().unwrap()
+        };
+        let (first, between) = (deadline(), crate::clock::wall_clock());
+        assert!(first.max(deadline()) < between + Duration::from_secs(60), "format {format}");
+    }
+}

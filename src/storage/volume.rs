@@ -1,0 +1,154 @@
+//! The free space on the volume of a replica, and a reserve for when it is used up.
+//!
+//! The reserve is a file without content that matters, so other programs cannot take its space. The
+//! writer frees a part of it while it works on a full volume, and fills it again afterwards. So a
+//! peer can start and delete keys whatever has filled the volume.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::proto::machine::DiskRoom;
+
+/// Name of the reserve in the data directory.
+const FILE: &str = "store.reserve";
+/// Maximum bytes of the reserve, which is an eighth of a small volume. It holds the journal of some
+/// thousand deletes, and the pages that one commit of them copies.
+const MAX_RESERVE: u64 = 4 << 20;
+/// Maximum free bytes that clients may not use, a sixteenth of a small volume. They are for the
+/// writes that other replicas have accepted meanwhile.
+const MAX_MARGIN: u64 = 64 << 20;
+/// Free bytes above the margin below which a volume counts as nearly full: what one checkpoint of
+/// large values may take.
+const NEARLY_FULL: u64 = 8 << 20;
+/// Free bytes that a commit of few keys needs for the pages that it copies.
+const COMMIT_BYTES: u64 = 512 << 10;
+/// Bytes on disk for each byte of a change: its record in the journal, and half-empty pages.
+const EXPANSION: u64 = 3;
+
+#[derive(Debug)]
+pub(super) struct Volume {
+    dir: PathBuf,
+    /// None while the volume has no room even for its name.
+    reserve: Option<File>,
+    reserved: u64,
+    /// Bytes of the volume, and those that were free at the last measurement.
+    total: u64,
+    free: u64,
+}
+
+impl Volume {
+    pub fn of(dir: &Path) -> Self {
+        let mut volume =
+            Self { dir: dir.to_owned(), reserve: None, reserved: 0, total: 0, free: 0 };
+        volume.open_reserve();
+        volume.measure();
+        volume
+    }
+
+    fn open_reserve(&mut self) {
+        if self.reserve.is_none() {
+            let mut options = OpenOptions::new();
+            let file = options.write(true).create(true).truncate(false).open(self.dir.join(FILE));
+            self.reserve = file.ok();
+        }
+        let metadata = self.reserve.as_ref().and_then(|file| file.metadata().ok());
+        self.reserved = metadata.map_or(0, |it| it.len());
+    }
+
+    /// Measures the free space. A volume that does not report its size counts as endless.
+    #[allow(clippy::useless_conversion)] // the types differ between systems
+    pub fn measure(&mut self) {
+        let found = nix::sys::statvfs::statvfs(&self.dir).ok().filter(|it| it.blocks() > 0);
+        (self.total, self.free) = found.map_or((u64::MAX, u64::MAX), |it| {
+            let bytes = |blocks| u64::from(blocks).saturating_mul(it.fragment_size().into());
+            (bytes(it.blocks()), bytes(it.blocks_available()))
+        });
+    }
+
+    fn whole_reserve(&self) -> u64 {
+        (self.total / 8).min(MAX_RESERVE)
+    }
+
+    fn margin(&self) -> u64 {
+        (self.total / 16).min(MAX_MARGIN)
+    }
+
+    /// Free bytes, including those of the reserve.
+    pub fn usable(&self) -> u64 {
+        self.free.saturating_add(self.reserved)
+    }
+
+    /// Free bytes if the reserve were whole.
+    fn spare(&self) -> u64 {
+        self.usable().saturating_sub(self.whole_reserve())
+    }
+
+    pub fn is_nearly_full(&self) -> bool {
+        self.spare() < self.margin() + NEARLY_FULL
+    }
+
+    /// The room for further changes, if those in the journal still need `promised` bytes.
+    pub fn room(&self, promised: u64) -> DiskRoom {
+        let spare = self.spare().saturating_sub(promised);
+        DiskRoom {
+            for_clients: spare.saturating_sub(self.margin()) / EXPANSION,
+            for_replicas: spare / EXPANSION,
+        }
+    }
+
+    pub fn has_reserve(&self) -> bool {
+        self.reserved > 0
+    }
+
+    /// Frees enough of the reserve for a commit that adds `bytes`, but at most half of it. Another
+    /// program may take what is freed.
+    pub fn release_for(&mut self, bytes: u64) {
+        self.measure();
+        let lacking = bytes.saturating_add(COMMIT_BYTES).saturating_sub(self.free);
+        self.shrink(self.reserved - lacking.min(self.reserved / 2));
+    }
+
+    /// Frees the whole reserve.
+    pub fn release(&mut self) {
+        self.shrink(0);
+    }
+
+    fn shrink(&mut self, to: u64) {
+        if to < self.reserved && self.reserve.as_ref().is_some_and(|it| it.set_len(to).is_ok()) {
+            self.reserved = to;
+            self.measure();
+        }
+    }
+
+    /// Fills the reserve as far as there is space.
+    pub fn refill(&mut self) {
+        let wanted = self.whole_reserve().min(self.usable());
+        if self.reserved < wanted {
+            self.open_reserve();
+            if let Some(file) = &self.reserve {
+                // The length of the file shows how far this got.
+                let _ = allocate(file, wanted);
+            }
+            self.open_reserve();
+            self.measure();
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn allocate(file: &File, length: u64) -> io::Result<()> {
+    Ok(nix::fcntl::posix_fallocate(file, 0, length.try_into().map_err(io::Error::other)?)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn allocate(file: &File, length: u64) -> io::Result<()> {
+    use std::os::unix::fs::FileExt;
+    file.write_all_at(&vec![0; length.try_into().map_err(io::Error::other)?], 0)
+}
+
+/// Whether an error means that the volume, or this user's share of it, is full.
+pub(super) fn is_full(error: &redb::Error) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error, redb::Error::Io(it) if matches!(it.kind(), StorageFull | QuotaExceeded))
+}
