@@ -84,9 +84,35 @@ pub fn message(message: &MessageView) -> Value {
 /// The field with the time to live of a value, such as `30s`.
 pub const TTL: &str = "ttl";
 
+/// The field with the part of the time to live that is left.
+pub(crate) const EXPIRES_IN: &str = "expires_in";
+
 /// Formats a time to live, as [`parse_value`] reads it.
 pub fn format_ttl(ttl: Duration) -> Value {
     humantime::format_duration(ttl).to_string().into()
+}
+
+/// Parses a time with its units, such as `1h 30m`. The terms are added here, because humantime panics
+/// if their sum is exactly 2^64 s.
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, humantime::DurationError> {
+    let (mut rest, mut sum) = (text.trim(), Duration::ZERO);
+    loop {
+        let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());
+        let next = rest.char_indices().find(|(at, c)| *at > unit && c.is_ascii_digit());
+        let (term, after) = rest.split_at(next.map_or(rest.len(), |(at, _)| at));
+        let time = humantime::parse_duration(term)?;
+        sum = sum.checked_add(time).ok_or(humantime::DurationError::NumberOverflow)?;
+        if after.is_empty() {
+            return Ok(sum);
+        }
+        rest = after;
+    }
+}
+
+/// The fields `ttl` and `expires_in` of a value that expires.
+pub(crate) fn lifetime(value: &value::Value) -> impl Iterator<Item = (String, Value)> + use<> {
+    let times = [(TTL, value.ttl()), (EXPIRES_IN, value.time_left())];
+    times.into_iter().filter_map(|(name, time)| Some((name.to_owned(), format_ttl(time?))))
 }
 
 /// Parses a value and its time to live, if it has one.
@@ -98,7 +124,7 @@ pub fn parse_value(json: &Value, ttl: Option<&Value>) -> Result<value::Value, St
     const HOW: &str = "ttl has to be a time to live with its unit, such as \"30s\" or \"12h\"";
     let value = value::Value::new(json).map_err(|error| error.to_string())?;
     let Some(ttl) = ttl.filter(|ttl| !ttl.is_null()) else { return Ok(value) };
-    let ttl = ttl.as_str().and_then(|text| humantime::parse_duration(text.trim()).ok());
+    let ttl = ttl.as_str().and_then(|text| parse_duration(text).ok());
     match ttl.ok_or(HOW)? {
         ttl if ttl < Duration::from_millis(1) => Err(format!("{HOW}; at least 1ms")),
         ttl if ttl > value::MAX_TTL => Err("ttl is over 100 years; leave it out".to_owned()),
@@ -116,9 +142,7 @@ pub fn version(version: &Version) -> Value {
         "ts": version.at.to_string(),
         "cid": version.value.cid().to_string(),
     });
-    if let Some(ttl) = version.value.ttl() {
-        shown[TTL] = format_ttl(ttl);
-    }
+    lifetime(&version.value).for_each(|(name, time)| shown[name] = time);
     shown
 }
 
@@ -164,6 +188,46 @@ pub fn exactly(text: &[u8]) -> Result<Value, NotExactly> {
         }
     }
     Ok(value)
+}
+
+/// Splits a valid JSON array into the texts of its items, without building a tree. For an object,
+/// names and values alternate.
+pub(crate) fn items(json: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let json = json.trim_ascii();
+    let mut rest = json.get(1..json.len().saturating_sub(1)).unwrap_or_default().trim_ascii();
+    std::iter::from_fn(move || {
+        let (whole, mut depth) = (rest, 0_usize);
+        while let Some((first, after)) = rest.split_first() {
+            rest = after;
+            match first {
+                b'"' => rest = after_string(after),
+                b'[' | b'{' => depth += 1,
+                b']' | b'}' => depth = depth.saturating_sub(1),
+                b',' | b':' if depth == 0 => {
+                    return whole.get(..whole.len() - rest.len() - 1).map(<[u8]>::trim_ascii);
+                }
+                _ => {}
+            }
+        }
+        Some(whole.trim_ascii()).filter(|last| !last.is_empty())
+    })
+}
+
+/// A lower bound on the bytes that valid JSON has as a stored value. It counts no content of strings
+/// and numbers, so it bounds the number of nodes in the tree.
+pub(crate) fn least_size(mut json: &[u8]) -> usize {
+    let (mut size, mut is_in_word) = (0, false);
+    while let Some((first, after)) = json.split_first() {
+        json = if *first == b'"' { after_string(after) } else { after };
+        let is_word = first.is_ascii_alphanumeric() || matches!(first, b'+' | b'-' | b'.');
+        size += match first {
+            b'"' => 2,
+            _ if is_word => usize::from(!is_in_word),
+            _ => usize::from(!first.is_ascii_whitespace()),
+        };
+        is_in_word = is_word;
+    }
+    size
 }
 
 /// Returns the rest of the text after a string whose opening quote was read.
@@ -287,6 +351,32 @@ mod tests {
             exactly(quoted.as_bytes()).unwrap().to_string(),
             r#"{"1e-400":"18446744073709551617\\"}"#
         );
+    }
+
+    #[test]
+    fn no_time_panics_and_each_is_the_sum_of_its_terms() {
+        for text in
+            ["30s", " 1h 30m ", "1h30m", "1.5h", "2days 1ms", "5µs", "0", "", "s", "5", "1s 5"]
+        {
+            assert_eq!(
+                parse_duration(text).ok(),
+                humantime::parse_duration(text.trim()).ok(),
+                "{text}"
+            );
+        }
+        let most = u64::MAX;
+        for rest in ["1000000000ns", "1000ms", "500ms 500ms", "0.5s 0.5s", "1s"] {
+            assert!(parse_duration(&format!("{most}s {rest}")).is_err(), "{rest}");
+        }
+    }
+
+    #[test]
+    fn json_is_split_and_measured_without_a_tree() {
+        let text = br#" { "a,\":" : [1.50, {"b": "]"}] , "c":null } "#;
+        let found: Vec<&[u8]> = items(text).collect();
+        assert_eq!(found, [&br#""a,\":""#[..], br#"[1.50, {"b": "]"}]"#, br#""c""#, b"null"]);
+        assert_eq!(items(b"[ ]").count(), 0);
+        assert_eq!(least_size(br#" [ 1.50 , {"b": "]"} ] "#), r#"[1,{"":""}]"#.len());
     }
 
     #[test]

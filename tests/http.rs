@@ -13,6 +13,8 @@ use tokio::net::TcpSocket;
 
 #[path = "http/access.rs"]
 mod access;
+#[path = "http/backup.rs"]
+mod backup;
 #[path = "http/claims.rs"]
 mod claims;
 #[path = "http/clients.rs"]

@@ -154,6 +154,8 @@ pub async fn wrong_method() -> ApiError {
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "this path does not take that method")
 }
 
+/// The content type of a backup.
+pub const LINES: &str = "application/x-ndjson";
 /// The path for importing a backup. The request body is streamed and has no size limit.
 pub const IMPORT: &str = "/kvs/import";
 
@@ -283,8 +285,10 @@ pub fn flag_of(parameters: &mut BTreeMap<String, String>, name: &str) -> Result<
 async fn without_unknown(request: Request) -> Result<Request, ApiError> {
     let route = request.extensions().get::<MatchedPath>();
     let takes = route.and_then(|route| openapi::takes(request.method(), route.as_str()));
+    // The export and the import share the route of keys, and have parameters of their own.
+    let own = openapi::takes(request.method(), request.uri().path());
     let parameters = parameters_of(request.uri())?;
-    let is_known = |name: &String| takes.is_some_and(|takes| takes.query.contains(name));
+    let is_known = |name: &String| takes.iter().chain(&own).any(|it| it.query.contains(name));
     if let Some(name) = parameters.keys().find(|name| !is_known(name)) {
         return Err(bad(format!("unknown query parameter {name:?}")));
     }

@@ -21,7 +21,8 @@ use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
-use super::answer::{ApiError, MAX_BODY};
+use super::accept;
+use super::answer::{ApiError, LINES, MAX_BODY, is_import};
 
 /// The headers in which a browser reports the origin and the purpose of a request.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -75,7 +76,7 @@ impl Gate {
             return Ok(());
         }
         self.check_token(request, site.is_ok())?;
-        check_kind(request.headers(), request.body())
+        check_kind(request)
     }
 
     /// Checks the token. `/health` is exempt, because load balancers have no token. Basic
@@ -122,8 +123,7 @@ fn shown(headers: &HeaderMap, takes_basic: bool) -> Option<Vec<u8>> {
 
 /// Whether a browser requests a whole page, and not data for a script.
 fn opens_a_page(headers: &HeaderMap) -> bool {
-    let accepts = headers.get(header::ACCEPT).and_then(|kinds| kinds.to_str().ok());
-    accepts.is_some_and(|kinds| kinds.contains("text/html"))
+    accept::names(headers, "text/html")
 }
 
 /// Compares two digests in constant time, so that the time of an answer reveals nothing.
@@ -220,13 +220,15 @@ fn may_be_of_a_page(headers: &HeaderMap) -> bool {
 }
 
 /// Refuses a body from a browser that is not declared as JSON. Browsers send forms and plain text
-/// to other sites without a preflight, but not JSON. Other clients may declare any type: `curl -d`
+/// to other sites without a preflight, but not JSON or JSON lines. Other clients may declare any type: `curl -d`
 /// and many libraries label JSON as form data by default.
-fn check_kind(headers: &HeaderMap, body: &Body) -> Result<(), ApiError> {
+fn check_kind(request: &Request) -> Result<(), ApiError> {
+    let (headers, body) = (request.headers(), request.body());
+    let lines: &[&str] = if is_import(request) { &[LINES, "application/jsonl"] } else { &[] };
     let is_json = |kind: &HeaderValue| {
         let kind = kind.to_str().unwrap_or_default();
         let kind = kind.split(';').next().unwrap_or_default();
-        kind.trim().eq_ignore_ascii_case("application/json")
+        ["application/json"].iter().chain(lines).any(|json| kind.trim().eq_ignore_ascii_case(json))
     };
     if body.is_end_stream()
         || headers.get_all(header::CONTENT_TYPE).iter().all(is_json)

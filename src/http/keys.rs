@@ -1,9 +1,5 @@
 //! The routes for many keys: list them, follow their changes, and write several at once.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
 use axum::Extension;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -19,14 +15,13 @@ use super::metadata::{
     METADATA, RequestMetadata, answer, explained, seen_of, shown, told, wait_for_past,
 };
 use crate::json::{TTL, parse_value};
-use crate::node::{Missed, News, PeerHandle};
+use crate::node::{Missed, News, PeerHandle, Store};
 use crate::proto::kv::replica::{Edit, Edited, KeyChange, Request};
-use crate::proto::kv::request::{Condition, ETag};
-use crate::proto::kv::store::{Entry, Listing};
+use crate::proto::kv::request::Condition;
+use crate::proto::kv::store::Listing;
 
-/// How long a watch remembers its initial keys. By then every listed write is on disk, and its
-/// change event has been emitted.
-const SETTLED: Duration = Duration::from_secs(30);
+/// The kind of the event that follows the initial keys of a watch.
+const SYNCED: &str = "synced";
 
 /// The query of `GET /kvs`.
 struct ListQuery {
@@ -76,32 +71,18 @@ pub async fn read(
     }
     let seen = seen_of(&peer, &body).await?;
     let (values, brings_metadata) = (listing.values, seen.is_some());
-    let (entries, seen) = peer.store().list(listing, seen).await?;
-    let shown = (values || brings_metadata).then_some(&seen);
-    Ok(told(dump::answer_list(entries, values, shown), seen.to_json()))
-}
-
-/// ETags of the keys sent at the start of a watch, each kept until the key's first change event.
-/// The listing may include a write that is not on disk yet. Its change event arrives later, and
-/// would be a duplicate.
-struct InitialKeys {
-    tags: HashMap<Arc<str>, ETag>,
-    since: Instant,
-}
-
-impl InitialKeys {
-    fn of(entries: &[Entry]) -> Self {
-        let tag = |(key, versions): &Entry| (Arc::clone(key), ETag::of(versions));
-        Self { tags: entries.iter().map(tag).collect(), since: Instant::now() }
+    let is_shown = values || brings_metadata;
+    if let Some((entries, seen)) = peer.store().short_list(&listing, seen.clone()).await? {
+        let answer =
+            dump::answer_list(|| entries.clone().into_iter(), values, is_shown.then_some(&seen));
+        return Ok(told(answer, seen.to_json()));
     }
-
-    /// Whether the initial listing already contained exactly these versions.
-    fn were_told(&mut self, KeyChange { key, versions, .. }: &KeyChange) -> bool {
-        if self.since.elapsed() > SETTLED {
-            self.tags = HashMap::new();
-        }
-        self.tags.remove(key).is_some_and(|tag| tag == ETag::of(versions))
-    }
+    let view = peer.store().view(seen.clone()).await?;
+    let seen = Store::seen_with(&view, &listing, seen).await?;
+    Ok(told(
+        dump::answer_list(|| view.entries(&listing), values, is_shown.then_some(&seen)),
+        seen.to_json(),
+    ))
 }
 
 /// Answers with an event for each change of a key with this prefix. If `initial` is set, the keys
@@ -113,29 +94,34 @@ async fn watch(
     last: Option<u64>,
 ) -> Served {
     let follower = peer.store().changes(last).await?;
-    let (entries, seen) = match initial && last.is_none() {
-        true => {
-            let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
-            peer.store().list(listing, None).await?
-        }
-        false => Default::default(),
-    };
-    let mut known = InitialKeys::of(&entries);
-    let first = entries.into_iter().map(move |(key, versions)| {
-        let change = KeyChange { key, versions, seen: seen.clone() };
-        Event::default().data(change_json(&change).to_string())
-    });
     // Send an event id now, so that a client can resume even if it disconnects before the first
     // change.
-    let start = Event::default().id((follower.number() - 1).to_string());
-    followers.answer(follower, first.chain([start]), move |News { missed, items }| {
+    let mut start = Event::default().id((follower.number() - 1).to_string());
+    let (mut first, mut listed) = (None, None);
+    if initial && last.is_none() {
+        let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
+        let view = peer.store().view(None).await?;
+        let seen = Store::seen_with(&view, &listing, None).await?;
+        // Browsers deliver no event without data.
+        start = start.event(SYNCED).data(json!({ METADATA: seen.to_json() }).to_string());
+        listed = Some(view.context().clone());
+        first = Some(view.entries(&listing).map(move |(key, versions)| {
+            let change = KeyChange { key, versions, seen: seen.clone() };
+            Event::default().data(change_json(&change).to_string())
+        }));
+    }
+    let first = first.into_iter().flatten().chain([start]);
+    followers.answer(follower, first, move |News { missed, items }| {
         let missed = match missed {
             Missed::Nothing => None,
             Missed::Some(count) => Some(event_stream::missed_event(Some(count))),
             Missed::Unknown => Some(event_stream::missed_event(None)),
         };
         let changes = items.iter().filter(|(_, change)| change.key.starts_with(&prefix));
-        let changes = changes.filter(|(_, change)| !known.were_told(change));
+        // The first changes may be older than the initial keys.
+        let is_listed =
+            |change: &KeyChange| listed.as_ref().is_some_and(|it| change.seen.is_within(it));
+        let changes = changes.filter(|(_, change)| !is_listed(change));
         let changes = changes.map(|(number, change)| numbered(*number, &change_json(change)));
         missed.into_iter().chain(changes).collect()
     })
@@ -172,7 +158,12 @@ fn edit_of(write: &Value) -> Result<(Edit, Condition), String> {
     let key = fields.get("key").and_then(Value::as_str).filter(|key| !key.is_empty());
     let key = key.ok_or("has no key that is a text")?;
     let value = match (fields.get("value"), fields.get("delete")) {
-        (None, Some(Value::Bool(true))) => None,
+        (None, Some(Value::Bool(true))) if fields.get(TTL).is_none_or(Value::is_null) => None,
+        (None, Some(Value::Bool(true))) => {
+            return Err(
+                "has a ttl, but a delete is done at once; write the value with that ttl".to_owned()
+            );
+        }
         (Some(json), None | Some(Value::Bool(false))) if !json.is_null() => {
             let value = parse_value(json, fields.get(TTL));
             Some(value.map_err(|error| format!("cannot be done: {error}"))?)
@@ -188,14 +179,15 @@ pub async fn write(
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let body = brought.with_body(&body, &["writes", METADATA])?;
-    let Some(writes) = body.get("writes").and_then(Value::as_array) else {
+    let mut body = brought.with_body(&body, &["writes", METADATA])?;
+    let Some(Value::Array(writes)) = body.get_mut("writes").map(Value::take) else {
         return Err(bad(
             "writes has to be a list of {\"key\", \"value\"} or {\"key\", \"delete\": true}",
         ));
     };
-    let edit = |(place, write)| edit_of(write).map_err(|why| bad(format!("writes[{place}] {why}")));
-    let edits = writes.iter().enumerate().map(edit).collect::<Result<Vec<_>, _>>()?;
+    let edit =
+        |(place, write)| edit_of(&write).map_err(|why| bad(format!("writes[{place}] {why}")));
+    let edits = writes.into_iter().enumerate().map(edit).collect::<Result<Vec<_>, _>>()?;
     let seen = seen_of(&peer, &body).await?;
     let done = match peer.store().ask(Request::AllIf(edits), seen).await {
         Ok(done) => done,

@@ -17,12 +17,12 @@ use serde_json::{Map, Value, json};
 use super::answer::{
     ApiError, bad, body_of, is_import, json_of, parameters_of, split_body, without_mark,
 };
-use crate::json::{self, TTL};
+use crate::json;
 use crate::node::PeerHandle;
 use crate::proto::kv::clock::{Seen, is_name};
 use crate::proto::kv::replica::{KeyError, StoreError};
 use crate::proto::kv::request::ETag;
-use crate::proto::kv::store::{Listing, Version};
+use crate::proto::kv::store::Version;
 use crate::proto::peer::PeerMachine;
 
 /// The field, header and query parameter with the metadata.
@@ -155,7 +155,9 @@ impl From<StoreError> for ApiError {
             StoreError::NotFound(_) => StatusCode::NOT_FOUND,
             StoreError::Unseen { .. } | StoreError::TooManySiblings => StatusCode::CONFLICT,
             StoreError::Changed { .. } => StatusCode::PRECONDITION_FAILED,
-            StoreError::TooManyReplicas | StoreError::Full => StatusCode::INSUFFICIENT_STORAGE,
+            StoreError::TooManyReplicas | StoreError::Full | StoreError::DiskFull => {
+                StatusCode::INSUFFICIENT_STORAGE
+            }
             StoreError::Key(_)
             | StoreError::NoKey
             | StoreError::Value(_)
@@ -196,9 +198,7 @@ fn values_of(versions: &[Version]) -> Value {
 
 /// Waits until this replica serves clients, and has everything that the client has seen.
 pub async fn wait_for_past(peer: &PeerHandle, body: &Value) -> Result<(), ApiError> {
-    let nothing = Listing { limit: Some(0), ..Listing::default() };
-    peer.store().list(nothing, seen_of(peer, body).await?).await?;
-    Ok(())
+    Ok(peer.store().settle(seen_of(peer, body).await?).await?)
 }
 
 /// Converts an error of the store. For a key that is too long it adds the length, the limit and the
@@ -229,9 +229,7 @@ pub fn shown(versions: &[Version], seen: &Seen) -> Map<String, Value> {
     if versions.len() > 1 {
         shown.insert("siblings".to_owned(), values_of(versions));
     }
-    if let Some(ttl) = versions.first().and_then(|version| version.value.ttl()) {
-        shown.insert(TTL.to_owned(), json::format_ttl(ttl));
-    }
+    shown.extend(versions.first().into_iter().flat_map(|first| json::lifetime(&first.value)));
     shown.insert(METADATA.to_owned(), seen.to_json());
     shown
 }
@@ -292,6 +290,7 @@ mod tests {
             (StoreError::TooManySiblings, 409),
             (StoreError::TooManyReplicas, 507),
             (StoreError::Full, 507),
+            (StoreError::DiskFull, 507),
             (StoreError::Behind, 503),
             (StoreError::Joining, 503),
             (KeyError::TooLong.into(), 400),

@@ -11,13 +11,15 @@
 //! | `metadata`, `condition` | causal metadata; conditional requests |
 //! | `event_stream` | the log, and any other stream of events |
 
+mod accept;
 mod answer;
 mod auth;
-mod backup;
 mod condition;
 mod dashboard;
 mod dump;
 mod event_stream;
+mod export;
+mod import;
 mod keys;
 mod metadata;
 mod metrics;

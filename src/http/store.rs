@@ -1,5 +1,7 @@
 //! The routes of a single key.
 
+use std::cmp::Ordering;
+
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
@@ -12,17 +14,16 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, IMPORT, Served, as_documented, bad, etag, flag_of, is_of_key, ok, parameters_of,
-    path_of, wrong_method,
+    ApiError, IMPORT, LINES, Served, as_documented, bad, discard, etag, flag_of, is_import,
+    is_of_key, ok, parameters_of, path_of, wrong_method,
 };
-use super::backup::{self, EXPORT};
 use super::condition::condition_of;
 use super::event_stream::Followers;
+use super::export::{EXPORT, export};
 use super::metadata::{
-    METADATA, RequestMetadata, answer, explained, seen_of, shown, told, wait_for_past,
-    with_metadata,
+    METADATA, RequestMetadata, answer, explained, seen_of, shown, told, with_metadata,
 };
-use super::{dump, keys};
+use super::{accept, dump, import, keys};
 use crate::json::{self, TTL, parse_value};
 use crate::node::PeerHandle;
 use crate::proto::event::Severity;
@@ -51,24 +52,35 @@ pub fn routes(followers: Followers) -> Router<PeerHandle> {
 /// Refuses unsupported conditions. If they were ignored, a write could happen that the client
 /// wanted to prevent.
 async fn unconditional(request: Request, next: Next) -> Response {
-    let served = if is_of_key(request.uri().path()) { 2 } else { 0 };
-    for condition in CONDITIONS.into_iter().skip(served) {
-        if request.headers().contains_key(&condition) {
-            let what = format!("{condition} is not served; nothing was done");
-            return ApiError::new(StatusCode::NOT_IMPLEMENTED, what).into_response();
-        }
+    let served = if is_of_key(request.uri().path()) && !is_import(&request) { 2 } else { 0 };
+    if let Err(failure) = refuse_conditions(request.headers(), served) {
+        // The body of an import is not read yet.
+        discard(&mut request.into_body().into_data_stream()).await;
+        return failure.into_response();
     }
     as_documented(request, next).await
 }
 
-fn value_of(body: &Value) -> Result<value::Value, ApiError> {
-    match body.get("value") {
+/// Refuses all of `CONDITIONS` but the first `served`.
+fn refuse_conditions(headers: &HeaderMap, served: usize) -> Result<(), ApiError> {
+    match CONDITIONS.into_iter().skip(served).find(|condition| headers.contains_key(condition)) {
+        Some(condition) => {
+            let what = format!("{condition} is not served; nothing was done");
+            Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, what))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Takes the value out of a body, so that its tree is freed before the request waits.
+fn value_of(body: &mut Value) -> Result<value::Value, ApiError> {
+    match body.get_mut("value").map(Value::take) {
         None | Some(Value::Null) => Err(bad("PUT request does not specify a value").with(
             "reason",
             "the body has to be JSON with the field value, which is anything but null, such as \
              {\"value\": \"blue\"}",
         )),
-        Some(json) => parse_value(json, body.get(TTL)).map_err(bad),
+        Some(json) => parse_value(&json, body.get(TTL)).map_err(bad),
     }
 }
 
@@ -85,8 +97,8 @@ async fn write(
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let body = brought.with_body(&body, &["value", TTL, METADATA])?;
-    let value = value_of(&body)?;
+    let mut body = brought.with_body(&body, &["value", TTL, METADATA])?;
+    let value = value_of(&mut body)?;
     let (key, condition) = (path_of(key)?, condition_of(&headers)?);
     // Check only the global limit `MAX_KEY` here. The machine enforces this peer's
     // `--max-key-bytes`.
@@ -117,21 +129,25 @@ async fn read(
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let with_versions = flag_of(&mut parameters_of(&uri)?, "versions")?;
+    let mut parameters = parameters_of(&uri)?;
+    let with_versions = flag_of(&mut parameters, "versions")?;
+    let is_framed = flag_of(&mut parameters, "framed")?;
     let condition = condition_of(&headers)?;
     let seen = seen_of(&peer, &brought.with_body(&body, &[METADATA])?).await?;
     let key = path_of(key)?;
-    let accepted = headers.get(header::ACCEPT);
-    if key == EXPORT && accepted.is_some_and(|kind| kind == backup::KIND) {
-        return backup::export(&peer).await;
+    let export = async |seen| {
+        refuse_conditions(&headers, 0)?;
+        export(&peer, seen, is_framed).await
+    };
+    // `/kvs/export` is both the backup path and a valid key. If `Accept` does not decide, a client
+    // that sends metadata means the key, and any other one means the key if it exists.
+    let wish = (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));
+    if is_framed || wish == Some(Ordering::Greater) {
+        return export(seen).await;
     }
-    // `/kvs/export` is both the backup path and a valid key. A client that sends metadata or
-    // accepts only JSON means the key.
-    let may_export = key == EXPORT
-        && seen.is_none()
-        && accepted.is_none_or(|kind| !kind.as_bytes().starts_with(b"application/json"));
+    let may_export = wish == Some(Ordering::Equal) && seen.is_none();
     let found = match peer.store().get(key.as_str(), seen).await {
-        Err(StoreError::NotFound(_)) if may_export => return backup::export(&peer).await,
+        Err(StoreError::NotFound(_)) if may_export => return export(None).await,
         found => found?,
     };
     let (versions, seen) = (found.versions, found.seen);
@@ -152,9 +168,14 @@ async fn read(
 
 /// Imports a backup. Among key paths, only `/kvs/import` accepts POST. For other methods, `import`
 /// is an ordinary key.
-async fn import(state: State<PeerHandle>, uri: Uri, body: Body) -> Served {
+async fn import(
+    State(peer): State<PeerHandle>,
+    uri: Uri,
+    brought: RequestMetadata,
+    body: Body,
+) -> Served {
     match uri.path() {
-        IMPORT => backup::import(state, body).await,
+        IMPORT => import::import(&peer, &brought, body).await,
         _ => Err(wrong_method().await),
     }
 }
@@ -251,8 +272,8 @@ async fn relayed_write(
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let body = brought.with_body(&body, &["value", "cid", METADATA])?;
-    let (value, key, clock) = (value_of(&body)?, relayed_key_of(key)?, clock_of(&body)?);
+    let mut body = brought.with_body(&body, &["value", "cid", METADATA])?;
+    let (value, key, clock) = (value_of(&mut body)?, relayed_key_of(key)?, clock_of(&body)?);
     check_cid(&peer, &key, &value, &body)?;
     peer.store().relay(key, Some(value), clock).await?;
     Ok(ok(&json!({ "result": "updated" })))
@@ -271,10 +292,7 @@ async fn relayed_delete(
 }
 
 async fn whole(State(peer): State<PeerHandle>, brought: RequestMetadata, body: Bytes) -> Served {
-    wait_for_past(&peer, &brought.with_body(&body, &[METADATA])?).await?;
-    let snapshot = peer
-        .look(|machine| machine.replica().store().snapshot_without_seals(&VersionVector::new()))
-        .await?;
-    let clock = json::clock(&snapshot.context);
-    Ok(told(dump::answer_all(snapshot), clock))
+    let seen = seen_of(&peer, &brought.with_body(&body, &[METADATA])?).await?;
+    let view = peer.store().view(seen).await?;
+    Ok(told(dump::answer_all(&view), json::clock(view.context())))
 }

@@ -166,6 +166,7 @@ fn several_writes_are_done_together_or_not_at_all() {
         (json!([good, {"key": "a", "value": null}]), "writes[1]"),
         (json!([good, {"key": "a", "value": 1, "delete": true}]), "writes[1]"),
         (json!([good, {"key": "a", "value": 1, "ttl": 5}]), "ttl"),
+        (json!([good, {"key": "k001", "delete": true, "ttl": "1h"}]), "a delete is done at once"),
         (json!([good, {"value": 1}]), "key"),
         (json!([good, 1]), "writes[1]"),
         (json!([good, good]), "another key"),
@@ -199,8 +200,8 @@ fn follow(peer: &Node, query: &str, last: Option<u64>) -> impl Iterator<Item = E
     write!(stream, "GET /kvs?{query} HTTP/1.1\r\nHost: localhost\r\n{resume}\r\n").unwrap();
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     assert!(lines.by_ref().any(|line| line.to_lowercase().contains("text/event-stream")));
-    // An event that has only an id gives the position from which the stream continues. With
-    // `initial=true`, the keys that exist come before it.
+    // The first id gives the position from which the stream continues. With `initial=true`, the keys
+    // that exist come before it.
     let initial: Vec<String> =
         lines.by_ref().take_while(|line| !line.starts_with("id: ")).collect();
     let (mut id, mut kind, start) = (None, None, Instant::now());
@@ -517,14 +518,20 @@ fn a_value_expires_at_every_peer() {
     assert_eq!(get(other, "/kvs/session").1["ttl"], "1s 500ms");
     assert_eq!(get(other, "/kvs/session?versions=true").1["versions"][0]["ttl"], "1s 500ms");
     let (_, _, lines) = raw(other, "GET", "/kvs/export", b"");
-    assert!(lines.contains(r#"{"key":"other","ttl":"1h 30m","value":1}"#), "{lines}");
+    // An export has the time that is left.
+    assert!(lines.contains(r#"{"key":"other","ttl":"1h 29m "#), "{lines}");
+    let left = get(other, "/kvs/other").1["expires_in"].clone();
+    assert!(left.as_str().unwrap().starts_with("1h 29m "), "{left}");
     until(|| get(peer, "/kvs/session").0 == 404);
     assert!(from.elapsed() >= Duration::from_millis(1_500), "{:?}", from.elapsed());
     until(|| [other, third].iter().all(|peer| get(peer, "/kvs/session").0 == 404));
     assert_eq!(get(third, "/kvs/stays").0, 200);
-    for (ttl, why) in
-        [(json!(30), "with its unit"), (json!("0s"), "1ms"), (json!("900years"), "100 years")]
-    {
+    for (ttl, why) in [
+        (json!(30), "with its unit"),
+        (json!("0s"), "1ms"),
+        (json!("900years"), "100 years"),
+        (json!("18446744073709551615s 1000000000ns"), "with its unit"),
+    ] {
         let (status, answer) = ask(peer, "PUT", "/kvs/wrong", &json!({"value": 1, "ttl": ttl}));
         assert!(status == 400 && answer["error"].as_str().unwrap().contains(why), "{answer}");
     }
@@ -541,7 +548,10 @@ fn a_watch_can_begin_with_what_is_there() {
     put("b", 0);
     let mut events = follow(peer, "watch=true&initial=true&prefix=a/", None);
     put("a/07", 700);
-    let told: Vec<Event> = events.by_ref().take(51).collect();
+    let mut told: Vec<Event> = events.by_ref().take(52).collect();
+    // Browsers deliver only events with data.
+    let (_, kind, end) = told.remove(50);
+    assert!(kind.as_deref() == Some("synced") && end["causal-metadata"].is_object(), "{end}");
     let keys: Vec<&str> = told.iter().map(|(_, _, event)| event["key"].as_str().unwrap()).collect();
     assert!(keys[..50].is_sorted() && keys[50] == "a/07", "{keys:?}");
     assert_eq!((&told[7].2["value"], &told[50].2["value"]), (&json!(7), &json!(700)));
@@ -580,7 +590,10 @@ fn an_import_keeps_each_time_to_live_and_names_the_line_of_an_error() {
     until(|| get(peer, "/ready").0 == 200);
     let line = r#"{"key":"a","siblings":[2,1],"ttl":["1h",null],"value":2}"#;
     assert_eq!(raw(peer, "POST", "/kvs/import", format!("\u{feff}{line}\r\n").as_bytes()).0, 200);
-    assert_eq!(raw(peer, "GET", "/kvs/export", b"").2.trim(), line);
+    let mut exported = get(peer, "/kvs/export").1;
+    let left = std::mem::replace(&mut exported["ttl"][0], "1h".into());
+    assert!(left == "1h" || left.as_str().unwrap().starts_with("59m "), "{left}");
+    assert_eq!(exported.to_string(), line);
     let long_key = format!("\n{}\n{line}\n", json!({"key": "k".repeat(51), "value": 1}));
     let long_value = json!({"key": "b", "value": "v".repeat(200_000)}).to_string();
     let long_sibling =

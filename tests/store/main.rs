@@ -3,12 +3,16 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod backup;
 mod causal;
 mod client;
 mod console;
+mod disk;
 mod history;
 mod http1;
 mod replicas;
+#[path = "../require/mod.rs"]
+mod require;
 #[path = "../network/reserved.rs"]
 mod reserved;
 #[allow(dead_code)] // the network's tests use the rest

@@ -1,0 +1,105 @@
+//! `GET /kvs/export`: the whole store as JSON lines.
+//!
+//! A line has a key and its value, such as `{"key": "colour", "value": "blue"}`. If clients have
+//! written several values concurrently, `siblings` has all of them. `ttl` is the time that the value
+//! has left, or a list with that of each sibling. Large siblings get a line each, and `add` marks
+//! all but the first. Lines are streamed, so the size of the store does not matter.
+//!
+//! A *framed* export begins and ends with a line without a key. So a cut file can be told from a
+//! whole one. It has to be requested, because readers of plain exports expect a key in each line.
+
+use std::iter::once;
+
+use axum::http::{HeaderName, StatusCode};
+use serde_json::json;
+
+use super::answer::{ApiError, LINES, MAX_BODY, Served};
+use super::dump::{in_pieces, list_of, quoted, text_of};
+use crate::json::{self, TTL};
+use crate::node::PeerHandle;
+use crate::proto::config::{Membership, Overlay};
+use crate::proto::kv::clock::Seen;
+use crate::proto::kv::store::{Entry, Listing, Version};
+use crate::proto::peer::PeerMachine;
+
+/// The name of the export. It may also be that of a key. Then only a client that prefers lines gets
+/// the backup.
+pub const EXPORT: &str = "export";
+/// The field of the first line of a framed export. Like `END`, it has the number of keys.
+pub const BEGIN: &str = "begin";
+/// The field of its last line.
+pub const END: &str = "end";
+/// The header with the number of keys.
+const KEYS: HeaderName = HeaderName::from_static("export-keys");
+/// Number of neighbours that show that a network is empty. One alone may be new itself.
+const WITNESSES: usize = 2;
+
+/// Streams all keys with their values, as they are at one moment.
+pub async fn export(peer: &PeerHandle, seen: Option<Seen>, is_framed: bool) -> Served {
+    peer.store().settle(seen).await?;
+    if !peer.look(has_whole_store).await? {
+        let error = "This replica has not heard from the others yet; try again later";
+        let reason = "its export may lack their keys; GET /kvs?values=true shows what it has";
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).with("reason", reason));
+    }
+    let view = peer.store().view(None).await?;
+    let keys = view.key_count();
+    let frame = |name: &str| is_framed.then(|| format!("{}\n", json!({ name: { "keys": keys } })));
+    let lines = view.entries(&Listing { values: true, ..Listing::default() }).map(lines_of);
+    let lines = once(frame(BEGIN)).flatten().chain(lines).chain(frame(END));
+    let mut response = in_pieces(LINES, lines);
+    response.headers_mut().insert(KEYS, keys.into());
+    Ok(response)
+}
+
+/// Whether this replica has no reason to think that other replicas hold a store that it lacks.
+fn has_whole_store(peer: &PeerMachine) -> bool {
+    if let Some(has_data) = peer.replica().has_data_of_network() {
+        return has_data;
+    }
+    let (config, members) = (peer.config(), peer.members());
+    let contacts = match &config.membership {
+        Membership::Open(contacts) => &contacts[..],
+        _ => &[],
+    };
+    let unmet = || contacts.iter().filter(|it| **it != config.me && members.get(it).is_none());
+    // A host name may be that of this peer, or of a member.
+    let living = members.members().filter(|(member, _)| **member != config.me).count()
+        + unmet().filter(|contact| contact.name().is_none()).count();
+    let (neighbours, is_empty) =
+        (peer.neighbours().len(), peer.replica().store().context().is_empty());
+    if living > 0 {
+        let links = if config.topology.overlay == Overlay::Hub { 1 } else { config.topology.links };
+        return neighbours >= living.min(WITNESSES).min(links).max(1);
+    }
+    // Former members may come back with their data. They do not block the export of new keys.
+    let knows_others =
+        members.iter().any(|(member, _)| *member != config.me) || unmet().count() > 0;
+    peer.is_registered() && !(is_empty && knows_others)
+}
+
+fn lines_of((key, versions): Entry) -> String {
+    let values: usize = versions.iter().map(|version| version.value.text().len()).sum();
+    let line = (values <= MAX_BODY).then(|| line_of(&key, &versions, false));
+    line.filter(|line| line.len() <= MAX_BODY).unwrap_or_else(|| {
+        let oldest_first = versions.chunks(1).rev().enumerate();
+        oldest_first.map(|(index, version)| line_of(&key, version, index > 0)).collect()
+    })
+}
+
+fn line_of(key: &str, versions: &[Version], adds: bool) -> String {
+    let add = if adds { "\"add\":true," } else { "" };
+    let siblings = match versions {
+        [_] => String::new(),
+        _ => format!("\"siblings\":{},", list_of(versions)),
+    };
+    let ttls: Vec<_> =
+        versions.iter().map(|it| it.value.time_left().map(json::format_ttl)).collect();
+    let ttl = match &ttls[..] {
+        _ if ttls.iter().all(Option::is_none) => String::new(),
+        [ttl] => format!("\"{TTL}\":{},", json!(ttl)),
+        _ => format!("\"{TTL}\":{},", json!(ttls)),
+    };
+    let value = versions.first().map(text_of).unwrap_or_default();
+    format!("{{{add}\"key\":{},{siblings}{ttl}\"value\":{value}}}\n", quoted(key))
+}
