@@ -30,7 +30,7 @@ use crate::net::secure::Security;
 use crate::proto::config::Network;
 use crate::proto::event::{Event, Severity};
 use crate::proto::limits::Limit;
-use crate::proto::machine::{Batch, Conn, Effect, EffectOf, Input, OpenError};
+use crate::proto::machine::{Batch, Conn, DiskRoom, Effect, EffectOf, Input, OpenError};
 use crate::proto::message::{Addr, Answer, Hello, Message, Purpose, Welcome};
 use crate::proto::time::Time;
 
@@ -56,6 +56,16 @@ pub(super) trait DiskWriter<C>: fmt::Debug + Send {
 
     /// Waits until all batches are written. Returns whether that succeeded.
     fn finish(self: Box<Self>) -> bool;
+
+    /// The room that is left on the disk.
+    fn room(&self) -> DiskRoom {
+        DiskRoom::UNLIMITED
+    }
+
+    /// Why confirmed changes may be missing from the files that were opened.
+    fn warning(&self) -> Option<String> {
+        None
+    }
 }
 
 #[cfg(feature = "durable")]
@@ -67,6 +77,14 @@ impl<C: fmt::Debug + Send + 'static> DiskWriter<C> for crate::storage::Writer<C>
 
     fn finish(self: Box<Self>) -> bool {
         crate::storage::Writer::finish(*self)
+    }
+
+    fn room(&self) -> DiskRoom {
+        crate::storage::Writer::room(self)
+    }
+
+    fn warning(&self) -> Option<String> {
+        crate::storage::Writer::warning(self)
     }
 }
 
@@ -140,6 +158,9 @@ impl<M: Hosted> Host<M> {
     /// The reason for a fatal failure, such as a disk error.
     pub async fn run(mut self) -> Result<(), String> {
         let mut now = self.clock.now();
+        if let Some(warning) = self.writer.as_ref().and_then(|writer| writer.warning()) {
+            self.note(Severity::Warn, "journal incomplete", &warning);
+        }
         self.handle(now, Input::Start);
         self.flush(now);
         let mut batch = Vec::with_capacity(MAX_TURN_BATCHES);
@@ -228,6 +249,8 @@ impl<M: Hosted> Host<M> {
     /// Handles a batch of inputs, then flushes the log. So log lines are written before the send
     /// queues are flushed or any other effect becomes visible.
     fn turn(&mut self, now: Time, batch: &mut Vec<Inbound<M>>) {
+        self.machine
+            .set_disk_room(self.writer.as_ref().map_or(DiskRoom::UNLIMITED, |it| it.room()));
         for inbound in batch.drain(..) {
             self.on_inbound(now, inbound);
         }

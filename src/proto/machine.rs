@@ -48,6 +48,19 @@ pub enum Input<C> {
 /// A batch number and the changes to persist.
 pub type Batch<C> = (u64, Vec<C>);
 
+/// Bytes of changes for which the disk has room. Only the hosts of this crate report it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskRoom {
+    /// For the writes of this peer's clients.
+    pub(crate) for_clients: u64,
+    /// For writes that other replicas have accepted. It is larger, because those cannot be refused.
+    pub(crate) for_replicas: u64,
+}
+
+impl DiskRoom {
+    pub(crate) const UNLIMITED: Self = Self { for_clients: u64::MAX, for_replicas: u64::MAX };
+}
+
 /// Why a connection could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum OpenError {
@@ -154,6 +167,9 @@ pub trait Machine {
         _effects: &mut Vec<Effect<Self::Reply, Self::Change>>,
     ) {
     }
+
+    /// Sets the room that is left on the disk.
+    fn set_disk_room(&mut self, _room: DiskRoom) {}
 
     /// Latest time at which the machine needs [`Input::Tick`]. The host reads it after every input.
     fn wake_at(&self) -> Option<Time>;

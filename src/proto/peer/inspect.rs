@@ -228,8 +228,12 @@ pub(super) fn question_received(
     };
     // The connection serves one request. It is closed after the answer, which may be long.
     cx.connections.remove(conn);
-    let holding = holding(cx.now, topic, replica, list);
-    replica.send_holding(&mut cx.turn(), conn, holding);
+    if topic == Topic::Keys {
+        replica.send_keys(&mut cx.turn(), conn);
+    } else {
+        let holding = holding(cx.now, topic, replica, list);
+        replica.send_holding(&mut cx.turn(), conn, holding);
+    }
     Ok(())
 }
 

@@ -70,7 +70,7 @@ use super::kv::replica::Replication;
 use super::kv::request::{StoreChange, StoreError};
 use super::kv::store::StoreState;
 use super::limits::Limit;
-use super::machine::{Conn, EffectOf, Input, Machine, OpenError, OpenResult};
+use super::machine::{Conn, DiskRoom, EffectOf, Input, Machine, OpenError, OpenResult};
 #[doc(hidden)] // the place of these messages in earlier releases
 pub use super::message::peer as message;
 use super::message::{
@@ -319,6 +319,11 @@ impl PeerMachine {
 
     pub fn replica(&self) -> &Replication {
         &self.replica
+    }
+
+    #[cfg(feature = "http")]
+    pub(crate) fn config(&self) -> &PeerConfig {
+        &self.cx.config
     }
 
     /// Whether this peer suspects a member.
@@ -981,7 +986,13 @@ impl PeerMachine {
         if self.replica.wake_at().is_some_and(|at| at <= now) {
             let (me, members) = (self.cx.me(), self.cx.members.clone());
             let is_member = |at: SocketAddr| me == at.into() || members.lives_on(&at.into());
+            let taken = |it: &Replication| (it.counters().snapshots, it.counters().received);
+            let before = taken(&self.replica);
             self.replica.tick(&mut self.cx.turn(), &self.gossip.plumtree.paths(), is_member);
+            if taken(&self.replica) != before {
+                self.check_caught_up();
+                self.carry();
+            }
         }
         std::mem::swap(&mut self.cx.effects, effects);
     }
@@ -1045,6 +1056,10 @@ impl Machine for PeerMachine {
             self.carry();
             std::mem::swap(&mut self.cx.effects, effects);
         }
+    }
+
+    fn set_disk_room(&mut self, room: DiskRoom) {
+        self.replica.set_disk_room(room);
     }
 
     fn wake_at(&self) -> Option<Time> {
