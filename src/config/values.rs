@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use crate::json::parse_duration;
 use crate::proto::config;
 use crate::proto::message::Addr;
 
@@ -87,7 +88,7 @@ fn at_least(shortest: Duration, text: &str) -> Result<Duration, String> {
     if trimmed.is_empty() || trimmed.chars().all(|c| c.is_ascii_digit() || c == '.') {
         return Err("a duration needs a unit; write 500ms, 5s or 1m".into());
     }
-    let parsed = humantime::parse_duration(trimmed);
+    let parsed = parse_duration(trimmed);
     let duration = parsed.map_err(|_| "not a duration; write 500ms, 5s or 1m")?;
     if duration < shortest {
         return Err(format!("too short; write {}ms or more", shortest.as_millis()));
@@ -100,7 +101,7 @@ fn at_least(shortest: Duration, text: &str) -> Result<Duration, String> {
 
 /// Parses a time to wait, which may be zero.
 pub(super) fn wait(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text.trim()) {
+    match parse_duration(text.trim()) {
         Ok(Duration::ZERO) if text.trim() != "0" => Ok(Duration::ZERO),
         _ => duration(text),
     }

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::answer::{ApiError, Served, as_documented, bad, flag_of, ok, parameters_of, path_of};
 use super::event_stream::{EventSender, Followers, SLOW, open_stream};
 use super::server::ClientReader;
+use crate::json::parse_duration;
 use crate::node::{Claim, PeerHandle};
 use crate::proto::claims::{
     ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, LEASES, NamedClaim,
@@ -63,7 +64,7 @@ impl From<ClaimError> for ApiError {
 }
 
 fn time_of(parameters: &mut Parameters, name: &str) -> Result<Option<Duration>, ApiError> {
-    let time = parameters.remove(name).map(|text| humantime::parse_duration(&text));
+    let time = parameters.remove(name).map(|text| parse_duration(&text));
     time.transpose().map_err(|error| bad(format!("{name} is a time such as 30s: {error}")))
 }
 

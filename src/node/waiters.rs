@@ -11,12 +11,12 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::backlog::{ChangeBacklog, MessageBacklog};
+use super::claim_waiters::ClaimWaiters;
 use super::inbox::Hosted;
 use super::log::HostLog;
 use super::recent::Recent;
 use super::request_queue::RequestQueue;
 use super::subscription::Subscribers;
-use super::claim_waiters::ClaimWaiters;
 use crate::clock::Clock;
 use crate::proto::commands::{ConfiguredSeeds, MemberEvent, PeerCommand, PeerReply, PublishError};
 use crate::proto::gossip::MessageId;

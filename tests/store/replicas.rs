@@ -50,7 +50,6 @@ impl Replicas {
     /// Replicas with a host each if possible, not started yet.
     pub fn apart(count: u8) -> Self {
         let Some(spaces) = Spaces::make(count) else {
-            eprintln!("no network namespaces here (that takes root): nothing is cut");
             return Self::on_loopback(count.into());
         };
         let hosts = (0..usize::from(count)).map(Spaces::host);
