@@ -5,7 +5,6 @@
 //! that does not take its messages delays no other.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
