@@ -37,6 +37,9 @@ const MARK: u32 = u32::MAX;
 /// checksum at nearly all offsets.
 const MAX_GAP: u64 = 1 << 32;
 
+/// The number of a record, its content, and the bytes behind it. A mark has no content.
+type Taken<'a> = (u64, Option<&'a [u8]>, &'a [u8]);
+
 /// An open journal.
 #[derive(Debug)]
 pub(super) struct Journal {
@@ -126,9 +129,8 @@ impl Journal {
             && self.take(bytes).is_some_and(|(number, it, _)| it.is_some() || number > missing)
     }
 
-    /// Parses the first record into its number, its content and the remaining bytes. A mark has no
-    /// content. None if there is no intact record, as after a crash in mid-write.
-    fn take<'a>(&self, bytes: &'a [u8]) -> Option<(u64, Option<&'a [u8]>, &'a [u8])> {
+    /// Parses the first record or mark. None if it is not intact, as after a crash in mid-write.
+    fn take<'a>(&self, bytes: &'a [u8]) -> Option<Taken<'a>> {
         let (length, rest) = bytes.split_first_chunk()?;
         let (number, rest) = rest.split_first_chunk()?;
         let (sum, rest) = rest.split_first_chunk::<CHECKSUM>()?;
@@ -211,7 +213,9 @@ impl Journal {
     /// Removes all records. They must already be in the database.
     pub fn clear(&mut self) -> io::Result<()> {
         self.rewind();
-        self.file.set_len(if self.has_header { self.start() } else { 0 })
+        let length = if self.has_header { self.start() } else { 0 };
+        // Setting the same length would still make the system write the file's times.
+        if self.file.metadata()?.len() == length { Ok(()) } else { self.file.set_len(length) }
     }
 
     /// Removes all records durably, so that the database may take another epoch.

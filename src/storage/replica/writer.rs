@@ -195,8 +195,9 @@ impl ReplicaWriter {
             self.maintain(keys, is_idle)?;
             self.rest();
             report(self.room(), None);
-            let next = batches.recv_timeout(self.pause());
-            (keys, is_idle) = (0, next.is_err());
+            let pause = self.pause();
+            let next = batches.recv_timeout(pause);
+            (keys, is_idle) = (0, next.is_err() && !pause.is_zero());
             match next {
                 Ok(mut group) => {
                     group.extend(batches.try_iter().flatten());
