@@ -8,8 +8,10 @@
 //! Through a pipe, commands and answers are plain lines, and the log goes elsewhere. Each command
 //! gets exactly one answer, except for streams, which run until Ctrl-C.
 
+mod above_prompt;
 mod answer;
 mod command;
+mod editor_signals;
 mod prompt;
 
 use std::fs;
@@ -21,13 +23,13 @@ use std::time::Duration;
 
 use nix::sys::termios::{self, SetArg, Termios};
 use nix::unistd::{getpgrp, tcgetpgrp};
-use rustyline::ExternalPrinter;
 use rustyline::error::ReadlineError;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
+use self::above_prompt::AbovePrompt;
 use self::answer::execute;
 pub use self::answer::{Failure, Style};
 pub use self::command::Command;
@@ -91,35 +93,16 @@ pub fn prepare(wanted: Option<bool>) -> (Option<Commands>, Screen) {
     }
     if at_terminal
         && io::stdout().is_terminal()
-        && let Ok((editor, modes, log)) = edited()
+        && let Ok((editor, modes)) = prompt()
+        && editor_signals::block().is_ok()
     {
+        let log = Box::new(AbovePrompt);
         return (Some(Commands::Terminal(Box::new(editor), modes)), Screen::Prompt(log));
     }
     // With an explicit `--console`, stdout is reserved for answers. Otherwise keep the log on
     // stdout, which the user may have redirected to a log file.
     let screen = if wanted == Some(true) { Screen::Stderr } else { Screen::Stdout };
     (Some(Commands::Lines), screen)
-}
-
-fn edited() -> rustyline::Result<(Prompt, Termios, Box<dyn Write + Send>)> {
-    let (mut editor, modes) = prompt()?;
-    let printer = editor.create_external_printer()?;
-    Ok((editor, modes, Box::new(AbovePrompt(printer))))
-}
-
-/// Writes lines above the prompt.
-struct AbovePrompt<P>(P);
-
-impl<P: ExternalPrinter> Write for AbovePrompt<P> {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let text = String::from_utf8_lossy(line).into_owned();
-        self.0.print(text).map_err(io::Error::other)?;
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 /// A command that runs until Ctrl-C.
@@ -184,6 +167,10 @@ impl Console {
         } else {
             Style::Lines
         };
+        if modes.is_some() {
+            let foreground = foreground.clone();
+            editor_signals::receive_interrupts(move || foreground.end())?;
+        }
         let desk = CommandLoop {
             runtime,
             client,
@@ -193,6 +180,7 @@ impl Console {
             is_guest: false,
         };
         std::thread::Builder::new().name("commands".to_owned()).spawn(move || {
+            editor_signals::receive_resizes();
             // If stdin or stdout fails, the console ends, as at the end of its input.
             let _ = desk.serve(commands);
             let _ = end.send(());
@@ -211,6 +199,7 @@ impl Drop for Console {
     /// Also cancels any streaming command, since the runtime is shutting down.
     fn drop(&mut self) {
         self.foreground.end();
+        above_prompt::end_line();
         if let Some(modes) = &self.modes {
             let _ = termios::tcsetattr(io::stdin(), SetArg::TCSANOW, modes);
         }
@@ -286,7 +275,9 @@ impl CommandLoop {
         };
         editor.set_helper(Some(Completion::new(self.client.clone(), self.runtime.clone())));
         loop {
-            match editor.readline(PROMPT) {
+            let read = editor.readline(PROMPT);
+            above_prompt::end_line();
+            match read {
                 Ok(lines) => {
                     // Pasted text may have several lines.
                     for line in lines.lines() {

@@ -1,19 +1,21 @@
 //! The line editor, with a history and completion of commands, members and keys.
 
+use std::borrow::Cow;
 use std::io;
 use std::time::Duration;
 
 use nix::sys::termios::{self, Termios};
 use rustyline::completion::Completer;
-use rustyline::highlight::Highlighter;
+use rustyline::highlight::{CmdKind, Highlighter};
 use rustyline::hint::Hinter;
 use rustyline::history::MemHistory;
 use rustyline::validate::Validator;
-use rustyline::{CompletionType, Config, Context, Editor, Helper};
+use rustyline::{ColorMode, CompletionType, Config, Context, Editor, Helper};
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
+use super::above_prompt;
 use super::answer::all;
 use super::command::WORDS;
 use crate::client::{Client, encoded};
@@ -33,6 +35,8 @@ pub fn prompt() -> rustyline::Result<(Prompt, Termios)> {
     let config = Config::builder()
         .max_history_size(REMEMBERED)?
         .auto_add_history(true)
+        // Nothing is coloured, but only in this mode does the editor report moves of the cursor.
+        .color_mode(ColorMode::Forced)
         .completion_type(CompletionType::List)
         .build();
     let history = MemHistory::with_config(&config);
@@ -119,10 +123,28 @@ impl Completer for Completion {
     }
 }
 
+// The editor calls these before it draws. They change nothing, and only note what will be shown.
 impl Hinter for Completion {
     type Hint = String;
+
+    fn hint(&self, line: &str, cursor: usize, _: &Context<'_>) -> Option<String> {
+        above_prompt::set_line(line, cursor);
+        None
+    }
 }
-impl Highlighter for Completion {}
+
+impl Highlighter for Completion {
+    fn highlight_prompt<'b, 's: 'b, 'p: 'b>(&'s self, prompt: &'p str, _: bool) -> Cow<'b, str> {
+        above_prompt::set_prompt(prompt);
+        Cow::Borrowed(prompt)
+    }
+
+    fn highlight_char(&self, line: &str, cursor: usize, _: CmdKind) -> bool {
+        above_prompt::set_line(line, cursor);
+        false
+    }
+}
+
 impl Validator for Completion {}
 impl Helper for Completion {}
 

@@ -75,8 +75,7 @@ fn with_a_token_nothing_but_health_is_answered_to_who_does_not_show_it() {
             let headers = [&["Host: localhost"], headers].concat();
             raw_with(node, (method, path), &headers, b"")
         };
-        for path in ["/ready", "/metrics", "/members", "/events", "/kvs", "/kvs/k", "/", "/nothing"]
-        {
+        for path in ["/ready", "/metrics", "/seeds", "/events", "/kvs", "/kvs/k", "/", "/nothing"] {
             let twice = [right.as_str(), right.as_str()];
             let none: [&[&str]; 6] = [&[], &[&wrong], &[&shorter], &[&basic], &[&bare], &twice];
             for headers in none {
@@ -96,7 +95,7 @@ fn with_a_token_nothing_but_health_is_answered_to_who_does_not_show_it() {
         assert!(page.1.contains("www-authenticate: basic realm="), "{}", page.1);
         assert_eq!(page.0, 401);
         for header in [&right, &other_case, typed] {
-            assert_eq!(ask(&[header], "GET", "/members").0, 200, "{header}");
+            assert_eq!(ask(&[header], "GET", "/seeds").0, 200, "{header}");
             assert_eq!(ask(&[header], "GET", "/nothing").0, 404, "{header}");
         }
     }
@@ -161,7 +160,7 @@ fn a_page_of_another_site_can_neither_read_nor_write() {
     let (peer, _dir) = peer(None);
     for (headers, passes) in OF_BROWSERS {
         for (method, path, body, done) in [
-            ("GET", "/members", "", 200),
+            ("GET", "/seeds", "", 200),
             ("GET", "/health", "", 200),
             ("POST", "/gossip", r#"{"payload": "x"}"#, 202),
             ("PUT", "/view", "", 409),
@@ -183,7 +182,7 @@ fn a_user_may_follow_a_link_from_elsewhere_and_nothing_more() {
     let elsewhere = ["Host: localhost", "Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate"];
     let ask = |method: &str, dest: &[&str]| {
         let headers = [&elsewhere[..], dest].concat();
-        status(raw_with(&peer, (method, "/members"), &headers, b""))
+        status(raw_with(&peer, (method, "/seeds"), &headers, b""))
     };
     assert_eq!(ask("GET", &["Sec-Fetch-Dest: document"]), 200);
     assert_eq!(ask("GET", &[]), 200);
@@ -223,7 +222,7 @@ fn a_body_from_a_browser_that_calls_itself_anything_but_json_is_refused() {
             let headers = ["Host: localhost", &kind, browser];
             let answer = raw_with(&peer, ("POST", "/gossip"), &headers, body);
             assert_eq!(status(answer), expected, "{kind:?} {browser:?}");
-            let empty = raw_with(&peer, ("GET", "/members"), &headers, b"");
+            let empty = raw_with(&peer, ("GET", "/seeds"), &headers, b"");
             assert_eq!(status(empty), 200, "{kind:?} of no body");
         }
         // The type of content that `curl -d` and many libraries declare by default.
@@ -257,16 +256,16 @@ fn on_loopback_without_a_token_no_name_that_others_could_have_made_up_is_answere
         ("a b", false),
     ] {
         let host = format!("Host: {host}");
-        for (method, path) in [("GET", "/health"), ("GET", "/members"), ("PUT", "/kvs/k")] {
+        for (method, path) in [("GET", "/health"), ("GET", "/seeds"), ("PUT", "/kvs/k")] {
             let was = status(raw_with(&open, (method, path), &[&host], b""));
             assert_eq!(was != 403, is_local, "{method} {path} {host:?}: {was}");
         }
         // A page of another site cannot send the token, because it does not have it.
-        assert_eq!(status(raw_with(&closed, ("GET", "/members"), &[&host, &right], b"")), 200);
+        assert_eq!(status(raw_with(&closed, ("GET", "/seeds"), &[&host, &right], b"")), 200);
     }
-    assert_eq!(status(raw_with(&open, ("GET", "/members"), &[], b"")), 400);
+    assert_eq!(status(raw_with(&open, ("GET", "/seeds"), &[], b"")), 400);
     let twice = ["Host: localhost", "Host: evil.example"];
-    assert_eq!(status(raw_with(&open, ("GET", "/members"), &twice, b"")), 403);
+    assert_eq!(status(raw_with(&open, ("GET", "/seeds"), &twice, b"")), 403);
 }
 
 #[test]
@@ -279,7 +278,7 @@ fn pages_of_the_sites_that_the_operator_names_may_ask() {
     };
     for origin in ["https://one.example", "http://localhost:3000"] {
         let from = format!("Origin: {origin}");
-        let (status, head, _) = ask(("GET", "/members"), &[&from, "Sec-Fetch-Site: cross-site"]);
+        let (status, head, _) = ask(("GET", "/seeds"), &[&from, "Sec-Fetch-Site: cross-site"]);
         assert_eq!(status, 200, "{head}");
         assert!(head.contains(&format!("access-control-allow-origin: {origin}")), "{head}");
         assert!(head.contains("vary: origin"), "{head}");
@@ -297,23 +296,23 @@ fn pages_of_the_sites_that_the_operator_names_may_ask() {
     }
     for other in ["https://two.example", "https://one.example.two", "http://one.example", "null"] {
         let from = format!("Origin: {other}");
-        for request in [("GET", "/members"), ("OPTIONS", "/kvs/k")] {
+        for request in [("GET", "/seeds"), ("OPTIONS", "/kvs/k")] {
             let wish = "Access-Control-Request-Method: PUT";
             let (status, head, _) = ask(request, &[&from, wish]);
             assert!(status == 403 && !head.contains("access-control"), "{other}: {status} {head}");
         }
     }
     // A request for an image or a script has no origin, and is refused.
-    assert_eq!(ask(("GET", "/members"), &["Sec-Fetch-Site: cross-site"]).0, 403);
+    assert_eq!(ask(("GET", "/seeds"), &["Sec-Fetch-Site: cross-site"]).0, 403);
     let (any, dir) = peer(Some(TOKEN));
     drop(any);
     let options = ["--http-allow-origin=*", "--http-token-file", "token", "--ephemeral"];
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let any = start(&dir, env!("CARGO_BIN_EXE_peer"), any, &options);
     let from = "Origin: https://two.example";
-    let (status, head, _) = raw_with(&any, ("GET", "/members"), &["Host: localhost", from], b"");
+    let (status, head, _) = raw_with(&any, ("GET", "/seeds"), &["Host: localhost", from], b"");
     // Without the token a page gets an error that it can read.
     assert!(status == 401 && head.contains("access-control-allow-origin: *"), "{status} {head}");
     let preflight = ["Host: localhost", from, "Access-Control-Request-Method: GET"];
-    assert_eq!(raw_with(&any, ("OPTIONS", "/members"), &preflight, b"").0, 204);
+    assert_eq!(raw_with(&any, ("OPTIONS", "/seeds"), &preflight, b"").0, 204);
 }

@@ -97,6 +97,6 @@ fn the_head_of_a_request_has_a_bound_and_the_next_client_is_served() {
         // A client that keeps sending may find the connection closed before it has read the error.
         let expected: &[u16] = if served { &[200] } else { &[431, 0] };
         assert!(expected.contains(&status), "{} headers: {status} {body}", headers.len());
-        assert_eq!(get(peer, "/members").0, 200, "others are served");
+        assert_eq!(get(peer, "/seeds").0, 200, "others are served");
     }
 }
