@@ -30,9 +30,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use self::message::ToVoter;
 use super::address::Addr;
-use super::peer::context::{Context, PeerEvent};
 
 /// Longest name in bytes.
 pub const MAX_NAME: usize = 255;
@@ -219,16 +217,4 @@ pub enum Claims {
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Sends a message of this peer to a seed.
-fn send(cx: &mut Context, seed: Addr, message: ToVoter) {
-    let message = message.encode(cx.config.network.told_number());
-    cx.report(PeerEvent::ClaimMessage { seed, message });
-}
-
-fn send_to_all(cx: &mut Context, message: &ToVoter) {
-    for seed in cx.config.network.seeds().to_vec() {
-        send(cx, seed, message.clone());
-    }
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::lease::{Lease, Need};
-use super::message::{LineState, Report, Ticket, ToVoter};
+use super::message::{LineState, Report, Ticket, ToVoter, send_to_all};
 use super::place::Place;
 use super::releases::Releases;
-use super::{ANSWER_TIMEOUT, ClaimError, ClaimRequest, ClaimTerm, ClaimVote, REPEAT, send_to_all};
+use super::{ANSWER_TIMEOUT, ClaimError, ClaimRequest, ClaimTerm, ClaimVote, REPEAT};
 use crate::proto::commands::PeerReply;
 use crate::proto::event::Severity;
 use crate::proto::message::Addr;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::message::{LineState, Ticket, ToVoter};
-use super::{ClaimError, REPEAT, send};
+use super::message::{LineState, Ticket, ToVoter, send};
+use super::{ClaimError, REPEAT};
 use crate::proto::message::Addr;
 use crate::proto::peer::context::Context;
 use crate::proto::planted::ClaimFlaw;
