@@ -135,10 +135,7 @@ async fn read(
     let condition = condition_of(&headers)?;
     let seen = seen_of(&peer, &brought.with_body(&body, &[METADATA])?).await?;
     let key = path_of(key)?;
-    let export = async |seen| {
-        refuse_conditions(&headers, 0)?;
-        export(&peer, seen, is_framed).await
-    };
+    let export = async |seen| export(&peer, seen, is_framed).await;
     // `/kvs/export` is both the backup path and a valid key. If `Accept` does not decide, a client
     // that sends metadata means the key, and any other one means the key if it exists.
     let wish = (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));

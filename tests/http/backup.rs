@@ -70,9 +70,9 @@ fn an_import_takes_json_lines_from_fetch_and_ignores_no_condition() {
     let peer = &network.peers[0];
     for condition in ["If-None-Match: *", "If-Match: \"a\""] {
         assert_eq!(import(peer, &[condition], &lines(0..50_000)).0, 501);
-        let headers = ["Host: localhost", condition];
-        assert_eq!(raw_with(peer, ("GET", "/kvs/export"), &headers, b"").0, 501);
     }
+    let headers = ["Host: localhost", "If-None-Match: \"a\""];
+    assert_eq!(raw_with(peer, ("GET", "/kvs/export"), &headers, b"").0, 200);
     assert_eq!(get(peer, "/kvs/k0").0, 404);
     for (kind, status) in [("application/x-ndjson; charset=utf-8", 200), ("text/plain", 415)] {
         let headers = ["Sec-Fetch-Mode: cors", &format!("Content-Type: {kind}")];
