@@ -22,6 +22,9 @@ const REPEAT_AFTER: Duration = Duration::from_secs(3_600);
 /// How long measuring pauses after this process was suspended. Messages that queued up meanwhile
 /// would make their senders' clocks look slow.
 const UNSURE_AFTER_SLEEP: Duration = Duration::from_secs(5);
+/// Time by which a ping may be older than the last right time of its sender. That time may have come
+/// over another connection, while the ping waited for a slow or cut link.
+const OVERTAKEN: Duration = Duration::from_secs(120);
 /// Smallest ping number that is read as a timestamp: a day in 2001, in Unix microseconds.
 const MIN_CLOCK_PING: u64 = 1_000_000_000_000_000;
 /// Maximum number of processes whose skew is tracked. A new entry evicts the least recently logged
@@ -67,7 +70,11 @@ impl Clocks {
         peer: Addr,
         number: u64,
     ) {
-        if number >= MIN_CLOCK_PING {
+        // A ping that is late looks like one of a slow clock. A handshake cannot be that late.
+        let behind = turn.wall().since(Time::from_micros(number));
+        let unchecked = self.agreed.get(&peer).map_or(Duration::ZERO, |at| turn.now.since(*at));
+        let may_be_late = (TOLERANCE..unchecked + OVERTAKEN).contains(&behind);
+        if number >= MIN_CLOCK_PING && !may_be_late {
             self.observe(turn, peer, number / 1_000);
         }
     }

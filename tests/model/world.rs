@@ -202,6 +202,11 @@ impl World {
                 self.answered(place, conn, answer, todo);
                 return false;
             }
+            // Only a peer that is reported dead is pinged. Its connection has ended, or is as blind as the probe.
+            Effect::Send { conn, message: Message::Ping(_) } => {
+                self.hang_up(place, conn, todo);
+                todo.push_front((place, Input::Closed { conn }));
+            }
             Effect::Send { conn, message } => return self.send(scenario, place, conn, message),
             Effect::SendMany { conns, message } => {
                 let sent: Vec<bool> = conns

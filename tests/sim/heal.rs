@@ -27,7 +27,7 @@ fn addr(place: usize) -> Addr {
 }
 
 /// A network of peers with default settings that have joined and settled.
-fn network(number: u64, peers: usize) -> (World, Vec<NodeId>, Vec<NodeId>) {
+pub fn network(number: u64, peers: usize) -> (World, Vec<NodeId>, Vec<NodeId>) {
     let (mut world, network, seeds) = with_seeds(number, 3, Flaw::None);
     let add = |(place, world): (usize, &mut World)| {
         let config = PeerConfig::new(addr(place), network.clone()).gossip_count(0);
@@ -56,7 +56,7 @@ fn all_have(world: &World, peers: &[NodeId], many: usize) -> bool {
     peers.iter().all(|id| world.nodes[*id].peer().unwrap().rumors().list().len() == many)
 }
 
-fn bits(nodes: &[NodeId]) -> u64 {
+pub fn bits(nodes: &[NodeId]) -> u64 {
     nodes.iter().map(|id| 1 << id).sum()
 }
 

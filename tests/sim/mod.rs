@@ -55,6 +55,8 @@ pub mod node;
 mod open;
 pub mod overlay;
 #[cfg(test)]
+mod partial;
+#[cfg(test)]
 mod planted;
 mod programs;
 mod queue;

@@ -44,6 +44,8 @@ pub struct Weather {
     /// Cuts in one direction, each with the senders and the receivers as bits. They block handshakes,
     /// and the messages of orderly connections.
     pub one_way: Vec<(u64, u64)>,
+    /// A node that accepts no new connections, and the error that its callers get.
+    pub unaccepting: Option<(NodeId, OpenError)>,
 }
 
 impl Default for Weather {
@@ -59,6 +61,7 @@ impl Default for Weather {
             overtaken: 0.0,
             cuts: Vec::new(),
             one_way: Vec::new(),
+            unaccepting: None,
         }
     }
 }
@@ -165,7 +168,12 @@ impl World {
         }
         let caller = self.links[link].ends[0].node;
         let called = self.places.get(&self.links[link].to).copied();
-        let Some(target) = called.filter(|target| self.nodes[*target].state != State::Down) else {
+        let error = self.weather.unaccepting.as_ref().filter(|(node, _)| Some(*node) == called);
+        if error.is_some_and(|(_, error)| *error == OpenError::TimedOut) {
+            return;
+        }
+        let accepts = |target: &NodeId| self.nodes[*target].state != State::Down && error.is_none();
+        let Some(target) = called.filter(accepts) else {
             let at = self.now + self.travels(called.unwrap_or(caller), caller);
             self.schedule(at, Action::Unreachable { link });
             return;

@@ -67,6 +67,8 @@ pub(in crate::proto) enum Timer {
     Publish,
     /// Ping neighbours, and probe members and suspects.
     Ping,
+    /// Check whether anything still arrives from seeds and neighbours.
+    Contact,
     /// End of a silent neighbour's suspect timeout.
     Silence(Addr),
     /// Follow up a suspicion that is neither confirmed nor refuted.

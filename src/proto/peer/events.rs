@@ -161,6 +161,7 @@ impl PeerMachine {
 
     fn link_up(&mut self, (conn, peer): (Conn, Addr), opened_here: bool) {
         self.detector.forget_departure(&peer);
+        self.detector.end_rest(&peer);
         self.gossip.plumtree.link_up(self.cx.now, conn, peer, false);
         SeedClient::report_links_soon(&mut self.cx);
         self.gossip.choose_place(&mut self.cx, false);

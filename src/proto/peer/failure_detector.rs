@@ -43,6 +43,9 @@ const FOLLOW_UP: (Duration, Duration) = (Duration::from_secs(2), Duration::from_
 /// follow-up is a fallback in case that peer has died. The delay is long, to avoid adding load
 /// while the seeds are busy.
 const FOLLOW_UP_FOR_OTHERS: Duration = Duration::from_secs(30);
+/// Longest time for which a member is not suspected again after other peers have reached it. The first
+/// rest is two suspect timeouts, and each further one twice as long.
+const MAX_REST: Duration = Duration::from_secs(3_600);
 /// Number of neighbours that get a suspect notice in a large network. One witness is enough, and a
 /// hub has up to 64 neighbours.
 const NOTICED_NEIGHBOURS: usize = 3;
@@ -93,12 +96,23 @@ struct Suspicion {
     follow_ups: u32,
     /// When another peer reported a later incarnation, and the suspicion was moved to that one.
     renewed: Option<Time>,
+    /// Whether another peer has reported that the member answers there.
+    is_contested: bool,
 }
 
 impl Suspicion {
     fn new(incarnation: Incarnation, hard: bool, asked: bool) -> Self {
         let witnesses = BTreeSet::new();
-        Self { incarnation, hard, asked, witnesses, reported: None, follow_ups: 0, renewed: None }
+        Self {
+            incarnation,
+            hard,
+            asked,
+            witnesses,
+            reported: None,
+            follow_ups: 0,
+            renewed: None,
+            is_contested: false,
+        }
     }
 
     fn add_witness(&mut self, witness: Addr, members: &Registry) {
@@ -132,6 +146,8 @@ pub(super) enum Defence {
 pub(super) struct FailureDetector {
     pub probes: Probes,
     suspicions: BTreeMap<Addr, Suspicion>,
+    /// Members that only this peer does not reach: the number of rests so far, and the end of the last.
+    rests: BTreeMap<Addr, (u32, Time)>,
     /// Members that announced their leave: in which incarnation, and when.
     departing: BTreeMap<Addr, (Incarnation, Time)>,
     /// Peers that were found dead before a record of their registration arrived.
@@ -161,7 +177,7 @@ impl FailureDetector {
 
     /// All peers about which the failure detector keeps data.
     pub fn known_peers(&self) -> impl Iterator<Item = &Addr> {
-        let named = self.suspicions.keys().chain(self.departing.keys());
+        let named = self.suspicions.keys().chain(self.departing.keys()).chain(self.rests.keys());
         named.chain(&self.unregistered_dead).chain(self.probes.unanswered())
     }
 
@@ -304,6 +320,7 @@ impl FailureDetector {
         match self.probes.ended(cx, conn, result) {
             Some(Outcome::Alive(probe, welcome)) => {
                 let peer = probe.peer;
+                self.end_rest(&peer);
                 if welcome.leaving {
                     self.departs(cx, peer, None);
                 }
@@ -394,7 +411,11 @@ impl FailureDetector {
             cx.report(PeerEvent::Unlink(peer));
             return false;
         };
-        if self.is_departing(cx, &peer) {
+        // A member may be out of descriptors, or behind a firewall that passes only open connections.
+        let recently = cx.config.detection.suspect_timeout / 2;
+        let is_heard = cx.neighbours.get(&peer).is_some_and(|it| cx.now.since(it.heard) < recently);
+        let rests = self.rests.get(&peer).is_some_and(|(_, until)| cx.now < *until);
+        if self.is_departing(cx, &peer) || is_heard || rests && !asked {
             return false;
         }
         if let Some(until) = self.may_start_until(cx, &peer, record) {
@@ -674,7 +695,8 @@ impl FailureDetector {
                 );
                 if is_suspect_itself {
                     self.refuted(cx, (peer, incarnation), from);
-                } else if let Some(suspicion) = self.suspicions.get(&peer) {
+                } else if let Some(suspicion) = self.suspicions.get_mut(&peer) {
+                    suspicion.is_contested = true;
                     // A third party's refutation only triggers a probe. So a lying peer can neither
                     // cause nor clear a suspicion.
                     let suspect = (peer, suspicion.incarnation);
@@ -787,6 +809,11 @@ impl FailureDetector {
         }
     }
 
+    /// Watches a member as usual again, because this peer has reached it or it is gone.
+    pub fn end_rest(&mut self, peer: &Addr) {
+        self.rests.remove(peer);
+    }
+
     /// Forgets that a peer announced its leave, because it is gone or back.
     pub fn forget_departure(&mut self, peer: &Addr) {
         self.departing.remove(peer);
@@ -813,6 +840,7 @@ impl FailureDetector {
     /// Handles news that a member is dead or has left.
     pub fn member_gone(&mut self, cx: &mut Context, peer: &Addr, incarnation: Incarnation) {
         self.forget_departure(peer);
+        self.end_rest(peer);
         self.probes.settle(peer);
         self.unregistered_dead.remove(peer);
         if self.suspicions.get(peer).is_some_and(|s| s.incarnation <= incarnation) {
@@ -825,6 +853,7 @@ impl FailureDetector {
     pub fn member_forgotten(&mut self, cx: &mut Context, peer: &Addr) {
         self.forget(cx, peer);
         self.probes.settle(peer);
+        self.end_rest(peer);
         self.forget_departure(peer);
     }
 
@@ -840,6 +869,13 @@ impl FailureDetector {
         if suspicion.incarnation >= incarnation {
             return;
         }
+        // If only this peer fails to reach the member, each new suspicion would make it register again.
+        let mut pause = FOLLOW_UP.0;
+        if suspicion.is_contested && suspicion.witnesses.is_empty() {
+            let (count, until) = self.rests.entry(peer).or_default();
+            pause = backoff((cx.config.detection.suspect_timeout * 2, MAX_REST), *count);
+            (*count, *until) = (count.saturating_add(1), cx.now + pause);
+        }
         if cx.authority() != Authority::Peers {
             // A quorum of seeds has the member in a later incarnation than the suspected one.
             self.refuted(cx, (peer, incarnation), peer);
@@ -850,7 +886,7 @@ impl FailureDetector {
         let (hard, asked) = (suspicion.hard, suspicion.asked);
         *suspicion = Suspicion::new(incarnation, hard, asked);
         suspicion.renewed = Some(cx.now);
-        cx.timers.set(Timer::Suspicion(peer), cx.now + FOLLOW_UP.0);
+        cx.timers.set(Timer::Suspicion(peer), cx.now + pause);
         self.probes.start(cx, (peer, incarnation), Reason::Suspected);
     }
 

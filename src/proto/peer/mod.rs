@@ -9,6 +9,7 @@
 //! | `context` | data that all parts share: the turn, settings, members, neighbours, timers, events |
 //! | `connections` | the purpose of each connection; the links with their measurements |
 //! | `seed_client` | registers with the seeds, polls for membership changes, leaves |
+//! | `contact` | whether anything still arrives from seeds and neighbours |
 //! | `quorum_view` | the records on which a quorum of seeds agrees |
 //! | `seedless` | membership without seeds |
 //! | `search` | finds lost peers again in a network without seeds |
@@ -24,6 +25,7 @@
 //! timer to its part, and `events` handles the events.
 
 pub(super) mod connections;
+mod contact;
 pub(super) mod context;
 mod dissemination;
 mod events;
@@ -47,6 +49,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use self::connections::{Dial, Session};
+use self::contact::Contact;
 use self::context::{Authority, Context, Timer};
 use self::dissemination::Dissemination;
 use self::failure_detector::FailureDetector;
@@ -113,6 +116,7 @@ pub struct Readiness {
 pub struct PeerMachine {
     cx: Context,
     seeds: SeedClient,
+    contact: Contact,
     seedless: Seedless,
     overlay: Overlay,
     detector: FailureDetector,
@@ -196,6 +200,7 @@ impl PeerMachine {
     pub fn new(config: PeerConfig, rng_seed: u64) -> Self {
         Self {
             seeds: SeedClient::new(&config.network),
+            contact: Contact::default(),
             seedless: Seedless::default(),
             overlay: Overlay::default(),
             detector: FailureDetector::default(),
@@ -270,11 +275,11 @@ impl PeerMachine {
             }
         } else if let Some(rejection) = self.seeds.rejection(&self.cx) {
             (false, format!("refused by a quorum of seeds: {rejection}"))
-        } else if !self.cx.registered {
+        } else if !self.seeds.is_member(&self.cx) {
             let accepted = self.seeds.accepted();
             (false, format!("not registered with a quorum of seeds ({accepted} of {of})"))
-        } else if self.seeds.is_isolated() {
-            (false, "no seed and no neighbour answers; does CONFIG list the seeds in force?".into())
+        } else if let Some(silent) = self.contact.silent() {
+            (false, silent.words().into())
         } else if !is_synced {
             (false, "registered; fetching what the other replicas hold".into())
         } else if seeds_reachable < self.cx.quorum() && of > 0 {
@@ -384,6 +389,7 @@ impl PeerMachine {
             self.initial_sync.complete();
         }
         self.detector.probes.awake(self.cx.now);
+        self.contact.neighbour_answered(self.cx.now);
         let (incarnation, tags) = (self.cx.incarnation, self.cx.config.tags.clone());
         self.cx.turn().log(Event::PeerListening { incarnation });
         self.tags.set(&mut self.cx, Vec::new(), tags);
@@ -472,6 +478,7 @@ impl PeerMachine {
         let keys = vec![("for", format!("{}ms", late.as_millis()))];
         self.cx.turn().note(Severity::Warn, "was asleep", keys);
         self.detector.probes.awake(self.cx.now);
+        self.contact.neighbour_answered(self.cx.now);
         self.cx.clocks.pause_after_sleep(self.cx.now);
         let now = self.cx.now;
         self.cx.neighbours.values_mut().for_each(|neighbour| neighbour.heard = now);
@@ -722,6 +729,7 @@ impl PeerMachine {
         let cx = &mut self.cx;
         if let Session::Seed(seed) = session {
             self.seeds.mark_answering(&seed);
+            self.contact.seed_answered(cx.now);
         }
         let result = match (session, message) {
             (Session::Neighbour(peer), message) => self.link_received((conn, peer), message),
@@ -783,6 +791,7 @@ impl PeerMachine {
     ) -> Result<(), Breach> {
         let cx = &mut self.cx;
         cx.heard(&peer);
+        self.contact.neighbour_answered(cx.now);
         match message {
             Message::Broadcast(message) => return self.gossip.received(cx, (conn, peer), message),
             Message::AntiEntropy(message) => {
@@ -887,6 +896,7 @@ impl PeerMachine {
             Timer::FillLinks => self.fill_links(),
             Timer::Publish => self.gossip.publish_own(cx),
             Timer::Ping => self.ping_round(),
+            Timer::Contact => self.contact.check(cx, &mut self.seeds),
             Timer::Silence(peer) => self.detector.check_silence(cx, peer),
             Timer::Suspicion(peer) => self.detector.follow_up(cx, peer),
             Timer::ProbeAgain(peer) => self.detector.probes.again(cx, peer),
@@ -916,7 +926,8 @@ impl PeerMachine {
         self.cx.timers.set(Timer::Ping, self.cx.now + interval);
         let cx = &mut self.cx;
         FailureDetector::watch_silent_neighbours(cx);
-        self.seeds.check_isolation(cx);
+        self.seeds.check_quorum(cx);
+        self.contact.check(cx, &mut self.seeds);
         self.overlay.unlink_unregistered(cx);
         self.carry();
         if self.cx.authority() == Authority::Peers && !self.is_removed() && !self.cx.leaving {

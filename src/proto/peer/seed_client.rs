@@ -51,6 +51,8 @@ const LEAVE_DELAY: Duration = Duration::from_millis(150);
 /// Silence after an urgent message at which a seed is pinged, and further silence at which the
 /// connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
 const UNANSWERED: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
+/// Time without a quorum of seeds after which a warning is logged. A seed restarts in less.
+const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
 /// Maximum number of records in one list.
 const MAX_LIST: usize = 1 << 20;
 /// Maximum number of frames in one list. The number of records alone is no limit, because a frame
@@ -136,9 +138,6 @@ pub(super) struct SeedClient {
     was_accepted: bool,
     /// Time since which no quorum of the present seeds is connected.
     without_quorum_since: Option<Time>,
-    /// Since when this peer has had no seed and no neighbour, and whether that exceeds the suspect
-    /// timeout.
-    isolated: (Option<Time>, bool),
     /// Whether the first poll after the registration is still to be sent.
     first_refresh: bool,
     /// Seed lists received from each seed that this peer has not adopted yet.
@@ -180,9 +179,10 @@ impl SeedClient {
         self.seeds.values().filter(|seed| seed.list_answered.is_some()).count()
     }
 
-    /// Whether this peer has had neither a seed nor a neighbour for a whole suspect timeout.
-    pub fn is_isolated(&self) -> bool {
-        self.isolated.1
+    /// Whether this peer is registered. It also counts while it refutes a suspicion: the seeds have its
+    /// earlier incarnation as alive until they have the new one.
+    pub fn is_member(&self, cx: &Context) -> bool {
+        cx.registered || self.was_accepted && cx.members.alive(&cx.me()).is_some()
     }
 
     /// Whether any request was ever sent.
@@ -338,25 +338,22 @@ impl SeedClient {
         self.without_quorum_since = since.filter(|_| !has_quorum);
     }
 
-    /// Checks whether this peer has lost both its seeds and its neighbours. All seeds may have been
-    /// replaced while it slept. Then it can only return with a new CONFIG.
-    pub fn check_isolation(&mut self, cx: &mut Context) {
-        let has_seeds = cx.config.network.has_seeds();
-        let is_alone = self.connected() == 0 && cx.neighbours.is_empty();
-        let since = self.isolated.0.or(Some(cx.now));
-        let since = since.filter(|_| has_seeds && cx.registered && is_alone);
-        let is_too_long = |since: Time| cx.now.since(since) >= cx.config.detection.suspect_timeout;
-        self.isolated = (since, since.is_some_and(is_too_long));
-        let what = "cut off from the network";
-        if self.isolated.1 && cx.repeats.should_log(cx.now, what, cx.config.me, "") {
-            let seeds = Addr::join(cx.config.network.seeds());
-            let advice = "no seed and no neighbour answers; if other seeds are in force by now, \
-                          write them into CONFIG, and send this process SIGHUP";
-            cx.turn().note(
-                Severity::Warn,
-                what,
-                vec![("seeds", seeds), ("advice", advice.to_owned())],
-            );
+    /// Logs a warning once a minute while this member reaches no quorum of seeds.
+    pub fn check_quorum(&self, cx: &mut Context) {
+        let is_long = |since: Time| cx.now.since(since) >= WITHOUT_QUORUM;
+        let what = "no quorum of seeds";
+        if self.without_quorum_since.is_some_and(is_long)
+            && self.is_member(cx)
+            && cx.repeats.should_log(cx.now, what, cx.config.me, "")
+        {
+            let mut missing = cx.config.network.seeds().to_vec();
+            missing.retain(|seed| !self.is_connected(seed));
+            let keys = vec![
+                ("reached", self.connected().to_string()),
+                ("quorum", cx.quorum().to_string()),
+                ("missing", Addr::join(&missing)),
+            ];
+            cx.turn().note(Severity::Warn, what, keys);
         }
     }
 

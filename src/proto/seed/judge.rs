@@ -3,7 +3,7 @@
 //!
 //! An accept always rests on a probe that this seed has made itself:
 //! - A peer that joins has to answer at its address, in the incarnation that it claims.
-//! - A dead member must not answer. In addition members or a seed have to report it. So forged
+//! - A dead member must not answer, nor over an open connection. In addition members or a seed have to report it. So forged
 //!   reports, however many, remove no member that answers.
 //! - A peer that leaves has to answer that it is leaving. A member that has moved to another
 //!   address must no longer answer at the old one.
@@ -21,7 +21,9 @@ use super::seed_registry::SeedRegistry;
 use crate::proto::event::Event;
 use crate::proto::limits::Limit;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::message::{Addr, Change, ChangeKind, Incarnation, Refused, Role, Welcome};
+use crate::proto::message::{
+    Addr, Change, ChangeKind, Incarnation, Message, Refused, Role, Welcome,
+};
 use crate::proto::planted::Flaw;
 use crate::proto::registry::{MAX_AHEAD_MILLIS, Record, Registry, Status};
 use crate::proto::time::{Time, offset_words};
@@ -157,6 +159,8 @@ struct OpenVote {
     /// Whether this is the second, deciding probe. Two are needed when many members are reported
     /// dead at once.
     is_second_probe: bool,
+    /// When the open connections of a member that is reported dead were pinged.
+    pinged: Option<Time>,
 }
 
 /// An accept that this seed has given within the last [`ACCEPT_LASTS`].
@@ -192,17 +196,24 @@ pub(super) struct Judge {
     accused_swept: Time,
     /// Timers for the second probes that are needed when many members are reported dead at once.
     second_probes: Timers<ChangeKey>,
+    /// Deaths whose probe has failed and whose ping is still open, with the error and the deadline.
+    failed_probes: BTreeMap<Addr, (ChangeKey, OpenError)>,
+    ping_deadlines: Timers<Addr>,
 }
 
 impl Judge {
     /// Time at which [`Judge::wake`] has something to do.
     pub fn wake_at(&self) -> Option<Time> {
         let held = self.held.front().map(|held| held.until);
-        [held, self.second_probes.next(), self.places.wake_at()].into_iter().flatten().min()
+        let timers = [self.second_probes.next(), self.ping_deadlines.next(), self.places.wake_at()];
+        timers.into_iter().flatten().chain(held).min()
     }
 
     /// Handles all timers that are due.
-    pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
+    pub fn wake(&mut self, cx: &mut SeedContext<'_>, deaths: &DeathDetector) {
+        if let Some((_, peer)) = self.ping_deadlines.due(cx.turn.now) {
+            self.connection_changed(cx, deaths, peer);
+        }
         while self.held.front().is_some_and(|held| held.until <= cx.turn.now)
             && let Some(held) = self.held.pop_front()
         {
@@ -287,7 +298,7 @@ impl Judge {
             self.accused.insert(change.peer, cx.turn.now);
         }
         let (key, ballots) = (key(&change), BTreeSet::from([ballot]));
-        self.insert(key, OpenVote { change, ballots, is_second_probe: false });
+        self.insert(key, OpenVote { change, ballots, is_second_probe: false, pinged: None });
         if key.0 == ChangeKind::Dead || self.places.is_free() {
             self.probe(cx, key);
         } else {
@@ -365,6 +376,26 @@ impl Judge {
         self.probes.insert(conn, key);
         if key.0 != ChangeKind::Dead {
             self.places.under_way.insert(conn, cx.turn.now);
+        } else if let Some(vote) = self.open.get_mut(&key) {
+            // A member may accept no new connections, and work all the same.
+            let conns = cx.connections.of_member(cx.registry, key.1);
+            vote.pinged = (!conns.is_empty()).then_some(cx.turn.now);
+            let ping = Message::Ping(cx.turn.wall().micros());
+            cx.turn.send_many(conns.into_iter().map(|(conn, _)| conn).collect(), ping);
+        }
+    }
+
+    /// Continues a vote that waits for a ping, because the member has answered or closed a connection.
+    pub fn connection_changed(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        deaths: &DeathDetector,
+        peer: Addr,
+    ) {
+        if let Some((key, error)) = self.failed_probes.remove(&peer) {
+            self.ping_deadlines.cancel(&peer);
+            self.conclude(cx, deaths, key, &Err(error));
+            cx.events.push(SeedEvent::VoteProbeEnded);
         }
     }
 
@@ -401,7 +432,18 @@ impl Judge {
         result: &OpenResult,
     ) {
         self.places.under_way.remove(&conn);
-        let Some(key) = self.probes.remove(&conn) else { return };
+        if let Some(key) = self.probes.remove(&conn) {
+            self.conclude(cx, deaths, key, result);
+        }
+    }
+
+    fn conclude(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        deaths: &DeathDetector,
+        key: ChangeKey,
+        result: &OpenResult,
+    ) {
         let Some(vote) = self.remove(&key) else { return };
         let change = &vote.change;
         if let Some(record) = cx.registry.committed(change).cloned() {
@@ -417,7 +459,21 @@ impl Judge {
         // The registry may have changed during the probe.
         let objection = Self::objection(cx, deaths, change)
             .or_else(|| Objection::for_want_of_room(cx.electorate, cx.registry, change));
-        let outcome = objection.map_or_else(|| judge_answer(cx.registry, change, result), Err);
+        let mut outcome = objection.map_or_else(|| judge_answer(cx.registry, change, result), Err);
+        if let (Ok(_), Some(pinged), Err(error)) = (&outcome, vote.pinged, result) {
+            let conns = cx.connections.of_member(cx.registry, key.1);
+            let deadline = pinged + cx.electorate.probe_timeout();
+            if conns.iter().any(|(_, last_message)| pinged < *last_message) {
+                outcome = Err(Objection::AnswersPings);
+            } else if !conns.is_empty()
+                && cx.turn.now < deadline
+                && !self.failed_probes.contains_key(&key.1)
+            {
+                self.failed_probes.insert(key.1, (key, error.clone()));
+                self.ping_deadlines.set(key.1, deadline);
+                return self.insert(key, vote);
+            }
+        }
         if key.0 != ChangeKind::Dead
             || outcome.is_err()
             || vote.is_second_probe
@@ -624,6 +680,8 @@ pub(super) enum Objection {
     IsStaying,
     /// A peer that was reported dead answered.
     IsAlive,
+    /// A peer that was reported dead accepts no connection, but answers over an open one.
+    AnswersPings,
 }
 
 impl fmt::Display for Objection {
@@ -686,6 +744,7 @@ impl fmt::Display for Objection {
             Objection::AnsweredByAnother => "another process answered there",
             Objection::IsLeaving => "it is leaving",
             Objection::IsStaying => "it says that it is not leaving",
+            Objection::AnswersPings => "it accepts no new connection, but answers over an open one",
             Objection::IsAlive => "answered the probe",
         };
         f.write_str(words)

@@ -516,6 +516,7 @@ impl SeedParts {
                 self.claims.drop_absent(cx, Some(conn));
                 if session.is_member(cx.registry) {
                     self.deaths.connection_closed(cx, session.peer);
+                    self.judge.connection_changed(cx, &self.deaths, session.peer);
                 }
             }
             None => {}
@@ -552,7 +553,10 @@ impl SeedParts {
                         let from = (conn, session.peer, session.is_member(cx.registry));
                         self.claims.peer_message(cx, from, message)
                     }
-                    Message::Pong(_) => Ok(()),
+                    Message::Pong(_) => {
+                        self.judge.connection_changed(cx, &self.deaths, session.peer);
+                        Ok(())
+                    }
                     _ => Err(Breach),
                 }
             }
@@ -876,7 +880,7 @@ impl SeedParts {
             Part::Proposals => self.proposals.wake(cx),
             Part::Deaths => self.deaths.wake(cx, &self.links),
             Part::Bootstrap => self.bootstrap.wake(cx),
-            Part::Judge => self.judge.wake(cx),
+            Part::Judge => self.judge.wake(cx, &self.deaths),
             Part::Sync => self.sync.remove_expired(cx),
             Part::Lists => self.lists.wake(cx),
         }

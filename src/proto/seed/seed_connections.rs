@@ -170,6 +170,8 @@ pub(in crate::proto) enum DialResult {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(in crate::proto) struct SeedConnections {
     open: BTreeMap<Conn, SeedSession>,
+    /// The connections of peers, by the address that each claims.
+    of_peers: BTreeSet<(Addr, Conn)>,
     last_conn: Conn,
     /// Time at which the present member list was last sent over each connection.
     list_sent: BTreeMap<Conn, Time>,
@@ -187,6 +189,7 @@ impl SeedConnections {
         let seed = |seed| (seed, OtherSeed { is_seed: true, ..OtherSeed::default() });
         Self {
             open: BTreeMap::new(),
+            of_peers: BTreeSet::new(),
             last_conn: 0,
             list_sent: BTreeMap::new(),
             seeds: seeds.map(seed).collect(),
@@ -222,7 +225,9 @@ impl SeedConnections {
 
     fn remove(&mut self, conn: Conn) -> Option<SeedSession> {
         self.list_sent.remove(&conn);
-        self.open.remove(&conn)
+        let session = self.open.remove(&conn)?;
+        self.of_peers.remove(&(session.with(), conn));
+        Some(session)
     }
 
     /// Removes a closed connection. Schedules a redial if it was the outgoing connection to a seed.
@@ -265,6 +270,7 @@ impl SeedConnections {
         let (_, dials) = self.replace_seeds(&none, &none, true);
         self.replace_seeds(&others, &none, true);
         self.list_sent.clear();
+        self.of_peers.clear();
         let open = std::mem::take(&mut self.open).into_keys();
         dials.into_iter().chain(open).for_each(|conn| turn.close(conn));
     }
@@ -273,7 +279,19 @@ impl SeedConnections {
 
     /// Adds the connection of a peer, or replaces its session.
     pub fn set_peer(&mut self, conn: Conn, session: PeerSession) {
-        self.open.insert(conn, SeedSession::FromPeer(session));
+        if self.open.insert(conn, SeedSession::FromPeer(session)).is_none() {
+            self.of_peers.insert((session.peer, conn));
+        }
+    }
+
+    /// The open connections of a member, each with the time of its last message.
+    pub fn of_member(&self, registry: &Registry, member: Addr) -> Vec<(Conn, Time)> {
+        let conns = self.of_peers.range((member, 0)..=(member, Conn::MAX));
+        let of_member = |&(_, conn): &(Addr, Conn)| match self.session(conn)? {
+            SeedSession::FromPeer(it) if it.is_member(registry) => Some((conn, it.last_message)),
+            _ => None,
+        };
+        conns.filter_map(of_member).collect()
     }
 
     /// Connections of peers.

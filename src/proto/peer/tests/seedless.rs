@@ -107,6 +107,8 @@ fn who_is_told_of_a_death_looks_first() {
         let mut stage = stage(&[]);
         stage.shake_hands(2, &[]);
         let teller = stage.shake_hands(1, &[]);
+        // A neighbour whose messages still arrive would not be suspected.
+        stage.pass(Duration::from_secs(8));
         stage.effects.clear();
         stage.hear(teller, Message::Members(Members::Changed(vec![dead.clone()])));
         assert!(stage.knows(2), "not on hearsay");

@@ -1,0 +1,114 @@
+//! Whether this peer still receives anything from its network. A peer that does not is not ready.
+//!
+//! Only messages count. A connection can stay open for a quarter of an hour after its last packet.
+
+use std::time::Duration;
+
+use super::context::{Context, SeedQuorum, Timer};
+use super::seed_client::SeedClient;
+use crate::proto::event::Severity;
+use crate::proto::message::{Addr, Message};
+use crate::proto::time::Time;
+
+/// Silence of all neighbours, in ping intervals, after which the seeds are pinged instead.
+const QUIET_INTERVALS: f64 = 1.5;
+/// Interval of those pings while no seed answers. Each one lets a silent connection be replaced.
+const PING_AGAIN: Duration = Duration::from_millis(600);
+/// Number of probe timeouts that the seeds get to vote dead members out, before this peer concludes that
+/// those members run and that it is the one that is cut off.
+const VOTE_PROBES: u32 = 5;
+
+/// The part of the network from which nothing arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Silent {
+    Everything,
+    /// The seeds answer, and have other members.
+    Members,
+}
+
+impl Silent {
+    /// The reason for `GET /ready`.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Everything => {
+                "no seed and no neighbour answers; does CONFIG list the seeds in force?"
+            }
+            Self::Members => {
+                "only the seeds answer, so no message arrives; do the members reach each other's ports?"
+            }
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Contact {
+    /// Time of the last message of a seed or a neighbour.
+    heard: Time,
+    /// Time of the last message of a neighbour, or the last time at which none could be expected.
+    linked: Time,
+    silent: Option<Silent>,
+}
+
+impl Contact {
+    pub fn silent(&self) -> Option<Silent> {
+        self.silent
+    }
+
+    /// Notes a message of a seed.
+    pub fn seed_answered(&mut self, now: Time) {
+        self.heard = now;
+        self.silent.take_if(|silent| *silent == Silent::Everything);
+    }
+
+    /// Notes a message of a neighbour. Also called after a sleep, in which nothing could be received.
+    pub fn neighbour_answered(&mut self, now: Time) {
+        (self.heard, self.linked, self.silent) = (now, now, None);
+    }
+
+    /// Checks the silences, and pings the seeds if no neighbour sends anything.
+    pub fn check(&mut self, cx: &mut Context, seeds: &mut SeedClient) {
+        let (now, detection) = (cx.now, &cx.config.detection);
+        if !cx.config.network.has_seeds() || !seeds.is_member(cx) || cx.leaving {
+            return self.neighbour_answered(now);
+        }
+        let (quiet, timeout) =
+            (detection.ping_interval.mul_f64(QUIET_INTERVALS), detection.suspect_timeout);
+        let is_alone = cx.neighbours.values().all(|neighbour| neighbour.heard + quiet <= now);
+        if cx.members.size() <= 1 || cx.seed_quorum == SeedQuorum::Missing {
+            self.linked = now;
+        }
+        let limits = [
+            (self.heard + timeout, Silent::Everything),
+            (self.linked + timeout + detection.probe_timeout * VOTE_PROBES, Silent::Members),
+        ];
+        self.silent = limits.iter().find(|(at, _)| *at <= now).map(|(_, silent)| *silent);
+        if let Some(silent) = self.silent {
+            warn(cx, silent);
+        }
+        if is_alone {
+            for seed in cx.config.network.seeds().to_vec() {
+                seeds.send_urgent(cx, seed, Message::Ping(cx.wall().micros()));
+            }
+            let again =
+                (self.silent.is_none() && self.heard + quiet <= now).then(|| now + PING_AGAIN);
+            let next = limits.iter().map(|(at, _)| *at).filter(|at| now < *at).chain(again).min();
+            next.into_iter().for_each(|next| cx.timers.set(Timer::Contact, next));
+        }
+    }
+}
+
+fn warn(cx: &mut Context, silent: Silent) {
+    let (what, advice) = match silent {
+        // All seeds may have been replaced while this peer slept. Then it needs a new CONFIG.
+        Silent::Everything => (
+            "cut off from the network",
+            "no seed and no neighbour answers; if other seeds are in force by now, write them into \
+             CONFIG, and send this process SIGHUP",
+        ),
+        Silent::Members => ("cut off from the members", silent.words()),
+    };
+    if cx.repeats.should_log(cx.now, what, cx.config.me, "") {
+        let seeds = Addr::join(cx.config.network.seeds());
+        cx.turn().note(Severity::Warn, what, vec![("seeds", seeds), ("advice", advice.to_owned())]);
+    }
+}

@@ -1,0 +1,134 @@
+//! Partial failures with the default timeouts: what a peer reports while some of its packets are dropped,
+//! and that the others keep a member that works.
+
+use std::time::Duration;
+
+use rumormill::proto::machine::OpenError;
+use rumormill::proto::message::Incarnation;
+
+use super::chaos::{for_all, numbers};
+use super::heal::{bits, network};
+use super::node::NodeId;
+use super::world::World;
+
+const SECOND: Duration = Duration::from_secs(1);
+const SUSPECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Six peers over TCP connections that no kernel gives up.
+fn six_peers(number: u64) -> (World, Vec<NodeId>, Vec<NodeId>) {
+    let (mut world, seeds, peers) = network(number, 6);
+    (world.checks, world.weather.is_orderly) = (None, true);
+    world.run_for(SECOND * 20);
+    world.trace.in_words();
+    (world, seeds, peers)
+}
+
+fn drop_packets(world: &mut World, one: &[NodeId], other: &[NodeId]) {
+    world.weather.one_way.extend([(bits(one), bits(other)), (bits(other), bits(one))]);
+}
+
+/// The reason, if a peer is not ready.
+fn unready(world: &World, peer: NodeId) -> Option<String> {
+    let readiness = world.nodes[peer].peer().unwrap().readiness();
+    (!readiness.ready).then_some(readiness.reason)
+}
+
+fn stay_ready(world: &mut World, peers: &[NodeId], time: Duration) {
+    let end = world.now + time;
+    while world.now < end {
+        world.run_for(Duration::from_millis(2));
+        peers.iter().for_each(|peer| assert_eq!(unready(world, *peer), None, "peer {peer}"));
+    }
+}
+
+#[test]
+fn a_peer_whose_packets_are_all_dropped_is_not_ready_after_one_suspect_timeout() {
+    for_all(numbers(6), |number| {
+        let (mut world, seeds, peers) = six_peers(number);
+        let cut = peers[number as usize % peers.len()];
+        drop_packets(&mut world, &[cut], &[seeds, peers].concat());
+        world.run_for(SUSPECT_TIMEOUT);
+        assert!(unready(&world, cut).is_some_and(|why| why.contains("no seed and no neighbour")));
+        world.run_for(SECOND * 60);
+        world.weather.one_way.clear();
+        world.run_for(SUSPECT_TIMEOUT);
+        assert_eq!(unready(&world, cut), None);
+    });
+}
+
+#[test]
+fn a_member_that_only_the_seeds_reach_is_not_ready_and_names_the_reason() {
+    for_all(numbers(6), |number| {
+        let (mut world, _, mut peers) = six_peers(number);
+        let cut = peers.remove(number as usize % peers.len());
+        drop_packets(&mut world, &[cut], &peers);
+        world.run_for(SUSPECT_TIMEOUT + SECOND * 5);
+        for _ in 0..60 {
+            assert!(unready(&world, cut).is_some_and(|why| why.contains("only the seeds")));
+            stay_ready(&mut world, &peers, SECOND);
+        }
+        assert!(world.trace.words().contains("cut off from the members"));
+        world.weather.one_way.clear();
+        world.run_for(SUSPECT_TIMEOUT);
+        assert_eq!(unready(&world, cut), None);
+    });
+}
+
+#[test]
+fn the_last_of_two_peers_stays_ready_while_the_other_one_is_voted_dead() {
+    let (mut world, _, peers) = network(0, 2);
+    world.hang(peers[0]);
+    stay_ready(&mut world, &peers[1..], SECOND * 60);
+}
+
+#[test]
+fn one_broken_link_makes_its_ends_register_ever_more_rarely_and_both_stay_ready() {
+    for_all(numbers(4), |number| {
+        let (mut world, _, peers) = six_peers(number);
+        let other = world.places[&world.nodes[peers[5]].peer().unwrap().neighbours()[0]];
+        drop_packets(&mut world, &[peers[5]], &[other]);
+        stay_ready(&mut world, &peers, SECOND * 60);
+        world.run_for(SECOND * 1_140);
+        let refutations = world.trace.words().matches("refuting suspicion").count();
+        assert!((1..=14).contains(&refutations), "{refutations} in 20 minutes");
+        // Neither end has stopped watching the other.
+        world.crash(other);
+        world.run_for(SECOND * 5);
+        assert_eq!(world.nodes[peers[5]].peer().unwrap().members().size(), 5);
+    });
+}
+
+#[test]
+fn a_member_that_accepts_no_connections_stays_while_its_open_ones_work() {
+    for_all(numbers(4), |number| {
+        let (mut world, seeds, peers) = six_peers(number);
+        let member = peers[number as usize % peers.len()];
+        let error = if number % 2 == 0 { OpenError::Unreachable } else { OpenError::TimedOut };
+        world.weather.unaccepting = Some((member, error));
+        stay_ready(&mut world, &peers, SECOND * 120);
+        let alive = |world: &World| -> Vec<Option<Incarnation>> {
+            let record = |seed: &NodeId| {
+                world.nodes[*seed].seed()?.registry().alive(&world.nodes[member].addr)
+            };
+            seeds.iter().map(|seed| Some(record(seed)?.incarnation)).collect()
+        };
+        assert!(alive(&world).iter().all(Option::is_some));
+        world.hang(member);
+        world.run_for(SECOND * 45);
+        assert!(alive(&world).iter().all(Option::is_none));
+    });
+}
+
+#[test]
+fn a_peer_logs_an_unreachable_quorum_and_takes_no_late_ping_for_a_wrong_clock() {
+    let (mut world, seeds, peers) = six_peers(0);
+    drop_packets(&mut world, &peers, &seeds[1..]);
+    drop_packets(&mut world, &seeds, &seeds);
+    drop_packets(&mut world, &peers[..3], &peers[3..]);
+    world.run_for(SECOND * 40);
+    world.weather.one_way.clear();
+    world.run_for(SECOND * 10);
+    let (words, peer) = (world.trace.words(), world.nodes[peers[0]].addr.to_string());
+    assert!(words.lines().any(|line| line.contains("no quorum of seeds") && line.contains(&peer)));
+    assert!(!words.contains("clock skew"));
+}
