@@ -13,6 +13,8 @@ pub(super) struct Descendants {
     child: Pid,
     /// The child's exit code, as a shell reports it. None while it runs.
     pub code: Option<u8>,
+    /// Whether a signal has stopped the child since this was last cleared.
+    pub was_stopped: bool,
 }
 
 impl Descendants {
@@ -20,18 +22,24 @@ impl Descendants {
     pub fn spawn(command: &mut std::process::Command) -> std::io::Result<Self> {
         #[cfg(target_os = "linux")]
         nix::sys::prctl::set_child_subreaper(true)?;
-        Ok(Self { child: Pid::from_raw(command.spawn()?.id().cast_signed()), code: None })
+        let child = Pid::from_raw(command.spawn()?.id().cast_signed());
+        Ok(Self { child, code: None, was_stopped: false })
     }
 
     /// Collects the processes that have ended. Returns whether any is left.
     pub fn reap(&mut self) -> bool {
         loop {
-            let (pid, code) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) => (pid, code),
-                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, 128 + signal as i32),
-                Err(Errno::ECHILD) => return false,
-                _ => return true,
-            };
+            let (pid, code) =
+                match waitpid(None, Some(WaitPidFlag::WNOHANG | WaitPidFlag::WUNTRACED)) {
+                    Ok(WaitStatus::Exited(pid, code)) => (pid, code),
+                    Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, 128 + signal as i32),
+                    Ok(WaitStatus::Stopped(pid, _)) => {
+                        self.was_stopped |= pid == self.child;
+                        continue;
+                    }
+                    Err(Errno::ECHILD) => return false,
+                    _ => return true,
+                };
             if pid == self.child {
                 self.code = Some(u8::try_from(code).unwrap_or(u8::MAX));
             }

@@ -13,12 +13,12 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use nix::sys::signal::Signal;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{Pid, getpgid, getpgrp, getppid, tcgetpgrp};
 use serde_json::Value;
-use socket2::SockRef;
 use tokio::signal::unix::{self, SignalKind, signal};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::descendants::Descendants;
 use super::exit_reason::{ExitReason, warn};
@@ -40,6 +40,11 @@ const TERMINATE_SHARE: u32 = 4;
 const KILL_SHARE: u32 = 8;
 /// Factor by which this machine's clock may be faster than the peer's.
 const MAX_DRIFT: f64 = 1.05;
+/// Least number of the descriptor by which the command inherits the connection. Scripts redirect lower
+/// ones, which would close it.
+const INHERITED_FD: i32 = 100;
+/// Time after `--wait` in which the peer has to answer.
+const ANSWER: Duration = Duration::from_secs(5);
 
 /// Runs the command under the lock. `words` are the arguments of this process.
 pub(super) fn run(args: &LockArgs, words: &[OsString], client: Client) -> Result<(), ExitReason> {
@@ -99,6 +104,10 @@ async fn wait_for_guard(words: &[OsString], mut signals: Signals) -> Result<u8, 
             // The guard was killed, and has left the command behind.
             guard.signal_all(Signal::SIGKILL);
         }
+        if std::mem::take(&mut guard.was_stopped) {
+            // A stopped guard could not end the command in time.
+            guard.signal_child(Signal::SIGCONT);
+        }
         if let Some(signal) = signals.next().await {
             guard.signal_child(signal);
         }
@@ -114,11 +123,18 @@ async fn guard(
     mut signals: Signals,
 ) -> Result<u8, ExitReason> {
     let path = format!("/claims/{}", encoded(&args.name));
+    // The guard is in the background of a terminal, which may stop it for printing an error.
+    SigSet::from(Signal::SIGTTOU).thread_block()?;
+    let silent =
+        |_| ExitReason::running(format!("cannot lock {:?}: the peer does not answer", args.name));
     let (mut grant, socket) = tokio::select! {
-        granted = take(args, &path, &mut client) => granted?,
+        granted = timeout(args.wait + ANSWER, take(args, &path, &mut client)) => {
+            granted.map_err(silent)??
+        }
         code = signals.cancelled(parent) => return Ok(code),
     };
-    SockRef::from(&socket).set_cloexec(false)?;
+    fcntl(&socket, FcntlArg::F_DUPFD(INHERITED_FD))
+        .or_else(|_| fcntl(&socket, FcntlArg::F_DUPFD(0)))?;
     let outcome = run_command(args, parent, &mut grant, &mut signals).await;
     // A time to live keeps the name without this process, but only for as long as a lease.
     let (clock, kept_until) = (grant.clock, grant.since + args.at_least);
@@ -166,7 +182,7 @@ async fn take(
             is_mistake,
         })
     };
-    let (wait, lease) = (args.wait.as_millis(), args.lease.as_millis());
+    let (wait, lease) = (args.wait.as_millis(), args.lease().as_millis());
     let request = format!("{path}?hold=connection&wait={wait}ms&lease={lease}ms");
     let (events, socket) = client.put_for_events(&request).await.map_err(refused)?;
     let mut grant = Grant::new(events);
@@ -198,7 +214,10 @@ async fn run_command(
     // In the process group of `parent` the command can use the terminal.
     let group = getpgid(Some(parent))?;
     command.args(arguments).env(CLAIM_TOKEN, grant.token.to_string()).process_group(group.as_raw());
-    let mut running = match Descendants::spawn(&mut command) {
+    SigSet::from(Signal::SIGTTOU).thread_unblock()?;
+    let spawned = Descendants::spawn(&mut command);
+    SigSet::from(Signal::SIGTTOU).thread_block()?;
+    let mut running = match spawned {
         Ok(running) => running,
         Err(error) => {
             warn("peer", &format!("cannot run {}: {error}", program.display()));
@@ -208,7 +227,7 @@ async fn run_command(
     let (mut kill_at, mut loss) = (None, None);
     while running.reap() {
         let (now, left) = (grant.clock.now(), grant.left());
-        if left <= args.lease / TERMINATE_SHARE {
+        if left <= args.lease() / TERMINATE_SHARE {
             grant.loss.get_or_insert(
                 "its lease was not renewed; are the peer and a quorum of seeds running?",
             );
@@ -220,7 +239,7 @@ async fn run_command(
             kill_at = Some(now + GRACE);
             running.signal_all(Signal::SIGTERM);
         }
-        if kill_at.is_some_and(|at| at <= now) || left <= args.lease / KILL_SHARE {
+        if kill_at.is_some_and(|at| at <= now) || left <= args.lease() / KILL_SHARE {
             running.signal_all(Signal::SIGKILL);
         }
         tokio::select! {

@@ -38,7 +38,7 @@ pub(crate) struct LockArgs {
     word: String,
 
     /// The name to hold
-    #[arg(value_name = "NAME")]
+    #[arg(value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub name: String,
 
     /// How long to wait while another claim holds the name
@@ -47,7 +47,7 @@ pub(crate) struct LockArgs {
 
     /// How long the name stays taken after a crash of the peer
     #[arg(long, value_name = "DUR", default_value = "5s", value_parser = lease)]
-    pub lease: Duration,
+    lease: Duration,
 
     /// Keep the name for this time from the grant, also if COMMAND ends earlier
     #[arg(long, value_name = "DUR", default_value = "0s", value_parser = values::wait)]
@@ -63,6 +63,11 @@ pub(crate) struct LockArgs {
 }
 
 impl LockArgs {
+    /// The lease to request. It covers `--at-least`, which has to outlast a crash of the peer too.
+    pub fn lease(&self) -> Duration {
+        self.lease.max(self.at_least.min(LEASES.1))
+    }
+
     /// Whether the command in the arguments of `peer --attach` is `lock`.
     pub fn is_wanted(args: &[OsString]) -> bool {
         let commands = [AttachArgs::command(), Self::command()];

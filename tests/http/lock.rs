@@ -107,3 +107,21 @@ fn the_command_and_its_children_end_first_when_lock_or_its_guard_is_killed() {
     let kill_guard = |_: &Network, _: &Child, guard| kill(guard, Signal::SIGKILL).unwrap();
     assert_eq!(ends_before_the_next_holder(kill_guard), Some(137));
 }
+
+#[test]
+fn a_stopped_guard_still_ends_the_command_first() {
+    let strike = |network: &Network, _: &Child, guard| {
+        kill(guard, Signal::SIGSTOP).unwrap();
+        signal(&network.peers[0].child, Signal::SIGKILL);
+    };
+    assert_eq!(ends_before_the_next_holder(strike), Some(1));
+}
+
+#[test]
+fn at_least_outlasts_a_crash_of_the_peer() {
+    let network = Network::with_peers(2);
+    let options = ["--wait", "10s", "--lease", "500ms", "--at-least", "1m"];
+    let script = format!("kill -9 {}; sleep 60", network.peers[0].child.id());
+    assert_eq!(lock(&network.peers[0], &options, &script).status().unwrap().code(), Some(1));
+    assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=2s", b"").0, 409);
+}
