@@ -187,6 +187,8 @@ async fn hold(claim: Claim, events: EventSender, client: Option<ClientReader>) {
         loop {
             let held = clock.now().since(granted);
             let left = validity.borrow_and_update().left();
+            // After a pause of this process, a renewal may be noticed when its time is over.
+            kind = if left.is_zero() { "lost" } else { kind };
             let data =
                 json!({ "token": token, "left_ms": left.as_millis(), "held_ms": held.as_millis() });
             // A client that does not read misses renewals, but is sent the loss.

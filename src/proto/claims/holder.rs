@@ -150,8 +150,8 @@ impl PeerClaims {
                 }
             }
             Some(ToClaimant::Line { name, ticket, state }) => {
-                self.change(cx, &name, |claims, _, _| {
-                    claims.line_answered(now, seed, ticket, state)
+                self.change(cx, &name, |claims, cx, _| {
+                    claims.line_answered(cx, seed, ticket, state)
                 });
             }
             Some(ToClaimant::Vote { name, token, sent, vote }) => {

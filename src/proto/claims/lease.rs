@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::message::{ToVoter, VoteRequest, send_to_all};
+use super::message::{ToVoter, VoteRequest};
+use super::to_seeds::send_to_all;
 use super::{ClaimVote, LEASES, REPEAT};
 use crate::proto::message::Addr;
 use crate::proto::peer::context::Context;

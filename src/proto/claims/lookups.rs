@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::message::{Report, ReportedVote, ToVoter, send};
+use super::message::{Report, ReportedVote, ToVoter};
+use super::to_seeds::send;
 use super::{ANSWER_TIMEOUT, ClaimError, NamedClaim, REPEAT};
 use crate::proto::commands::PeerReply;
 use crate::proto::message::Addr;

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use super::{ClaimVote, Claims, LEASES, MAX_NAME, NamedClaim, TableRow, millis};
 use crate::proto::message::{Addr, Breach};
-use crate::proto::peer::context::{Context, PeerEvent};
 use crate::proto::time::Time;
 
 /// A place in the line for a name. The least ticket is served first.
@@ -117,18 +116,6 @@ impl ToVoter {
             Claims::List { request } => Ok((Self::List { number: request }, None)),
             Claims::Answer { .. } | Claims::Free { .. } | Claims::Table { .. } => Err(Breach),
         }
-    }
-}
-
-/// Sends a message of this peer to a seed.
-pub(super) fn send(cx: &mut Context, seed: Addr, message: ToVoter) {
-    let message = message.encode(cx.config.network.told_number());
-    cx.report(PeerEvent::ClaimMessage { seed, message });
-}
-
-pub(super) fn send_to_all(cx: &mut Context, message: &ToVoter) {
-    for seed in cx.config.network.seeds().to_vec() {
-        send(cx, seed, message.clone());
     }
 }
 

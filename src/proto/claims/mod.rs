@@ -10,6 +10,7 @@
 //! | | `lease` | the votes for one token, and how long they are valid |
 //! | | `releases` | repeats releases until the seeds have them |
 //! | | `lookups` | finds out which member holds a name |
+//! | | `to_seeds` | sends a message |
 //! | seed | `votes` | handles peers and other seeds, and writes the votes to disk |
 //! | | `name_votes` | the votes for one name |
 //! | | `lines` | the waiters and watchers of each name |
@@ -23,6 +24,7 @@ mod name_claims;
 mod name_votes;
 mod place;
 mod releases;
+mod to_seeds;
 pub(super) mod votes;
 
 use std::sync::Arc;

@@ -10,9 +10,10 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::lease::{Lease, Need};
-use super::message::{LineState, Report, Ticket, ToVoter, send_to_all};
+use super::message::{LineState, Report, Ticket, ToVoter};
 use super::place::Place;
 use super::releases::Releases;
+use super::to_seeds::send_to_all;
 use super::{ANSWER_TIMEOUT, ClaimError, ClaimRequest, ClaimTerm, ClaimVote, REPEAT};
 use crate::proto::commands::PeerReply;
 use crate::proto::event::Severity;
@@ -150,6 +151,8 @@ pub(super) struct NameClaims {
     next_request: Time,
     place: Place,
     attempt: Option<Attempt>,
+    /// The token of the first attempt. Votes for this address with a smaller one are another process's.
+    first_token: Option<u64>,
     /// Number of failed attempts since the last grant.
     failures: u32,
     /// Time before which no attempt begins.
@@ -166,6 +169,7 @@ impl NameClaims {
             next_request: Time::default(),
             place: Place::default(),
             attempt: None,
+            first_token: None,
             failures: 0,
             paused_until: Time::default(),
         }
@@ -306,8 +310,11 @@ impl NameClaims {
         self.place.heard_from(now, seed);
     }
 
-    pub fn line_answered(&mut self, now: Time, seed: Addr, ticket: Ticket, state: LineState) {
-        self.place.answered(now, seed, ticket, state);
+    pub fn line_answered(&mut self, cx: &Context, seed: Addr, ticket: Ticket, state: LineState) {
+        // A vote for an attempt of this peer names no rival, and ends with the attempt's release.
+        let is_own = matches!(state, LineState::Voted { by, token }
+            if by == cx.me() && self.first_token.is_some_and(|first| first <= token));
+        self.place.answered(cx.now, seed, ticket, if is_own { LineState::Opening } else { state });
     }
 
     /// Repeats the requests at once, because the seeds may answer differently now.
@@ -336,6 +343,10 @@ impl NameClaims {
             }
             // Only seeds that have lost their votes can refuse a holder.
             if held.votes.counts().1 >= cx.quorum() && common.flaw != ClaimFlaw::IgnoresRefusals {
+                // Another claim may hold the name already, so a client has no time left.
+                let ends = cx.now + Duration::from_millis(1);
+                held.ends = Some(ends);
+                common.renewals.insert(Arc::clone(&self.name), (token, ends));
                 self.give_up(cx, common, LOST);
             }
         } else if let Some(attempt) = self.attempt.as_mut().filter(|it| it.lease.token == token) {
@@ -381,16 +392,11 @@ impl NameClaims {
         let now = cx.now;
         let obstacle = match &self.held {
             Some(_) => Some(ClaimError::Held { by: cx.me() }),
-            // Votes for this peer's own attempt are no obstacle.
+            // The attempt may still succeed.
             None if self.attempt.is_some() => None,
             None => self.place.obstacle(cx),
         };
-        let refusal = match self.place.refusal(cx) {
-            ClaimError::Held { by } if by == cx.me() && self.attempt.is_some() => {
-                ClaimError::NoQuorum
-            }
-            refusal => refusal,
-        };
+        let refusal = self.place.refusal(cx);
         self.refuse(cx, common, |waiter| match &obstacle {
             Some(ClaimError::Full) => obstacle.clone(),
             Some(_) if waiter.wait_until <= now => obstacle.clone(),
@@ -475,6 +481,7 @@ impl NameClaims {
             }
             let token = common.last_token.saturating_add(1).max(least).max(cx.wall().millis());
             common.last_token = token;
+            self.first_token.get_or_insert(token);
             let ends = cx.now + backoff(ATTEMPT, self.failures);
             self.attempt = Some(Attempt { lease: Lease::new(cx, token), ends });
         }

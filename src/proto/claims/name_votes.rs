@@ -119,7 +119,10 @@ impl NameVotes {
 
     /// Ends a peer's claim.
     pub fn release(&mut self, peer: Addr, token: u64, held: bool) {
-        if held && self.votes().any(|vote| vote.holder == peer && vote.token <= token) {
+        let is_holder = self.votes().any(|vote| vote.holder == peer && vote.token <= token);
+        // After the vote has expired, a renewal may still be on its way over an older connection.
+        let has_expired = self.voted().is_none() && token <= self.last;
+        if held && (is_holder || has_expired) {
             (self.ended, self.last) = (self.ended.max(token), self.last.max(token));
         }
         // A holder never withdraws. So that would be another process at its address.

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::message::{LineState, Ticket, ToVoter, send};
+use super::message::{LineState, Ticket, ToVoter};
+use super::to_seeds::send;
 use super::{ClaimError, REPEAT};
 use crate::proto::message::Addr;
 use crate::proto::peer::context::Context;

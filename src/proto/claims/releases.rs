@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::lease::Lease;
-use super::message::{ToVoter, send};
+use super::message::ToVoter;
+use super::to_seeds::send;
 use super::{LEASES, MAX_NAMES, REPEAT};
 use crate::proto::message::Addr;
 use crate::proto::peer::context::Context;

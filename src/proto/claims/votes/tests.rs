@@ -192,3 +192,12 @@ fn votes_that_f5c14d9_has_stored_still_bind() {
         assert_eq!(stage.request(2, name, 1), Some(answer), "{name}");
     }
 }
+
+#[test]
+fn a_late_renewal_does_not_revive_a_claim_that_was_released_after_its_vote_ended() {
+    let mut stage = Stage::new();
+    stage.request(1, "leader", 7);
+    stage.release(1, "leader", 7, false);
+    stage.release(1, "leader", 7, true);
+    assert_eq!(stage.request_over((1, 99), "leader", 7, true), Some(ClaimVote::Low(8)));
+}
