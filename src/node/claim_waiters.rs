@@ -41,7 +41,6 @@ type Found = Result<Vec<NamedClaim>, ClaimError>;
 /// A caller that waits for the holders of names.
 pub enum Lookup {
     Once(oneshot::Sender<Found>),
-    #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the HTTP API watches"))]
     Watch(mpsc::Sender<Found>),
 }
 
