@@ -66,8 +66,8 @@ fn has_whole_store(peer: &PeerMachine) -> bool {
     // A host name may be that of this peer, or of a member.
     let living = members.members().filter(|(member, _)| **member != config.me).count()
         + unmet().filter(|contact| contact.name().is_none()).count();
-    let (neighbours, is_empty) =
-        (peer.neighbours().len(), peer.replica().store().context().is_empty());
+    let replica = peer.replica();
+    let (neighbours, is_empty) = (replica.neighbours_heard(), replica.store().context().is_empty());
     if living > 0 {
         let links = if config.topology.overlay == Overlay::Hub { 1 } else { config.topology.links };
         return neighbours >= living.min(WITNESSES).min(links).max(1);

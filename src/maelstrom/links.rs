@@ -19,6 +19,7 @@ use super::delivery::{Deliveries, Parcel};
 use crate::net::codec::{self, HIGHEST, VersionRange};
 use crate::proto::hex::{self, Hex};
 use crate::proto::machine::{Conn, Effect, Input, OpenError};
+use crate::proto::message::signal::Signal;
 use crate::proto::message::{Addr, Answer, AntiEntropy, Broadcast, Hello, Message};
 use crate::proto::time::Time;
 
@@ -196,8 +197,10 @@ impl NodeLinks {
     }
 
     fn send(&mut self, now: Time, conns: &[Conn], message: &Message) {
+        // Maelstrom counts messages, and its links have no limit. Without a signal no offer is made.
+        let is_signal = matches!(message, Message::Broadcast(Broadcast::Have(it)) if Signal::read(it).is_some());
         let mut bytes = Vec::new();
-        if codec::encode(message, HIGHEST, &mut bytes).is_err() {
+        if is_signal || codec::encode(message, HIGHEST, &mut bytes).is_err() {
             return;
         }
         for conn in conns {

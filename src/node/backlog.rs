@@ -34,7 +34,8 @@ pub trait Backlog: Default {
 pub enum Received {
     /// A message. Each one is delivered once, including those of the peer itself.
     Message(Delivery),
-    /// The program was too slow. This many messages were left out at this place.
+    /// This many messages were left out, because the program or the peer's link was too slow. The
+    /// topics of messages that did not reach the peer are unknown, so each subscriber is sent their count.
     Missed(u64),
 }
 
@@ -43,6 +44,15 @@ pub enum Received {
 pub struct MessageBacklog {
     items: VecDeque<Received>,
     bytes: usize,
+}
+
+impl MessageBacklog {
+    pub fn add_missed(&mut self, more: u64) {
+        match self.items.back_mut() {
+            Some(Received::Missed(count)) => *count = count.saturating_add(more),
+            _ => self.items.push_back(Received::Missed(more)),
+        }
+    }
 }
 
 impl Backlog for MessageBacklog {
@@ -54,10 +64,8 @@ impl Backlog for MessageBacklog {
         if self.items.len() < MAX_UNTAKEN && bytes <= MAX_UNTAKEN_BYTES {
             self.bytes = bytes;
             self.items.push_back(Received::Message(delivery));
-        } else if let Some(Received::Missed(count)) = self.items.back_mut() {
-            *count += 1;
         } else {
-            self.items.push_back(Received::Missed(1));
+            self.add_missed(1);
         }
     }
 

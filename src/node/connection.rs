@@ -5,7 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use tokio::io::AsyncReadExt;
@@ -39,6 +39,8 @@ const BATCH: usize = 256;
 /// the socket of the connection. Otherwise a connection with many or expensive messages would delay
 /// all others.
 const BATCHES: usize = 2;
+/// Interval at which the machine is notified of a message that takes long to arrive.
+const ARRIVING_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time for writing the last messages, and then for the other side to close as well.
 /// Closing while bytes are unread would reset the connection, and could lose the last messages.
 const LINGER: Duration = Duration::from_millis(500);
@@ -290,24 +292,22 @@ struct ByteSource {
 }
 
 impl ByteSource {
-    /// Appends the next bytes to the buffer. Returns their number, or zero if the connection has
-    /// ended. Cancel safe: a pending read has consumed no bytes.
-    async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
+    /// Reads once, and appends the bytes that can be decrypted to the buffer. Returns false if the
+    /// connection has ended. Cancel safe: a pending read has consumed no bytes.
+    async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<bool> {
         let Some((opener, sealed)) = &mut self.sealed else {
             make_room(buffer);
-            return self.read.read_buf(buffer).await;
+            return Ok(self.read.read_buf(buffer).await? > 0);
         };
-        let before = buffer.len();
-        loop {
-            while opener.open(sealed, buffer).map_err(io::Error::other)? {}
-            if buffer.len() > before {
-                return Ok(buffer.len() - before);
-            }
+        // Whole records may have arrived with the handshake.
+        if !opener.open(sealed, buffer).map_err(io::Error::other)? {
             make_room(sealed);
             if self.read.read_buf(sealed).await? == 0 {
-                return Ok(0);
+                return Ok(false);
             }
         }
+        while opener.open(sealed, buffer).map_err(io::Error::other)? {}
+        Ok(true)
     }
 }
 
@@ -349,6 +349,8 @@ async fn read_messages<M: Hosted>(
 ) -> Option<String> {
     let mut frames = codec::frames();
     let turns = Arc::new(Semaphore::new(BATCHES));
+    // The time since which bytes arrive without completing a message, or since that was reported.
+    let mut incomplete: Option<Instant> = None;
     loop {
         let mut messages = Vec::new();
         let mut wrong = None;
@@ -374,7 +376,13 @@ async fn read_messages<M: Hosted>(
             }
         }
         let full = messages.len() >= BATCH;
-        if !messages.is_empty() {
+        if messages.is_empty() {
+            if incomplete.get_or_insert_with(Instant::now).elapsed() >= ARRIVING_INTERVAL {
+                incomplete = Some(Instant::now());
+                inbox.send(Inbound::Arriving { conn }).await.ok()?;
+            }
+        } else {
+            incomplete = None;
             let turn = turns.clone().acquire_owned().await.ok()?;
             if inbox.send(Inbound::Messages { conn, messages, turn }).await.is_err() {
                 return None;
@@ -387,9 +395,9 @@ async fn read_messages<M: Hosted>(
             continue;
         }
         match source.read(buffer).await {
-            Ok(0) if buffer.is_empty() => return None,
-            Ok(0) => return Some("closed in the middle of a frame".to_owned()),
-            Ok(_) => {}
+            Ok(false) if buffer.is_empty() => return None,
+            Ok(false) => return Some("closed in the middle of a frame".to_owned()),
+            Ok(true) => {}
             // `Other` means that a record failed to decrypt.
             Err(error) if error.kind() == io::ErrorKind::Other => return Some(error.to_string()),
             Err(_) => return None,

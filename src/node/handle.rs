@@ -6,9 +6,10 @@
 #[cfg(feature = "http")]
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -30,6 +31,9 @@ use crate::storage::StorageError;
 
 /// Fallback error message for when the node's task panicked or was aborted.
 const ENDED: &str = "the node has stopped by itself; the end of the log says why";
+
+/// Maximum bytes of posted messages that wait to be published.
+pub(super) const MAX_POSTED: u32 = 32 << 20;
 
 /// The node has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,12 +57,15 @@ pub enum StartError {
 pub struct Handle<M: Hosted> {
     address: Addr,
     pub(super) inbox: mpsc::Sender<Inbound<M>>,
+    /// The bytes that are left of `MAX_POSTED`.
+    pub(super) post_room: Arc<Semaphore>,
     log: NodeLog,
 }
 
 impl<M: Hosted> Clone for Handle<M> {
     fn clone(&self) -> Self {
-        Self { address: self.address, inbox: self.inbox.clone(), log: self.log.clone() }
+        let (inbox, post_room) = (self.inbox.clone(), Arc::clone(&self.post_room));
+        Self { address: self.address, inbox, post_room, log: self.log.clone() }
     }
 }
 
@@ -199,7 +206,8 @@ impl<M: Hosted> Node<M> {
     fn prepare(machine: M, port: Port, address: Addr, network: Network) -> (Host<M>, Handle<M>) {
         let log = NodeLog::new(port.log.clone(), M::ROLE, address);
         let (host, inbox) = Host::start(machine, port, (address, log.clone()), network);
-        (host, Handle { address, inbox, log })
+        let post_room = Arc::new(Semaphore::new(MAX_POSTED as usize));
+        (host, Handle { address, inbox, post_room, log })
     }
 
     /// Like [`Node::run`], but each change is written to disk before the machine is notified that

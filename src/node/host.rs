@@ -43,6 +43,8 @@ const MAX_TURN_BATCHES: usize = 64;
 /// the timer set for a timeout that no longer applies. One spurious wake-up is cheaper than
 /// rescheduling for each message.
 const ALARM_SLACK: Duration = Duration::from_millis(250);
+/// Interval at which deferred commands are tried again. Room can arise without any input.
+const DEFERRED_RETRY: Duration = Duration::from_millis(10);
 /// Minimum change of the wall clock that is reported to the machine, in microseconds. Gradual NTP
 /// adjustments between two turns are smaller.
 const CLOCK_STEP: u64 = 10_000;
@@ -169,7 +171,8 @@ impl<M: Hosted> Host<M> {
         let mut alarm = Time::default();
         let mut was_busy = false;
         while self.ended.is_none() {
-            let wake = self.machine.wake_at();
+            let retry = M::has_deferred(&self.waiters).then(|| now + DEFERRED_RETRY);
+            let wake = self.machine.wake_at().into_iter().chain(retry).min();
             if let Some(at) = wake
                 && (at < alarm || alarm <= now || at > alarm + ALARM_SLACK)
             {
@@ -253,17 +256,29 @@ impl<M: Hosted> Host<M> {
             .set_disk_room(self.writer.as_ref().map_or(DiskRoom::UNLIMITED, |it| it.room()));
         for inbound in batch.drain(..) {
             self.on_inbound(now, inbound);
+            self.handle_deferred(now);
         }
+        self.handle_deferred(now);
         if self.machine.wake_at().is_some_and(|at| at <= now) {
             self.handle(now, Input::Tick);
         }
         self.log.flush();
     }
 
+    fn handle_deferred(&mut self, now: Time) {
+        while let Some(command) = self.machine.take_deferred(&mut self.waiters, now) {
+            self.handle(now, Input::Command(command));
+        }
+    }
+
     fn on_inbound(&mut self, now: Time, inbound: Inbound<M>) {
         match inbound {
             Inbound::Messages { conn, messages, turn: _turn } => {
                 self.on_messages(now, conn, messages)
+            }
+            Inbound::Arriving { conn } => {
+                self.machine.arriving(now, conn, &mut self.effects);
+                self.perform(now);
             }
             Inbound::Incoming { opened, hello, slots } => {
                 match self.conns.accept(opened, &hello, slots) {

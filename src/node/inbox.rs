@@ -23,6 +23,8 @@ pub enum Inbound<M: Hosted> {
     /// Messages have arrived over a connection. Its reader may deliver one more batch once `turn`
     /// is dropped.
     Messages { conn: Conn, messages: Vec<Message>, turn: OwnedSemaphorePermit },
+    /// Bytes of a message have arrived over a connection, but not the whole message.
+    Arriving { conn: Conn },
     /// A connection has ended.
     Closed { conn: Conn, reason: Option<String> },
     /// A connection that was blocked accepts bytes again.
@@ -74,6 +76,16 @@ pub trait Hosted: Machine<Command: Send, Reply: Send, Change: Send> + Send + 'st
 
     /// Updates the waiters with state that no reply carries. It runs before the effects of an input.
     fn before_effects(&mut self, _waiting: &mut Self::Waiters, _clock: Clock) {}
+
+    /// Whether commands wait until the machine has room for them.
+    fn has_deferred(_waiting: &Self::Waiters) -> bool {
+        false
+    }
+
+    /// Takes the first of those commands, if the machine has room for it now.
+    fn take_deferred(&self, _waiting: &mut Self::Waiters, _now: Time) -> Option<Self::Command> {
+        None
+    }
 
     /// Passes a reply to the caller that waits for it. Log lines about the same event are written
     /// first.

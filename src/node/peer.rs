@@ -14,7 +14,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use super::backlog::{Backlog, ChangeBacklog, MessageBacklog, Received};
 #[cfg(feature = "durable")]
 use super::handle::StartError;
-use super::handle::{Handle, Node, Stopped};
+use super::handle::{Handle, MAX_POSTED, Node, Stopped};
 use super::inbox::Inbound;
 use super::listener::Port;
 use super::store::Store;
@@ -33,6 +33,11 @@ use crate::storage::{NeighboursFile, OpenReplica};
 
 /// Initial and maximum interval for polling a peer's readiness.
 const READY_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
+
+/// Initial and maximum pause before a busy peer is asked again to publish.
+const BUSY_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+/// Bytes that a posted message counts in addition to its payload. So at most 16,384 wait.
+const POSTED_BYTES: u32 = MAX_POSTED >> 14;
 
 /// Maximum time that leaving takes (docs/CONTRACT.md).
 const LEAVE_LIMIT: Duration = Duration::from_secs(2);
@@ -145,7 +150,7 @@ impl Publisher {
     ///
     /// # Errors
     ///
-    /// If the payload is too long, or the peer is leaving or has stopped.
+    /// If the payload is too long, or the peer is busy, is leaving or has stopped.
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
         let payload = payload.into();
         let publish = |waiting: &mut PeerWaiters, answer| {
@@ -170,21 +175,56 @@ impl Publisher {
         Ok(self.publish(payload).await?)
     }
 
-    /// Publishes without waiting for the message's id.
+    /// As [`Publisher::publish`], but waits for as long as the peer is [`PublishError::Busy`]. A loop of
+    /// these calls publishes as fast as the network passes the messages on.
     ///
     /// # Errors
     ///
-    /// If the payload is too long, the peer has stopped, or its inbox is full. Then nothing was
-    /// published, and the caller may try again. Above the rate that [`PublishError::Busy`]
-    /// describes, a message is dropped and counted (`rumormill_dropped_total`), without an error
-    /// here.
+    /// If the payload is too long, or the peer is leaving or has stopped.
+    pub async fn publish_waiting(
+        &self,
+        payload: impl Into<Bytes>,
+    ) -> Result<MessageId, PublishError> {
+        let (payload, (mut pause, longest)) = (payload.into(), BUSY_PAUSES);
+        loop {
+            match self.publish(payload.clone()).await {
+                Err(PublishError::Busy) => tokio::time::sleep(pause).await,
+                result => return result,
+            }
+            pause = (pause * 2).min(longest);
+        }
+    }
+
+    /// As [`Publisher::publish_to`], but waits like [`Publisher::publish_waiting`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Publisher::publish_waiting`], and if the topic is empty or has more than 255 bytes.
+    pub async fn publish_to_waiting(
+        &self,
+        topic: &str,
+        payload: impl AsRef<[u8]>,
+    ) -> Result<MessageId, TopicError> {
+        let payload = with_topic(topic, payload.as_ref()).ok_or(TopicError::Length)?;
+        Ok(self.publish_waiting(payload).await?)
+    }
+
+    /// Publishes without waiting for the message's id. While the peer is [`PublishError::Busy`], up to
+    /// 32 MiB of posted messages wait in their order. They are lost if the peer stops before that ends.
+    ///
+    /// # Errors
+    ///
+    /// If the payload is too long, the peer has stopped, or too many messages wait. Then nothing was
+    /// published, and the caller may try again.
     pub fn post(&self, payload: impl Into<Bytes>) -> Result<(), PublishError> {
         let payload = payload.into();
-        if payload.len() > MAX_PAYLOAD {
-            return Err(PublishError::TooLong(payload.len()));
-        }
+        let bytes = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= MAX_PAYLOAD);
+        let bytes = bytes.ok_or(PublishError::TooLong(payload.len()))?;
+        let room = Arc::clone(&self.0.post_room).try_acquire_many_owned(POSTED_BYTES + bytes);
+        let room = room.map_err(|_| PublishError::Busy)?;
         let publish = Box::new(|waiting: &mut PeerWaiters| {
-            Some(PeerCommand::Publish { token: waiting.next_token(), payload })
+            waiting.posted.push_back((payload, room));
+            None
         });
         self.0.inbox.try_send(Inbound::Ask(publish)).map_err(|error| match error {
             TrySendError::Full(_) => PublishError::Busy,
@@ -362,11 +402,12 @@ impl Peer {
         Ok(peer)
     }
 
-    /// Publishes a payload to all peers, and returns the message's id.
+    /// Publishes a payload to all peers, and returns the message's id. The peer accepts it only if it can
+    /// keep it until it has been passed on. [`Publisher::publish_waiting`] waits for that.
     ///
     /// # Errors
     ///
-    /// If the payload is too long, or the peer is leaving or has stopped.
+    /// If the payload is too long, or the peer is busy, is leaving or has stopped.
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
         self.publisher().publish(payload).await
     }

@@ -68,6 +68,13 @@ impl<B: Backlog> Subscribers<B> {
             update(shared, |shared| shared.backlog.push(item.clone()));
         }
     }
+
+    /// Changes the backlog of each subscriber, whatever its topic.
+    pub fn update_all(&self, change: impl Fn(&mut B)) {
+        for shared in lock(&self.topics).values().flat_map(BTreeMap::values) {
+            update(shared, |shared| change(&mut shared.backlog));
+        }
+    }
 }
 
 impl<B> Drop for Subscribers<B> {

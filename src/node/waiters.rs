@@ -4,10 +4,10 @@
 //! Each answer, message or event is sent only after the log lines about it are written. A program
 //! that does not take its messages delays no other.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::backlog::{ChangeBacklog, MessageBacklog};
 use super::claim_waiters::ClaimWaiters;
@@ -25,6 +25,7 @@ use crate::proto::message::{Addr, Role};
 use crate::proto::operator::OperatorReply;
 use crate::proto::peer::PeerMachine;
 use crate::proto::tags::TagMap;
+use crate::proto::time::Time;
 
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;
@@ -34,11 +35,15 @@ type Published = Result<MessageId, PublishError>;
 pub struct PeerWaiters {
     tokens_used: u64,
     pub published: HashMap<u64, oneshot::Sender<Published>>,
+    /// Payloads that were posted and wait for room, each with its share of their bound.
+    pub posted: VecDeque<(Bytes, OwnedSemaphorePermit)>,
     pub stored: HashMap<u64, oneshot::Sender<Reply>>,
     pub operated: HashMap<u64, oneshot::Sender<OperatorReply>>,
     pub replied: HashMap<u64, oneshot::Sender<Result<Bytes, String>>>,
     pub claims: ClaimWaiters,
     pub subscribers: Subscribers<MessageBacklog>,
+    /// Number of messages that the peer has missed, as far as the subscribers know.
+    missed: u64,
     /// The program that takes requests of other programs.
     pub calls: Option<RequestQueue>,
     pub watchers: Subscribers<ChangeBacklog<MemberEvent>>,
@@ -98,6 +103,21 @@ impl Hosted for PeerMachine {
         while let Some(renewal) = self.take_claim_renewal() {
             waiting.claims.renewed(clock, renewal);
         }
+        let missed = self.rumors().missed() - waiting.missed;
+        if missed > 0 {
+            waiting.missed += missed;
+            waiting.subscribers.update_all(|backlog| backlog.add_missed(missed));
+        }
+    }
+
+    fn has_deferred(waiting: &PeerWaiters) -> bool {
+        !waiting.posted.is_empty()
+    }
+
+    fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<PeerCommand> {
+        waiting.posted.front().filter(|(payload, _)| self.can_publish(now, payload.len()))?;
+        let (payload, _) = waiting.posted.pop_front()?;
+        Some(PeerCommand::Publish { token: waiting.next_token(), payload })
     }
 
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply) {

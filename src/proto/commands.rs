@@ -191,8 +191,9 @@ pub enum PublishError {
     /// The peer is leaving.
     #[error("the peer is leaving the network")]
     Leaving,
-    /// The publish queue is full, or this peer is over the rate limit that other peers enforce. The
-    /// limit is 5,000 messages a second, or 1,000 if they are signed.
+    /// The network has not passed on enough of this peer's earlier messages, or this peer is over the
+    /// rate limit that other peers enforce. The limit is 5,000 messages a second, or 1,000 if they are
+    /// signed.
     #[error("the peer is busy; try again")]
     Busy,
 }

@@ -6,6 +6,7 @@
 pub mod gossip;
 pub mod peer;
 pub mod seed;
+pub(crate) mod signal;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,7 @@ pub use self::gossip::{
 };
 pub use self::peer::{Calls, Detection, Members, Parting};
 pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
+use self::signal::Signal;
 pub use super::address::{Addr, BadAddr, Incarnation};
 pub use super::change::{
     CastVote, Change, ChangeKind, Decision, Fingerprint, LinkReport, Standing,
@@ -243,9 +245,15 @@ envelope! {
     Reconfiguration Claims Calls Tags
 }
 
+impl From<Signal> for Message {
+    fn from(signal: Signal) -> Self {
+        Message::Broadcast(signal.into())
+    }
+}
+
 impl Message {
-    /// Whether this message may jump the connection's send queue, as liveness and membership
-    /// messages do. `Parting` may not: it ends the connection, so earlier data must arrive first.
+    /// Whether this message may jump the connection's send queue, as messages about liveness,
+    /// membership and flow do. `Parting` may not: it ends the connection, so earlier data must arrive first.
     pub fn goes_ahead(&self) -> bool {
         match self {
             Message::Ping(_)
@@ -257,6 +265,8 @@ impl Message {
             | Message::Council(_)
             | Message::Reconfiguration(_)
             | Message::Claims(_) => true,
+            Message::Broadcast(Broadcast::Have(have)) => Signal::goes_ahead(have),
+            Message::StoreSync(message) if message.goes_ahead() => true,
             Message::Parting(_)
             | Message::Broadcast(_)
             | Message::AntiEntropy(_)

@@ -19,6 +19,7 @@ use super::authenticity::MAX_PLACEHOLDERS;
 use super::list::{MAX_MESSAGES, MessageList};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use super::reconcile::{self, Findings, PendingQuestion};
+use super::uplink::LARGE;
 use crate::proto::event::Severity;
 use crate::proto::machine::Conn;
 use crate::proto::message::{AntiEntropy, Breach, Parts, Print, Ranges};
@@ -60,7 +61,7 @@ impl Plumtree {
         self.next_round(turn, conn, all);
     }
 
-    fn next_round(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
+    pub(super) fn next_round(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.comparison.confirmations = 0;
         }
@@ -71,7 +72,8 @@ impl Plumtree {
     /// Sends another digest, because one round may not have sent all missing messages.
     pub(super) fn confirm_sync(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        if link.comparison.confirmations < MAX_CONFIRMATIONS && !link.backpressure.congested {
+        let is_busy = link.backpressure.congested || self.creditors.contains(&conn);
+        if link.comparison.confirmations < MAX_CONFIRMATIONS && !is_busy {
             link.comparison.confirmations += 1;
             self.send_digest(turn, conn, false);
         }
@@ -112,6 +114,10 @@ impl Plumtree {
     ) -> Result<(), Breach> {
         if count > (MAX_MESSAGES + MAX_PLACEHOLDERS) as u64 {
             return Err(Breach);
+        }
+        // A guest makes no offers, so it would send messages that are on their way.
+        if self.links.get(&conn).is_some_and(|link| link.guest) && self.is_fetching(turn.now) {
+            return Ok(());
         }
         self.list.settle(turn.now, fresh);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
@@ -181,7 +187,15 @@ impl Plumtree {
             let (to, salt) = (ranges.round, ranges.salt);
             self.send_step(turn, conn, Ranges { to, round: 0, salt, floor: 0, parts: reply });
         }
-        let sent = self.send_messages(turn, conn, &lacking, true);
+        let bytes = lacking.iter().filter_map(|place| self.list.entry(*place)).map(|it| it.bytes());
+        // Other neighbours may find the same messages missing.
+        let is_offered = self.uplink.has(conn) && bytes.sum::<usize>() >= LARGE;
+        let sent = if is_offered {
+            self.owe_lacking(conn, &lacking, cut);
+            lacking.len()
+        } else {
+            self.send_messages(turn, conn, &lacking, true)
+        };
         self.counters.sync.sent += sent as u64;
         if let Some(link) = self.links.get_mut(&conn) {
             link.comparison.sent += sent as u64;
@@ -189,7 +203,7 @@ impl Plumtree {
         if is_over {
             self.log_comparison(turn, conn);
         }
-        let is_more = sent > 0 && (cut || sent < lacking.len());
+        let is_more = !is_offered && sent > 0 && (cut || sent < lacking.len());
         let goes_on = is_more
             && self.links.get_mut(&conn).is_some_and(|link| {
                 link.comparison.consecutive_rounds =
@@ -234,7 +248,8 @@ impl Plumtree {
                 // A message that arrived while this link was up was pushed or announced over it.
                 // Leave it to gossip at first.
                 let settled = now.since(received) > SETTLE_TIME;
-                settled || link.guest || received <= link.since
+                let is_offered = link.guest && entry.bytes() >= LARGE;
+                settled || !is_offered && (link.guest || received <= link.since)
             }
         });
         lacking.sort_unstable();

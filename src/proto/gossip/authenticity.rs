@@ -61,6 +61,7 @@ impl<F: Fn(&Addr, Incarnation) -> bool> KnownMembers for F {
 pub(super) struct Author {
     me: Addr,
     life: Incarnation,
+    tag: Tag,
     last_number: u64,
     /// Positions of this peer's own messages in the message log, oldest first.
     pub places: VecDeque<u64>,
@@ -79,6 +80,7 @@ impl Author {
         Self {
             me: config.me,
             life: 0,
+            tag: tag(&config.me, 0),
             last_number: 0,
             places: VecDeque::new(),
             network,
@@ -93,7 +95,7 @@ impl Author {
     }
 
     pub fn start_life(&mut self, life: Incarnation) {
-        self.life = life;
+        (self.life, self.tag) = (life, tag(&self.me, life));
     }
 
     /// Whether a message claims to be from this peer in its present incarnation.
@@ -107,7 +109,7 @@ impl Author {
 
     /// Short name of this peer in announcements.
     pub fn tag(&self) -> Tag {
-        tag(&self.me, self.life)
+        self.tag
     }
 
     pub fn last_number(&self) -> u64 {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
+use super::MAX_PAYLOAD;
 use super::plumtree::{Announcement, MissingMessage, Plumtree, PlumtreeTimer};
 use super::runs::{gather, is_sane};
 use crate::proto::limits::Limit;
@@ -51,6 +52,11 @@ const PARENT_SILENCE: Duration = Duration::from_millis(400);
 /// How long a link stays eager when it stands in for a silent parent.
 const GRAFTED_FOR: Duration = Duration::from_secs(10);
 
+/// Interval at which a message on its way is checked. Its link may have been lost.
+const RECHECK: Duration = Duration::from_millis(200);
+/// Time for which a requested message counts as on its way after a part of any message has arrived.
+const ARRIVAL_GAP: Duration = Duration::from_secs(1);
+
 impl Plumtree {
     /// Handles announcements from the other side. Returns a breach if they are malformed.
     pub(crate) fn on_have(
@@ -63,12 +69,12 @@ impl Plumtree {
             return Err(Breach);
         }
         let delay = self.graft_delay();
-        let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         let mut noted = 0;
         for (tag, runs) in have {
             let index = self.list.by_tag(&tag);
-            let origin = index.and_then(|index| self.list.origin(index));
             for (first, many) in runs {
+                let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
+                let origin = index.and_then(|index| self.list.origin(index));
                 if let Some(index) = index {
                     for place in self.list.places_in(index, first, many).take(MAX_MARKED - noted) {
                         link.known.set(place);
@@ -80,32 +86,74 @@ impl Plumtree {
                     None => vec![(first, first.saturating_add(many) - 1)],
                 };
                 for number in gaps.into_iter().flat_map(|(low, high)| low..=high) {
-                    let is_full =
-                        self.missing.len() >= MAX_MISSING || link.missing >= MAX_MISSING_OF_LINK;
-                    let missing = match self.missing.entry((tag, number)) {
-                        Entry::Occupied(known) => known.into_mut(),
-                        Entry::Vacant(_) if is_full => {
-                            turn.over_limit(Limit::Announced, Some(link.peer));
-                            return Ok(());
-                        }
-                        Entry::Vacant(place) => {
-                            link.missing += 1;
-                            place.insert(MissingMessage {
-                                first_announcer: conn,
-                                ..MissingMessage::default()
-                            })
-                        }
-                    };
-                    if missing.announcers.len() < MAX_ANNOUNCERS
-                        && !missing.announcers.contains(&conn)
-                    {
-                        missing.announcers.push(conn);
+                    if !self.add_missing(turn, conn, (tag, number)) {
+                        return Ok(());
                     }
                     self.timers.set_if_unset(PlumtreeTimer::Request(tag, number), turn.now + delay);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Records that a neighbour has a message that is missing here. Returns false if there is no room.
+    fn add_missing(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, name: (Tag, u64)) -> bool {
+        let Some(link) = self.links.get_mut(&conn) else { return false };
+        let is_full = self.missing.len() >= MAX_MISSING || link.missing >= MAX_MISSING_OF_LINK;
+        if let Entry::Vacant(place) = self.missing.entry(name) {
+            if is_full {
+                turn.over_limit(Limit::Announced, Some(link.peer));
+                return false;
+            }
+            link.missing += 1;
+            place.insert(MissingMessage { first_announcer: conn, ..MissingMessage::default() });
+        }
+        self.add_announcer(conn, name);
+        true
+    }
+
+    /// Records another source of a message, if that message is missing.
+    pub(super) fn add_announcer(&mut self, conn: Conn, name: (Tag, u64)) {
+        if let Some(MissingMessage { announcers, .. }) = self.missing.get_mut(&name)
+            && announcers.len() < MAX_ANNOUNCERS
+            && !announcers.contains(&conn)
+        {
+            announcers.push(conn);
+        }
+    }
+
+    /// Records that an offered message is requested with the answer of this serial. Returns false if
+    /// there is no room.
+    pub(super) fn record_fetch(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        name: (Tag, u64),
+        serial: u64,
+    ) -> bool {
+        let has_room = self.add_missing(turn, conn, name);
+        let Some(missing) = self.missing.get_mut(&name) else { return has_room };
+        // The announcers before `requests` have been tried.
+        let untried = missing.announcers.get_mut(missing.requests..).unwrap_or_default();
+        if let Some(at) = untried.iter().position(|other| *other == conn) {
+            untried.swap(0, at);
+            missing.requests += 1;
+        }
+        missing.source = Some((conn, Some(serial)));
+        self.counters.wants += 1;
+        self.timers.set(PlumtreeTimer::Request(name.0, name.1), turn.now + RECHECK);
+        true
+    }
+
+    /// The link over which a requested message is on its way.
+    pub(super) fn source_of(&self, now: Time, name: (Tag, u64)) -> Option<Conn> {
+        let (conn, serial) = self.missing.get(&name)?.source?;
+        let link = self.links.get(&conn)?;
+        let end = match serial {
+            Some(serial) => link.fetch_end(serial)?,
+            None => link.inflow.arriving + ARRIVAL_GAP,
+        };
+        (now < end).then_some(conn)
     }
 
     fn graft_delay(&self) -> Duration {
@@ -121,9 +169,13 @@ impl Plumtree {
         let delay = self.graft_delay();
         let mut next = Some(first);
         let mut asked = 0;
+        let is_backlogged = self.is_backlogged(turn.now);
         while let Some(name) = next {
             asked += 1;
-            if let Some(conn) = self.next_announcer(turn.now, name, delay) {
+            let is_full = || is_backlogged && !self.has_room(turn.now, name, (1, MAX_PAYLOAD));
+            if self.source_of(turn.now, name).is_some() || is_full() {
+                self.timers.set(PlumtreeTimer::Request(name.0, name.1), turn.now + RECHECK);
+            } else if let Some(conn) = self.next_announcer(turn.now, name, delay) {
                 wants.entry(conn).or_default().entry(name.0).or_default().push(name.1);
             }
             if asked >= REQUEST_BATCH {
@@ -151,6 +203,7 @@ impl Plumtree {
                 want.push((tag, gather(numbers)));
             }
             turn.send(conn, Broadcast::Want(want));
+            self.compare_parent(turn, conn);
             if silent && let Some(link) = self.links.get_mut(&conn) {
                 link.edge.grafted_until = Some(turn.now + GRAFTED_FOR);
             }
@@ -163,10 +216,13 @@ impl Plumtree {
     fn next_announcer(&mut self, now: Time, name: (Tag, u64), delay: Duration) -> Option<Conn> {
         let missing = self.missing.get_mut(&name)?;
         let links = &self.links;
+        let tried = missing.announcers.iter().take(missing.requests);
+        missing.requests = tried.filter(|conn| links.contains_key(conn)).count();
         missing.announcers.retain(|conn| links.contains_key(conn));
         let conn = missing.announcers.get(missing.requests).copied();
         if conn.is_some() {
             missing.requests += 1;
+            missing.source = conn.map(|conn| (conn, None));
             // Back off exponentially, because an announcer may be slow under load.
             let wait = delay.saturating_mul(1 << missing.requests.min(6));
             self.timers.set(PlumtreeTimer::Request(name.0, name.1), now + wait);

@@ -32,14 +32,14 @@ use crate::proto::time::Time;
 /// Maximum number of messages held: an hour at 18 messages a second.
 pub const MAX_MESSAGES: usize = 65_536;
 /// Maximum total payload bytes stored. This is a peer's memory budget for gossip.
-const MAX_BYTES: usize = 64 << 20;
+pub(super) const MAX_BYTES: usize = 64 << 20;
 /// Maximum number of messages stored per publisher. It is a quarter of the total, so a flooding
 /// publisher evicts only its own messages. Eviction goes by lowest incarnation and number, so all
 /// peers keep the same messages.
 pub(super) const MAX_MESSAGES_OF_PEER: usize = MAX_MESSAGES / 4;
 /// Maximum bytes stored per publisher, overhead included. One flooding publisher costs each
 /// receiver under 20 MB.
-const MAX_BYTES_OF_PEER: usize = MAX_BYTES / 4;
+pub(super) const MAX_BYTES_OF_PEER: usize = MAX_BYTES / 4;
 /// Approximate bytes that a message takes in addition to its payload.
 const OVERHEAD: usize = 512;
 /// Maximum distance between the log positions of the oldest and the newest message. Each dropped
@@ -80,6 +80,15 @@ impl HeldMessage<'_> {
         self.arrival.header.length as usize
     }
 
+    /// Bytes that it takes of its publisher's quota.
+    pub(super) fn cost(&self) -> usize {
+        cost_of(self.bytes())
+    }
+
+    pub(super) fn number(&self) -> u64 {
+        self.arrival.header.number
+    }
+
     /// Time of arrival.
     pub fn received(&self) -> Time {
         self.arrival.header.received
@@ -108,6 +117,11 @@ impl HeldMessage<'_> {
             signature: self.arrival.signature(),
         }
     }
+}
+
+/// Bytes that a message with a payload of this length takes of its publisher's quota.
+pub(super) fn cost_of(payload: usize) -> usize {
+    OVERHEAD + payload
 }
 
 /// Why a message was not accepted.
@@ -239,7 +253,7 @@ impl MessageList {
             origin.held.insert(at, MessageLog::short_place(place));
             origin.observe_clock(now, gossip);
         }
-        self.origins.count_held(now, gossip, index, OVERHEAD + gossip.payload.len());
+        self.origins.count_held(now, gossip, index, cost_of(gossip.payload.len()));
         self.held += 1;
         self.bytes += gossip.payload.len();
         self.evict(now, index);
@@ -338,7 +352,7 @@ impl MessageList {
                 origin.in_order.start = origin.in_order.start.max(number + 1);
             }
         }
-        self.origins.count_dropped(origin.into(), OVERHEAD + length);
+        self.origins.count_dropped(origin.into(), cost_of(length));
         self.index.release(id);
         self.log.remove(place);
     }
@@ -391,6 +405,46 @@ impl MessageList {
             origin.held.range(self.held_below(origin, first)..self.held_below(origin, end))
         });
         held.map(|held| self.log.full_place(*held))
+    }
+
+    /// The number below which no message of an origin is held any more.
+    pub(super) fn floor_of(&self, index: usize) -> u64 {
+        let Some(origin) = self.origin(index) else { return 0 };
+        let lowest = self.places_in(index, 0, u64::MAX).next().and_then(|place| self.entry(place));
+        let lowest = lowest.map(|entry| entry.number());
+        match lowest.or(origin.seen.last().map(|last| last + 1)) {
+            // Without a dropped message, lower numbers may still arrive.
+            Some(floor) if origin.seen.first() < Some(floor) => floor,
+            _ => 0,
+        }
+    }
+
+    /// Count and approximate bytes of an origin's held messages from a number on.
+    pub(super) fn held_from(&self, tag: &Tag, number: u64) -> Option<(usize, usize)> {
+        let index = self.by_tag(tag)?;
+        let origin = self.origin(index)?;
+        let count = origin.held.len() - self.held_below(origin, number);
+        let (messages, bytes) = self.origins.held_of_peer(index);
+        Some((count, count * (bytes / messages.max(1))))
+    }
+
+    /// The messages of an origin that its publisher's quota would drop for `count` more of these bytes,
+    /// each as its log position and its number.
+    pub(super) fn dropped_for(
+        &self,
+        tag: &Tag,
+        (count, bytes): (usize, usize),
+    ) -> impl Iterator<Item = (u64, u64)> {
+        let index = self.by_tag(tag).unwrap_or(usize::MAX);
+        // The messages of earlier incarnations are dropped first.
+        let held = self.origin(index).map_or((0, 0), |origin| (origin.held.len(), origin.bytes));
+        let (mut count, mut bytes) = (held.0 + count, held.1 + bytes);
+        self.places_in(index, 0, u64::MAX).map_while(move |place| {
+            let is_over = count > MAX_MESSAGES_OF_PEER || bytes > MAX_BYTES_OF_PEER;
+            let entry = self.entry(place).filter(|_| is_over)?;
+            (count, bytes) = (count - 1, bytes - entry.cost());
+            Some((place, entry.number()))
+        })
     }
 
     /// Counts the held messages of an origin whose numbers are lower than this one.

@@ -2,6 +2,8 @@
 //!
 //! - `plumtree` pushes messages along a tree. `lazy_push` announces them over all other links, and
 //!   requests those that did not arrive. `parent_watch` notices when the pushes stop.
+//! - `offers` passes on large messages, and all messages over a slow link, when `uplink` has room.
+//!   `downlink` answers such offers. `missed` reports the messages that a slow peer did not get.
 //! - `list` holds the messages, packed in `message_log`. `origins` has their publishers, and limits
 //!   their rates.
 //! - `authenticity` signs messages and checks signatures.
@@ -14,16 +16,20 @@
 
 mod anti_entropy;
 pub(crate) mod authenticity;
+mod downlink;
 pub mod index;
 mod lazy_push;
 pub mod list;
 mod message_log;
+mod missed;
+mod offers;
 mod origins;
 mod parent_watch;
 pub mod plumtree;
 pub mod reconcile;
 pub mod runs;
 pub mod topic;
+pub(crate) mod uplink;
 
 #[doc(hidden)] // the place of these messages in earlier releases
 pub use super::message::gossip as message;

@@ -78,6 +78,8 @@ pub struct OriginState {
     /// origin uses each number once, but a forger may use that number first. To avoid losing the
     /// genuine message, all messages that share a number are kept, sorted by ID.
     pub(super) held: VecDeque<u32>,
+    /// Bytes that the stored messages take of the publisher's quota.
+    pub(super) bytes: usize,
     /// The range of consecutive message numbers at the end of `held`. All other held messages have
     /// lower numbers. So recent messages are found without a search.
     pub(super) in_order: Range<u64>,
@@ -267,6 +269,7 @@ impl OriginTable {
     /// Counts a message of this size that is accepted at `now`.
     pub fn count_held(&mut self, now: Time, gossip: &Gossip, life: usize, bytes: usize) {
         let is_late = self.is_late(now, gossip, Some(life));
+        self.get_mut(life).into_iter().for_each(|origin| origin.bytes += bytes);
         let Some(peer) = self.peers.get_mut(&gossip.origin) else { return };
         peer.held.0 += 1;
         peer.held.1 += bytes;
@@ -278,6 +281,7 @@ impl OriginTable {
 
     /// Counts a message of this size that is dropped.
     pub fn count_dropped(&mut self, life: usize, bytes: usize) {
+        self.get_mut(life).into_iter().for_each(|origin| origin.bytes -= bytes);
         let addr = self.get(life).map(|origin| origin.addr);
         if let Some(peer) = addr.and_then(|addr| self.peers.get_mut(&addr)) {
             peer.held.0 -= 1;
@@ -346,6 +350,7 @@ impl OriginTable {
             identity: None,
             seen: RunSet::default(),
             held: VecDeque::new(),
+            bytes: 0,
             in_order: 0..0,
             newest: Time::default(),
             clock: ClockEstimate { ahead, outliers: 0 },

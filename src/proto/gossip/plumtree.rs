@@ -20,7 +20,7 @@
 //! A message crosses a link at most once in each direction, and is delivered to the application
 //! once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,10 +28,14 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::authenticity::{Author, KnownMembers, UnverifiedMessages};
-use super::list::{MessageList, Offer, Rejection};
+use super::downlink::{DownlinkRate, Inflow};
+use super::list::{MessageList, Offer, Rejection, cost_of};
+use super::missed::Dropped;
+use super::offers::Owed;
 use super::parent_watch::{ParentWatch, WatchStep};
 use super::reconcile::Comparison;
 use super::runs::BitWindow;
+use super::uplink::{LARGE, Uplink};
 use super::{Counters, MAX_PAYLOAD, MessageId, message_id};
 use crate::proto::commands::{Delivery, PeerReply, PublishError};
 use crate::proto::config::{Overlay, PeerConfig};
@@ -68,6 +72,13 @@ const OWN_PUSH_BUDGET: usize = 256 << 10;
 /// Time for which a former parent continues to push.
 const PARENT_OVERLAP: Duration = Duration::from_secs(1);
 
+/// Minimum time between two comparisons of the parent with another neighbour.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
+/// Time beyond the round trips in which the parent has to answer a ping, if another neighbour does.
+const SLOW_ANSWER: Duration = Duration::from_millis(150);
+/// Time for which a neighbour is not chosen as the parent after it was too slow for that.
+const SLOW_PARENT_AVOIDED: Duration = Duration::from_secs(60);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PlumtreeTimer {
     /// Send the queued announcements.
@@ -84,6 +95,12 @@ pub(super) enum PlumtreeTimer {
     Confirm(Conn),
     /// Check whether the parent still pushes.
     WatchParent,
+    /// Check whether the parent has answered as fast as another neighbour.
+    CompareParent,
+    /// The uplink may have room for an offer.
+    Offer,
+    /// Report the missed messages of an origin.
+    Missed(Tag),
 }
 
 /// The state of gossip over one link.
@@ -106,6 +123,8 @@ pub(super) struct Link {
     /// Messages to announce.
     pub announce: Vec<Announcement>,
     pub backpressure: Backpressure,
+    pub owed: Owed,
+    pub inflow: Inflow,
     /// Messages received over the link that their origins did not sign.
     pub forged: u32,
     /// Messages of earlier incarnations that no known identity has signed. Their origins may have
@@ -114,11 +133,12 @@ pub(super) struct Link {
     /// Number of missing messages that this link announced first.
     pub missing: usize,
     pub round_trip: Option<Duration>,
-    /// Time of the last answer to a ping.
+    /// Time of the last answer to a ping, and of that ping.
     pub answered: Time,
+    answered_since: Time,
 }
 
-/// Limits pushes while the other side of a link reads slowly.
+/// Limits pushes to a neighbour that reads slowly, and is of a release without offers.
 #[derive(Debug)]
 pub(super) struct Backpressure {
     pub congested: bool,
@@ -149,12 +169,15 @@ impl Link {
         self.backpressure.congested
     }
 
-    /// Whether a message was not pushed because of congestion, and the other side may still lack
-    /// it.
+    /// The time of the last answer to a ping, if that ping was sent at `since` or later.
+    fn answered_ping(&self, since: Time) -> Time {
+        if self.answered_since >= since { self.answered } else { Time::default() }
+    }
+
+    /// Whether a message was not pushed, and the other side may still lack it.
     fn has_not_fetched(&self, place: u64) -> bool {
-        self.backpressure.withheld.get(place)
-            && !self.known.get(place)
-            && place >= self.backpressure.synced_before
+        let is_withheld = self.backpressure.withheld.get(place) && !self.known.get(place);
+        (is_withheld || self.owes_due(place)) && place >= self.backpressure.synced_before
     }
 }
 
@@ -179,8 +202,11 @@ pub(super) struct TreePosition {
     pub parent: Option<Conn>,
     pub is_root: bool,
     pub watch: ParentWatch,
-    /// The link to a stalled parent, until `take_hanging_parent` collects it.
-    pub hanging: Option<Conn>,
+    /// The link to a stalled parent and the least time for which it is avoided, until
+    /// `take_hanging_parent` collects them.
+    pub hanging: Option<(Conn, Duration)>,
+    /// The parent and another neighbour that were pinged together, and when.
+    pub compared: Option<([Conn; 2], Time)>,
 }
 
 /// A message to announce, unless the other side gets it first.
@@ -200,6 +226,8 @@ pub(super) struct MissingMessage {
     pub first_announcer: Conn,
     pub announcers: Vec<Conn>,
     pub requests: usize,
+    /// The link from which it was last requested, with the serial of the answer if it was offered.
+    pub source: Option<(Conn, Option<u64>)>,
 }
 
 /// Gossip status of one link, for operators.
@@ -231,12 +259,18 @@ pub struct Plumtree {
     pub(super) is_full_mesh: bool,
     /// Whether `ParentWatch` is enabled. Hub and full overlays aim for few messages, so they skip
     /// its pings.
-    watches_parent: bool,
+    pub(super) watches_parent: bool,
     pub(super) list: MessageList,
     pub(super) unverified: UnverifiedMessages,
     pub(super) links: BTreeMap<Conn, Link>,
     pub(super) tree: TreePosition,
     pub(super) missing: BTreeMap<(Tag, u64), MissingMessage>,
+    pub(crate) uplink: Uplink,
+    pub(super) downlink: DownlinkRate,
+    /// The links to which messages are owed.
+    pub(super) creditors: BTreeSet<Conn>,
+    pub(super) dropped: BTreeMap<Tag, Dropped>,
+    pub(super) missed: u64,
     pub(super) timers: Timers<PlumtreeTimer>,
     pub(super) counters: Counters,
 }
@@ -255,6 +289,11 @@ impl Plumtree {
             links: BTreeMap::new(),
             tree: TreePosition::default(),
             missing: BTreeMap::new(),
+            uplink: Uplink::default(),
+            downlink: DownlinkRate::default(),
+            creditors: BTreeSet::new(),
+            dropped: BTreeMap::new(),
+            missed: 0,
             timers: Timers::default(),
             counters: Counters::default(),
         }
@@ -323,17 +362,22 @@ impl Plumtree {
                     withheld: BitWindow::starting(start),
                     synced_before: start,
                 },
+                owed: Owed::new(&self.list),
+                inflow: Inflow::default(),
                 forged: 0,
                 former: 0,
                 missing: 0,
                 round_trip: None,
                 answered: Time::default(),
+                answered_since: Time::default(),
             },
         );
     }
 
     pub(crate) fn link_down(&mut self, conn: Conn) {
         self.links.remove(&conn);
+        self.uplink.remove(conn);
+        self.creditors.remove(&conn);
         self.timers.cancel(&PlumtreeTimer::Confirm(conn));
         if self.tree.parent == Some(conn) {
             self.tree.parent = None;
@@ -410,7 +454,9 @@ impl Plumtree {
         let Some(conn) = self.tree.parent else { return };
         let Some(link) = self.links.get(&conn) else { return };
         let round_trip = link.round_trip.unwrap_or_default();
-        let next = match self.tree.watch.check(turn.now, link.answered, round_trip) {
+        // The answer may wait behind a large message.
+        let answered = if link.is_fetching(turn.now) { turn.now } else { link.answered };
+        let next = match self.tree.watch.check(turn.now, answered, round_trip) {
             WatchStep::Wait(next) => next,
             WatchStep::Ping(next) => {
                 turn.send(conn, Message::Ping(turn.wall().micros()));
@@ -418,22 +464,49 @@ impl Plumtree {
             }
             WatchStep::Rest => return,
             WatchStep::ParentHangs => {
-                self.tree.hanging = Some(conn);
+                self.tree.hanging = Some((conn, Duration::ZERO));
                 return;
             }
         };
         self.timers.set(PlumtreeTimer::WatchParent, next);
     }
 
+    /// Pings the parent together with another neighbour, because the tree seems slower than that one.
+    pub(super) fn compare_parent(&mut self, turn: &mut PeerTurn<'_>, other: Conn) {
+        let Some(parent) = self.tree.parent.filter(|parent| *parent != other) else { return };
+        let is_due = self.tree.compared.is_none_or(|(_, at)| turn.now.since(at) > COMPARE_INTERVAL);
+        if is_due && self.watches_parent && self.uplink.has(parent) {
+            self.tree.compared = Some(([parent, other], turn.now));
+            turn.send_many(vec![parent, other], Message::Ping(turn.wall().micros()));
+            let limit = SLOW_ANSWER + self.uplink.round_trips(parent);
+            self.timers.set(PlumtreeTimer::CompareParent, turn.now + limit);
+        }
+    }
+
+    /// Gives up the parent if only the other neighbour has answered promptly.
+    fn judge_parent(&mut self, now: Time) {
+        let Some((conns, pinged)) = self.tree.compared else { return };
+        let [Some(parent), Some(other)] = conns.map(|conn| self.links.get(&conn)) else { return };
+        let is_prompt =
+            (pinged..pinged + now.since(pinged) / 2).contains(&other.answered_ping(pinged));
+        let is_slow = parent.answered_ping(pinged) < pinged && !parent.is_fetching(now);
+        if is_prompt && is_slow && self.tree.parent == Some(conns[0]) {
+            self.tree.hanging = Some((conns[0], SLOW_PARENT_AVOIDED));
+        }
+    }
+
     /// Takes the link to a stalled parent, so that the caller can choose a new parent.
-    pub(crate) fn take_hanging_parent(&mut self) -> Option<Conn> {
+    pub(crate) fn take_hanging_parent(&mut self) -> Option<(Conn, Duration)> {
         self.tree.hanging.take()
     }
 
     /// Records a measured round trip of a link.
     pub(crate) fn round_trip(&mut self, now: Time, conn: Conn, sample: Duration) {
+        self.uplink.add_round_trip(conn, sample);
         if let Some(link) = self.links.get_mut(&conn) {
+            let micros = u64::try_from(sample.as_micros()).unwrap_or(u64::MAX);
             link.answered = now;
+            link.answered_since = Time::from_micros(now.micros().saturating_sub(micros));
             // Smoothed as in RFC 6298, section 2: 7/8 old and 1/8 new.
             link.round_trip = Some(match link.round_trip {
                 None => sample,
@@ -444,6 +517,7 @@ impl Plumtree {
 
     /// Records that the queue of a link has filled up or emptied.
     pub(crate) fn set_congested(&mut self, conn: Conn, congested: bool) {
+        self.uplink.set_congested(conn, congested);
         if let Some(link) = self.links.get_mut(&conn) {
             link.backpressure.congested = congested;
             link.backpressure.own_push_budget = OWN_PUSH_BUDGET;
@@ -452,10 +526,12 @@ impl Plumtree {
 
     /// The links over which messages are pushed, and all links. Connections opened only for
     /// anti-entropy are left out.
-    pub(crate) fn paths(&self) -> Paths {
+    pub(crate) fn paths(&self, now: Time) -> Paths {
         let links = self.links.iter().filter(|(_, link)| !link.guest);
         let eager = |(conn, link): &(&Conn, &Link)| {
-            (link.edge.eager || self.tree.parent == Some(**conn)) && !link.backpressure.congested
+            (link.edge.eager || self.tree.parent == Some(**conn))
+                && !link.backpressure.congested
+                && !self.uplink.is_backed_up(now, **conn)
         };
         Paths {
             eager: links.clone().filter(eager).map(|(conn, _)| *conn).collect(),
@@ -506,6 +582,23 @@ fn count_refused(turn: &mut PeerTurn<'_>, refusal: Rejection, origin: Option<Add
 }
 
 impl Plumtree {
+    /// Whether this peer has published as fast as other peers allow.
+    pub(crate) fn is_over_rate(&self, now: Time) -> bool {
+        self.list.is_over_publish_rate(now, &self.author.address_and_life())
+    }
+
+    /// Whether this peer could keep an own payload of this length until it is passed on. `is_alone` if
+    /// there is no other member.
+    pub(crate) fn can_keep(&self, now: Time, bytes: usize, is_alone: bool) -> bool {
+        let (tag, size) = (self.author.tag(), (1, cost_of(bytes)));
+        let has_room = if is_alone || self.links.values().any(|link| !link.guest) {
+            self.has_room(now, (tag, u64::MAX), size)
+        } else {
+            self.list.dropped_for(&tag, size).next().is_none()
+        };
+        has_room || bytes > MAX_PAYLOAD
+    }
+
     /// Publishes a message of this peer.
     pub(crate) fn publish(
         &mut self,
@@ -515,7 +608,7 @@ impl Plumtree {
         if payload.len() > MAX_PAYLOAD {
             return Err(PublishError::TooLong(payload.len()));
         }
-        if self.list.is_over_publish_rate(turn.now, &self.author.address_and_life()) {
+        if self.is_over_rate(turn.now) {
             turn.over_limit(Limit::Flood, None);
             return Err(PublishError::Busy);
         }
@@ -543,9 +636,9 @@ impl Plumtree {
         gossip: Gossip,
         place: u64,
     ) -> MessageId {
-        let (id, origin) = match self.list.entry(place) {
-            Some(entry) => (*entry.id, entry.origin_index()),
-            None => (super::message_id(&gossip), usize::MAX),
+        let (id, origin, tag) = match self.list.entry(place) {
+            Some(entry) => (*entry.id, entry.origin_index(), entry.origin.tag),
+            None => (super::message_id(&gossip), usize::MAX, Tag::default()),
         };
         let bytes = u32::try_from(gossip.payload.len()).unwrap_or(u32::MAX);
         let under_way = turn.now + PUSH_TIME_PER_BYTE.saturating_mul(bytes);
@@ -554,7 +647,7 @@ impl Plumtree {
         let (from, peer) = from.unzip();
         turn.over_limit_times(Limit::Messages, None, self.list.take_dropped());
         self.report_unfetched(turn);
-        let push = self.choose_links(turn, from, announcement, gossip.payload.len());
+        let push = self.choose_links(turn, from, (tag, announcement), gossip.payload.len());
         self.counters.payloads_sent += push.len() as u64;
         if self.flaw == Flaw::ForwardTwice {
             turn.send_many(push.clone(), Broadcast::Gossip(gossip.clone()));
@@ -570,31 +663,40 @@ impl Plumtree {
     }
 
     /// Returns the links over which a new message is pushed at once. For the other links that need
-    /// the message, queues a batched push or an announcement.
+    /// the message, queues a batched push, an offer or an announcement.
     fn choose_links(
         &mut self,
         turn: &mut PeerTurn<'_>,
         from: Option<Conn>,
-        announcement: Announcement,
+        (tag, announcement): (Tag, Announcement),
         bytes: usize,
     ) -> Vec<Conn> {
         let (now, is_own) = (turn.now, from.is_none());
         let place = announcement.place;
         let (mut push, links) = (Vec::new(), self.links.len());
-        let mut announced = false;
+        let (mut announced, mut backed_up_parent) = (false, false);
         let is_said = self.is_full_mesh && from.is_some();
         for (conn, link) in self.links.iter_mut().filter(|_| !is_said) {
             if Some(*conn) == from || link.known.get(place) || link.guest {
                 continue;
             }
             let eager = link.edge.eager || self.tree.parent == Some(*conn);
-            let withheld = eager && link.must_withhold(is_own, bytes);
+            let is_backed_up = eager && self.uplink.is_backed_up(now, *conn);
+            let is_offered = is_backed_up || bytes >= LARGE && self.uplink.has(*conn);
+            let withheld = eager && !is_offered && link.must_withhold(is_own, bytes);
             if withheld {
                 link.backpressure.withheld.set(place);
+            }
+            if withheld || is_backed_up {
                 let limit = if is_own { Limit::Own } else { Limit::Forwarded };
                 turn.over_limit(limit, Some(link.peer));
+                backed_up_parent |= bytes < LARGE && self.tree.parent == Some(*conn);
             }
-            if !eager || withheld {
+            let name = (tag, announcement.number);
+            if is_offered && !link.owed.is_fetched_elsewhere(name) {
+                link.owed.add(name, place);
+                self.creditors.insert(*conn);
+            } else if !eager || withheld || is_offered {
                 link.announce.push(announcement);
                 announced = true;
                 if link.announce.len() >= ANNOUNCE_BATCH {
@@ -613,7 +715,22 @@ impl Plumtree {
         if announced {
             self.timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
         }
+        if backed_up_parent {
+            let is_free =
+                |conn: &Conn| self.uplink.has(*conn) && !self.uplink.is_backed_up(now, *conn);
+            let other = self.links.keys().copied().find(is_free);
+            other.into_iter().for_each(|other| self.compare_parent(turn, other));
+        }
         push
+    }
+
+    /// Queues the announcement of a held message.
+    pub(super) fn announce_later(&mut self, now: Time, conn: Conn, place: u64) {
+        if let (Some(link), Some(entry)) = (self.links.get_mut(&conn), self.list.entry(place)) {
+            let (origin, number) = (entry.origin_index(), entry.number());
+            link.announce.push(Announcement { origin, number, place, in_transit_until: now });
+            self.timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
+        }
     }
 
     /// Handles a message that arrived over a link.
@@ -633,6 +750,7 @@ impl Plumtree {
         link.edge.last_push = turn.now;
         let from = (conn, link.peer);
         if self.watches_parent
+            && gossip.payload.len() < LARGE
             && self.tree.parent == Some(conn)
             && let Some(at) = self.tree.watch.pushed(turn.now)
         {
@@ -799,8 +917,10 @@ impl Plumtree {
             link.sent.forget_before(first);
             link.known.forget_before(first);
             link.backpressure.withheld.forget_before(first);
+            link.owed.forget_before(first);
             link.comparison.forget_before(first);
         }
+        self.forget_dropped();
         self.timers.set(PlumtreeTimer::Expire, turn.now + EXPIRE_INTERVAL);
     }
 
@@ -820,6 +940,10 @@ impl Plumtree {
                 PlumtreeTimer::Expire => self.expire(turn),
                 PlumtreeTimer::Confirm(conn) => self.confirm_sync(turn, conn),
                 PlumtreeTimer::WatchParent => self.watch_parent(turn),
+                PlumtreeTimer::CompareParent => self.judge_parent(turn.now),
+                // Each turn ends with the offers that are due.
+                PlumtreeTimer::Offer => {}
+                PlumtreeTimer::Missed(tag) => self.report_missed(turn, tag),
             }
         }
     }

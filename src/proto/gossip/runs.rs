@@ -28,6 +28,16 @@ impl RunSet {
         after > 0 && number <= self.runs[after - 1].1
     }
 
+    /// The lowest number.
+    pub(super) fn first(&self) -> Option<u64> {
+        self.runs.first().map(|(first, _)| *first)
+    }
+
+    /// The highest number.
+    pub(super) fn last(&self) -> Option<u64> {
+        self.runs.last().map(|(_, last)| *last)
+    }
+
     /// Whether a number may be inserted. Starting a run is subject to `MAX_RUNS`, but extending one
     /// is always allowed. So a forger that causes gaps cannot keep an honest origin's next numbers
     /// out.
@@ -151,6 +161,12 @@ impl BitWindow {
             self.words.resize(word + 1, 0);
         }
         self.words[word] |= 1 << (place % 64);
+    }
+
+    pub fn clear(&mut self, place: u64) {
+        if let Some(word) = self.word(place).and_then(|word| self.words.get_mut(word)) {
+            *word &= !(1 << (place % 64));
+        }
     }
 
     /// Forgets the bits before `start`.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::clock::{Dot, MAX_EXTRA, MAX_SHOWN, Replica, Seen, VersionVector};
-use super::durability::{DeferredAction, Paths};
+use super::durability::DeferredAction;
 use super::replica::{ANNOUNCE_DELAY, ReplicaTimer, Replication};
 use super::request::StoreChange;
 use super::store::StoreState;
@@ -224,7 +224,6 @@ impl Replication {
     pub(super) fn compact_clocks(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        paths: &Paths,
         is_member: &impl Fn(SocketAddr) -> bool,
     ) {
         let over = self.store.ended_lives(is_member);
@@ -239,7 +238,7 @@ impl Replication {
             self.note_for_merge(std::slice::from_ref(&write));
             self.durability.persist(turn, vec![StoreChange::Write(write.clone())]);
             self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
-            self.durability.when_durable(turn, DeferredAction::PushWrites(vec![write]), paths);
+            self.durability.when_durable(turn, DeferredAction::PushWrites(vec![write]));
         }
         self.schedule_compaction(turn);
     }

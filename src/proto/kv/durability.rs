@@ -29,6 +29,7 @@ pub struct Paths {
 /// An action that runs once the changes that it depends on are durable.
 #[derive(Debug)]
 pub(super) enum DeferredAction {
+    /// Follows the batch with these writes, so it always waits. The replica performs it.
     PushWrites(Vec<Arc<Write>>),
     Send(Conn, Message),
     SendAll(Vec<Conn>, StoreSync),
@@ -40,13 +41,10 @@ pub(super) enum DeferredAction {
 }
 
 impl DeferredAction {
-    fn perform(self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+    /// Returns the writes to push, if that is the action.
+    fn perform(self, turn: &mut PeerTurn<'_>) -> Option<Vec<Arc<Write>>> {
         match self {
-            DeferredAction::PushWrites(writes) => {
-                for message in StoreSync::of(writes) {
-                    turn.send_many(paths.eager.clone(), message);
-                }
-            }
+            DeferredAction::PushWrites(writes) => return Some(writes),
             DeferredAction::Send(conn, message) => turn.send(conn, message),
             DeferredAction::SendAll(conns, message) => turn.send_many(conns, message),
             DeferredAction::Close(conn) => turn.close(conn),
@@ -54,6 +52,7 @@ impl DeferredAction {
             DeferredAction::Operated(token, outcome) => turn.operated(token, outcome),
             DeferredAction::NotifyFollower(changes, missed) => turn.changed(changes, missed),
         }
+        None
     }
 }
 
@@ -80,17 +79,18 @@ impl DurableQueue {
     }
 
     /// Records that all batches up to `batch` are on disk, and runs the actions that waited for
-    /// them.
-    pub fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64, paths: &Paths) {
+    /// them. Stops at writes to push, and returns them. The next call continues after these.
+    pub fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64) -> Option<Vec<Arc<Write>>> {
         while self.durable < batch.min(self.batches_used) {
             self.durable += 1;
             self.unwritten.1 -= self.unwritten.0.pop_front().unwrap_or(0);
         }
         while self.deferred.front().is_some_and(|(batch, _)| *batch <= self.durable) {
-            if let Some((_, later)) = self.deferred.pop_front() {
-                later.perform(turn, paths);
+            if let Some(writes) = self.deferred.pop_front()?.1.perform(turn) {
+                return Some(writes);
             }
         }
+        None
     }
 
     /// Whether the disk backlog exceeds `MAX_UNWRITTEN`, so that replicated writes should be
@@ -126,9 +126,9 @@ impl DurableQueue {
     }
 
     /// Runs an action once all batches given to the disk so far are durable.
-    pub fn when_durable(&mut self, turn: &mut PeerTurn<'_>, later: DeferredAction, paths: &Paths) {
+    pub fn when_durable(&mut self, turn: &mut PeerTurn<'_>, later: DeferredAction) {
         if self.durable == self.batches_used {
-            later.perform(turn, paths);
+            later.perform(turn);
         } else {
             self.deferred.push_back((self.batches_used, later));
         }
@@ -141,6 +141,6 @@ impl DurableQueue {
         conn: Conn,
         message: impl Into<Message>,
     ) {
-        self.when_durable(turn, DeferredAction::Send(conn, message.into()), &Paths::default());
+        self.when_durable(turn, DeferredAction::Send(conn, message.into()));
     }
 }

@@ -60,7 +60,61 @@ pub enum StoreSync {
     },
 }
 
+/// A step in an offer of writes. It is sent as a `SnapshotPart` of round 0, which no snapshot has. So
+/// earlier releases ignore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exchange {
+    /// The sender has this context, and room to send writes.
+    Offer = 0,
+    /// The sender requests the writes beyond this context.
+    Accept = 1,
+    /// The sender has this context, and needs no writes from the receiver now.
+    Decline = 2,
+    /// The requested writes have been sent.
+    End = 3,
+}
+
+impl Exchange {
+    /// The message that carries this step.
+    pub fn with(self, context: VersionVector) -> StoreSync {
+        StoreSync::SnapshotPart {
+            round: 0,
+            part: self as u64,
+            context,
+            lamport: 0,
+            seals: Vec::new(),
+            standing: Vec::new(),
+            entries: Vec::new(),
+            more: false,
+        }
+    }
+}
+
 impl StoreSync {
+    /// The step of an offer that this message carries, with its context.
+    pub(crate) fn exchange(&self) -> Option<(Exchange, &VersionVector)> {
+        let Self::SnapshotPart { round: 0, part, context, .. } = self else { return None };
+        let steps = [Exchange::Offer, Exchange::Accept, Exchange::Decline, Exchange::End];
+        Some((steps.into_iter().find(|step| *step as u64 == *part)?, context))
+    }
+
+    /// Whether this message may overtake writes.
+    pub(crate) fn goes_ahead(&self) -> bool {
+        matches!(self.exchange(), Some((Exchange::Accept | Exchange::Decline, _)))
+    }
+
+    /// Approximate bytes of the writes or versions in this message.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        match self {
+            Self::Write(write) => write.size(),
+            Self::Writes(writes) => writes.iter().map(|write| write.size()).sum(),
+            Self::SnapshotPart { entries, .. } => {
+                entries.iter().flat_map(|(_, versions)| versions).map(Version::size).sum()
+            }
+            Self::Context { .. } | Self::SnapshotOffer | Self::SnapshotAsk { .. } => 0,
+        }
+    }
+
     /// The messages that carry these writes, which have to be in an order in which they can be
     /// applied.
     pub(super) fn of(mut writes: Vec<Arc<Write>>) -> impl Iterator<Item = Self> {

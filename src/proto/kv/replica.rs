@@ -1,7 +1,7 @@
 //! How replicas keep each other up to date, and serve their clients.
 //!
-//! A write is pushed as soon as it is durable, over the links along which gossip is pushed, and
-//! each replica forwards it. Replicas compare their contexts to find missing writes. A replica then
+//! A write is pushed or offered as soon as it is durable (`feeds`), and each replica passes it
+//! on. Replicas compare their contexts to find missing writes. A replica then
 //! gets just the writes that it lacks, or a snapshot.
 //!
 //! Nothing leaves this replica before it is on its disk, neither a write of its own nor the answer
@@ -47,6 +47,7 @@ use crate::proto::turn::PeerTurn;
 mod backlog;
 mod clients;
 mod expiry;
+mod feeds;
 mod steps;
 
 /// Delay between a write and announcing the context to all neighbours. The announcement lets a
@@ -59,6 +60,8 @@ const MAX_HANDED_OVER: usize = 4 << 20;
 /// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
 /// requests the next ones.
 const MAX_REPAIRED: usize = 4_096;
+/// Maximum bytes of one repair. With a congested queue before it, it still fits the queue of its link.
+const MAX_REPAIRED_BYTES: usize = 4 << 20;
 /// Maximum characters of a key that the log shows for a refused write.
 const MAX_KEY_SHOWN: usize = 50;
 /// Maximum number of requests that wait for writes at the same time: as many as there may be HTTP
@@ -81,6 +84,10 @@ pub(super) enum ReplicaTimer {
     Expire,
     /// Continue the long jobs.
     Step,
+    /// The uplink may have room for an offer.
+    Offer,
+    /// Check whether the requested writes still arrive.
+    SourceSilent,
 }
 
 #[derive(Debug)]
@@ -105,6 +112,7 @@ pub struct Replication {
     expiries: expiry::Expiries,
     jobs: steps::Jobs,
     backlog: backlog::Backlog,
+    feeds: feeds::Feeds,
     basis: Basis,
     /// Time of the last request or message.
     now: Time,
@@ -155,6 +163,7 @@ impl Replication {
             expiries: expiry::Expiries::default(),
             jobs: steps::Jobs::default(),
             backlog: backlog::Backlog::default(),
+            feeds: feeds::Feeds::default(),
             now: Time::default(),
             limits: Limits::default(),
             is_on_hold: false,
@@ -218,11 +227,11 @@ impl Replication {
     }
 
     /// Serves requests from now on.
-    pub(crate) fn release_requests(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+    pub(crate) fn release_requests(&mut self, turn: &mut PeerTurn<'_>) {
         if std::mem::take(&mut self.is_on_hold) {
             self.expiries.resume(turn.now);
             self.schedule_expiry();
-            self.serve_blocked(turn, paths);
+            self.serve_blocked(turn);
         }
     }
 
@@ -238,7 +247,9 @@ impl Replication {
 
     /// Records that all batches up to this one are on disk.
     pub(crate) fn persisted(&mut self, turn: &mut PeerTurn<'_>, batch: u64, paths: &Paths) {
-        self.durability.persisted(turn, batch, paths);
+        while let Some(writes) = self.durability.persisted(turn, batch) {
+            self.push(turn, None, writes, paths);
+        }
     }
 
     /// Handles a request from a client that has seen `seen`.
@@ -252,7 +263,7 @@ impl Replication {
     ) {
         if let Err(error) = request.check(self.config.max_key) {
             let refused = DeferredAction::Answer(token, Err(error));
-            return self.durability.when_durable(turn, refused, paths);
+            return self.durability.when_durable(turn, refused);
         }
         match seen {
             seen if !self.is_ready_for(&request, seen.as_ref()) => {
@@ -264,7 +275,6 @@ impl Replication {
                     self.durability.when_durable(
                         turn,
                         DeferredAction::Answer(token, Err(self.not_ready_error())),
-                        paths,
                     );
                     return;
                 }
@@ -277,9 +287,9 @@ impl Replication {
             }
             seen => {
                 let is_relayed = matches!(request, Request::Relayed(..));
-                self.serve(turn, token, request, seen.as_ref(), paths);
+                self.serve(turn, token, request, seen.as_ref());
                 if is_relayed {
-                    self.serve_blocked(turn, paths);
+                    self.serve_blocked(turn);
                 }
             }
         }
@@ -319,7 +329,7 @@ impl Replication {
 
     /// Persists writes that were just applied, and reports them to the application if it
     /// subscribed.
-    fn persist_applied(&mut self, turn: &mut PeerTurn<'_>, applied: &[Arc<Write>], paths: &Paths) {
+    fn persist_applied(&mut self, turn: &mut PeerTurn<'_>, applied: &[Arc<Write>]) {
         self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         let keys = applied.iter().filter(|write| !write.is_seal()).map(|write| write.key.clone());
         let keys: BTreeSet<Arc<str>> = keys.collect();
@@ -328,7 +338,7 @@ impl Replication {
         self.durability.persist(turn, changes);
         self.note_for_merge(applied);
         self.schedule_expiry();
-        self.notify_follower(turn, (keys, 0), paths);
+        self.notify_follower(turn, (keys, 0));
         self.schedule_compaction(turn);
     }
 
@@ -385,16 +395,12 @@ impl Replication {
         for message in messages {
             self.durability.send_when_durable(turn, conn, message);
         }
-        self.durability.when_durable(turn, DeferredAction::Close(conn), &Paths::default());
+        self.durability.when_durable(turn, DeferredAction::Close(conn));
     }
 
     /// Answers an operator once everything that the answer depends on is durable.
     pub(crate) fn operated(&mut self, turn: &mut PeerTurn<'_>, token: u64, outcome: OperatorReply) {
-        self.durability.when_durable(
-            turn,
-            DeferredAction::Operated(token, outcome),
-            &Paths::default(),
-        );
+        self.durability.when_durable(turn, DeferredAction::Operated(token, outcome));
     }
 
     /// Begins a round of comparison with a neighbour.
@@ -410,16 +416,31 @@ impl Replication {
         let latest = expiry::exported(self.store.latest_beyond(settled, MAX_HANDED_OVER), turn.now);
         for frame in frames(latest, FRAME, |write| write.size()) {
             let later = DeferredAction::SendAll(paths.all.clone(), StoreSync::Writes(frame));
-            self.durability.when_durable(turn, later, paths);
+            self.durability.when_durable(turn, later);
         }
     }
 
+    /// Records that the queue of a link has filled up or emptied.
+    pub(crate) fn set_congested(&mut self, conn: Conn, is_congested: bool) {
+        self.neighbours.set_congested(conn, is_congested);
+    }
+
+    /// Number of neighbours that have sent their context.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub(crate) fn neighbours_heard(&self) -> usize {
+        self.neighbours.contexts_received()
+    }
+
     pub(crate) fn link_down(&mut self, conn: Conn) {
+        if self.feeds.link_down(conn) {
+            self.invite_offers(self.now);
+        }
         self.neighbours.link_down(conn);
         self.backlog.link_down(conn);
         self.timers.cancel(&ReplicaTimer::Repair(conn));
         if self.transfers.link_down(conn) {
             self.timers.cancel(&ReplicaTimer::FetchTimeout);
+            self.invite_offers(self.now);
         }
         self.schedule_step(self.now);
     }
@@ -448,6 +469,9 @@ impl Replication {
         message: StoreSync,
         paths: &Paths,
     ) -> Result<(), Breach> {
+        if let Some(step) = message.exchange() {
+            return step.1.is_sane().then(|| self.on_exchange(turn, conn, step)).ok_or(Breach);
+        }
         match message {
             StoreSync::Write(write) => self.on_writes(turn, conn, vec![write], paths),
             StoreSync::Writes(writes) => self.on_writes(turn, conn, writes, paths),
@@ -500,7 +524,7 @@ impl Replication {
             self.receive_all(turn, conn, writes);
         if !applied.is_empty() {
             self.forward(turn, conn, applied, paths);
-            self.serve_blocked(turn, paths);
+            self.serve_blocked(turn);
         }
         if gap && sane && conn != backlog::NO_LINK {
             self.request_context(turn, conn);
@@ -597,18 +621,14 @@ impl Replication {
         paths: &Paths,
     ) {
         self.counters.received += applied.len() as u64;
-        self.persist_applied(turn, &applied, paths);
+        self.persist_applied(turn, &applied);
         // The replica that made the writes has them on disk, so they can be forwarded at once.
         // Repaired writes are forwarded as well, because neighbours further down the tree may lack
         // them. A neighbour that has them drops them.
-        let onward: Vec<Conn> =
-            paths.eager.iter().copied().filter(|eager| *eager != conn).collect();
-        for message in StoreSync::of(expiry::exported(applied, turn.now)) {
-            turn.send_many(onward.clone(), message);
-        }
+        self.push(turn, Some(conn), expiry::exported(applied, turn.now), paths);
     }
 
-    pub(super) fn serve_blocked(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+    pub(super) fn serve_blocked(&mut self, turn: &mut PeerTurn<'_>) {
         // Serve relayed writes first, in causal order, because other blocked requests may depend on
         // them.
         let order = |waiting: &BlockedRequest| match &waiting.request {
@@ -626,7 +646,7 @@ impl Replication {
             if is_ready && let Some(BlockedRequest { request, seen }) = self.blocked.remove(&token)
             {
                 self.timers.cancel(&ReplicaTimer::RequestTimeout(token));
-                self.serve(turn, token, request, seen.as_ref(), paths);
+                self.serve(turn, token, request, seen.as_ref());
             }
         }
     }
@@ -635,6 +655,9 @@ impl Replication {
     /// Otherwise a few bytes from the neighbour could fill this process's memory with queued
     /// messages.
     fn repair(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
+        if self.feeds.owe(conn) {
+            return self.send_ended_counts(turn, conn, theirs);
+        }
         match self.neighbours.defer_repair(turn.now, conn, theirs, self.store.context()) {
             Some(at) => self.timers.set(ReplicaTimer::Repair(conn), at),
             None => self.repair_now(turn, conn, theirs, None),
@@ -650,40 +673,55 @@ impl Replication {
         theirs: &VersionVector,
         had: Option<&VersionVector>,
     ) {
-        if self.durability.has_writes_for(conn) {
+        if self.durability.has_writes_for(conn) || self.neighbours.is_congested(conn) {
             // The last repair is not even sent. The announcement makes the neighbour ask again.
             return self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         }
         self.neighbours.record_repair(turn.now, conn, 0);
-        // The neighbour's context may have entries that clock compaction has removed here. Send
-        // this replica's counts for those entries, so the neighbour can detect missing writes.
+        self.send_ended_counts(turn, conn, theirs);
+        if self.send_lacking(turn, conn, (theirs, had), MAX_REPAIRED_BYTES) == Some(true) {
+            self.send_context(turn, conn, true);
+        }
+    }
+
+    /// The neighbour's context may have entries that clock compaction has removed here. Sends this
+    /// replica's counts for those entries, so the neighbour can detect missing writes.
+    fn send_ended_counts(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
         let context = self.store.context_for(theirs);
         if context != *self.store.context() && self.neighbours.allows_ended_context(turn.now, conn)
         {
             let message = StoreSync::Context { context, answer: false };
             self.durability.send_when_durable(turn, conn, message);
         }
-        match self.store.since(theirs) {
-            Some(mut writes) => {
-                if let Some(had) = had {
-                    writes.retain(|write| self.store.is_known_with(had, &write.dot));
-                }
-                let has_more = writes.len() > MAX_REPAIRED;
-                writes.truncate(MAX_REPAIRED);
-                self.counters.repaired += writes.len() as u64;
-                let bytes = writes.iter().map(|write| write.size()).sum();
-                self.neighbours.record_repair(turn.now, conn, bytes);
-                for frame in frames(expiry::exported(writes, turn.now), FRAME, |write| write.size())
-                {
-                    let message = StoreSync::Writes(frame);
-                    self.durability.send_when_durable(turn, conn, message);
-                }
-                if has_more {
-                    self.send_context(turn, conn, true);
-                }
-            }
-            None => turn.send(conn, StoreSync::SnapshotOffer),
+    }
+
+    /// Sends the first writes beyond `theirs`, up to about `most` bytes, and returns whether more are
+    /// missing. If the log lacks some, offers a snapshot and returns None.
+    fn send_lacking(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        (theirs, had): (&VersionVector, Option<&VersionVector>),
+        most: usize,
+    ) -> Option<bool> {
+        let Some(mut writes) = self.store.since(theirs) else {
+            turn.send(conn, StoreSync::SnapshotOffer);
+            return None;
+        };
+        if let Some(had) = had {
+            writes.retain(|write| self.store.is_known_with(had, &write.dot));
         }
+        let lacking = writes.len();
+        writes.truncate(MAX_REPAIRED);
+        let writes: Vec<_> = frames(writes, most, |write| write.size()).next().unwrap_or_default();
+        let has_more = writes.len() < lacking;
+        self.counters.repaired += writes.len() as u64;
+        let bytes = writes.iter().map(|write| write.size()).sum();
+        self.neighbours.record_repair(turn.now, conn, bytes);
+        for frame in frames(expiry::exported(writes, turn.now), FRAME, |write| write.size()) {
+            self.durability.send_when_durable(turn, conn, StoreSync::Writes(frame));
+        }
+        Some(has_more)
     }
 
     fn on_context(
@@ -694,6 +732,7 @@ impl Replication {
         answer: bool,
     ) {
         self.rename_if_behind(turn, theirs);
+        self.neighbours.record_context_received(conn);
         match self.basis {
             _ if theirs.is_empty() => {}
             Basis::Data => {}
@@ -726,11 +765,13 @@ impl Replication {
                         self.durability.when_durable(
                             turn,
                             DeferredAction::Answer(token, Err(self.not_ready_error())),
-                            paths,
                         );
                     }
                 }
-                ReplicaTimer::FetchTimeout => self.transfers.give_up(),
+                ReplicaTimer::FetchTimeout => {
+                    self.transfers.give_up();
+                    self.invite_offers(turn.now);
+                }
                 ReplicaTimer::Repair(conn) => {
                     // Skip writes that arrived after the repair was deferred. They were already
                     // forwarded.
@@ -740,9 +781,12 @@ impl Replication {
                         self.repair_now(turn, conn, &theirs, Some(&had));
                     }
                 }
-                ReplicaTimer::CompactClocks => self.compact_clocks(turn, paths, &is_member),
-                ReplicaTimer::Expire => self.delete_expired(turn, paths),
+                ReplicaTimer::CompactClocks => self.compact_clocks(turn, &is_member),
+                ReplicaTimer::Expire => self.delete_expired(turn),
                 ReplicaTimer::Step => self.step(turn, paths),
+                // Each turn ends with the offers that are due.
+                ReplicaTimer::Offer => {}
+                ReplicaTimer::SourceSilent => self.check_source(turn.now),
                 ReplicaTimer::Announce => {
                     self.announced.record(turn.now, self.store.context());
                     for conn in paths.all.clone() {

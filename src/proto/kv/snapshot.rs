@@ -137,6 +137,9 @@ struct SnapshotFetch {
     versions: u64,
     /// Number of writes beyond `seen` that the sender claims to have seen.
     writes: u64,
+    /// Number of slow fetches in a row that gave way. Each halves the pace that the next one needs,
+    /// because the slow link may be this replica's own.
+    restarts: u32,
 }
 
 #[derive(Debug)]
@@ -209,6 +212,15 @@ impl SnapshotTransfers {
         self.fetching.is_some()
     }
 
+    pub fn is_fetching_from(&self, conn: Conn) -> bool {
+        self.fetching.as_ref().is_some_and(|fetching| fetching.from == conn)
+    }
+
+    /// Whether a snapshot is being fetched that would not give way to another one.
+    pub fn is_fetching_well(&self, now: Time) -> bool {
+        self.fetching.as_ref().is_some_and(|fetching| !fetching.is_slow(now))
+    }
+
     fn end_serving(&mut self, ends: impl Fn(Conn, &SnapshotServe) -> bool) {
         let ended = self.serving.iter().filter(|(conn, serving)| ends(**conn, serving));
         for conn in ended.map(|(conn, _)| *conn).collect::<Vec<_>>() {
@@ -279,6 +291,7 @@ impl SnapshotTransfers {
         if !self.fetching.as_ref().is_none_or(gives_way) {
             return None;
         }
+        let restarts = self.fetching.as_ref().map_or(0, |slow| slow.restarts + 1);
         self.give_up();
         self.rounds += 1;
         let (round, snapshot) = (self.rounds, Snapshot::default());
@@ -292,6 +305,7 @@ impl SnapshotTransfers {
             bytes: 0,
             versions: 0,
             writes: 0,
+            restarts,
         });
         Some(StoreSync::SnapshotAsk { round, seen: Some(seen.clone()) })
     }
@@ -369,7 +383,10 @@ impl SnapshotTransfers {
 impl SnapshotFetch {
     /// Whether the sender is so slow that this replica may fetch from another neighbour instead.
     fn is_slow(&self, now: Time) -> bool {
-        is_slow(now.since(self.began), self.bytes)
+        is_slow(
+            now.since(self.began),
+            self.bytes.saturating_mul(2_u64.saturating_pow(self.restarts)),
+        )
     }
 
     /// Adds a received part to the totals of this fetch. Returns the reason if the part is invalid.

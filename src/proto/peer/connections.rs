@@ -234,8 +234,12 @@ pub(in crate::proto) struct Neighbour {
     pub unregistered_since: Time,
     /// Whether this peer opened the link.
     pub opened_here: bool,
-    /// Whether this neighbour stalled while it was the tree parent, and has sent nothing since.
+    /// Whether this neighbour stalled while it was the tree parent, and has sent nothing since
+    /// `avoided_until`.
     pub is_hanging: bool,
+    pub avoided_until: Time,
+    /// When it was last pinged because its message took long to arrive.
+    pub reassured: Time,
     pub distance: RootDistance,
 }
 

@@ -60,8 +60,8 @@ impl Contact {
         self.silent.take_if(|silent| *silent == Silent::Everything);
     }
 
-    /// Notes a message of a neighbour. Also called after a sleep, in which nothing could be received.
-    pub fn neighbour_answered(&mut self, now: Time) {
+    /// Ends all silences: a neighbour has sent something, or nothing could be expected until now.
+    pub fn reset(&mut self, now: Time) {
         (self.heard, self.linked, self.silent) = (now, now, None);
     }
 
@@ -69,7 +69,7 @@ impl Contact {
     pub fn check(&mut self, cx: &mut Context, seeds: &mut SeedClient) {
         let (now, detection) = (cx.now, &cx.config.detection);
         if !cx.config.network.has_seeds() || !seeds.is_member(cx) || cx.leaving {
-            return self.neighbour_answered(now);
+            return self.reset(now);
         }
         let (quiet, timeout) =
             (detection.ping_interval.mul_f64(QUIET_INTERVALS), detection.suspect_timeout);

@@ -382,18 +382,18 @@ impl Context {
     pub fn heard(&mut self, peer: &Addr) {
         if let Some(neighbour) = self.neighbours.get_mut(peer) {
             neighbour.heard = self.now;
-            if std::mem::take(&mut neighbour.is_hanging) {
+            if neighbour.avoided_until <= self.now && std::mem::take(&mut neighbour.is_hanging) {
                 self.report(PeerEvent::PlaceChanged);
             }
         }
     }
 
     /// Notes that a neighbour has stalled. It is not chosen as the gossip parent until it sends a
-    /// message.
-    pub fn hangs(&mut self, conn: Conn) {
+    /// message after the time `avoided`.
+    pub fn hangs(&mut self, conn: Conn, avoided: Duration) {
         let of_link = self.neighbours.iter_mut().find(|(_, neighbour)| neighbour.conn == conn);
         if let Some((_, neighbour)) = of_link {
-            neighbour.is_hanging = true;
+            (neighbour.is_hanging, neighbour.avoided_until) = (true, self.now + avoided);
             self.report(PeerEvent::PlaceChanged);
             self.report(PeerEvent::FillLinks);
         }

@@ -214,7 +214,9 @@ impl Dissemination {
     ) -> Result<(), Breach> {
         match message {
             Broadcast::Gossip(gossip) => return self.gossip_received(cx, conn, gossip),
-            Broadcast::Have(have) => return self.plumtree.on_have(&mut cx.turn(), conn, have),
+            Broadcast::Have(have) => {
+                return self.plumtree.on_signal_or_have(&mut cx.turn(), conn, have);
+            }
             Broadcast::Want(want) => return self.plumtree.on_want(&mut cx.turn(), conn, &want),
             Broadcast::Prune => self.plumtree.set_eager(cx.now, conn, false),
             Broadcast::Graft => self.plumtree.set_eager(cx.now, conn, true),
@@ -289,7 +291,9 @@ impl Dissemination {
         let is_useful = cx.is_scale_free() || detector.has_suspects();
         let share = if cx.is_large() { RANDOM_PARTNER.1 } else { RANDOM_PARTNER.0 };
         let calls = links.is_empty() || (is_useful && cx.rng.random_bool(share));
-        let has_called = calls && call_random_member(cx, detector);
+        // A random member makes no offers, so it would send messages that are on their way.
+        let has_called =
+            calls && !self.plumtree.is_fetching(cx.now) && call_random_member(cx, detector);
         if has_called {
             wanted = wanted.saturating_sub(1);
         }

@@ -11,6 +11,7 @@ use super::seed_client::SeedClient;
 use crate::proto::commands::PeerReply;
 use crate::proto::event::Severity;
 use crate::proto::machine::Conn;
+use crate::proto::message::signal::Signal;
 use crate::proto::message::{Addr, Detection, Incarnation, Members};
 use crate::proto::registry::{Record, Status};
 
@@ -153,7 +154,7 @@ impl PeerMachine {
             }
             PeerEvent::SyncStore(conn) => self.replica.begin_sync(&mut self.cx.turn(), conn),
             PeerEvent::ServeStore => {
-                self.replica.release_requests(&mut self.cx.turn(), &self.gossip.plumtree.paths());
+                self.replica.release_requests(&mut self.cx.turn());
             }
             PeerEvent::Stop => self.stop(),
         }
@@ -163,6 +164,7 @@ impl PeerMachine {
         self.detector.forget_departure(&peer);
         self.detector.end_rest(&peer);
         self.gossip.plumtree.link_up(self.cx.now, conn, peer, false);
+        self.cx.turn().send(conn, Signal::Hello);
         SeedClient::report_links_soon(&mut self.cx);
         self.gossip.choose_place(&mut self.cx, false);
         FailureDetector::ping(&mut self.cx, vec![conn]);

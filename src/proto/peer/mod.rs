@@ -16,6 +16,7 @@
 //! | `overlay` | which links to hold |
 //! | `failure_detector`, `probes` | from a suspicion to a death; handshakes that show whether a process runs |
 //! | `dissemination` | the parent in the tree of gossip, own messages, and when to compare with which peers |
+//! | `flow` | the room on the links, which gossip and the store share |
 //! | `initial_sync` | the data that a starting replica fetches first |
 //! | `inspect` | requests for the data of other peers |
 //! | `tag_table`, `tag_fetch` | the tags of all members; when a starting peer has them |
@@ -30,6 +31,7 @@ pub(super) mod context;
 mod dissemination;
 mod events;
 mod failure_detector;
+mod flow;
 mod initial_sync;
 mod inspect;
 mod overlay;
@@ -389,7 +391,7 @@ impl PeerMachine {
             self.initial_sync.complete();
         }
         self.detector.probes.awake(self.cx.now);
-        self.contact.neighbour_answered(self.cx.now);
+        self.contact.reset(self.cx.now);
         let (incarnation, tags) = (self.cx.incarnation, self.cx.config.tags.clone());
         self.cx.turn().log(Event::PeerListening { incarnation });
         self.tags.set(&mut self.cx, Vec::new(), tags);
@@ -451,7 +453,9 @@ impl PeerMachine {
             [Timer::Register, Timer::NextSeed, Timer::Refresh, Timer::FillLinks, Timer::Publish];
         timers.iter().for_each(|timer| self.cx.timers.cancel(timer));
         let links: Vec<Conn> = self.cx.links();
-        self.replica.hand_over(&mut self.cx.turn(), &self.gossip.plumtree.paths());
+        let paths = self.paths();
+        self.gossip.plumtree.hand_over(&mut self.cx.turn());
+        self.replica.hand_over(&mut self.cx.turn(), &paths);
         if self.cx.authority() == Authority::Peers {
             Seedless::announce_leave(&mut self.cx, links.clone());
         }
@@ -478,7 +482,7 @@ impl PeerMachine {
         let keys = vec![("for", format!("{}ms", late.as_millis()))];
         self.cx.turn().note(Severity::Warn, "was asleep", keys);
         self.detector.probes.awake(self.cx.now);
-        self.contact.neighbour_answered(self.cx.now);
+        self.contact.reset(self.cx.now);
         self.cx.clocks.pause_after_sleep(self.cx.now);
         let now = self.cx.now;
         self.cx.neighbours.values_mut().for_each(|neighbour| neighbour.heard = now);
@@ -512,12 +516,14 @@ impl PeerMachine {
                 self.cx.turn().stored(token, Err(StoreError::Stopped));
             }
             PeerCommand::Store { token, request, seen } => {
-                let paths = self.gossip.plumtree.paths();
+                let paths = self.paths();
                 self.replica.on_request(&mut self.cx.turn(), token, request, seen, &paths);
             }
             PeerCommand::Publish { token, payload } => {
                 let result = if self.cx.leaving {
                     Err(PublishError::Leaving)
+                } else if !self.can_keep(self.cx.now, payload.len()) {
+                    Err(PublishError::Busy)
                 } else {
                     self.gossip.plumtree.publish(&mut self.cx.turn(), payload)
                 };
@@ -791,21 +797,16 @@ impl PeerMachine {
     ) -> Result<(), Breach> {
         let cx = &mut self.cx;
         cx.heard(&peer);
-        self.contact.neighbour_answered(cx.now);
+        self.contact.reset(cx.now);
         match message {
-            Message::Broadcast(message) => return self.gossip.received(cx, (conn, peer), message),
+            Message::Broadcast(message) => return self.broadcast_received((conn, peer), message),
             Message::AntiEntropy(message) => {
                 return self.gossip.sync_received(cx, conn, message);
             }
             Message::Tags(message) => {
                 return self.tags.received(cx, conn, message);
             }
-            Message::StoreSync(message) => {
-                let paths = self.gossip.plumtree.paths();
-                let result = self.replica.on_message(&mut self.cx.turn(), conn, message, &paths);
-                self.check_caught_up();
-                return result;
-            }
+            Message::StoreSync(message) => return self.store_received(conn, message),
             Message::Members(message) => {
                 return self.seedless.received(cx, &self.detector, (conn, peer), message);
             }
@@ -926,6 +927,7 @@ impl PeerMachine {
         self.cx.timers.set(Timer::Ping, self.cx.now + interval);
         let cx = &mut self.cx;
         FailureDetector::watch_silent_neighbours(cx);
+        self.gossip.plumtree.uplink.repeat_marks(&mut cx.turn());
         self.seeds.check_quorum(cx);
         self.contact.check(cx, &mut self.seeds);
         self.overlay.unlink_unregistered(cx);
@@ -969,6 +971,7 @@ impl PeerMachine {
         act: impl FnOnce(&mut Self),
     ) {
         self.cx.now = now;
+        let first_effect = effects.len();
         std::mem::swap(&mut self.cx.effects, effects);
         let has_started = self.cx.incarnation > 0;
         // After a suspension, queued messages are stale and silence proves nothing. So handle the
@@ -990,8 +993,8 @@ impl PeerMachine {
         let cx = &mut self.cx;
         let turn = &mut PeerTurn { now, ahead: cx.ahead, effects: &mut cx.effects };
         self.gossip.plumtree.tick(turn, &mut cx.rng);
-        if let Some(conn) = self.gossip.plumtree.take_hanging_parent() {
-            self.cx.hangs(conn);
+        if let Some((conn, avoided)) = self.gossip.plumtree.take_hanging_parent() {
+            self.cx.hangs(conn, avoided);
             self.carry();
         }
         if self.replica.wake_at().is_some_and(|at| at <= now) {
@@ -999,12 +1002,14 @@ impl PeerMachine {
             let is_member = |at: SocketAddr| me == at.into() || members.lives_on(&at.into());
             let taken = |it: &Replication| (it.counters().snapshots, it.counters().received);
             let before = taken(&self.replica);
-            self.replica.tick(&mut self.cx.turn(), &self.gossip.plumtree.paths(), is_member);
+            let paths = self.paths();
+            self.replica.tick(&mut self.cx.turn(), &paths, is_member);
             if taken(&self.replica) != before {
                 self.check_caught_up();
                 self.carry();
             }
         }
+        self.control_flow(first_effect);
         std::mem::swap(&mut self.cx.effects, effects);
     }
 
@@ -1024,9 +1029,11 @@ impl PeerMachine {
             }
             Input::Congested { conn } => {
                 self.gossip.plumtree.set_congested(conn, true);
+                self.replica.set_congested(conn, true);
             }
             Input::Relieved { conn } => {
                 self.gossip.plumtree.set_congested(conn, false);
+                self.replica.set_congested(conn, false);
                 self.gossip.plumtree.begin_sync(&mut self.cx.turn(), conn, true);
                 // Only links carry messages of the store.
                 if self.cx.connections.is_link(conn) {
@@ -1035,7 +1042,8 @@ impl PeerMachine {
             }
             Input::Tick => {}
             Input::Persisted { batch } => {
-                self.replica.persisted(&mut self.cx.turn(), batch, &self.gossip.plumtree.paths());
+                let paths = self.paths();
+                self.replica.persisted(&mut self.cx.turn(), batch, &paths);
             }
             Input::Command(command) => self.command(command),
         }
@@ -1071,6 +1079,10 @@ impl Machine for PeerMachine {
 
     fn set_disk_room(&mut self, room: DiskRoom) {
         self.replica.set_disk_room(room);
+    }
+
+    fn arriving(&mut self, now: Time, conn: Conn, effects: &mut Vec<EffectOf<Self>>) {
+        self.run_turn(now, effects, |peer| peer.part_arrived(conn));
     }
 
     fn wake_at(&self) -> Option<Time> {

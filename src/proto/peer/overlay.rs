@@ -154,6 +154,8 @@ impl Overlay {
                 unregistered_since: cx.now,
                 opened_here,
                 is_hanging: false,
+                avoided_until: Time::default(),
+                reassured: Time::default(),
                 distance: RootDistance::default(),
             },
         );
@@ -579,6 +581,8 @@ mod tests {
                 unregistered_since: time,
                 opened_here: *opened_here,
                 is_hanging: false,
+                avoided_until: Time::default(),
+                reassured: Time::default(),
                 distance,
             };
             cx.neighbours.insert(addr(*number), neighbour);

@@ -36,11 +36,10 @@ pub(super) struct Backlog {
 /// steps of their own.
 fn size_of(message: &StoreSync) -> Option<usize> {
     let content = match message {
-        StoreSync::Write(write) => write.size(),
-        StoreSync::Writes(writes) => writes.iter().map(|write| write.size()).sum(),
+        StoreSync::Write(_) | StoreSync::Writes(_) => message.payload_bytes(),
         // An answer to it would request the writes that wait before it.
         StoreSync::Context { context, .. } => context.size(),
-        _ => return None,
+        _ => message.exchange().filter(|_| !message.goes_ahead())?.1.size(),
     };
     Some(MESSAGE_BYTES + content)
 }
@@ -116,7 +115,7 @@ impl Replication {
             self.backlog.bytes -= bytes;
             handled += bytes;
             let is_up = paths.all.contains(&conn);
-            if !is_up && matches!(message, StoreSync::Context { .. }) {
+            if !is_up && !matches!(message, StoreSync::Write(_) | StoreSync::Writes(_)) {
                 continue;
             }
             let result = self.dispatch(turn, conn, message, paths);

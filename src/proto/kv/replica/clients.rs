@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use super::{
-    DeferredAction, Done, Edit, Edited, KeyChange, Limit, Paths, PeerTurn, Replication, Reply,
-    Request, Seen, StoreError, Value, Version, VersionVector, Write,
+    DeferredAction, Done, Edit, Edited, KeyChange, Limit, PeerTurn, Replication, Reply, Request,
+    Seen, StoreError, Value, Version, VersionVector, Write,
 };
 use crate::proto::kv::request::Condition;
 use crate::proto::kv::store::EditResult;
@@ -32,7 +32,6 @@ impl Replication {
         token: u64,
         request: Request,
         seen: Option<&Seen>,
-        paths: &Paths,
     ) {
         self.now = turn.now;
         let short = seen.map(|seen| self.store.compacted(seen));
@@ -43,12 +42,12 @@ impl Replication {
                 (versions, seen) => Ok(Done { versions, seen, ..Done::default() }),
             },
             Request::List(listing) => Ok(self.list(&listing, seen)),
-            Request::Edit(edit, condition) => self.edit(turn, edit, &condition, seen, paths),
-            Request::All(edits) => self.edit_all(turn, edits, seen, paths),
-            Request::AllIf(edits) => self.edit_all_if(turn, edits, seen, paths),
-            Request::Relayed(key, value, clock) => self.relay(turn, (key, value), &clock, paths),
+            Request::Edit(edit, condition) => self.edit(turn, edit, &condition, seen),
+            Request::All(edits) => self.edit_all(turn, edits, seen),
+            Request::AllIf(edits) => self.edit_all_if(turn, edits, seen),
+            Request::Relayed(key, value, clock) => self.relay(turn, (key, value), &clock),
         };
-        self.durability.when_durable(turn, DeferredAction::Answer(token, reply), paths);
+        self.durability.when_durable(turn, DeferredAction::Answer(token, reply));
     }
 
     /// The versions of a key, possibly none, and the client's metadata after reading them.
@@ -84,7 +83,6 @@ impl Replication {
         edit: Edit,
         condition: &Condition,
         seen: Option<&Seen>,
-        paths: &Paths,
     ) -> Reply {
         if !condition.holds(self.store.get(&edit.key)) {
             let (versions, seen) = self.versions_and_seen(&edit.key, seen);
@@ -95,7 +93,7 @@ impl Replication {
         let told = condition.names_versions().then(|| self.store.seen_with(&edit.key, seen));
         let seen = seen.map(|seen| told.as_ref().unwrap_or(seen));
         self.check(&edit, seen)?;
-        match self.write(turn, vec![edit], seen, paths)? {
+        match self.write(turn, vec![edit], seen)? {
             Done { edited, seen, .. } if edited == [Edited::Absent] => {
                 Err(StoreError::NotFound(seen))
             }
@@ -109,7 +107,6 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         edits: Vec<(Edit, Condition)>,
         seen: Option<&Seen>,
-        paths: &Paths,
     ) -> Reply {
         for (Edit { key, .. }, condition) in &edits {
             if !condition.holds(self.store.get(key)) {
@@ -122,7 +119,7 @@ impl Replication {
         let shown = shown.map(|(edit, _)| &*edit.key);
         let told = seen.map(|seen| self.store.seen_with_keys(shown, seen));
         let edits = edits.into_iter().map(|(edit, _)| edit).collect();
-        self.edit_all(turn, edits, told.as_ref(), paths)
+        self.edit_all(turn, edits, told.as_ref())
     }
 
     /// Makes several writes, or none.
@@ -131,12 +128,11 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         edits: Vec<Edit>,
         seen: Option<&Seen>,
-        paths: &Paths,
     ) -> Reply {
         for edit in &edits {
             self.check(edit, seen).map_err(|error| error.of(&edit.key))?;
         }
-        self.write(turn, edits, seen, paths)
+        self.write(turn, edits, seen)
     }
 
     /// Makes writes that have been checked, if there is room for all of them.
@@ -145,7 +141,6 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         mut edits: Vec<Edit>,
         seen: Option<&Seen>,
-        paths: &Paths,
     ) -> Reply {
         if !self.store.has_room_to_write() {
             return Err(StoreError::TooManyReplicas);
@@ -161,7 +156,7 @@ impl Replication {
             turn.over_limit(Limit::StoreBytes, None);
             return Err(StoreError::Full);
         };
-        self.push_own(turn, writes, paths);
+        self.push_own(turn, writes);
         let beside = own.into_iter().filter(|(key, own)| self.store.get(key).len() > *own);
         let beside = beside.map(|(key, _)| key).collect();
         Ok(Done { edited, beside, seen, ..Done::default() })
@@ -194,29 +189,23 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         (key, mut value): (Arc<str>, Option<Value>),
         clock: &VersionVector,
-        paths: &Paths,
     ) -> Reply {
         if !self.store.has_room_for(clock) {
             return Err(StoreError::TooManyReplicas);
         }
         self.admit(turn, value.iter_mut().map(|value| (&*key, value)))?;
         if let Some(write) = self.store.apply_relayed(turn.wall(), &key, value, clock) {
-            self.push_own(turn, vec![write], paths);
+            self.push_own(turn, vec![write]);
         }
         Ok(Done::default())
     }
 
     /// Persists new writes of this replica as one batch, and pushes them once they are durable.
-    pub(super) fn push_own(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        writes: Vec<Arc<Write>>,
-        paths: &Paths,
-    ) {
+    pub(super) fn push_own(&mut self, turn: &mut PeerTurn<'_>, writes: Vec<Arc<Write>>) {
         if !writes.is_empty() {
             self.counters.written += writes.len() as u64;
-            self.persist_applied(turn, &writes, paths);
-            self.durability.when_durable(turn, DeferredAction::PushWrites(writes), paths);
+            self.persist_applied(turn, &writes);
+            self.durability.when_durable(turn, DeferredAction::PushWrites(writes));
         }
     }
 }
@@ -237,7 +226,6 @@ impl Replication {
         &mut self,
         turn: &mut PeerTurn<'_>,
         (keys, earlier): (impl IntoIterator<Item = Arc<str>, IntoIter: ExactSizeIterator>, u64),
-        paths: &Paths,
     ) {
         let keys = keys.into_iter();
         if !self.is_followed || keys.len() == 0 {
@@ -249,10 +237,7 @@ impl Replication {
             KeyChange { versions, seen: self.store.seen_with(&key, None), key }
         };
         let changes = keys.skip(missed).map(change).collect();
-        self.durability.when_durable(
-            turn,
-            DeferredAction::NotifyFollower(changes, earlier + missed as u64),
-            paths,
-        );
+        self.durability
+            .when_durable(turn, DeferredAction::NotifyFollower(changes, earlier + missed as u64));
     }
 }

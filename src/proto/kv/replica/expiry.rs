@@ -14,9 +14,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{
-    Edit, Paths, PeerTurn, Replica, ReplicaTimer, Replication, STEP_PAUSE, Seen, Time, Write,
-};
+use super::{Edit, PeerTurn, Replica, ReplicaTimer, Replication, STEP_PAUSE, Seen, Time, Write};
 use crate::proto::cow_map::Cursor;
 
 /// How long other replicas wait for the writer of an expired value to delete it.
@@ -151,13 +149,13 @@ impl Replication {
     }
 
     /// Deletes some expired values.
-    pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
+    pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>) {
         let can_write = !self.is_on_hold() && self.store.has_room_to_write();
         self.expiries.next_step = turn.now + if can_write { STEP_PAUSE } else { TRY_AGAIN };
         if can_write && self.durability.is_durable(self.expiries.batch) {
             let mut writes = Vec::new();
             while self.add_deletes(turn, &mut writes) {}
-            self.push_own(turn, writes, paths);
+            self.push_own(turn, writes);
             self.expiries.batch = self.durability.last_batch();
         }
         self.schedule_expiry();

@@ -104,7 +104,7 @@ impl Replication {
             self.jobs.key_lists.push_back((conn, table, cursor));
         } else {
             self.transfers.garbage.add_table(table);
-            self.durability.when_durable(turn, DeferredAction::Close(conn), &Paths::default());
+            self.durability.when_durable(turn, DeferredAction::Close(conn));
         }
     }
 
@@ -195,11 +195,11 @@ impl Replication {
         changes.push(StoreChange::Seen(self.store.context().clone(), self.store.lamport()));
         self.durability.persist(turn, changes);
         let changed: BTreeSet<Arc<str>> = changed.into_iter().collect();
-        self.notify_follower(turn, (changed, missed), paths);
+        self.notify_follower(turn, (changed, missed));
         self.schedule_expiry();
         self.schedule_compaction(turn);
         self.retry_waiting(turn, paths);
-        self.serve_blocked(turn, paths);
+        self.serve_blocked(turn);
         // Neighbours further down the tree may lack these writes as well. The sender may have made
         // further ones meanwhile.
         paths.all.iter().for_each(|conn| self.begin_sync(turn, *conn));

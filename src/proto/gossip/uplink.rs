@@ -1,0 +1,351 @@
+//! The payloads that this peer has under way, and the neighbour that gets the next offer.
+//!
+//! A socket accepts megabytes before its link has carried them. So payloads are followed by a
+//! `Signal::Mark`, and count as under way until its receipt arrives. Gossip and the store make an offer
+//! only while little is under way. A large payload thus goes to one neighbour after another at the full
+//! rate, and each passes it on meanwhile (docs/design/slow-links.md).
+//!
+//! Only links whose other side has sent a signal are known here.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use crate::proto::machine::Conn;
+use crate::proto::message::Message;
+use crate::proto::message::signal::{Intake, Signal};
+use crate::proto::time::Time;
+use crate::proto::turn::PeerTurn;
+
+/// Bytes from which a payload is offered and not pushed. An offer costs a round trip and some hundred
+/// bytes.
+pub(crate) const LARGE: usize = 8 << 10;
+/// Bytes of offered payloads under way below which another offer is made. They fill a local link.
+const WINDOW: u64 = 32 << 10;
+/// Bytes a second that a distant link is expected to carry. One round trip at this rate is added to its
+/// windows, so that distance alone limits nothing. The addition is at most `MAX_PIPE` bytes.
+const PIPE_RATE: u64 = 12_500_000;
+const MAX_PIPE: u64 = 1 << 20;
+/// Bytes under way on one link above which nothing more is pushed over it.
+const PUSH_WINDOW: u64 = 256 << 10;
+/// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
+const MAX_DELAY: Duration = Duration::from_millis(100);
+/// Number of round trips that are added to each wait.
+const ROUND_TRIPS: u32 = 4;
+/// Pushed bytes after which a mark follows: the first number if `MAX_DELAY` has passed since the last
+/// mark, and the second one otherwise. Each receipt costs a packet.
+const MARK_BYTES: (u64, u64) = (16 << 10, 64 << 10);
+/// Time for which an unanswered offer keeps its share of the window.
+const OFFER_HOLD: Duration = Duration::from_millis(50);
+/// Time after which an unanswered offer is repeated.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
+const ASSUMED_RATE: u64 = 1_250_000;
+/// Time for which a neighbour's rate is compared with that of others.
+const RATE_LIFETIME: Duration = Duration::from_secs(10);
+/// A neighbour is slow if the median rate is more than this many times its own.
+const SLOW_FACTOR: u32 = 4;
+/// Time without a receipt or an answer after which a neighbour is slow, in addition to `SLOW_FACTOR`
+/// times the duration of its transfer.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// Payloads that wait for their receipt.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    /// Bytes sent over the link up to this mark.
+    total: u64,
+    at: Time,
+    /// Whether the neighbour has accepted them in an offer.
+    was_offered: bool,
+}
+
+/// The sending side of one link.
+#[derive(Debug, Default)]
+struct Outflow {
+    /// Bytes of payloads: sent, followed by a mark, and confirmed.
+    sent: u64,
+    marked: u64,
+    confirmed: u64,
+    marks: VecDeque<Mark>,
+    last_mark: Time,
+    last_receipt: Time,
+    /// The serial of the last answer that was served.
+    served: u64,
+    /// Whether an offer was served in this turn.
+    has_served: bool,
+    /// Bytes of the offer that waits for its answer, and the time at which it was first made.
+    offer: Option<(u64, Time)>,
+    last_offer: Time,
+    /// The shortest round trip so far.
+    round_trip: Option<Duration>,
+    /// The last report of the neighbour, and its time.
+    intake: (Intake, Time),
+    is_congested: bool,
+}
+
+impl Outflow {
+    fn round_trips(&self) -> Duration {
+        self.round_trip.unwrap_or_default().saturating_mul(ROUND_TRIPS)
+    }
+
+    fn pipe(&self) -> u64 {
+        let micros = self.round_trip.unwrap_or_default().as_micros();
+        u64::try_from(micros * u128::from(PIPE_RATE) / 1_000_000).unwrap_or(MAX_PIPE).min(MAX_PIPE)
+    }
+
+    fn under_way(&self) -> u64 {
+        self.marked - self.confirmed
+    }
+
+    /// The time since which a receipt or an answer is awaited.
+    fn waits_since(&self) -> Option<Time> {
+        let receipt = self.marks.front().map(|mark| mark.at.max(self.last_receipt));
+        receipt.into_iter().chain(self.offer.map(|(_, at)| at)).min()
+    }
+
+    /// The time from which an offer may be made. None while the link is in use.
+    fn ready_at(&self) -> Option<Time> {
+        let is_free = !self.is_congested && self.under_way() < WINDOW + self.pipe();
+        let timeout = self.offer.map(|_| self.last_offer + OFFER_TIMEOUT + self.round_trips());
+        is_free.then(|| timeout.unwrap_or_default())
+    }
+
+    /// The bytes that this link takes of the window, and until when. A transfer that lasts longer than
+    /// at `rate` is limited by its receiver, and leaves the uplink to others.
+    fn load(&self, now: Time, rate: u64) -> Option<(u64, Time)> {
+        let offer = self.offer.map(|(bytes, at)| (bytes, at + OFFER_HOLD));
+        let transfer = self.marks.iter().find(|mark| mark.was_offered).map(|mark| {
+            let expected = duration_of(self.under_way(), rate).mul_f64(1.5);
+            (self.under_way(), mark.at.max(self.last_receipt) + expected + OFFER_HOLD)
+        });
+        let (bytes, until) = [offer, transfer]
+            .into_iter()
+            .flatten()
+            .map(|(bytes, until)| (bytes, until + self.round_trips()))
+            .filter(|(_, until)| now < *until)
+            .reduce(|one, other| (one.0 + other.0, one.1.min(other.1)))?;
+        Some((bytes.saturating_sub(self.pipe()), until))
+    }
+
+    fn rate(&self, now: Time) -> Option<u64> {
+        let (Intake { rate, .. }, at) = self.intake;
+        (rate > 0 && now.since(at) < RATE_LIFETIME).then_some(rate)
+    }
+}
+
+fn duration_of(bytes: u64, rate: u64) -> Duration {
+    Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1))
+}
+
+/// The links whose neighbours are much slower than the others, and the rate of those others.
+#[derive(Debug)]
+pub(crate) struct Pace {
+    rate: u64,
+    slow: Vec<Conn>,
+}
+
+impl Pace {
+    pub fn is_slow(&self, conn: Conn) -> bool {
+        self.slow.contains(&conn)
+    }
+
+    /// The time that this many bytes take to a neighbour that is not slow.
+    pub fn duration_of(&self, bytes: usize) -> Duration {
+        duration_of(bytes as u64, self.rate)
+    }
+}
+
+/// The result of [`Uplink::next_offer`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextOffer {
+    /// Over this link, which has room for this many bytes because of its length.
+    Now(Conn, usize),
+    /// Not before this time. None if only a receipt or an answer can make room.
+    Wait(Option<Time>),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Uplink {
+    links: BTreeMap<Conn, Outflow>,
+    /// Links that need a mark at the end of this turn.
+    unmarked: Vec<Conn>,
+    /// Bytes a second at which this peer has lately fetched messages.
+    own_rate: Option<u64>,
+    pub was_last_offer_of_store: bool,
+}
+
+impl Uplink {
+    /// Adds a link over which a signal has arrived.
+    pub fn add(&mut self, conn: Conn) {
+        self.links.entry(conn).or_default();
+    }
+
+    pub fn remove(&mut self, conn: Conn) {
+        self.links.remove(&conn);
+    }
+
+    /// Whether the other side of a link understands signals.
+    pub fn has(&self, conn: Conn) -> bool {
+        self.links.contains_key(&conn)
+    }
+
+    pub fn add_round_trip(&mut self, conn: Conn, sample: Duration) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.round_trip = Some(link.round_trip.map_or(sample, |least| least.min(sample)));
+        }
+    }
+
+    /// The time that every wait for this neighbour has to allow for its distance.
+    pub fn round_trips(&self, conn: Conn) -> Duration {
+        self.links.get(&conn).map_or(Duration::ZERO, Outflow::round_trips)
+    }
+
+    pub fn set_congested(&mut self, conn: Conn, is_congested: bool) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.is_congested = is_congested;
+        }
+    }
+
+    pub fn set_own_rate(&mut self, rate: u64) {
+        self.own_rate = Some(rate);
+    }
+
+    pub fn set_intake(&mut self, now: Time, conn: Conn, intake: Intake) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.intake = (intake, now);
+        }
+    }
+
+    /// Counts payloads that are sent in this turn.
+    pub fn count_sent(&mut self, now: Time, conn: Conn, bytes: usize) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        link.sent += bytes as u64;
+        let least = if now.since(link.last_mark) < MAX_DELAY { MARK_BYTES.1 } else { MARK_BYTES.0 };
+        if link.sent - link.marked >= least {
+            self.unmarked.push(conn);
+        }
+    }
+
+    /// Ends a turn with the marks that are due.
+    pub fn send_marks(&mut self, turn: &mut PeerTurn<'_>) {
+        for conn in self.unmarked.drain(..) {
+            let Some(link) = self.links.get_mut(&conn) else { continue };
+            let was_offered = std::mem::take(&mut link.has_served);
+            if link.sent > link.marked {
+                link.marks.push_back(Mark { total: link.sent, at: turn.now, was_offered });
+            } else if !was_offered {
+                continue;
+            }
+            (link.marked, link.last_mark) = (link.sent, turn.now);
+            turn.send(conn, mark_of(link));
+        }
+    }
+
+    /// Repeats the marks whose receipts are long overdue, or whose neighbours may take pushes again.
+    pub fn repeat_marks(&mut self, turn: &mut PeerTurn<'_>) {
+        for (conn, link) in &self.links {
+            let waits = !link.marks.is_empty() || link.intake.0.is_backlogged;
+            if waits && turn.now.since(link.last_mark) > SILENCE {
+                turn.send(*conn, mark_of(link));
+            }
+        }
+    }
+
+    /// Handles a receipt.
+    pub fn confirm(&mut self, now: Time, conn: Conn, total: u64) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        while let Some(mark) = link.marks.front().filter(|mark| mark.total <= total) {
+            (link.confirmed, link.last_receipt) = (mark.total, now);
+            link.marks.pop_front();
+        }
+    }
+
+    /// Records an offer of this many bytes.
+    pub fn begin_offer(&mut self, now: Time, conn: Conn, bytes: usize) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.offer = Some((bytes as u64, link.offer.map_or(now, |(_, first)| first)));
+            link.last_offer = now;
+        }
+    }
+
+    /// Ends an offer that was not accepted.
+    pub fn end_offer(&mut self, conn: Conn) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.offer = None;
+        }
+    }
+
+    /// Ends an offer whose payloads are sent in this turn. `serial` is that of the answer, if it has one.
+    pub fn serve_offer(&mut self, conn: Conn, serial: Option<u64>) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            (link.offer, link.has_served) = (None, true);
+            link.served = serial.unwrap_or(link.served);
+            self.unmarked.push(conn);
+        }
+    }
+
+    /// Whether a pushed payload would wait on this link, or the neighbour wants no pushes.
+    pub fn is_backed_up(&self, now: Time, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| {
+            let since = link.marks.front().map(|mark| mark.at).or(link.waits_since());
+            since.is_some_and(|since| now.since(since) > MAX_DELAY + link.round_trips())
+                || link.is_congested
+                || link.intake.0.is_backlogged
+                || link.under_way() > PUSH_WINDOW + link.pipe()
+        })
+    }
+
+    /// Compares the neighbours. If most of them seem slow, the cause is at this peer, and none is slow.
+    pub fn pace(&self, now: Time) -> Pace {
+        let reported = self.links.values().filter_map(|link| link.rate(now));
+        let mut rates: Vec<u64> = reported.chain(self.own_rate).collect();
+        rates.sort_unstable();
+        let rate = rates.get(rates.len() / 2).copied().unwrap_or(ASSUMED_RATE);
+        let is_slow = |link: &Outflow| {
+            let transfer = duration_of(link.under_way(), rate).saturating_mul(SLOW_FACTOR);
+            let limit = SILENCE + link.round_trips() + transfer;
+            link.rate(now).is_some_and(|own| own < rate / u64::from(SLOW_FACTOR))
+                || link.waits_since().is_some_and(|since| now.since(since) > limit)
+        };
+        let slow = self.links.iter().filter(|(_, link)| is_slow(link)).map(|(conn, _)| *conn);
+        let slow = Some(slow.collect::<Vec<_>>()).filter(|slow| 2 * slow.len() <= self.links.len());
+        Pace { rate, slow: slow.unwrap_or_default() }
+    }
+
+    /// Chooses the link for the next offer: of those that are free, the one that has waited longest.
+    /// Each candidate comes with the time before which it gets none. Slow neighbours take no share of the
+    /// window, because they leave most of the uplink unused.
+    pub fn next_offer(
+        &self,
+        now: Time,
+        candidates: impl Iterator<Item = (Conn, Time)>,
+    ) -> NextOffer {
+        let (mut ready, mut later) = (Vec::new(), None::<Time>);
+        let mut wake = |at: Time| later = Some(later.map_or(at, |later| later.min(at)));
+        for (conn, not_before) in candidates {
+            let Some(link) = self.links.get(&conn) else { continue };
+            match link.ready_at().map(|at| at.max(not_before)) {
+                Some(at) if at <= now => ready.push((conn, link)),
+                Some(at) => wake(at),
+                None => {}
+            }
+        }
+        if ready.is_empty() {
+            return NextOffer::Wait(later);
+        }
+        let (pace, mut load) = (self.pace(now), 0);
+        let counted = self.links.iter().filter(|(conn, _)| !pace.is_slow(**conn));
+        for (bytes, until) in counted.filter_map(|(_, link)| link.load(now, pace.rate)) {
+            load += bytes;
+            wake(until);
+        }
+        ready.retain(|(conn, _)| load < WINDOW || pace.is_slow(*conn));
+        match ready.into_iter().min_by_key(|(_, link)| link.last_offer) {
+            Some((conn, link)) => NextOffer::Now(conn, usize::try_from(link.pipe()).unwrap_or(0)),
+            None => NextOffer::Wait(later),
+        }
+    }
+}
+
+fn mark_of(link: &Outflow) -> Message {
+    Signal::Mark { total: link.marked, served: link.served }.into()
+}
