@@ -171,6 +171,16 @@ pub trait Machine {
     /// Sets the room that is left on the disk.
     fn set_disk_room(&mut self, _room: DiskRoom) {}
 
+    /// Reports that bytes of a message have arrived over a connection, but not the whole message.
+    /// The host calls it every 100 ms or so for as long as that is true.
+    fn arriving(
+        &mut self,
+        _now: Time,
+        _conn: Conn,
+        _effects: &mut Vec<Effect<Self::Reply, Self::Change>>,
+    ) {
+    }
+
     /// Latest time at which the machine needs [`Input::Tick`]. The host reads it after every input.
     fn wake_at(&self) -> Option<Time>;
 }
