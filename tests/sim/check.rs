@@ -15,7 +15,9 @@ use rumormill::proto::gossip::{MessageId, message_id};
 use rumormill::proto::kv::clock::VersionVector;
 use rumormill::proto::kv::replica::StoreChange;
 use rumormill::proto::machine::{Conn, OpenError};
-use rumormill::proto::message::{Addr, Broadcast, ChangeKind, Incarnation, Message, Standing};
+use rumormill::proto::message::{
+    Addr, Broadcast, ChangeKind, Gossip, Incarnation, Message, Standing,
+};
 use rumormill::proto::seed_list::SeedList;
 use rumormill::proto::time::Time;
 
@@ -75,6 +77,9 @@ const AFTERMATH: Duration = Duration::from_secs(3);
 /// Violations of one invariant that are kept of each run. The first ones show the cause.
 const KEPT: usize = 5;
 
+/// Payload bytes above which the identity of a message is remembered instead of hashed again.
+const LARGE: usize = 4_096;
+
 /// A published message and the time when it was first seen.
 #[derive(Clone, Copy, Debug)]
 pub struct Publication {
@@ -105,6 +110,8 @@ pub struct Checks {
     running: HashMap<Addr, (u32, Incarnation)>,
     /// Messages sent over each link and direction, and whether the last copy was lost.
     sent: HashMap<(Side, MessageId), bool>,
+    /// The identities of large messages, by origin, incarnation and number.
+    identities: HashMap<(Addr, Incarnation, u64), (Gossip, MessageId)>,
     pub published: BTreeMap<MessageId, Publication>,
     pub delivered: HashMap<Life, BTreeSet<MessageId>>,
     /// When each process was first registered.
@@ -130,6 +137,7 @@ impl Checks {
             lives: HashMap::new(),
             running: HashMap::new(),
             sent: HashMap::new(),
+            identities: HashMap::new(),
             published: BTreeMap::new(),
             delivered: HashMap::new(),
             registered: HashMap::new(),
@@ -411,7 +419,7 @@ impl Checks {
     ) {
         let gossip = &delivery.gossip;
         let what = || format!("message {} of {}", gossip.number, gossip.origin);
-        if message_id(gossip) != delivery.id {
+        if self.identity(gossip) != delivery.id {
             self.violate(5, node.addr, format!("delivers {} under a wrong identity", what()));
         }
         if delivery.from.is_none() {
@@ -436,7 +444,8 @@ impl Checks {
     /// loss there.
     pub fn sent(&mut self, node: &Node, from: Side, message: &Message, lost: bool, excused: bool) {
         let Message::Broadcast(Broadcast::Gossip(gossip)) = message else { return };
-        let before = self.sent.insert((from, message_id(gossip)), lost);
+        let id = self.identity(gossip);
+        let before = self.sent.insert((from, id), lost);
         if before == Some(false) && !excused {
             let what = format!(
                 "sends message {} of {} over one link twice, and the first was not lost",
@@ -449,7 +458,20 @@ impl Checks {
     /// Called when a message that was sent over a link is lost.
     pub fn lost(&mut self, from: Side, message: &Message) {
         if let Message::Broadcast(Broadcast::Gossip(gossip)) = message {
-            self.sent.insert((from, message_id(gossip)), true);
+            let id = self.identity(gossip);
+            self.sent.insert((from, id), true);
         }
+    }
+
+    /// The identity of a message. A large payload is hashed once, as long as its memory is shared.
+    fn identity(&mut self, gossip: &Gossip) -> MessageId {
+        if gossip.payload.len() <= LARGE {
+            return message_id(gossip);
+        }
+        let entry = self.identities.entry((gossip.origin, gossip.life, gossip.number));
+        let (known, id) = entry.or_insert_with(|| (gossip.clone(), message_id(gossip)));
+        let is_same = known.offset == gossip.offset
+            && std::ptr::eq::<[u8]>(&*known.payload, &*gossip.payload);
+        if is_same { *id } else { message_id(gossip) }
     }
 }
