@@ -4,6 +4,7 @@
 //! random generator is seeded with that number.
 //!
 //! - [`world`] holds time, the nodes and the queue of events; [`wire`] is its network.
+//! - [`bandwidth`] limits the links of nodes.
 //! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
 //!   network that had time to heal.
 //! - [`watch`] records what `examples/simulate.rs` shows. [`large`] is a network that grows.
@@ -20,6 +21,7 @@
 //! - [`degree`] measures the shape of large overlays, [`distance`] the latency between peers all over
 //!   the world, [`crowds`] the cost of a crowd that joins and vanishes.
 
+pub mod bandwidth;
 #[cfg(test)]
 mod chaos;
 mod check;

@@ -88,6 +88,10 @@ fn of_any<R, K>(
     }
 }
 
+fn of_seed(effect: machine::EffectOf<SeedMachine>) -> Effect {
+    of_any(effect, |never| match never {}, Change::Registry)
+}
+
 pub fn of_peer(effect: machine::EffectOf<PeerMachine>) -> Effect {
     of_any(effect, |reply| reply, Change::Store)
 }
@@ -103,7 +107,6 @@ impl Machine for Body {
                 let Some(input) = to_seed(input) else { return };
                 let mut own = Vec::new();
                 machine.handle(now, input, &mut own);
-                let of_seed = |effect| of_any(effect, |never| match never {}, Change::Registry);
                 effects.extend(own.into_iter().map(of_seed));
             }
             Body::Peer(machine) => {
@@ -112,6 +115,22 @@ impl Machine for Body {
                 effects.extend(own.into_iter().map(of_peer));
             }
             Body::Script(machine) => machine.handle(now, input, effects),
+        }
+    }
+
+    fn arriving(&mut self, now: Time, conn: Conn, effects: &mut Vec<Effect>) {
+        match self {
+            Body::Seed(machine) => {
+                let mut own = Vec::new();
+                machine.arriving(now, conn, &mut own);
+                effects.extend(own.into_iter().map(of_seed));
+            }
+            Body::Peer(machine) => {
+                let mut own = Vec::new();
+                machine.arriving(now, conn, &mut own);
+                effects.extend(own.into_iter().map(of_peer));
+            }
+            Body::Script(machine) => machine.arriving(now, conn, effects),
         }
     }
 

@@ -11,6 +11,7 @@ use rumormill::proto::machine::{Conn, Input, OpenError};
 use rumormill::proto::message::{Addr, Answer, Hello, Message, Refusal, Refused};
 use rumormill::proto::time::Time;
 
+use super::check::Side;
 use super::distance::one_way;
 use super::node::{Kind, NodeId, State};
 use super::world::{Action, World};
@@ -288,6 +289,15 @@ impl World {
     }
 
     fn post(&mut self, link: usize, end: usize, message: Message) {
+        if self.bandwidth.is_some() {
+            self.enqueue((link, 1 - end), message);
+        } else {
+            self.propagate(link, end, message);
+        }
+    }
+
+    /// Carries a message that has left its sender to an end of a link.
+    pub(super) fn propagate(&mut self, link: usize, end: usize, message: Message) {
         let held_back = !self.weather.is_orderly && self.chance(self.weather.overtaken);
         let mut at = self.now + self.crosses(link);
         at = at.max(self.links[link].floor[end]);
@@ -301,6 +311,58 @@ impl World {
         let last = &mut self.links[link].last[end];
         *last = at.max(*last);
         self.schedule(at, Action::Frame { link, end, message });
+    }
+
+    /// Carries a part of a message to an end of a link, in order with the whole messages.
+    pub(super) fn propagate_part(&mut self, link: usize, end: usize) {
+        let at = (self.now + self.crosses(link)).max(self.links[link].floor[end]);
+        self.links[link].floor[end] = at;
+        self.schedule(at, Action::Part { link, end });
+    }
+
+    pub(super) fn part_arrives(&mut self, link: usize, end: usize) {
+        let End { node, conn, phase } = self.links[link].ends[end];
+        let is_held = self.is_blocked(link, end) || !self.links[link].held[end].is_empty();
+        if phase == Phase::Open && self.nodes[node].is_up() && !is_held {
+            self.report_arriving(node, conn);
+        }
+    }
+
+    /// The sender and the receiver of one direction of a link.
+    pub(super) fn nodes_of(&self, (link, from): Side) -> (NodeId, NodeId) {
+        let ends = &self.links[link].ends;
+        (ends[from].node, ends[1 - from].node)
+    }
+
+    /// True if a partition stops the bytes in one direction of an orderly link.
+    pub(super) fn is_stalled(&self, (link, from): Side) -> bool {
+        self.weather.is_orderly && self.is_blocked(link, 1 - from)
+    }
+
+    pub(super) fn is_receiver_gone(&self, (link, from): Side) -> bool {
+        self.links[link].ends[1 - from].phase == Phase::Gone
+    }
+
+    /// Reports to a sender that its queue has passed the high-water or the low-water mark.
+    pub(super) fn report_congestion(&mut self, (link, from): Side, is_congested: bool) {
+        let End { node, conn, phase } = self.links[link].ends[from];
+        if phase == Phase::Open && is_congested {
+            self.tally.one("congestions");
+            self.give(node, Input::Congested { conn });
+        } else if phase == Phase::Open {
+            self.give(node, Input::Relieved { conn });
+        }
+    }
+
+    /// Ends one side of a link because its queue is full, and reports that to the machine.
+    pub(super) fn abort(&mut self, (link, from): Side) {
+        let End { node, conn, phase } = self.links[link].ends[from];
+        if phase == Phase::Open {
+            self.note(node, || format!("== closes connection {conn}: queue full"));
+            self.nodes[node].conns.remove(&conn);
+            self.hang_up(link, from);
+            self.give(node, Input::Closed { conn });
+        }
     }
 
     pub(super) fn arrive(&mut self, link: usize, end: usize, message: Message) {
@@ -342,7 +404,10 @@ impl World {
         self.tell_other_end(link, end);
     }
 
-    fn tell_other_end(&mut self, link: usize, end: usize) {
+    pub(super) fn tell_other_end(&mut self, link: usize, end: usize) {
+        if self.enqueue_close((link, end)) {
+            return;
+        }
         let other = 1 - end;
         let at = self.now + self.crosses(link);
         match self.links[link].ends[other].phase {

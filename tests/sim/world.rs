@@ -16,6 +16,7 @@ use rumormill::proto::seed::SeedMachine;
 use rumormill::proto::seed_list::SeedList;
 use rumormill::proto::time::Time;
 
+use super::bandwidth::Bandwidth;
 use super::check::Checks;
 use super::disk::{Disk, SeedState};
 use super::node::{Body, Change, Effect, Input, Kind, Node, NodeId, Script, State, of_peer};
@@ -49,6 +50,10 @@ pub enum Action {
     GiveUp { link: usize },
     /// A message reaches an end of a link.
     Frame { link: usize, end: usize, message: Message },
+    /// A part of a message reaches an end of a link.
+    Part { link: usize, end: usize },
+    /// The flows over limited links have to be updated.
+    Transmit,
     /// The messages that a partition has held back are sent again.
     Resend { link: usize, end: usize },
     /// The other side's close or reset reaches an end of a link.
@@ -83,12 +88,16 @@ pub struct World {
     pub(super) places: HashMap<Addr, NodeId>,
     pub(super) links: Vec<Link>,
     pub weather: Weather,
+    /// The limits of the links, or `None` if messages take no time to send.
+    pub(super) bandwidth: Option<Box<Bandwidth>>,
     pub rng: SmallRng,
     /// The checker of every step, or `None` where only the shape of the network matters.
     pub checks: Option<Box<Checks>>,
     pub trace: Trace,
     /// Records for a spectator, if there is one.
     pub watch: Option<Box<Watch>>,
+    /// The replies of all peers that a test has not taken yet, if it wants them.
+    pub replies: Option<Vec<(Time, NodeId, PeerReply)>>,
     pub tally: Tally,
     /// The version vectors that clients of the store were given, by the token of their last
     /// request.
@@ -117,10 +126,12 @@ impl World {
             places: HashMap::new(),
             links: Vec::new(),
             weather: Weather::default(),
+            bandwidth: None,
             rng: SmallRng::seed_from_u64(number),
             checks: None,
             trace: Trace::new(START),
             watch: None,
+            replies: None,
             tally: Tally::default(),
             sessions: BTreeMap::new(),
             shared: None,
@@ -185,6 +196,8 @@ impl World {
             Action::Unreachable { link } => self.unreachable(link),
             Action::GiveUp { link } => self.give_up(link),
             Action::Frame { link, end, message } => self.arrive(link, end, message),
+            Action::Part { link, end } => self.part_arrives(link, end),
+            Action::Transmit => self.transmit(),
             Action::Resend { link, end } => self.resend(link, end),
             Action::Close { link, end } => self.close_arrives(link, end),
             Action::Break { link } => self.break_if_cut(link),
@@ -313,6 +326,7 @@ impl World {
         if let Some(programs) = &mut self.programs {
             programs.peer_ended(id, self.now);
         }
+        self.drop_queues(id);
         let node = &mut self.nodes[id];
         node.state = State::Down;
         node.body = None;
@@ -331,6 +345,7 @@ impl World {
         if self.nodes[id].is_up() {
             self.note(id, || "== hangs".to_owned());
             self.nodes[id].state = State::Hung;
+            self.transmit_at(self.now);
         }
     }
 
@@ -342,6 +357,7 @@ impl World {
         }
         self.note(id, || "== goes on".to_owned());
         self.nodes[id].state = State::Up;
+        self.transmit_at(self.now);
         if self.rng.random() {
             self.tick_if_due(id);
         }
@@ -381,10 +397,24 @@ impl World {
         if let Some(checks) = &mut self.checks {
             checks.before(now, id, node, &input);
         }
+        self.turn(id, |body, clock, effects| body.handle(clock, input, effects));
+    }
+
+    /// Reports an incomplete message to a running machine.
+    pub(super) fn report_arriving(&mut self, id: NodeId, conn: Conn) {
+        self.trace.feed((self.now, id, conn));
+        self.note(id, || format!("<- Arriving {{ conn: {conn} }}"));
+        self.turn(id, |body, clock, effects| body.arriving(clock, conn, effects));
+    }
+
+    /// Calls a machine with the time of its clock, then checks and performs its effects.
+    fn turn(&mut self, id: NodeId, call: impl FnOnce(&mut Body, Time, &mut Vec<Effect>)) {
+        let now = self.now;
+        let node = &mut self.nodes[id];
         let clock = node.clock(now);
         let Some(body) = &mut node.body else { return };
         let mut effects = std::mem::take(&mut self.effects);
-        body.handle(clock, input, &mut effects);
+        call(body, clock, &mut effects);
         if let Some(checks) = &mut self.checks {
             let disk = self.shelves.get(&id).map(|shelf| shelf.kept.context());
             checks.after(now, id, node, &effects, disk.as_ref(), &mut self.tally);
@@ -431,6 +461,9 @@ impl World {
                 Effect::Reply(PeerReply::Deliver(delivery)) => watch.deliver(self.now, delivery.id),
                 _ => {}
             }
+        }
+        if let (Some(replies), Effect::Reply(reply)) = (&mut self.replies, &effect) {
+            replies.push((self.now, id, reply.clone()));
         }
         match effect {
             Effect::Open { conn, to, hello, within } => self.dial(id, conn, to, hello, within),

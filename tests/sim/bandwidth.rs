@@ -1,0 +1,565 @@
+//! Limited bandwidth: an uplink and a downlink for each node, and the send queue of the real host
+//! (src/node/connection.rs, src/node/queue.rs) for each direction of a connection.
+//!
+//! Bytes flow like a fluid. The flows share the uplinks and downlinks max-min fairly, so a flow to a
+//! slow receiver leaves the rest of the uplink to the others. A frame whose last byte has left
+//! travels with the latency of [`super::wire`].
+//!
+//! The model leaves out TCP's slow start and retransmissions, and the queues of routers. Handshakes
+//! take no bandwidth.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bincode::enc::write::SizeWriter;
+use rumormill::net::codec;
+use rumormill::proto::message::{Broadcast, Message, StoreSync};
+use rumormill::proto::time::Time;
+
+use super::check::Side;
+use super::node::{NodeId, State};
+use super::world::{Action, World};
+
+/// Bytes that the kernels of both ends buffer. No frame overtakes them.
+const SOCKET_BUFFER: f64 = (128 << 10) as f64;
+/// Queued bytes above which a connection is congested, as in the real host.
+const HIGH_WATER: f64 = (256 << 10) as f64;
+/// Queued bytes below which a congested connection is relieved, as in the real host.
+const LOW_WATER: f64 = (32 << 10) as f64;
+/// Queued bytes above which a connection is closed, as in the real host.
+const MAX_QUEUE: f64 = (16 << 20) as f64;
+/// Bytes that count as none. They absorb the rounding errors of floating point.
+const EPSILON: f64 = 0.01;
+/// Interval at which a receiver learns of an incomplete frame. Flows notice the start and the end
+/// of a partition within the same time.
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The tally's name for connections that were closed for a full queue.
+pub const FULL_QUEUES: &str = "full queues";
+/// The tally's name for those of [`FULL_QUEUES`] whose receiver was reading all the time.
+pub const FULL_QUEUES_OF_READERS: &str = "full queues of reading neighbours";
+/// The tally's name for gossip payloads and values of the store that have crossed a link.
+pub const PAYLOAD_COPIES: &str = "payload copies";
+
+/// The rates of a node's link to the network, in bytes a second.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Rates {
+    pub up: f64,
+    pub down: f64,
+}
+
+impl Rates {
+    /// So fast that the largest frame takes microseconds.
+    pub const UNLIMITED: Self = Self::mbit(1e6);
+
+    /// This many Mbit/s in each direction.
+    pub const fn mbit(mbit: f64) -> Self {
+        Self { up: mbit * 125_000.0, down: mbit * 125_000.0 }
+    }
+
+    /// The lower one of the two rates.
+    pub fn lower(self) -> f64 {
+        self.up.min(self.down)
+    }
+
+    /// The time that so many bytes take at the lower rate.
+    pub fn link_time(self, bytes: usize) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.lower())
+    }
+}
+
+/// The bytes of a message's frame, without TTLs. No payload is copied to count them.
+fn frame_size(message: &Message) -> usize {
+    let mut size = SizeWriter::default();
+    bincode::serde::encode_into_writer(message, &mut size, bincode::config::standard())
+        .expect("every message can be encoded");
+    codec::HEADER + size.bytes_written
+}
+
+/// The number of gossip payloads and values in a message.
+fn payloads(message: &Message) -> usize {
+    match message {
+        Message::Broadcast(Broadcast::Gossip(_)) | Message::StoreSync(StoreSync::Write(_)) => 1,
+        Message::StoreSync(StoreSync::Writes(writes)) => writes.len(),
+        Message::StoreSync(StoreSync::SnapshotPart { entries, .. }) => {
+            entries.iter().map(|(_, versions)| versions.len()).sum()
+        }
+        _ => 0,
+    }
+}
+
+struct Frame {
+    message: Message,
+    size: f64,
+}
+
+/// One direction of a connection, for as long as it has bytes to send.
+#[derive(Default)]
+struct Flow {
+    from: NodeId,
+    to: NodeId,
+    /// The two lanes of the host's queue.
+    urgent: VecDeque<Frame>,
+    data: VecDeque<Frame>,
+    /// The frames whose first byte is in the socket or beyond. Their order is fixed.
+    begun: VecDeque<Frame>,
+    /// Bytes of `begun` that have left, and that have not.
+    begun_sent: f64,
+    begun_unsent: f64,
+    /// Bytes in the socket buffer.
+    buffered: f64,
+    /// Bytes that the host has not written to the socket.
+    queued: f64,
+    /// Bytes a second since `updated`.
+    rate: f64,
+    updated: Time,
+    /// When the receiver last got a frame or a report of an incomplete one.
+    reported: Time,
+    /// True while the sender hangs, so that it does not refill the socket buffer.
+    is_sender_hung: bool,
+    /// True if the receiver has hung or was cut off at any time of this flow.
+    was_unread: bool,
+    is_congested: bool,
+    /// True if a frame did not fit into the queue.
+    is_overfull: bool,
+    /// True if the sender's close follows the last frame.
+    closes: bool,
+}
+
+impl Flow {
+    /// Moves the bytes that have left since the last call, and returns their number.
+    fn advance(&mut self, now: Time) -> f64 {
+        let passed = now.micros().saturating_sub(self.updated.micros()) as f64 / 1e6;
+        let writable = if self.is_sender_hung { 0.0 } else { self.queued };
+        let sent = (self.rate * passed).min(self.buffered + writable);
+        let written = (SOCKET_BUFFER - self.buffered + sent).clamp(0.0, writable);
+        self.updated = now;
+        self.queued -= written;
+        self.buffered += written - sent;
+        self.begun_sent += sent;
+        self.begun_unsent -= sent;
+        while self.begun_unsent < self.buffered - EPSILON
+            && let Some(frame) = self.urgent.pop_front().or_else(|| self.data.pop_front())
+        {
+            self.begun_unsent += frame.size;
+            self.begun.push_back(frame);
+        }
+        sent
+    }
+
+    /// Removes the first frame if its last byte has left.
+    fn pop_sent(&mut self) -> Option<Message> {
+        self.begun.front().filter(|frame| frame.size <= self.begun_sent + EPSILON)?;
+        let frame = self.begun.pop_front()?;
+        self.begun_sent -= frame.size;
+        self.reported = self.updated;
+        Some(frame.message)
+    }
+
+    /// Drops the host's queue, and returns the messages that are not wholly in the socket.
+    fn drop_queue(&mut self) -> Vec<Message> {
+        let mut lost: Vec<Frame> = self.urgent.drain(..).chain(self.data.drain(..)).collect();
+        while self.begun_unsent > self.buffered + EPSILON
+            && let Some(frame) = self.begun.pop_back()
+        {
+            self.begun_unsent -= frame.size;
+            lost.push(frame);
+        }
+        (self.queued, self.buffered) = (0.0, self.begun_unsent.max(0.0));
+        lost.into_iter().map(|frame| frame.message).collect()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.begun.is_empty() && self.urgent.is_empty() && self.data.is_empty()
+    }
+
+    /// Microseconds until a frame is complete, the queue is relieved, or the socket runs dry.
+    fn next_change(&self) -> Option<u64> {
+        let mut bytes = self.begun.front().filter(|_| self.rate > 0.0)?.size - self.begun_sent;
+        if self.is_sender_hung {
+            bytes = bytes.min(self.buffered);
+        } else if self.is_congested {
+            bytes = bytes.min(self.queued - LOW_WATER + 1.0);
+        }
+        Some((bytes / self.rate * 1e6) as u64 + 1)
+    }
+}
+
+/// What a flow causes outside of the model.
+enum Outcome {
+    Sent(Message),
+    Lost(Message),
+    Arriving,
+    Congested,
+    Relieved,
+    Overfull,
+    Closed,
+}
+
+/// The rates and the flows of a world.
+#[derive(Default)]
+pub struct Bandwidth {
+    /// By node, like `sent`.
+    rates: Vec<Rates>,
+    sent: Vec<f64>,
+    flows: BTreeMap<Side, Flow>,
+    /// The time of the one [`Action::Transmit`] that counts.
+    due: Option<Time>,
+}
+
+impl Bandwidth {
+    fn include(&mut self, nodes: usize) {
+        self.rates.resize(nodes, Rates::UNLIMITED);
+        self.sent.resize(nodes, 0.0);
+    }
+
+    /// Sets max-min fair rates: the link with the smallest share fixes the rate of its flows, and
+    /// the other flows share what is left.
+    fn share(rates: &[Rates], mut flows: Vec<&mut Flow>) {
+        if let [flow] = &mut flows[..] {
+            flow.rate = rates[flow.from].up.min(rates[flow.to].down);
+            return;
+        }
+        // The free rate and the number of flows of each uplink and downlink.
+        let mut links: Vec<(f64, f64)> =
+            rates.iter().flat_map(|rates| [(rates.up, 0.0), (rates.down, 0.0)]).collect();
+        let links_of = |flow: &Flow| [2 * flow.from, 2 * flow.to + 1];
+        for flow in &flows {
+            links_of(flow).into_iter().for_each(|link| links[link].1 += 1.0);
+        }
+        while !flows.is_empty() {
+            let (mut narrowest, mut share) = (0, f64::INFINITY);
+            for (link, (free, users)) in links.iter().enumerate() {
+                if *users > 0.0 && free / users < share {
+                    (narrowest, share) = (link, free / users);
+                }
+            }
+            flows.retain_mut(|flow| {
+                let used = links_of(flow);
+                let is_limited = used[0] == narrowest || used[1] == narrowest;
+                if is_limited {
+                    flow.rate = share;
+                    for link in used {
+                        links[link] = (links[link].0 - share, links[link].1 - 1.0);
+                    }
+                }
+                !is_limited
+            });
+        }
+    }
+}
+
+impl World {
+    /// Limits the link of a node. The first call turns the model on for all nodes.
+    pub fn set_rates(&mut self, id: NodeId, rates: Rates) {
+        let bandwidth = self.bandwidth.get_or_insert_default();
+        bandwidth.include(self.nodes.len());
+        bandwidth.rates[id] = rates;
+        self.transmit_at(self.now);
+    }
+
+    /// The bytes that a node has sent since the model was turned on.
+    pub fn bytes_sent(&self, id: NodeId) -> f64 {
+        self.bandwidth.as_ref().and_then(|all| all.sent.get(id).copied()).unwrap_or(0.0)
+    }
+
+    /// Adds a message to the send queue of a connection.
+    pub(super) fn enqueue(&mut self, side: Side, message: Message) {
+        let ((from, to), now) = (self.nodes_of(side), self.now);
+        let Some(bandwidth) = &mut self.bandwidth else { return };
+        bandwidth.include(self.nodes.len());
+        let new = || Flow { from, to, updated: now, reported: now, ..Flow::default() };
+        let flow = bandwidth.flows.entry(side).or_insert_with(new);
+        bandwidth.sent[from] += flow.advance(now);
+        let size = frame_size(&message) as f64;
+        flow.is_overfull |= flow.queued + size > MAX_QUEUE;
+        if !flow.is_overfull {
+            let lane = if message.goes_ahead() { &mut flow.urgent } else { &mut flow.data };
+            lane.push_back(Frame { message, size });
+            flow.queued += size;
+        }
+        // Like the real host, this one reports congestion after the machine's turn.
+        self.transmit_at(now);
+    }
+
+    /// Puts a close behind the queued frames. Returns false if there are none.
+    pub(super) fn enqueue_close(&mut self, side: Side) -> bool {
+        let flow = self.bandwidth.as_mut().and_then(|all| all.flows.get_mut(&side));
+        flow.map(|flow| flow.closes = true).is_some()
+    }
+
+    /// Drops the queues of a process that has ended. Its kernel still sends the socket buffers.
+    pub(super) fn drop_queues(&mut self, id: NodeId) {
+        let Some(bandwidth) = &mut self.bandwidth else { return };
+        for flow in bandwidth.flows.values_mut().filter(|flow| flow.from == id) {
+            bandwidth.sent[id] += flow.advance(self.now);
+            flow.drop_queue();
+        }
+        self.transmit_at(self.now);
+    }
+
+    /// Updates the flows at that time, unless an earlier update is due.
+    pub(super) fn transmit_at(&mut self, at: Time) {
+        if let Some(bandwidth) = &mut self.bandwidth
+            && bandwidth.due.is_none_or(|due| at < due)
+        {
+            bandwidth.due = Some(at);
+            self.schedule(at, Action::Transmit);
+        }
+    }
+
+    /// Advances all flows to the present, and shares the links anew.
+    pub(super) fn transmit(&mut self) {
+        let now = self.now;
+        let Some(mut bandwidth) = self.bandwidth.take_if(|all| all.due == Some(now)) else {
+            return;
+        };
+        let mut outcomes = Vec::new();
+        bandwidth.flows.retain(|side, flow| {
+            bandwidth.sent[flow.from] += flow.advance(now);
+            self.update(*side, flow, &mut |outcome| outcomes.push((*side, outcome)))
+        });
+        let mut moving = Vec::new();
+        for (side, flow) in &mut bandwidth.flows {
+            let is_read = self.nodes[flow.to].state != State::Hung && !self.is_stalled(*side);
+            flow.was_unread |= !is_read;
+            flow.rate = 0.0;
+            if is_read && flow.buffered > EPSILON {
+                moving.push(flow);
+            } else {
+                flow.reported = now;
+            }
+        }
+        Bandwidth::share(&bandwidth.rates, moving);
+        let next = bandwidth.flows.values().map(|flow| {
+            let report = flow.reported + REPORT_INTERVAL;
+            flow.next_change().map_or(report, |at| report.min(now + Duration::from_micros(at)))
+        });
+        let next = next.min();
+        bandwidth.due = None;
+        self.bandwidth = Some(bandwidth);
+        for (side, outcome) in outcomes {
+            self.apply_outcome(side, outcome);
+        }
+        if let Some(next) = next {
+            self.transmit_at(next);
+        }
+    }
+
+    /// Reports the outcomes of a flow that has just advanced. Returns false if the flow has ended.
+    fn update(&mut self, side: Side, flow: &mut Flow, report: &mut impl FnMut(Outcome)) -> bool {
+        flow.is_sender_hung = self.nodes[flow.from].state == State::Hung;
+        flow.advance(self.now);
+        while let Some(message) = flow.pop_sent() {
+            report(Outcome::Sent(message));
+        }
+        if self.is_receiver_gone(side) {
+            flow.buffered = 0.0;
+            flow.drop_queue().into_iter().for_each(|message| report(Outcome::Lost(message)));
+            return false;
+        }
+        if std::mem::take(&mut flow.is_overfull) {
+            self.tally.one(FULL_QUEUES);
+            self.tally.add(FULL_QUEUES_OF_READERS, u64::from(!flow.was_unread));
+            flow.drop_queue().into_iter().for_each(|message| report(Outcome::Lost(message)));
+            flow.is_congested = false;
+            report(Outcome::Overfull);
+        }
+        if flow.is_congested && flow.queued < LOW_WATER {
+            flow.is_congested = false;
+            report(Outcome::Relieved);
+        } else if !flow.is_congested && flow.queued > HIGH_WATER {
+            flow.is_congested = true;
+            report(Outcome::Congested);
+        }
+        if flow.is_empty() {
+            if flow.closes {
+                report(Outcome::Closed);
+            }
+            return false;
+        }
+        if self.now >= flow.reported + REPORT_INTERVAL {
+            flow.reported = self.now;
+            if flow.rate > 0.0 {
+                report(Outcome::Arriving);
+            }
+        }
+        true
+    }
+
+    fn apply_outcome(&mut self, side: Side, outcome: Outcome) {
+        let (link, from) = side;
+        match outcome {
+            Outcome::Sent(message) => {
+                self.tally.add(PAYLOAD_COPIES, payloads(&message) as u64);
+                self.propagate(link, 1 - from, message);
+            }
+            Outcome::Lost(message) => {
+                if let Some(checks) = &mut self.checks {
+                    checks.lost(side, &message);
+                }
+            }
+            Outcome::Arriving => self.propagate_part(link, 1 - from),
+            Outcome::Congested => self.report_congestion(side, true),
+            Outcome::Relieved => self.report_congestion(side, false),
+            Outcome::Overfull => self.abort(side),
+            Outcome::Closed => self.tell_other_end(link, from),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::rc::Rc;
+
+    use rumormill::proto::commands::{PeerCommand, PeerReply};
+    use rumormill::proto::config::Network;
+    use rumormill::proto::machine::{Conn, Machine};
+    use rumormill::proto::message::{Answer, Gossip, Purpose, Role, Welcome};
+
+    use super::super::chaos::peer_addr;
+    use super::super::node::{Change, Effect, Input};
+    use super::*;
+
+    const MB: usize = 1_000_000;
+    /// One MB a second.
+    const RATES: Rates = Rates::mbit(8.0);
+
+    /// The inputs of all nodes, each with its time.
+    type Inputs = Rc<RefCell<Vec<(Time, NodeId, &'static str)>>>;
+
+    /// A process that accepts connections and records its inputs.
+    struct Recorder(NodeId, Inputs);
+
+    impl Machine for Recorder {
+        type Command = PeerCommand;
+        type Reply = PeerReply;
+        type Change = Change;
+
+        fn handle(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
+            let name = match input {
+                Input::Incoming { conn, hello } => {
+                    let (role, from) = (Role::Peer, hello.from);
+                    let (incarnation, leaving, clock, identity) = (0, false, 0, None);
+                    let welcome = Welcome { role, from, incarnation, leaving, clock, identity };
+                    return effects.push(Effect::Answer { conn, answer: Answer::Welcome(welcome) });
+                }
+                Input::Received { message: Message::Ping(_), .. } => "ping",
+                Input::Received { .. } => "data",
+                Input::Congested { .. } => "congested",
+                Input::Relieved { .. } => "relieved",
+                Input::Closed { .. } => "closed",
+                _ => return,
+            };
+            self.1.borrow_mut().push((now, self.0, name));
+        }
+
+        fn arriving(&mut self, now: Time, _: Conn, _: &mut Vec<Effect>) {
+            self.1.borrow_mut().push((now, self.0, "arriving"));
+        }
+
+        fn wake_at(&self) -> Option<Time> {
+            None
+        }
+    }
+
+    /// Node 0 has connection 2 to node 1, and connection 4 to node 2. There is no latency.
+    fn three_nodes() -> (World, Inputs) {
+        let (mut world, inputs) = (World::new(0), Inputs::default());
+        (world.weather.latency, world.weather.is_orderly) = (Default::default(), true);
+        for place in 0..3 {
+            let id = usize::from(place);
+            world.add_script(peer_addr(place), Box::new(Recorder(id, inputs.clone())));
+            world.set_rates(id, RATES);
+        }
+        let hello = Network::without_seeds("a").hello(Role::Peer, peer_addr(0), 0, Purpose::Link);
+        world.dial(0, 2, peer_addr(1), hello.clone(), Duration::from_secs(1));
+        world.dial(0, 4, peer_addr(2), hello, Duration::from_secs(1));
+        world.run_for(Duration::ZERO);
+        (world, inputs)
+    }
+
+    fn data(bytes: usize) -> Message {
+        let (origin, payload) = (peer_addr(0), vec![0; bytes].into());
+        let gossip =
+            Gossip { origin, life: 1, number: 1, offset: 0, age: 0, payload, signature: None };
+        Broadcast::Gossip(gossip).into()
+    }
+
+    /// The milliseconds after the start at which a node got such an input.
+    fn times(inputs: &Inputs, id: NodeId, name: &str) -> Vec<u128> {
+        let inputs = inputs.borrow();
+        let found = inputs.iter().filter(|input| (input.1, input.2) == (id, name));
+        found.map(|(at, ..)| at.since(super::super::world::START).as_millis()).collect()
+    }
+
+    #[test]
+    fn a_frame_has_the_size_of_its_encoding() {
+        for message in [Message::Ping(7), data(100), data(MB)] {
+            let mut frame = Vec::new();
+            codec::encode(&message, codec::HIGHEST, &mut frame).unwrap();
+            assert_eq!(frame_size(&message), frame.len());
+        }
+    }
+
+    #[test]
+    fn a_slow_receiver_leaves_the_rest_of_the_uplink_to_others() {
+        for (mbit, expected) in [(8.0, [1_800, 1_800]), (0.8, [1_000, 9_000])] {
+            let (mut world, inputs) = three_nodes();
+            world.set_rates(2, Rates::mbit(mbit));
+            world.send(0, 2, data(900_000));
+            world.send(0, 4, data(900_000));
+            world.run_for(Duration::from_secs(10));
+            assert_eq!([1, 2].map(|id| times(&inputs, id, "data")[0]), expected);
+            assert_eq!(times(&inputs, 1, "arriving").len() as u128, expected[0] / 100);
+            assert_eq!((world.bytes_sent(0) / 1e3).round(), 1_800.0);
+        }
+    }
+
+    #[test]
+    fn a_ping_overtakes_the_queue_but_not_the_socket_and_a_close_comes_last() {
+        let (mut world, inputs) = three_nodes();
+        (0..10).for_each(|_| world.send(0, 2, data(MB / 10)));
+        world.run_for(Duration::from_millis(100));
+        world.send(0, 2, Message::Ping(1));
+        world.run_for(Duration::from_millis(800));
+        let (link, end) = world.nodes[0].conns.remove(&2).unwrap();
+        world.hang_up(link, end);
+        world.run_for(Duration::from_secs(1));
+        assert_eq!(times(&inputs, 1, "ping"), [300]);
+        assert_eq!(times(&inputs, 0, "congested"), [0]);
+        assert_eq!(times(&inputs, 0, "relieved"), [836]);
+        assert_eq!(times(&inputs, 1, "data").len(), 10);
+        assert_eq!(times(&inputs, 1, "closed"), [1_000]);
+    }
+
+    #[test]
+    fn the_queue_to_a_hung_receiver_fills_until_the_connection_breaks() {
+        let (mut world, inputs) = three_nodes();
+        world.hang(1);
+        for _ in 0..20 {
+            world.send(0, 2, data(MB));
+            world.run_for(Duration::from_secs(1));
+        }
+        assert_eq!(times(&inputs, 0, "closed"), [16_000]);
+        assert_eq!([FULL_QUEUES, FULL_QUEUES_OF_READERS].map(|of| world.tally.get(of)), [1, 0]);
+    }
+
+    #[test]
+    fn a_sender_that_hangs_or_crashes_sends_only_its_socket_buffer() {
+        for stop in [World::hang, World::crash] {
+            let (mut world, inputs) = three_nodes();
+            (0..10).for_each(|_| world.send(0, 2, data(MB / 10)));
+            world.run_for(Duration::from_millis(100));
+            stop(&mut world, 0);
+            world.run_for(Duration::from_secs(5));
+            assert_eq!(times(&inputs, 1, "data"), [100, 200]);
+            world.resume(0);
+            world.run_for(Duration::from_secs(1));
+            let expected = if world.nodes[0].is_up() { (10, 0) } else { (2, 1) };
+            let count = |name| times(&inputs, 1, name).len();
+            assert_eq!((count("data"), count("closed")), expected);
+        }
+    }
+}
