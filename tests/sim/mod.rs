@@ -4,7 +4,8 @@
 //! random generator is seeded with that number.
 //!
 //! - [`world`] holds time, the nodes and the queue of events; [`wire`] is its network.
-//! - [`bandwidth`] limits the links of nodes.
+//! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with
+//!   the clients of [`workload`].
 //! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
 //!   network that had time to heal.
 //! - [`watch`] records what `examples/simulate.rs` shows. [`large`] is a network that grows.
@@ -64,6 +65,8 @@ mod programs;
 mod queue;
 #[cfg(test)]
 mod settle;
+#[cfg(test)]
+mod slow_links;
 mod stores;
 mod tally;
 mod trace;
@@ -73,4 +76,6 @@ mod trouble;
 mod truth;
 pub mod watch;
 pub mod wire;
+#[cfg(test)]
+mod workload;
 pub mod world;

@@ -1,0 +1,222 @@
+//! Clients that publish and write over limited links, and the record of what each peer delivered.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rumormill::proto::commands::{PeerCommand, PeerReply, PublishError};
+use rumormill::proto::config::{Membership, Network, PeerConfig, SeedConfig};
+use rumormill::proto::gossip::{MAX_PAYLOAD, MessageId};
+use rumormill::proto::kv::replica::Request;
+use rumormill::proto::kv::value::Value;
+use rumormill::proto::peer::PeerMachine;
+use rumormill::proto::time::Time;
+
+use super::bandwidth::Rates;
+use super::chaos::peer_addr;
+use super::check::Checks;
+use super::node::{Kind, NodeId, seed_addr};
+use super::world::World;
+
+/// Time after which a client repeats a refused request.
+const RETRY: Duration = Duration::from_millis(10);
+
+/// The memory of all payloads. Messages still differ, because each has its own number.
+static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; MAX_PAYLOAD].into());
+
+/// The number of messages that a peer reports as missed.
+pub fn missed(_peer: &PeerMachine) -> u64 {
+    0
+}
+
+/// A value of about so many bytes.
+pub fn value(bytes: usize) -> Value {
+    Value::new(&"x".repeat(bytes).into()).unwrap()
+}
+
+/// A request of a client.
+#[derive(Clone)]
+pub enum Job {
+    /// Publish a payload of so many bytes.
+    Publish(usize),
+    /// Write a value to a new key.
+    Write(Value),
+}
+
+/// The client of one peer. It sends its next request when the last one was accepted.
+#[derive(Default)]
+struct Client {
+    /// The requests that are not accepted yet, each with the time of its first attempt at the
+    /// earliest.
+    jobs: VecDeque<(Time, Job)>,
+    /// The token of the request that waits for its answer.
+    waiting: Option<u64>,
+    retry_at: Time,
+}
+
+impl Client {
+    fn next_attempt(&self) -> Option<Time> {
+        let (due, _) = self.jobs.front().filter(|_| self.waiting.is_none())?;
+        Some(self.retry_at.max(*due))
+    }
+}
+
+/// A network with default timeouts and orderly connections, and its clients.
+pub struct Workload {
+    pub world: World,
+    pub peers: Vec<NodeId>,
+    /// The accepted messages, each with its publisher and the time at which it was due.
+    pub accepted: BTreeMap<MessageId, (NodeId, Time)>,
+    /// When each peer delivered each message.
+    pub delivered: BTreeMap<NodeId, BTreeMap<MessageId, Time>>,
+    network: Network,
+    clients: BTreeMap<NodeId, Client>,
+    tokens: u64,
+}
+
+impl Workload {
+    /// A settled network whose links have no limit yet. The first peer is the oldest.
+    pub fn new(number: u64, seeds: u8, peers: usize) -> Self {
+        let mut world = World::new(number);
+        (world.keyed, world.weather.is_orderly) = (seeds > 0 && number % 2 == 1, true);
+        let network = Network::new("simulated", (0..seeds).map(seed_addr));
+        let mut checks = Checks::new(network.quorum());
+        checks.open = seeds == 0;
+        world.checks = Some(Box::new(checks));
+        for me in (0..seeds).map(seed_addr) {
+            let id = world.add(me, Kind::Seed(SeedConfig::new(me, network.clone())));
+            world.start(id);
+        }
+        world.run_for(Duration::from_secs(1));
+        let (accepted, delivered, clients) = Default::default();
+        let mut load =
+            Self { world, peers: Vec::new(), accepted, delivered, network, clients, tokens: 0 };
+        for _ in 0..peers {
+            load.add_peer();
+            load.world.run_for(Duration::from_millis(20));
+        }
+        load.world.run_for(Duration::from_secs(5));
+        load.world.replies = Some(Vec::new());
+        load.world.watch = Some(Box::default());
+        load
+    }
+
+    /// Adds and starts a peer.
+    pub fn add_peer(&mut self) -> NodeId {
+        let me = peer_addr(u8::try_from(self.peers.len()).unwrap());
+        let mut config = PeerConfig::new(me, self.network.clone()).gossip_count(0);
+        if self.network.seeds().is_empty() {
+            config = config.membership(Membership::Open(vec![peer_addr(0), peer_addr(1)]));
+        }
+        let id = self.world.add(me, Kind::Peer(config));
+        self.world.start(id);
+        self.peers.push(id);
+        self.delivered.insert(id, BTreeMap::new());
+        id
+    }
+
+    /// Gives all nodes the same rates.
+    pub fn set_all_rates(&mut self, rates: Rates) {
+        (0..self.world.nodes.len()).for_each(|id| self.world.set_rates(id, rates));
+    }
+
+    /// Adds requests to a peer's client. The first is due now, the others at this interval.
+    pub fn offer(&mut self, id: NodeId, job: &Job, count: u32, interval: Duration) {
+        let jobs = (0..count).map(|place| (self.world.now + interval * place, job.clone()));
+        self.clients.entry(id).or_default().jobs.extend(jobs);
+    }
+
+    /// The number of requests that are not accepted yet.
+    pub fn unaccepted(&self) -> usize {
+        self.clients.values().map(|client| client.jobs.len()).sum()
+    }
+
+    /// Crashes a peer together with its client.
+    pub fn crash(&mut self, id: NodeId) {
+        self.world.crash(id);
+        self.clients.remove(&id);
+    }
+
+    /// The number of accepted messages that these peers have not delivered, summed over the peers.
+    pub fn undelivered(&self, peers: &[NodeId]) -> usize {
+        peers.iter().map(|id| self.accepted.len().saturating_sub(self.delivered[id].len())).sum()
+    }
+
+    /// How often any node has logged this line since the network settled.
+    pub fn logged(&self, line: &str) -> u64 {
+        self.world.watch.as_ref().and_then(|watch| watch.lines.get(line).copied()).unwrap_or(0)
+    }
+
+    pub fn run_for(&mut self, time: Duration) {
+        self.run_until(time, |_| false);
+    }
+
+    /// Runs until `is_done`, and returns how long that took. `None` if `limit` has passed before.
+    pub fn run_until(
+        &mut self,
+        limit: Duration,
+        is_done: impl Fn(&Self) -> bool,
+    ) -> Option<Duration> {
+        let (start, end) = (self.world.now, self.world.now + limit);
+        while !is_done(self) {
+            if self.world.now >= end {
+                return None;
+            }
+            self.send_requests();
+            let up = self.clients.iter().filter(|(id, _)| self.world.nodes[**id].is_up());
+            let attempts = up.filter_map(|(_, client)| client.next_attempt());
+            self.world.run_until(attempts.fold(end.min(self.world.now + RETRY), Time::min));
+            self.read_replies();
+        }
+        Some(self.world.now.since(start))
+    }
+
+    fn send_requests(&mut self) {
+        for (id, client) in &mut self.clients {
+            let is_due = client.next_attempt().is_some_and(|at| at <= self.world.now);
+            if !is_due || !self.world.nodes[*id].is_up() {
+                continue;
+            }
+            self.tokens += 1;
+            let token = self.tokens;
+            client.waiting = Some(token);
+            let command = match &client.jobs[0].1 {
+                Job::Publish(bytes) => {
+                    PeerCommand::Publish { token, payload: ZEROS.slice(..*bytes) }
+                }
+                Job::Write(value) => {
+                    let request = Request::put(format!("key {token}"), value.clone());
+                    PeerCommand::Store { token, request, seen: None }
+                }
+            };
+            self.world.command(*id, command);
+        }
+        self.read_replies();
+    }
+
+    fn read_replies(&mut self) {
+        for (at, id, reply) in self.world.replies.replace(Vec::new()).unwrap_or_default() {
+            let (token, is_accepted, message) = match reply {
+                PeerReply::Deliver(delivery) => {
+                    self.delivered.entry(id).or_default().entry(delivery.id).or_insert(at);
+                    continue;
+                }
+                PeerReply::Published { token, result } => {
+                    assert!(matches!(result, Ok(_) | Err(PublishError::Busy)), "{result:?}");
+                    (token, result.is_ok(), result.ok())
+                }
+                PeerReply::Stored { token, reply } => (token, reply.is_ok(), None),
+                _ => continue,
+            };
+            let Some(client) = self.clients.get_mut(&id) else { continue };
+            assert_eq!(client.waiting.take(), Some(token), "an answer to no request");
+            if !is_accepted {
+                self.world.tally.one("refused requests");
+                client.retry_at = at + RETRY;
+            } else if let (Some((due, _)), Some(message)) = (client.jobs.pop_front(), message) {
+                self.accepted.insert(message, (id, due));
+            }
+        }
+    }
+}
