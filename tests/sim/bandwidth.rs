@@ -71,8 +71,9 @@ impl Rates {
 /// The bytes of a message's frame, without TTLs. No payload is copied to count them.
 fn frame_size(message: &Message) -> usize {
     let mut size = SizeWriter::default();
-    bincode::serde::encode_into_writer(message, &mut size, bincode::config::standard())
-        .expect("every message can be encoded");
+    let encoded =
+        bincode::serde::encode_into_writer(message, &mut size, bincode::config::standard());
+    assert!(encoded.is_ok(), "a message cannot be encoded: {encoded:?}");
     codec::HEADER + size.bytes_written
 }
 
