@@ -48,6 +48,7 @@ const ZERO: Goal = Goal::Always(0.0);
 fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Figure>) + Sync) {
     let runs = for_all(numbers(runs), |number| {
         let (load, mut figures) = scenario(number);
+        load.write_trace(&format!("{}-{number}", name.replace([' ', '/'], "-")));
         let violations = &load.world.checks.as_ref().unwrap().violations;
         violations.iter().for_each(|violation| println!("{name}, number {number}: {violation}"));
         figures.push(("broken invariants", violations.len() as f64, ZERO));

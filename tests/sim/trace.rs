@@ -1,6 +1,6 @@
 //! The trace of a run, as a hash to compare or as text to read.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use rumormill::proto::message::Addr;
@@ -17,6 +17,20 @@ pub struct Trace {
 
 /// The length in bytes at which inputs and effects are cut in the trace.
 const SHOWN: usize = 400;
+
+/// Formats little more than the trace shows. A large payload would take megabytes of text.
+pub fn shortened(words: fmt::Arguments<'_>) -> String {
+    struct Start(String);
+    impl fmt::Write for Start {
+        fn write_str(&mut self, more: &str) -> fmt::Result {
+            self.0.push_str(more);
+            if self.0.len() > SHOWN { Err(fmt::Error) } else { Ok(()) }
+        }
+    }
+    let mut start = Start(String::new());
+    let _ = start.write_fmt(words);
+    start.0
+}
 
 impl Trace {
     pub fn new(start: Time) -> Self {

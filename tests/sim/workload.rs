@@ -14,7 +14,7 @@ use rumormill::proto::peer::PeerMachine;
 use rumormill::proto::time::Time;
 
 use super::bandwidth::Rates;
-use super::chaos::peer_addr;
+use super::chaos::{from_env, peer_addr};
 use super::check::Checks;
 use super::node::{Kind, NodeId, seed_addr};
 use super::world::World;
@@ -99,7 +99,19 @@ impl Workload {
         load.world.run_for(Duration::from_secs(5));
         load.world.replies = Some(Vec::new());
         load.world.watch = Some(Box::default());
+        if from_env("RUMORMILL_SIM_SEED").is_some() && from_env("RUMORMILL_SIM_RUNS").is_none() {
+            load.world.trace.in_words();
+        }
         load
+    }
+
+    /// Writes the trace into a file, if one number is replayed.
+    pub fn write_trace(&self, name: &str) {
+        if !self.world.trace.words().is_empty() {
+            let path = format!("{}/sim-{name}.log", env!("CARGO_TARGET_TMPDIR"));
+            std::fs::write(&path, self.world.trace.words()).unwrap();
+            println!("whole trace: {path}");
+        }
     }
 
     /// Adds and starts a peer.

@@ -24,7 +24,7 @@ use super::programs::Programs;
 use super::queue::Queue;
 use super::stores::Shelf;
 use super::tally::Tally;
-use super::trace::Trace;
+use super::trace::{Trace, shortened};
 use super::watch::Watch;
 use super::wire::{Link, Weather};
 use rumormill::proto::claims::ClaimCommand;
@@ -393,7 +393,7 @@ impl World {
         let now = self.now;
         let node = &mut self.nodes[id];
         self.trace.feed((now, id, &input));
-        self.trace.line(now, &node.addr, || format!("<- {input:?}"));
+        self.trace.line(now, &node.addr, || shortened(format_args!("<- {input:?}")));
         if let Some(checks) = &mut self.checks {
             checks.before(now, id, node, &input);
         }
@@ -452,8 +452,8 @@ impl World {
         let addr = self.nodes[id].addr;
         self.trace.line(self.now, &addr, || match &effect {
             Effect::Log(event) => format!("   {event}"),
-            Effect::Reply(reply) => format!("-> {reply:?}"),
-            effect => format!("-> {effect:?}"),
+            Effect::Reply(reply) => shortened(format_args!("-> {reply:?}")),
+            effect => shortened(format_args!("-> {effect:?}")),
         });
         if let Some(watch) = &mut self.watch {
             match &effect {
