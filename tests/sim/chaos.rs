@@ -229,7 +229,8 @@ pub fn examine(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
     })
 }
 
-fn told(panic: &(dyn Any + Send)) -> String {
+/// The message of a panic.
+pub fn told(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
     format!("panic: {}", text.unwrap_or("of an unknown kind"))

@@ -5,7 +5,7 @@
 //!
 //! - [`world`] holds time, the nodes and the queue of events; [`wire`] is its network.
 //! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with
-//!   the clients of [`workload`].
+//!   the clients of [`workload`]. [`slow_chaos`] does so in random networks with faults.
 //! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
 //!   network that had time to heal.
 //! - [`watch`] records what `examples/simulate.rs` shows. [`large`] is a network that grows.
@@ -65,6 +65,8 @@ mod programs;
 mod queue;
 #[cfg(test)]
 mod settle;
+#[cfg(test)]
+mod slow_chaos;
 #[cfg(test)]
 mod slow_links;
 mod stores;

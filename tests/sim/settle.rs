@@ -8,16 +8,21 @@ use rumormill::proto::message::{Addr, Incarnation};
 use rumormill::proto::seed::SeedMachine;
 
 use super::check::Violation;
-use super::node::Kind;
+use super::node::{Kind, NodeId};
 use super::overlay;
 use super::world::World;
 
 /// The invariants that do not hold yet.
 pub fn unsettled(world: &World) -> Vec<Violation> {
+    unsettled_except(world, &BTreeSet::new())
+}
+
+/// The invariants that do not hold yet, if the `excused` peers may miss messages.
+pub fn unsettled_except(world: &World, excused: &BTreeSet<NodeId>) -> Vec<Violation> {
     let mut found = Vec::new();
     registries(world, &mut found);
     lists(world, &mut found);
-    messages(world, &mut found);
+    messages(world, excused, &mut found);
     stores(world, &mut found);
     shape(world, &mut found);
     found
@@ -131,13 +136,13 @@ fn stores(world: &World, found: &mut Vec<Violation>) {
 }
 
 /// A message that any running peer has is on all peers that were members when it was published.
-fn messages(world: &World, found: &mut Vec<Violation>) {
+fn messages(world: &World, excused: &BTreeSet<NodeId>, found: &mut Vec<Violation>) {
     let Some(checks) = &world.checks else { return };
     let lives: Vec<_> = world.peers_up().into_iter().map(|id| (id, world.nodes[id].life)).collect();
     for (id, publication) in &checks.published {
         let has = |life| checks.delivered.get(life).is_some_and(|ids| ids.contains(id));
         let Some((holder, _)) = lives.iter().find(|life| has(life)) else { continue };
-        for life in &lives {
+        for life in lives.iter().filter(|(id, _)| !excused.contains(id)) {
             let was_there = checks.registered.get(life).is_some_and(|at| *at <= publication.at);
             // If the publisher lost its identity since, other peers cannot prove that the message
             // was its own.

@@ -1,0 +1,275 @@
+//! Random networks with limited links, large payloads and some faults. Afterwards each member has
+//! every accepted message, unless it was much slower than the rest or had a fault of its own.
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use rumormill::proto::gossip::MAX_PAYLOAD;
+
+use super::bandwidth::{FULL_QUEUES_OF_READERS, Rates};
+use super::chaos::{for_all, numbers, told};
+use super::node::NodeId;
+use super::settle::unsettled_except;
+use super::tally::Tally;
+use super::workload::{Job, Workload, value};
+
+/// Runs in the test suite, unless RUMORMILL_SIM_RUNS sets another number.
+const RUNS: u64 = 60;
+
+/// One number in so many has a flood. Hashing its payloads takes as long as ten other runs.
+const FLOOD_EVERY: u64 = 12;
+/// Bytes of a flood: more than the 16 MiB that a peer keeps of one origin.
+const FLOOD_BYTES: std::ops::Range<usize> = 18 << 20..24 << 20;
+/// Bytes of the smallest payload or value.
+const SMALLEST: usize = 100;
+/// Bytes of the largest value.
+const LARGEST_VALUE: usize = 300_000;
+
+/// The longest that a calm network may take to settle: first with its rates, then as long without
+/// limits. The second part keeps a link that is merely slow from failing a run.
+const SETTLES_WITHIN: Duration = Duration::from_secs(90);
+
+/// Kinds of events that must occur at least once in all runs together.
+const COVERED: [&str; 10] = [
+    "floods",
+    "slow peers",
+    "runs without seeds",
+    "crashes",
+    "hangs",
+    "cuts",
+    "links broken",
+    "congestions",
+    "deliveries",
+    "writes",
+];
+
+/// How a fault ends.
+#[derive(Clone, Copy)]
+enum Undo {
+    Start(NodeId),
+    Resume(NodeId),
+    Heal,
+}
+
+struct Run {
+    rng: SmallRng,
+    load: Workload,
+    /// Peers that may miss messages.
+    excused: BTreeSet<NodeId>,
+    undo: Vec<Undo>,
+}
+
+impl Run {
+    fn new(number: u64) -> Self {
+        let mut rng = SmallRng::seed_from_u64(number ^ 0x736c_6f77);
+        let seeds = if rng.random_bool(0.6) { 3 } else { 0 };
+        let mut load = Workload::new(number, seeds, rng.random_range(4..=10));
+        load.world.tally.add("runs without seeds", u64::from(seeds == 0));
+        let latency = *[2, 2, 10, 40].choose(&mut rng).unwrap();
+        load.world.weather.latency.1 = Duration::from_millis(latency);
+        Self { rng, load, excused: BTreeSet::new(), undo: Vec::new() }
+    }
+
+    /// Draws a number such that each order of magnitude is equally likely.
+    fn log_uniform(&mut self, low: f64, high: f64) -> f64 {
+        self.rng.random_range(low.ln()..=high.ln()).exp()
+    }
+
+    fn size(&mut self, low: usize, high: usize) -> usize {
+        (self.log_uniform(low as f64, high as f64) as usize).clamp(low, high)
+    }
+
+    fn a_peer(&mut self) -> NodeId {
+        *self.load.world.peers_up().choose(&mut self.rng).expect("faults leave a peer running")
+    }
+
+    /// Draws the rates, and excuses each peer with less than a quarter of the median.
+    fn limit_links(&mut self) {
+        let usual = Rates::mbit(self.log_uniform(5.0, 200.0));
+        self.load.set_all_rates(usual);
+        let mut lower = Vec::new();
+        for id in self.load.peers.clone() {
+            let slowdown =
+                if self.rng.random_bool(0.12) { self.log_uniform(3.0, 50.0) } else { 1.0 };
+            let [up, down] = [usual.up; 2].map(|rate| rate * self.log_uniform(0.5, 2.0) / slowdown);
+            let rates = Rates { up, down };
+            self.load.world.note(id, || format!("== has {rates:.0?} in bytes a second"));
+            self.load.world.set_rates(id, rates);
+            lower.push((rates.lower(), id));
+        }
+        lower.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let (median, _) = lower[lower.len() / 2];
+        self.excused.extend(lower.iter().filter(|(rate, _)| *rate < median / 4.0).map(|of| of.1));
+        self.load.world.tally.add("slow peers", self.excused.len() as u64);
+    }
+
+    /// Offers a few messages or writes of one size at one peer.
+    fn offer_burst(&mut self) {
+        let id = self.a_peer();
+        let (job, bytes) = if self.rng.random_bool(0.7) {
+            let bytes = self.size(SMALLEST, MAX_PAYLOAD);
+            (Job::Publish(bytes), bytes)
+        } else {
+            let bytes = self.size(SMALLEST, LARGEST_VALUE);
+            (Job::Write(value(bytes)), bytes)
+        };
+        let count = self.rng.random_range(1..=(500_000 / bytes).clamp(1, 8));
+        let interval = Duration::from_millis(*[0, 0, 20, 200].choose(&mut self.rng).unwrap());
+        self.load.offer(id, &job, count as u32, interval);
+    }
+
+    fn offer_flood(&mut self) {
+        let (id, bytes) = (self.a_peer(), self.size(50_000, MAX_PAYLOAD));
+        let count = self.rng.random_range(FLOOD_BYTES).div_ceil(bytes);
+        self.load.world.tally.one("floods");
+        self.load.world.note(id, || format!("== floods with {count} messages of {bytes} bytes"));
+        self.load.offer(id, &Job::Publish(bytes), count as u32, Duration::ZERO);
+    }
+
+    fn inject_fault(&mut self) {
+        let id = self.a_peer();
+        let world = &mut self.load.world;
+        match self.rng.random_range(0..4) {
+            // Two faults at a time leave two peers of the smallest network running.
+            0..=2 if self.undo.len() >= 2 => return,
+            0 => {
+                world.tally.one("crashes");
+                self.load.crash(id);
+                self.undo.push(Undo::Start(id));
+            }
+            1 => {
+                world.tally.one("hangs");
+                world.hang(id);
+                self.undo.push(Undo::Resume(id));
+            }
+            2 => {
+                world.note(id, || "== is cut off".to_owned());
+                world.cut(1 << id);
+                self.undo.push(Undo::Heal);
+            }
+            _ => {
+                let links: Vec<usize> = world.nodes[id].conns.values().map(|of| of.0).collect();
+                if let Some(link) = links.choose(&mut self.rng) {
+                    world.tally.one("links broken");
+                    world.note(id, || "== loses a connection".to_owned());
+                    world.break_link(*link);
+                }
+                return;
+            }
+        }
+        self.excused.insert(id);
+    }
+
+    fn end_oldest_fault(&mut self) {
+        match self.undo.remove(0) {
+            Undo::Start(id) => self.load.world.start(id),
+            Undo::Resume(id) => self.load.world.resume(id),
+            Undo::Heal => self.load.world.heal(),
+        }
+    }
+
+    /// Offers requests and injects faults at random times, then ends the faults.
+    fn stress(&mut self, has_flood: bool) {
+        let steps = self.rng.random_range(3..=8);
+        let flood_at = has_flood.then(|| self.rng.random_range(0..steps));
+        let fault_chance = *[0.0, 0.2, 0.5].choose(&mut self.rng).unwrap();
+        for step in 0..steps {
+            if flood_at == Some(step) {
+                self.offer_flood();
+            }
+            self.offer_burst();
+            // Short pauses let a fault hit a frame on its way, long ones let timeouts expire.
+            let pause = Duration::from_secs_f64(self.log_uniform(0.01, 10.0));
+            self.load.run_for(pause);
+            if !self.undo.is_empty() && self.rng.random_bool(0.4) {
+                self.end_oldest_fault();
+            }
+            if self.rng.random_bool(fault_chance) {
+                self.inject_fault();
+            }
+        }
+        // Some crashed peers stay down. The oldest one is the contact of a network without seeds.
+        let oldest = self.load.peers[0];
+        self.undo.retain(|undo| match undo {
+            Undo::Start(id) => *id == oldest || self.rng.random(),
+            Undo::Resume(_) | Undo::Heal => true,
+        });
+        while !self.undo.is_empty() {
+            self.end_oldest_fault();
+        }
+    }
+
+    /// The promises that do not hold yet.
+    fn unsettled(&self) -> Vec<String> {
+        let violations = unsettled_except(&self.load.world, &self.excused);
+        let mut found: Vec<String> = violations.iter().map(ToString::to_string).collect();
+        if self.load.unaccepted() > 0 {
+            found.push(format!("blocked: {} requests are not accepted", self.load.unaccepted()));
+        }
+        found
+    }
+
+    /// Runs until the network has settled. Returns false if it has not in time.
+    fn settle(&mut self) -> bool {
+        let end = self.load.world.now + SETTLES_WITHIN;
+        let mut pause = Duration::from_secs(1);
+        while self.load.world.now < end {
+            self.load.run_for(pause.min(end.since(self.load.world.now)));
+            if self.load.unaccepted() == 0 && self.unsettled().is_empty() {
+                return true;
+            }
+            pause += Duration::from_secs(1);
+        }
+        false
+    }
+}
+
+/// Runs one number, and returns its tally and the broken promises.
+fn run(number: u64) -> (Tally, Vec<String>) {
+    let mut run = Run::new(number);
+    run.limit_links();
+    run.stress(number.is_multiple_of(FLOOD_EVERY));
+    if !run.settle() {
+        run.load.world.tally.one("runs unsettled with their rates");
+        run.load.set_all_rates(Rates::UNLIMITED);
+        run.settle();
+    }
+    let mut broken = run.unsettled();
+    run.load.write_trace(&format!("slow-chaos-{number}"));
+    let mut world = run.load.world;
+    broken.extend(world.checks.iter().flat_map(|of| &of.violations).map(ToString::to_string));
+    let closed = world.tally.get(FULL_QUEUES_OF_READERS);
+    if closed > 0 {
+        broken.push(format!("full queue: {closed} links to reading neighbours were closed"));
+    }
+    (0..world.nodes.len()).for_each(|id| world.harvest(id));
+    (world.tally, broken)
+}
+
+#[test]
+fn networks_with_limited_links_lose_no_accepted_message() {
+    let numbers = numbers(RUNS);
+    let outcomes = for_all(numbers.clone(), |number| {
+        let outcome = catch_unwind(AssertUnwindSafe(|| run(number)));
+        outcome.unwrap_or_else(|panic| (Tally::default(), vec![told(&*panic)]))
+    });
+    let (mut tally, mut failed) = (Tally::default(), Vec::new());
+    for (number, (of_run, broken)) in numbers.clone().zip(&outcomes) {
+        tally.merge(of_run);
+        // A promise is named before the first colon. Its first breach stands for the others.
+        let mut named = BTreeSet::new();
+        for breach in broken.iter().filter(|breach| named.insert(breach.split(':').next())) {
+            println!("RUMORMILL_SIM_SEED={number}: {breach:.300}");
+        }
+        failed.extend((!broken.is_empty()).then_some(number));
+    }
+    let runs = outcomes.len();
+    println!("{runs} runs from number {}:\n{tally}", numbers.start);
+    assert!(failed.is_empty(), "{} of {runs} runs broke a promise: {failed:?}", failed.len());
+    let missing: Vec<_> = COVERED.iter().filter(|what| tally.get(what) == 0).collect();
+    assert!((runs as u64) < RUNS || missing.is_empty(), "never happened: {missing:?}");
+}
