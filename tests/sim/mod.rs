@@ -4,6 +4,8 @@
 //! random generator is seeded with that number.
 //!
 //! - [`world`] holds time, the nodes and the queue of events; [`wire`] is its network.
+//! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with
+//!   the clients of [`workload`]. [`slow_chaos`] does so in random networks with faults.
 //! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
 //!   network that had time to heal.
 //! - [`watch`] records what `examples/simulate.rs` shows. [`large`] is a network that grows.
@@ -20,6 +22,7 @@
 //! - [`degree`] measures the shape of large overlays, [`distance`] the latency between peers all over
 //!   the world, [`crowds`] the cost of a crowd that joins and vanishes.
 
+pub mod bandwidth;
 #[cfg(test)]
 mod chaos;
 mod check;
@@ -62,6 +65,10 @@ mod programs;
 mod queue;
 #[cfg(test)]
 mod settle;
+#[cfg(test)]
+mod slow_chaos;
+#[cfg(test)]
+mod slow_links;
 mod stores;
 mod tally;
 mod trace;
@@ -71,4 +78,6 @@ mod trouble;
 mod truth;
 pub mod watch;
 pub mod wire;
+#[cfg(test)]
+mod workload;
 pub mod world;
