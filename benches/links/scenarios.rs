@@ -1,0 +1,173 @@
+//! The scenarios and their goals.
+
+use std::time::Duration;
+
+// The names of the figures that have goals.
+pub const DELIVERED: &str = "delivered, % of accepted";
+pub const TIME: &str = "last delivery, link times";
+pub const P99: &str = "latency p99, ms";
+pub const COPIES: &str = "copies a delivery, sent by all";
+pub const OTHERS_COPIES: &str = "copies a delivery, received by the others";
+pub const SLOW_TIME: &str = "slow member: last delivery, its link times";
+pub const SUSPICIONS: &str = "suspicions";
+pub const CLOCK_WARNINGS: &str = "clock warnings";
+pub const QUEUE_FULL: &str = "links closed for a full queue";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Load {
+    /// One peer publishes the payloads as fast as they are accepted.
+    Burst,
+    /// One peer publishes the payloads with this interval.
+    Stream(Duration),
+    /// One peer writes the payloads to the store as fast as they are accepted.
+    Writes,
+    /// The newest peer starts when the others have all payloads in their stores.
+    Join,
+}
+
+/// A member with a slower link than the others. It never publishes.
+#[derive(Clone, Copy)]
+pub struct Slow {
+    /// Its place in the order of joining.
+    pub peer: usize,
+    pub mbit: f64,
+    /// Whether the run waits for its deliveries. Otherwise the load is also run without it.
+    pub is_awaited: bool,
+}
+
+#[derive(Clone, Copy)]
+pub struct Scenario {
+    pub name: &'static str,
+    pub title: &'static str,
+    pub peers: usize,
+    /// The rate of a peer's link in each direction, in Mbit/s.
+    pub mbit: f64,
+    pub slow: Option<Slow>,
+    pub load: Load,
+    /// The number of payloads.
+    pub count: usize,
+    /// The size of a payload.
+    pub bytes: usize,
+    /// Names of figures, each with its goal.
+    pub goals: &'static [(&'static str, &'static str)],
+}
+
+impl Scenario {
+    /// The peer that publishes or writes in a round: the oldest, the newest, one in the middle.
+    pub fn publisher(&self, round: usize) -> usize {
+        let newest = self.peers - 1 - usize::from(self.load == Load::Join);
+        let peer = [0, newest, self.peers / 2][round % 3];
+        peer + usize::from(self.slow.is_some_and(|slow| slow.peer == peer))
+    }
+
+    /// The seconds that all payloads take on a link with this rate.
+    pub fn link_time(&self, mbit: f64) -> f64 {
+        (self.count * self.bytes * 8) as f64 / (mbit * 1e6)
+    }
+}
+
+const FLOOD: Scenario = Scenario {
+    name: "flood",
+    title: "200 messages of 250 kB, as fast as they are accepted",
+    peers: 10,
+    mbit: 50.0,
+    slow: None,
+    load: Load::Burst,
+    count: 200,
+    bytes: 250_000,
+    goals: &[(DELIVERED, "100")],
+};
+
+const LARGE: Scenario = Scenario {
+    name: "large",
+    title: "one message of 1 MB",
+    peers: 20,
+    mbit: 20.0,
+    count: 1,
+    bytes: 1_000_000,
+    goals: &[(TIME, "6"), (COPIES, "1.2")],
+    ..FLOOD
+};
+
+const STREAM: Scenario = Scenario {
+    name: "stream",
+    title: "messages of 16 kB at a quarter of the rate, for 8 s",
+    peers: 20,
+    mbit: 10.0,
+    slow: None,
+    load: Load::Stream(Duration::from_micros(51_200)),
+    count: 156,
+    bytes: 16_000,
+    goals: &[(P99, "300"), (COPIES, "1.2")],
+};
+
+/// It lasts longer than the suspect timeout, so that suspicions can arise.
+const SLOW_HUB: Scenario = Scenario {
+    name: "slow-hub",
+    title: "messages of 16 kB at a quarter of the rate, for 20 s",
+    slow: Some(Slow { peer: 0, mbit: 0.25, is_awaited: false }),
+    count: 390,
+    goals: &[
+        (P99, "as without"),
+        (OTHERS_COPIES, "as without"),
+        (SUSPICIONS, "0"),
+        (CLOCK_WARNINGS, "0"),
+    ],
+    ..STREAM
+};
+
+const WRITES: Scenario = Scenario {
+    name: "writes",
+    title: "80 writes of 100 kB",
+    peers: 20,
+    mbit: 40.0,
+    slow: None,
+    load: Load::Writes,
+    count: 80,
+    bytes: 100_000,
+    goals: &[(TIME, "6"), (COPIES, "1.3"), (QUEUE_FULL, "0")],
+};
+
+/// The first three need nothing but messages, so `benches/rivals` runs them as well.
+pub const SCENARIOS: [Scenario; 10] = [
+    FLOOD,
+    LARGE,
+    STREAM,
+    Scenario {
+        name: "slow-member",
+        slow: Some(Slow { peer: 15, mbit: 1.0, is_awaited: true }),
+        goals: &[(SLOW_TIME, "1.5"), (SUSPICIONS, "0")],
+        ..LARGE
+    },
+    SLOW_HUB,
+    Scenario {
+        name: "slow-hub-small",
+        title: "100 messages of 128 bytes a second, for 20 s",
+        load: Load::Stream(Duration::from_millis(10)),
+        count: 2_000,
+        bytes: 128,
+        ..SLOW_HUB
+    },
+    WRITES,
+    Scenario {
+        name: "writes-small",
+        title: "8,000 writes of 1 kB",
+        count: 8_000,
+        bytes: 1_000,
+        ..WRITES
+    },
+    Scenario {
+        name: "join",
+        title: "a new replica fetches 80 values of 100 kB",
+        mbit: 10.0,
+        load: Load::Join,
+        goals: &[(TIME, "1.5"), (COPIES, "1.3")],
+        ..WRITES
+    },
+    Scenario {
+        name: "slow-flood",
+        slow: Some(Slow { peer: 7, mbit: 1.0, is_awaited: false }),
+        goals: &[(DELIVERED, "100"), (TIME, "as without")],
+        ..FLOOD
+    },
+];
