@@ -26,8 +26,8 @@ const RETRY: Duration = Duration::from_millis(10);
 static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; MAX_PAYLOAD].into());
 
 /// The number of messages that a peer reports as missed.
-pub fn missed(_peer: &PeerMachine) -> u64 {
-    0
+pub fn missed(peer: &PeerMachine) -> u64 {
+    peer.rumors().missed()
 }
 
 /// A value of about so many bytes.
