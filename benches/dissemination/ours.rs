@@ -132,9 +132,14 @@ pub async fn run(
             publisher.post(payload).unwrap();
         },
         async || {
+            // Copies are counted at their receivers, like deliveries. A hub that has failed cannot
+            // report what it sent.
             let mut copies = 0;
-            for peer in peers.read().await.iter().flatten() {
-                copies += peer.status().await.unwrap().counters.payloads_sent;
+            for (node, peer) in peers.read().await.iter().enumerate() {
+                if let Some(peer) = peer.as_ref().filter(|_| fault == Fault::None || node != hub) {
+                    let counters = peer.status().await.unwrap().counters;
+                    copies += counters.received + counters.duplicates;
+                }
             }
             copies
         },
