@@ -7,13 +7,14 @@
 //! By default messages are signed, and every copy is checked. Without signatures messages have no
 //! origin, and are identified by their content.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
 use libp2p::gossipsub::{
     Behaviour, Config, ConfigBuilder, Event, IdentTopic, MessageAuthenticity, MessageId,
-    ValidationMode,
+    PublishError, ValidationMode,
 };
 use libp2p::identity::Keypair;
 use libp2p::swarm::SwarmEvent;
@@ -21,6 +22,25 @@ use libp2p::{Multiaddr, Swarm, SwarmBuilder, noise, tcp, yamux};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::contest::{Inbox, Library, Node};
+use crate::links::rounds::{Contestant, block_on};
+use crate::{MAX_MESSAGE, links, report};
+
+/// Gossipsub with signed messages over limited links.
+pub const LIMITED: Contestant = Contestant {
+    name: "gossipsub",
+    settings: || {
+        let config = Config::default();
+        format!(
+            "{}; max_transmit_size {MAX_MESSAGE}; by default drops an own message after {:?} in a queue, a forwarded one after {:?}",
+            report::describe("gossipsub"),
+            config.publish_queue_duration(),
+            config.forward_queue_duration()
+        )
+    },
+    run: |scenario, publisher| {
+        block_on(links::load::run(Gossipsub::new(true), scenario, publisher))
+    },
+};
 
 pub struct Gossipsub {
     signed: bool,
@@ -32,11 +52,16 @@ impl Gossipsub {
         Self { signed, started: Mutex::default() }
     }
 
-    fn behaviour(&self, key: &Keypair) -> Result<Behaviour, &'static str> {
+    fn behaviour(&self, key: &Keypair, max_message: usize) -> Result<Behaviour, &'static str> {
+        let mut config = ConfigBuilder::default();
+        config.max_transmit_size(max_message);
         if self.signed {
-            return Behaviour::new(MessageAuthenticity::Signed(key.clone()), Config::default());
+            return Behaviour::new(
+                MessageAuthenticity::Signed(key.clone()),
+                config.build().unwrap(),
+            );
         }
-        let config = ConfigBuilder::default()
+        let config = config
             .validation_mode(ValidationMode::Anonymous)
             .message_id_fn(|message| MessageId::new(&message.data))
             .build()
@@ -44,12 +69,12 @@ impl Gossipsub {
         Behaviour::new(MessageAuthenticity::Anonymous, config)
     }
 
-    fn swarm(&self) -> Swarm<Behaviour> {
+    fn swarm(&self, max_message: usize) -> Swarm<Behaviour> {
         SwarmBuilder::with_new_identity()
             .with_tokio()
             .with_tcp(tcp::Config::default(), noise::Config::new, yamux::Config::default)
             .unwrap()
-            .with_behaviour(|key| Ok(self.behaviour(key)?))
+            .with_behaviour(|key| Ok(self.behaviour(key, max_message)?))
             .unwrap()
             // Connections outside of the mesh count as idle, and would by default be closed after
             // 10 s. Gossipsub needs them to announce messages and to repair its mesh.
@@ -58,24 +83,17 @@ impl Gossipsub {
             })
             .build()
     }
-}
 
-enum Ask {
-    Publish(Vec<u8>),
-    /// The number of neighbours in the mesh.
-    Mesh(oneshot::Sender<usize>),
-}
-
-pub struct GossipsubNode(mpsc::UnboundedSender<Ask>);
-
-impl Library for Gossipsub {
-    type Node = GossipsubNode;
-
-    async fn start(self: Arc<Self>, inbox: Inbox) -> GossipsubNode {
-        let mut swarm = self.swarm();
+    async fn start_at(
+        &self,
+        ip: IpAddr,
+        max_message: usize,
+        deliver: impl Fn(&[u8]) + Send + 'static,
+    ) -> GossipsubNode {
+        let mut swarm = self.swarm(max_message);
         let topic = IdentTopic::new("bench");
         swarm.behaviour_mut().subscribe(&topic).unwrap();
-        swarm.listen_on("/ip4/127.0.0.1/tcp/0".parse().unwrap()).unwrap();
+        swarm.listen_on(format!("/ip4/{ip}/tcp/0").parse().unwrap()).unwrap();
         let me = loop {
             if let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await {
                 break address;
@@ -90,8 +108,36 @@ impl Library for Gossipsub {
             swarm.dial(address).unwrap();
         }
         let (asks, asked) = mpsc::unbounded_channel();
-        tokio::spawn(drive(swarm, topic, asked, inbox));
+        tokio::spawn(drive(swarm, topic, asked, deliver));
         GossipsubNode(asks)
+    }
+}
+
+enum Ask {
+    Publish(Vec<u8>),
+    /// Publishes, and reports whether the payload was accepted.
+    TryPublish(Vec<u8>, oneshot::Sender<bool>),
+    /// The number of neighbours in the mesh.
+    Mesh(oneshot::Sender<usize>),
+}
+
+pub struct GossipsubNode(mpsc::UnboundedSender<Ask>);
+
+impl Library for Gossipsub {
+    type Node = GossipsubNode;
+
+    async fn start(self: Arc<Self>, inbox: Inbox) -> GossipsubNode {
+        let deliver = move |payload: &[u8]| inbox.received(payload);
+        self.start_at(Ipv4Addr::LOCALHOST.into(), Config::default_max_transmit_size(), deliver)
+            .await
+    }
+}
+
+impl links::load::Library for Gossipsub {
+    type Node = GossipsubNode;
+
+    async fn start(self: Arc<Self>, ip: IpAddr, inbox: links::ledger::Inbox) -> GossipsubNode {
+        self.start_at(ip, MAX_MESSAGE, move |payload| inbox.received(payload)).await
     }
 }
 
@@ -99,14 +145,14 @@ async fn drive(
     mut swarm: Swarm<Behaviour>,
     topic: IdentTopic,
     mut asked: mpsc::UnboundedReceiver<Ask>,
-    inbox: Inbox,
+    deliver: impl Fn(&[u8]),
 ) {
     loop {
         // Both branches are safe to cancel: neither consumes anything before it is ready.
         tokio::select! {
             event = swarm.select_next_some() => {
                 if let SwarmEvent::Behaviour(Event::Message { message, .. }) = event {
-                    inbox.received(&message.data);
+                    deliver(&message.data);
                 }
             }
             Some(ask) = asked.recv() => match ask {
@@ -114,6 +160,13 @@ async fn drive(
                     if let Err(error) = swarm.behaviour_mut().publish(topic.clone(), payload) {
                         eprintln!("gossipsub did not publish: {error}");
                     }
+                }
+                Ask::TryPublish(payload, answer) => {
+                    let _ = answer.send(match swarm.behaviour_mut().publish(topic.clone(), payload) {
+                        Ok(_) => true,
+                        Err(PublishError::AllQueuesFull(_)) => false,
+                        Err(error) => panic!("gossipsub did not publish: {error}"),
+                    });
                 }
                 Ask::Mesh(answer) => {
                     let _ = answer.send(swarm.behaviour().mesh_peers(&topic.hash()).count());
@@ -135,6 +188,18 @@ impl Node for GossipsubNode {
     async fn links(&self) -> usize {
         let (answer, answered) = oneshot::channel();
         self.0.send(Ask::Mesh(answer)).unwrap();
+        answered.await.unwrap()
+    }
+}
+
+impl links::load::Node for GossipsubNode {
+    async fn is_linked(&self) -> bool {
+        Node::is_linked(self).await
+    }
+
+    async fn publish(&self, payload: Vec<u8>) -> bool {
+        let (answer, answered) = oneshot::channel();
+        self.0.send(Ask::TryPublish(payload, answer)).unwrap();
         answered.await.unwrap()
     }
 }

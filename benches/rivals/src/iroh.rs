@@ -4,6 +4,7 @@
 //! that need the Internet are replaced. There are no relays and no port mapping. Addresses come
 //! from a list in memory instead of iroh's public DNS servers.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -13,10 +14,19 @@ use iroh::endpoint::{PortmapperConfig, presets};
 use iroh::protocol::Router;
 use iroh::{Endpoint, EndpointId, RelayMode};
 use iroh_gossip::api::{Event, GossipReceiver, GossipSender};
-use iroh_gossip::proto::{HyparviewConfig, PlumtreeConfig};
+use iroh_gossip::proto::{DEFAULT_MAX_MESSAGE_SIZE, HyparviewConfig, PlumtreeConfig};
 use iroh_gossip::{ALPN, Gossip, TopicId};
 
 use crate::contest::{Inbox, Library, Node};
+use crate::links::rounds::{Contestant, block_on};
+use crate::{MAX_MESSAGE, links, report};
+
+/// iroh-gossip over limited links.
+pub const LIMITED: Contestant = Contestant {
+    name: "iroh-gossip",
+    settings: || format!("{}; max_message_size {MAX_MESSAGE}", report::describe("iroh-gossip")),
+    run: |scenario, publisher| block_on(links::load::run(Iroh::default(), scenario, publisher)),
+};
 
 const TOPIC: TopicId = TopicId::from_bytes([7; 32]);
 
@@ -32,36 +42,60 @@ pub struct IrohNode {
     _router: Router,
 }
 
-impl Library for Iroh {
-    type Node = IrohNode;
-
-    async fn start(self: Arc<Self>, inbox: Inbox) -> IrohNode {
+impl Iroh {
+    async fn start_at(
+        &self,
+        ip: IpAddr,
+        max_message: usize,
+        deliver: impl Fn(&[u8]) + Send + 'static,
+    ) -> IrohNode {
         let endpoint = Endpoint::builder(presets::Minimal)
             .relay_mode(RelayMode::Disabled)
             .portmapper_config(PortmapperConfig::Disabled)
             .address_lookup(self.addresses.clone())
             .clear_ip_transports()
-            .bind_addr("127.0.0.1:0")
+            .bind_addr(SocketAddr::new(ip, 0))
             .unwrap()
             .bind()
             .await
             .unwrap();
         self.addresses.add_endpoint_info(endpoint.addr());
-        let gossip = Gossip::builder().spawn(endpoint.clone());
+        let gossip = Gossip::builder().max_message_size(max_message).spawn(endpoint.clone());
         let router = Router::builder(endpoint.clone()).accept(ALPN, gossip.clone()).spawn();
         let first = *self.first.lock().unwrap().get_or_insert(endpoint.id());
         let ticket = if first == endpoint.id() { Vec::new() } else { vec![first] };
         let (sender, receiver) = gossip.subscribe(TOPIC, ticket).await.unwrap().split();
         let neighbours = Arc::new(AtomicUsize::new(0));
-        tokio::spawn(receive(receiver, neighbours.clone(), inbox));
+        tokio::spawn(receive(receiver, neighbours.clone(), deliver));
         IrohNode { sender, neighbours, _router: router }
     }
 }
 
-async fn receive(mut receiver: GossipReceiver, neighbours: Arc<AtomicUsize>, inbox: Inbox) {
+impl Library for Iroh {
+    type Node = IrohNode;
+
+    async fn start(self: Arc<Self>, inbox: Inbox) -> IrohNode {
+        let deliver = move |payload: &[u8]| inbox.received(payload);
+        self.start_at(Ipv4Addr::LOCALHOST.into(), DEFAULT_MAX_MESSAGE_SIZE, deliver).await
+    }
+}
+
+impl links::load::Library for Iroh {
+    type Node = IrohNode;
+
+    async fn start(self: Arc<Self>, ip: IpAddr, inbox: links::ledger::Inbox) -> IrohNode {
+        self.start_at(ip, MAX_MESSAGE, move |payload| inbox.received(payload)).await
+    }
+}
+
+async fn receive(
+    mut receiver: GossipReceiver,
+    neighbours: Arc<AtomicUsize>,
+    deliver: impl Fn(&[u8]),
+) {
     while let Some(Ok(event)) = receiver.next().await {
         match event {
-            Event::Received(message) => inbox.received(&message.content),
+            Event::Received(message) => deliver(&message.content),
             Event::NeighborUp(_) | Event::NeighborDown(_) => {
                 neighbours.store(receiver.neighbors().count(), Ordering::Relaxed);
             }
@@ -81,6 +115,18 @@ impl Node for IrohNode {
 
     async fn links(&self) -> usize {
         self.neighbours.load(Ordering::Relaxed)
+    }
+}
+
+impl links::load::Node for IrohNode {
+    async fn is_linked(&self) -> bool {
+        Node::is_linked(self).await
+    }
+
+    /// A busy node of iroh-gossip makes the caller wait.
+    async fn publish(&self, payload: Vec<u8>) -> bool {
+        Node::publish(self, payload).await;
+        true
     }
 }
 

@@ -9,6 +9,9 @@
 //! Each library runs as its makers advise. Its file here describes how, and the program prints it.
 //! A message that has not reached every node after 5 s no longer counts as in flight. So a library
 //! that loses messages has fewer deliveries a second, and its run does not fail.
+//!
+//! `-- links [ROUNDS] [SCENARIO...]` runs the first three scenarios of `benches/links` with
+//! rumormill, iroh-gossip and gossipsub. That takes root, `ip` and `tc`.
 
 mod chitchat;
 mod contest;
@@ -16,6 +19,15 @@ mod foca;
 mod gossipsub;
 mod host;
 mod iroh;
+#[path = "../../links"]
+mod links {
+    pub mod ledger;
+    pub mod load;
+    pub mod ours;
+    pub mod rounds;
+    pub mod scenarios;
+    pub mod spaces;
+}
 #[allow(dead_code, reason = "the table of benches/dissemination is not printed here")]
 #[path = "../../dissemination/load.rs"]
 mod load;
@@ -33,8 +45,14 @@ use report::Run;
 /// The default number of rounds.
 const ROUNDS: usize = 3;
 
-const USAGE: &str = "usage: cargo run --release --manifest-path benches/rivals/Cargo.toml [-- [ROUNDS] [NAME...]]
-       NAME is a contestant or a scenario; without any of a kind all of them run. --list shows them.";
+const USAGE: &str =
+    "usage: cargo run --release --manifest-path benches/rivals/Cargo.toml [-- [ROUNDS] [NAME...]]
+       NAME is a contestant or a scenario; without any of a kind all of them run. --list shows them.
+       With `-- links [ROUNDS] [SCENARIO...]` the links are limited.";
+
+/// Maximum bytes of a rival's message over limited links. It equals the longest payload of
+/// rumormill. The rivals' defaults would refuse the payloads.
+const MAX_MESSAGE: usize = 1 << 20;
 
 /// A scenario and its name.
 struct Scenario {
@@ -72,6 +90,11 @@ fn main() -> ExitCode {
     match words.as_slice() {
         // Arguments of a child process.
         ["run", contestant, scenario] => run(contestant, scenario),
+        ["links", ..] => {
+            let contestants = [links::ours::CONTESTANT, iroh::LIMITED, gossipsub::LIMITED];
+            let scenarios = &links::scenarios::SCENARIOS[..3];
+            return links::rounds::main(&["links"], &args[1..], &contestants, scenarios);
+        }
         ["--list"] => {
             println!("contestants");
             for contestant in &report::CONTESTANTS {

@@ -14,6 +14,12 @@ pub struct Contestant {
     settings: fn() -> String,
 }
 
+/// The title and the settings of the contestant with this name.
+pub fn describe(name: &str) -> String {
+    let contestant = CONTESTANTS.iter().find(|one| one.name == name).expect("a contestant");
+    format!("{}; {}", contestant.title(), contestant.settings())
+}
+
 impl Contestant {
     /// The crates with their versions, and the setup.
     pub fn title(&self) -> String {
