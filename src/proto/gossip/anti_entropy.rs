@@ -147,7 +147,9 @@ impl Plumtree {
             self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
         }
         let age = |floor| u64::try_from(turn.now.since(floor).as_millis()).unwrap_or(u64::MAX);
-        ranges.floor = self.list.floor().map_or(0, |floor| age(floor).max(1));
+        // A guest makes no offers, so this peer could not decline the messages that it has dropped.
+        let floor = if link.guest { self.list.floor_with_quotas() } else { self.list.floor() };
+        ranges.floor = floor.map_or(0, |floor| age(floor).max(1));
         let bytes = bytes(&ranges.parts);
         link.comparison.bytes += bytes;
         self.counters.sync.bytes += bytes;

@@ -9,7 +9,9 @@ use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use super::MAX_PAYLOAD;
-use super::plumtree::{Announcement, MissingMessage, Plumtree, PlumtreeTimer};
+use super::plumtree::{
+    ANNOUNCE_BATCH, ANNOUNCE_INTERVAL, Announcement, Link, MissingMessage, Plumtree, PlumtreeTimer,
+};
 use super::runs::{gather, is_sane};
 use crate::proto::limits::Limit;
 use crate::proto::machine::Conn;
@@ -204,7 +206,11 @@ impl Plumtree {
             }
             turn.send(conn, Broadcast::Want(want));
             self.compare_parent(turn, conn);
-            if silent && let Some(link) = self.links.get_mut(&conn) {
+            // Each further stand-in would push one more copy.
+            let stands_in =
+                |link: &Link| link.edge.grafted_until > Some(turn.now + GRAFTED_FOR / 2);
+            let is_needed = silent && !self.links.values().any(stands_in);
+            if is_needed && let Some(link) = self.links.get_mut(&conn) {
                 link.edge.grafted_until = Some(turn.now + GRAFTED_FOR);
             }
         }
@@ -267,7 +273,11 @@ impl Plumtree {
                 places.extend(self.list.places_in(index, *first, *many).take(room));
             }
         }
-        self.send_messages(turn, conn, &places, false);
+        if self.uplink.is_backed_up(turn.now, conn) {
+            self.owe(conn, &places);
+        } else {
+            self.send_messages(turn, conn, &places, false);
+        }
         Ok(())
     }
 
@@ -319,6 +329,13 @@ impl Plumtree {
     /// the push has had time to arrive.
     pub(super) fn send_announcements(&mut self, turn: &mut PeerTurn<'_>) {
         for (conn, link) in &mut self.links {
+            // Fewer and larger announcements leave a slow link to the payloads.
+            if (1..ANNOUNCE_BATCH).contains(&link.announce.len())
+                && self.uplink.is_late(turn.now, *conn)
+            {
+                self.timers.set_earlier(PlumtreeTimer::Announce, turn.now + ANNOUNCE_INTERVAL);
+                continue;
+            }
             let mut announce = std::mem::take(&mut link.announce);
             let is_early =
                 |announcement: &mut Announcement| announcement.in_transit_until > turn.now;
@@ -338,6 +355,7 @@ impl Plumtree {
             if have.is_empty() {
                 continue;
             }
+            self.uplink.count_announcement(*conn);
             turn.send(*conn, Broadcast::Have(have));
         }
     }

@@ -177,6 +177,8 @@ pub struct MessageList {
     /// Latest time of publication among the messages dropped for lack of room, by this peer's
     /// clock.
     floor: Option<Time>,
+    /// The same for the messages that were dropped for their publisher's quota.
+    quota_floor: Option<Time>,
     /// Messages dropped for lack of room since the last [`MessageList::take_dropped`].
     dropped: u64,
     origins: OriginTable,
@@ -273,8 +275,11 @@ impl MessageList {
             && is_over(self.origins.held_of_peer(index))
         {
             let Some(oldest) = self.origins.oldest_of_peer(index) else { break };
+            let oldest = self.log.full_place(oldest);
+            let published = self.entry(oldest).map(|entry| entry.published_here().min(now));
+            self.quota_floor = self.quota_floor.max(published);
             self.dropped += 1;
-            self.drop(self.log.full_place(oldest));
+            self.drop(oldest);
         }
         let places = |list: &Self| list.next_place() - list.first_place();
         while self.held > MAX_MESSAGES || self.bytes > MAX_BYTES || places(self) > MAX_PLACES {
@@ -602,6 +607,12 @@ impl MessageList {
     /// dropped.
     pub fn floor(&self) -> Option<Time> {
         self.floor
+    }
+
+    /// Like [`MessageList::floor`], but also for the quotas of publishers. Other publishers' messages
+    /// from before that time may still be missing.
+    pub(super) fn floor_with_quotas(&self) -> Option<Time> {
+        self.floor.max(self.quota_floor)
     }
 }
 

@@ -28,6 +28,11 @@ use crate::proto::turn::PeerTurn;
 pub(super) const MAX_OFFERED: usize = 256;
 /// Bytes after which an offer ends, in addition to those that a distant link needs.
 const OFFER_BYTES: usize = 32 << 10;
+/// Number of offers of one origin in a row that a neighbour declines before it counts as served by others.
+const DECLINES_UNTIL_LAZY: u32 = 3;
+/// Interval and bytes of the offers to such a neighbour. Offering each message of a stream over each link
+/// would add a tenth to the traffic.
+const LAZY_OFFERS: (Duration, usize) = (Duration::from_millis(200), 128 << 10);
 /// Initial and maximum pause after a neighbour has put off an offer.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
 /// Time after which this peer no longer waits for a neighbour that puts off every offer, in addition to
@@ -61,6 +66,8 @@ pub(super) struct Owed {
     /// Number of offers in a row that were put off, and the time of the first.
     put_off: (u32, Time),
     paused_until: Time,
+    /// The origin of the last declined offers, their number in a row, and the time of the last.
+    declined: (Tag, u32, Time),
     /// Messages that the neighbour has requested elsewhere, and that this peer does not have yet.
     fetched_elsewhere: VecDeque<(Tag, u64)>,
     /// Whether a comparison goes on once nothing is owed.
@@ -76,6 +83,7 @@ impl Owed {
             first_due: list.next_place(),
             put_off: (0, Time::default()),
             paused_until: Time::default(),
+            declined: Default::default(),
             fetched_elsewhere: VecDeque::new(),
             resumes_sync: false,
         }
@@ -94,6 +102,17 @@ impl Owed {
 
     pub fn forget_before(&mut self, place: u64) {
         self.places.forget_before(place);
+    }
+
+    /// Whether all owed messages are of a stream that the neighbour gets from others.
+    fn is_lazy(&self) -> bool {
+        let (tag, times, _) = self.declined;
+        times >= DECLINES_UNTIL_LAZY && self.origins.keys().all(|owed| *owed == tag)
+    }
+
+    fn next_offer_at(&self) -> Time {
+        let lazy = self.is_lazy().then(|| self.declined.2 + LAZY_OFFERS.0);
+        self.paused_until.max(lazy.unwrap_or_default())
     }
 
     fn next_origin(&self) -> Option<(Tag, OwedRange)> {
@@ -145,7 +164,7 @@ impl Plumtree {
     /// Makes the offers for which the uplink has room.
     pub(crate) fn make_offers(&mut self, turn: &mut PeerTurn<'_>) {
         while !self.creditors.is_empty() {
-            let pause = |conn: &Conn| Some((*conn, self.links.get(conn)?.owed.paused_until));
+            let pause = |conn: &Conn| Some((*conn, self.links.get(conn)?.owed.next_offer_at()));
             let next = self.uplink.next_offer(turn.now, self.creditors.iter().filter_map(pause));
             let (conn, pipe) = match next {
                 NextOffer::Now(conn, pipe) => (conn, pipe),
@@ -155,9 +174,19 @@ impl Plumtree {
                 }
             };
             let Some(link) = self.links.get_mut(&conn) else { return };
-            if let Some(offer) = link.next_offer(&self.list, OFFER_BYTES + pipe) {
+            let is_lazy = link.owed.is_lazy();
+            let most = if is_lazy { LAZY_OFFERS.1 } else { OFFER_BYTES } + pipe;
+            if let Some(offer) = link.next_offer(&self.list, most) {
                 let bytes = usize::try_from(offer.bytes).unwrap_or(MAX_PAYLOAD);
-                self.uplink.begin_offer(turn.now, conn, bytes);
+                // An offer that is nearly full may leave messages behind, so the next one does not wait.
+                if bytes > LAZY_OFFERS.1 * 3 / 4 {
+                    link.owed.declined.1 = link.owed.declined.1.min(DECLINES_UNTIL_LAZY - 2);
+                }
+                self.uplink.begin_offer(
+                    turn.now,
+                    conn,
+                    if is_lazy && bytes <= most { 0 } else { bytes },
+                );
                 self.uplink.was_last_offer_of_store = false;
                 self.counters.announced += offer.runs.iter().map(|(_, many)| many).sum::<u64>();
                 turn.send(conn, Signal::Offer(offer));
@@ -171,17 +200,26 @@ impl Plumtree {
         }
     }
 
-    /// Owes messages that the other side lacks according to a comparison. `has_more` if that was cut short.
-    pub(super) fn owe_lacking(&mut self, conn: Conn, places: &[u64], has_more: bool) {
+    /// Owes messages, unless the other side is known to have them.
+    pub(super) fn owe(&mut self, conn: Conn, places: &[u64]) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         for place in places {
             let Some(entry) = self.list.entry(*place) else { continue };
+            link.owed.add((entry.origin.tag, entry.number()), *place);
+            self.creditors.insert(conn);
+        }
+    }
+
+    /// Owes messages that the other side lacks according to a comparison. `has_more` if the comparison
+    /// was cut short.
+    pub(super) fn owe_lacking(&mut self, conn: Conn, places: &[u64], has_more: bool) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        for place in places {
             link.sent.clear(*place);
             link.known.clear(*place);
-            link.owed.add((entry.origin.tag, entry.number()), *place);
         }
         link.owed.resumes_sync |= has_more;
-        self.creditors.insert(conn);
+        self.owe(conn, places);
     }
 
     /// Handles the answer to an offer. Returns a breach if it is malformed.
@@ -207,6 +245,11 @@ impl Plumtree {
         } else {
             owed.put_off.0 = 0;
         }
+        let (last, times, at) = owed.declined;
+        let goes_on = last == tag && turn.now.since(at) < 2 * LAZY_OFFERS.0;
+        let is_declined = wanted.is_empty() && !declined.is_empty();
+        let times = if goes_on { times.saturating_add(1) } else { 1 };
+        owed.declined = (tag, if is_declined { times } else { 0 }, turn.now);
         if wanted.is_empty() {
             self.uplink.end_offer(conn);
         } else {

@@ -396,6 +396,10 @@ impl Plumtree {
             link.edge.grafted_until = link.edge.grafted_until.max(Some(turn.now + PARENT_OVERLAP));
         }
         if parent != self.tree.parent {
+            // A stand-in for the former parent is no longer needed.
+            for edge in self.links.values_mut().map(|link| &mut link.edge) {
+                edge.grafted_until = edge.grafted_until.min(Some(turn.now + PARENT_OVERLAP));
+            }
             self.tree.watch = ParentWatch::default();
             // Neither side knows what the other has missed since the former parent fell silent.
             self.announce_now(turn.now);
@@ -567,7 +571,7 @@ impl Plumtree {
 }
 
 /// Number of announcements for one link after which all announcements are sent early.
-const ANNOUNCE_BATCH: usize = 4_096;
+pub(super) const ANNOUNCE_BATCH: usize = 4_096;
 /// Maximum number of badly signed messages tolerated per link. An honest neighbour may forward a
 /// few when an address changes owner and only one end of the link has the new record.
 const MAX_FORGED: u32 = 64;

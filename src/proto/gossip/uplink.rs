@@ -34,6 +34,8 @@ const ROUND_TRIPS: u32 = 4;
 /// Pushed bytes after which a mark follows: the first number if `MAX_DELAY` has passed since the last
 /// mark, and the second one otherwise. Each receipt costs a packet.
 const MARK_BYTES: (u64, u64) = (16 << 10, 64 << 10);
+/// Number of announcements after which a mark follows. On a link that was late, each one gets a mark.
+const MARKED_ANNOUNCEMENTS: u32 = 16;
 /// Time for which an unanswered offer keeps its share of the window.
 const OFFER_HOLD: Duration = Duration::from_millis(50);
 /// Time after which an unanswered offer is repeated.
@@ -68,6 +70,8 @@ struct Outflow {
     marks: VecDeque<Mark>,
     last_mark: Time,
     last_receipt: Time,
+    /// Number of announcements that may still be sent without a mark.
+    announcements_left: u32,
     /// The serial of the last answer that was served.
     served: u64,
     /// Whether an offer was served in this turn.
@@ -100,6 +104,11 @@ impl Outflow {
     fn waits_since(&self) -> Option<Time> {
         let receipt = self.marks.front().map(|mark| mark.at.max(self.last_receipt));
         receipt.into_iter().chain(self.offer.map(|(_, at)| at)).min()
+    }
+
+    fn is_late(&self, now: Time) -> bool {
+        let since = self.marks.front().map(|mark| mark.at).or(self.waits_since());
+        since.is_some_and(|since| now.since(since) > MAX_DELAY + self.round_trips())
     }
 
     /// The time from which an offer may be made. None while the link is in use.
@@ -176,7 +185,8 @@ pub(crate) struct Uplink {
 impl Uplink {
     /// Adds a link over which a signal has arrived.
     pub fn add(&mut self, conn: Conn) {
-        self.links.entry(conn).or_default();
+        let new = || Outflow { announcements_left: MARKED_ANNOUNCEMENTS, ..Outflow::default() };
+        self.links.entry(conn).or_insert_with(new);
     }
 
     pub fn remove(&mut self, conn: Conn) {
@@ -225,6 +235,16 @@ impl Uplink {
         }
     }
 
+    /// Counts an announcement that is sent in this turn.
+    pub fn count_announcement(&mut self, conn: Conn) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        link.announcements_left = link.announcements_left.saturating_sub(1);
+        if link.announcements_left == 0 && link.marks.is_empty() {
+            link.sent += 1;
+            self.unmarked.push(conn);
+        }
+    }
+
     /// Ends a turn with the marks that are due.
     pub fn send_marks(&mut self, turn: &mut PeerTurn<'_>) {
         for conn in self.unmarked.drain(..) {
@@ -254,6 +274,8 @@ impl Uplink {
     pub fn confirm(&mut self, now: Time, conn: Conn, total: u64) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         while let Some(mark) = link.marks.front().filter(|mark| mark.total <= total) {
+            let was_late = now.since(mark.at) > MAX_DELAY + link.round_trips();
+            link.announcements_left = if was_late { 0 } else { MARKED_ANNOUNCEMENTS };
             (link.confirmed, link.last_receipt) = (mark.total, now);
             link.marks.pop_front();
         }
@@ -283,11 +305,15 @@ impl Uplink {
         }
     }
 
+    /// Whether a receipt or an answer is overdue.
+    pub fn is_late(&self, now: Time, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.is_late(now))
+    }
+
     /// Whether a pushed payload would wait on this link, or the neighbour wants no pushes.
     pub fn is_backed_up(&self, now: Time, conn: Conn) -> bool {
         self.links.get(&conn).is_some_and(|link| {
-            let since = link.marks.front().map(|mark| mark.at).or(link.waits_since());
-            since.is_some_and(|since| now.since(since) > MAX_DELAY + link.round_trips())
+            link.is_late(now)
                 || link.is_congested
                 || link.intake.0.is_backlogged
                 || link.under_way() > PUSH_WINDOW + link.pipe()
