@@ -1,6 +1,8 @@
 //! Tests the library as a program with embedded seeds and peers uses it.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+#[path = "library/backpressure.rs"]
+mod backpressure;
 #[path = "library/requests.rs"]
 mod requests;
 #[path = "network/reserved.rs"]

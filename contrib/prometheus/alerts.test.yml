@@ -12,7 +12,14 @@ tests:
       - { series: 'rumormill_neighbours{instance="p", role="peer"}', values: "3x10" }
       - { series: 'rumormill_registered{instance="p", role="peer"}', values: "1x10" }
       - { series: 'rumormill_dropped_total{instance="p", limit="queue"}', values: "0+1x30" }
+      - { series: 'rumormill_gossip_missed_total{instance="p"}', values: "0 0 0 5x5" }
     alert_rule_test:
+      - { eval_time: 2m, alertname: RumormillMissedMessages, exp_alerts: [] }
+      - eval_time: 4m
+        alertname: RumormillMissedMessages
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: p }
+            exp_annotations: { summary: "peer p was too slow for some messages" }
       - eval_time: 2m
         alertname: RumormillNoQuorum
         exp_alerts: []

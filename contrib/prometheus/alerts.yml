@@ -49,6 +49,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} drops something because of the limit {{ $labels.limit }}"
+      - alert: RumormillMissedMessages
+        expr: increase(rumormill_gossip_missed_total[10m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "peer {{ $labels.instance }} was too slow for some messages"
       - alert: RumormillClockSkew
         expr: rumormill_clock_skew_seconds >= 10
         for: 10m

@@ -103,3 +103,34 @@ fn line_of(key: &str, versions: &[Version], adds: bool) -> String {
     let value = versions.first().map(text_of).unwrap_or_default();
     format!("{{{add}\"key\":{},{siblings}{ttl}\"value\":{value}}}\n", quoted(key))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::config::{Network, PeerConfig};
+    use crate::proto::kv::clock::VersionVector;
+    use crate::proto::machine::{Effect, Input, Machine};
+    use crate::proto::message::{Addr, Purpose, Role, StoreSync, Welcome};
+    use crate::proto::time::Time;
+
+    #[test]
+    fn a_new_replica_waits_for_the_context_of_its_neighbour_and_not_just_for_the_link() {
+        let [me, from]: [Addr; 2] = [1, 2].map(|port| ([127, 0, 0, 1], port).into());
+        let config = PeerConfig::new(me, Network::without_seeds("test"));
+        let mut peer = PeerMachine::new(config.membership(Membership::Open(vec![from])), 1);
+        let (now, mut effects) = (Time::from_millis(1_800_000_000_000), Vec::new());
+        peer.handle(now, Input::Start, &mut effects);
+        let conn = effects.iter().find_map(|effect| match effect {
+            Effect::Open { conn, hello, .. } if hello.purpose == Purpose::Link => Some(*conn),
+            _ => None,
+        });
+        let (conn, role) = (conn.unwrap(), Role::Peer);
+        let welcome =
+            Welcome { role, from, incarnation: 7, leaving: false, clock: 0, identity: None };
+        peer.handle(now, Input::Opened { conn, welcome }, &mut effects);
+        assert!(peer.neighbours() == [from] && !has_whole_store(&peer));
+        let message = StoreSync::Context { context: VersionVector::new(), answer: false }.into();
+        peer.handle(now, Input::Received { conn, message }, &mut effects);
+        assert!(has_whole_store(&peer));
+    }
+}

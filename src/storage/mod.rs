@@ -73,7 +73,7 @@ pub enum StorageError {
         reads: u64,
     },
     /// The system does not allow this program to read or write the file.
-    #[error("cannot use {}: {source}; {}", file.display(), what_to_do(file, source))]
+    #[error("cannot use {}: {source}; {}", file.display(), advice_for(file, source))]
     Disk {
         /// The file.
         file: PathBuf,
@@ -96,7 +96,7 @@ fn way_on(file: &Path) -> &'static str {
 }
 
 /// Advice for the operator about a disk error.
-fn what_to_do(file: &Path, error: &std::io::Error) -> &'static str {
+fn advice_for(file: &Path, error: &std::io::Error) -> &'static str {
     use std::io::ErrorKind::{
         FileTooLarge, NotFound, PermissionDenied, QuotaExceeded, StorageFull,
     };

@@ -1,4 +1,4 @@
-//! What clients get from a process that has just restarted: the whole answer, or 503.
+//! A process that has just restarted gives its clients the whole answer, or 503.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -59,7 +59,7 @@ pub struct ClaimRequest {
     pub wait: Duration,
 }
 
-/// What ends a claim, besides a release and the loss of the seeds.
+/// The end of a claim, besides a release and the loss of the seeds.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]

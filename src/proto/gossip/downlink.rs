@@ -1,74 +1,48 @@
-//! Answers offers, so that each message is fetched once, and measures the rate at which they arrive.
+//! The offered messages that are on their way to this peer, and the rate at which they arrive.
 //!
-//! An offered message is requested unless it is here or on its way. It is on its way until the sender's
-//! mark arrives, or its link falls silent. A peer puts an offer off if it could not pass the messages on
-//! (`offers`), or if its downlink is busy (docs/design/slow-links.md).
+//! A fetch is under way until the sender's mark arrives, or its link falls silent.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::MAX_PAYLOAD;
-use super::offers::fits_offer;
-use super::plumtree::{Link, Plumtree};
-use super::runs::gather;
-use crate::proto::machine::Conn;
-use crate::proto::message::signal::{Answer, Intake, Offer, Signal};
-use crate::proto::message::{Breach, Runs, Tag};
 use crate::proto::time::Time;
-use crate::proto::turn::PeerTurn;
 
-/// Time after which a fetch counts as long, beyond the round trips.
-const LONG_FETCH: Duration = Duration::from_millis(100);
-/// Number of links with long fetches at which offers are put off. Many transfers over a slow downlink
-/// would lose most of their packets. One alone may be limited by its sender.
-const MAX_LONG_FETCHES: usize = 2;
-/// Maximum number of fetches under way over one link.
-const MAX_FETCHES_OF_LINK: usize = 16;
 /// Silence of a link after which its fetches are given up, in addition to half the time for which they
 /// have made progress. TCP pauses for a while after it has lost several packets.
 const FETCH_SILENCE: Duration = Duration::from_secs(1);
 /// Maximum duration of a fetch. It allows for the largest message at 70 kbit/s.
 const MAX_FETCH: Duration = Duration::from_secs(120);
-/// Bytes of a message from which the other neighbours are notified that it is being fetched.
-const NOTIFIED_BYTES: usize = 64 << 10;
 /// Time of fetching over which the rate is averaged, and the least time that gives one.
 const RATE_SPAN: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(5));
 
 /// The requested messages of one offer.
 #[derive(Clone, Copy, Debug)]
-struct Fetch {
-    serial: u64,
-    since: Time,
-    count: usize,
-    bytes: usize,
+pub(super) struct Fetch {
+    /// The serial of the answer that requested them.
+    pub serial: u64,
+    pub since: Time,
+    pub count: usize,
+    pub bytes: usize,
 }
 
 /// The receiving side of one link.
 #[derive(Debug, Default)]
 pub(super) struct Inflow {
-    fetches: VecDeque<Fetch>,
-    answers: u64,
+    pub fetches: VecDeque<Fetch>,
+    /// Number of answers that were sent.
+    pub answers: u64,
     /// Time at which a part of a message last arrived.
     pub arriving: Time,
 }
 
-impl Link {
-    /// The time until which the fetches over this link count as under way. None if there are none.
-    fn fetches_end(&self) -> Option<Time> {
-        let since = self.inflow.fetches.front()?.since;
-        let progress = self.inflow.arriving.max(self.edge.last_push).max(since);
-        let distance = self.round_trip.unwrap_or_default().saturating_mul(2);
-        let end = progress + FETCH_SILENCE + distance + progress.since(since) / 2;
-        Some(end.min(since + MAX_FETCH))
-    }
-
-    /// The time until which the messages of this answer count as under way.
-    pub(super) fn fetch_end(&self, serial: u64) -> Option<Time> {
-        self.fetches_end().filter(|_| self.inflow.fetches.iter().any(|it| it.serial == serial))
-    }
-
-    pub(super) fn is_fetching(&self, now: Time) -> bool {
-        self.fetches_end().is_some_and(|end| now < end)
+impl Inflow {
+    /// Whether the fetches are under way. `last_message` is when a whole message last arrived.
+    pub fn is_fetching(&self, now: Time, last_message: Time, round_trip: Duration) -> bool {
+        self.fetches.front().is_some_and(|Fetch { since, .. }| {
+            let progress = self.arriving.max(last_message).max(*since);
+            let silence = FETCH_SILENCE + round_trip.saturating_mul(2) + progress.since(*since) / 2;
+            now < (progress + silence).min(*since + MAX_FETCH)
+        })
     }
 }
 
@@ -82,7 +56,7 @@ pub(super) struct DownlinkRate {
 }
 
 impl DownlinkRate {
-    fn add(&mut self, now: Time, since: Time, bytes: usize) {
+    pub fn add(&mut self, now: Time, since: Time, bytes: usize) {
         if self.time > RATE_SPAN.0 {
             (self.bytes, self.time) = (self.bytes / 2, self.time / 2);
         }
@@ -91,138 +65,9 @@ impl DownlinkRate {
         self.counted = now;
     }
 
-    fn get(&self) -> Option<u64> {
+    /// Bytes a second. None before the first fetch.
+    pub fn get(&self) -> Option<u64> {
         let micros = u64::try_from(self.time.max(RATE_SPAN.1).as_micros()).ok()?;
         (self.bytes > 0).then(|| self.bytes.saturating_mul(1_000_000) / micros)
-    }
-}
-
-impl Plumtree {
-    /// Handles a `Have`, which is a signal or an announcement. Returns a breach if it is malformed.
-    pub(crate) fn on_signal_or_have(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        have: Vec<(Tag, Runs)>,
-    ) -> Result<(), Breach> {
-        let Some(signal) = Signal::read(&have) else { return self.on_have(turn, conn, have) };
-        if !self.links.contains_key(&conn) {
-            return Ok(());
-        }
-        self.uplink.add(conn);
-        match signal {
-            Signal::Hello => {}
-            Signal::Mark { total, served } => {
-                self.end_fetches(turn.now, conn, served);
-                turn.send(conn, Signal::Receipt(total, self.intake(turn.now)));
-            }
-            Signal::Receipt(total, intake) => {
-                self.uplink.confirm(turn.now, conn, total);
-                self.uplink.set_intake(turn.now, conn, intake);
-            }
-            Signal::Offer(offer) => return self.on_offer(turn, conn, &offer),
-            Signal::Answer(answer) => return self.on_answer(turn, conn, answer),
-            Signal::Fetching(tag, number) => self.on_fetching(turn.now, conn, (tag, number)),
-        }
-        Ok(())
-    }
-
-    /// Notes that a part of a message has arrived over a link.
-    pub(crate) fn arriving(&mut self, now: Time, conn: Conn) {
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.inflow.arriving = now;
-        }
-    }
-
-    /// Whether requested messages are on their way.
-    pub(crate) fn is_fetching(&self, now: Time) -> bool {
-        self.links.values().any(|link| link.is_fetching(now))
-    }
-
-    fn intake(&self, now: Time) -> Intake {
-        Intake { rate: self.downlink.get().unwrap_or(0), is_backlogged: self.is_backlogged(now) }
-    }
-
-    fn end_fetches(&mut self, now: Time, conn: Conn, served: u64) {
-        let firsts = self.links.values().filter(|link| link.is_fetching(now));
-        let since = firsts.filter_map(|link| Some(link.inflow.fetches.front()?.since)).min();
-        let Some(link) = self.links.get_mut(&conn) else { return };
-        while let Some(fetch) = link.inflow.fetches.front().filter(|it| it.serial <= served) {
-            self.downlink.add(now, since.unwrap_or(now).min(fetch.since), fetch.bytes);
-            link.inflow.fetches.pop_front();
-        }
-        self.downlink.get().into_iter().for_each(|rate| self.uplink.set_own_rate(rate));
-    }
-
-    fn on_offer(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        offer: &Offer,
-    ) -> Result<(), Breach> {
-        let Offer { tag, runs, .. } = offer;
-        if !fits_offer(runs) {
-            return Err(Breach);
-        }
-        let (now, places) = (turn.now, self.places_of(tag, runs));
-        let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
-        places.into_iter().for_each(|place| link.known.set(place));
-        if !link.is_fetching(now) {
-            link.inflow.fetches.clear();
-        }
-        link.inflow.answers += 1;
-        let serial = link.inflow.answers;
-        let numbers = runs.iter().flat_map(|(first, many)| *first..first + many);
-        let (mut wanted, declined): (Vec<u64>, Vec<u64>) =
-            numbers.partition(|number| self.needs(now, conn, (*tag, *number)));
-        self.note_floor(now, offer, wanted.first().copied());
-        let all = usize::try_from(offer.bytes).unwrap_or(usize::MAX).min(2 * MAX_PAYLOAD);
-        let (count, offered) = (wanted.len(), wanted.len() + declined.len());
-        let fetch = Fetch { serial, since: now, count, bytes: all * count / offered.max(1) };
-        if wanted.first().is_some_and(|first| !self.can_fetch(conn, (*tag, *first), fetch)) {
-            wanted.clear();
-        }
-        wanted.retain(|number| self.record_fetch(turn, conn, (*tag, *number), serial));
-        declined.iter().for_each(|number| self.add_announcer(conn, (*tag, *number)));
-        if let Some(link) = self.links.get_mut(&conn).filter(|_| !wanted.is_empty()) {
-            link.inflow.fetches.push_back(fetch);
-        }
-        if let [number] = wanted[..]
-            && fetch.bytes >= NOTIFIED_BYTES
-        {
-            let pace = self.uplink.pace(now);
-            let others = self.links.keys().copied().filter(|other| *other != conn);
-            let others = others.filter(|other| self.uplink.has(*other) && !pace.is_slow(*other));
-            turn.send_many(others.collect(), Signal::Fetching(*tag, number));
-        }
-        let (wanted, declined, intake) = (gather(wanted), gather(declined), self.intake(now));
-        turn.send(conn, Signal::Answer(Answer { tag: *tag, serial, intake, wanted, declined }));
-        Ok(())
-    }
-
-    /// Whether a message that is offered over a link is neither here nor on its way over another one.
-    fn needs(&self, now: Time, conn: Conn, (tag, number): (Tag, u64)) -> bool {
-        let origin = self.list.by_tag(&tag).and_then(|index| self.list.origin(index));
-        let is_here = origin.is_some_and(|origin| origin.seen.contains(number));
-        let source = self.source_of(now, (tag, number));
-        !is_here && tag != self.author.tag() && source.is_none_or(|source| source == conn)
-    }
-
-    fn can_fetch(&self, conn: Conn, first: (Tag, u64), fetch: Fetch) -> bool {
-        let (now, mut long, mut size) = (fetch.since, 0, (fetch.count, fetch.bytes));
-        for (other, link) in self.links.iter().filter(|(_, link)| link.is_fetching(now)) {
-            let fetches = &link.inflow.fetches;
-            let limit = LONG_FETCH + self.uplink.round_trips(*other);
-            long += usize::from(fetches.front().is_some_and(|it| now.since(it.since) > limit));
-            size = fetches.iter().fold(size, |sum, it| (sum.0 + it.count, sum.1 + it.bytes));
-            if *other == conn && fetches.len() >= MAX_FETCHES_OF_LINK {
-                return false;
-            }
-        }
-        // The messages would be refused if their origin went over its rate here.
-        let origin = self.list.by_tag(&first.0).and_then(|index| self.list.origin(index));
-        let is_over_rate =
-            origin.is_some_and(|it| self.list.is_over_publish_rate(now, &(it.addr, it.life)));
-        long < MAX_LONG_FETCHES && !is_over_rate && self.has_room(now, first, size)
     }
 }

@@ -151,11 +151,13 @@ impl Plumtree {
     pub(super) fn source_of(&self, now: Time, name: (Tag, u64)) -> Option<Conn> {
         let (conn, serial) = self.missing.get(&name)?.source?;
         let link = self.links.get(&conn)?;
-        let end = match serial {
-            Some(serial) => link.fetch_end(serial)?,
-            None => link.inflow.arriving + ARRIVAL_GAP,
+        let is_under_way = match serial {
+            Some(serial) => {
+                link.is_fetching(now) && link.inflow.fetches.iter().any(|it| it.serial == serial)
+            }
+            None => now < link.inflow.arriving + ARRIVAL_GAP,
         };
-        (now < end).then_some(conn)
+        is_under_way.then_some(conn)
     }
 
     fn graft_delay(&self) -> Duration {

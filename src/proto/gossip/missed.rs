@@ -5,9 +5,10 @@
 //! once no other neighbour offers anything from it. The report does not keep a message out, so a
 //! neighbour that lies about its floor suppresses nothing.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::plumtree::{Plumtree, PlumtreeTimer};
+use super::list::MessageList;
 use crate::proto::event::Severity;
 use crate::proto::message::Tag;
 use crate::proto::message::signal::Offer;
@@ -22,7 +23,7 @@ const MAX_UNKNOWN_ORIGINS: usize = 256;
 
 /// The messages of one origin that some neighbour has dropped.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Dropped {
+struct Dropped {
     /// Lower numbers were reported already, or published before this peer took part.
     from: u64,
     below: u64,
@@ -30,67 +31,78 @@ pub(super) struct Dropped {
     offered: u64,
 }
 
-impl Plumtree {
-    /// Number of messages that this peer has missed since its start.
-    pub fn missed(&self) -> u64 {
-        self.missed
-    }
+#[derive(Debug, Default)]
+pub(super) struct MissedMessages {
+    origins: BTreeMap<Tag, Dropped>,
+    /// Number of messages that were reported.
+    pub count: u64,
+}
 
+impl MissedMessages {
     /// Notes what the sender of an offer has dropped. `needed` is the lowest offered number that this
-    /// peer lacks.
-    pub(super) fn note_floor(&mut self, now: Time, offer: &Offer, needed: Option<u64>) {
-        let Offer { tag, floor, dropped_from, .. } = *offer;
-        let origin = self.list.by_tag(&tag).and_then(|index| self.list.origin(index));
+    /// peer lacks. Returns the time for `report` if messages are missing below the sender's floor.
+    pub fn note_floor(
+        &mut self,
+        now: Time,
+        list: &MessageList,
+        &Offer { tag, floor, dropped_from, .. }: &Offer,
+        needed: Option<u64>,
+    ) -> Option<Time> {
+        let origin = list.by_tag(&tag).and_then(|index| list.origin(index));
         let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
-        let from = self.dropped.get(&tag).map_or(dropped_from.min(first).max(1), |it| it.from);
+        let from = self.origins.get(&tag).map_or(dropped_from.min(first).max(1), |it| it.from);
         let has_gap = from < floor
             && match origin {
                 Some(origin) => origin.seen.gaps(from, floor - from).next().is_some(),
-                None => self.dropped.len() < MAX_UNKNOWN_ORIGINS,
+                None => self.origins.len() < MAX_UNKNOWN_ORIGINS,
             };
         if has_gap {
             let new = Dropped { from, below: floor, offered: u64::MAX };
-            let dropped = self.dropped.entry(tag).or_insert(new);
+            let dropped = self.origins.entry(tag).or_insert(new);
             dropped.below = dropped.below.max(floor);
-            self.timers.set_if_unset(PlumtreeTimer::Missed(tag), now + GRACE);
         }
-        if let (Some(dropped), Some(needed)) = (self.dropped.get_mut(&tag), needed) {
+        if let (Some(dropped), Some(needed)) = (self.origins.get_mut(&tag), needed) {
             dropped.offered = dropped.offered.min(needed);
         }
+        has_gap.then(|| now + GRACE)
     }
 
-    /// Reports the dropped messages of an origin that can no longer be expected.
-    pub(super) fn report_missed(&mut self, turn: &mut PeerTurn<'_>, tag: Tag) {
-        let requested = self.missing.range((tag, 0)..=(tag, u64::MAX)).next();
-        let requested = requested.map_or(u64::MAX, |((_, number), _)| *number);
-        let origin = self.list.by_tag(&tag).and_then(|index| self.list.origin(index));
-        let Some(dropped) = self.dropped.get_mut(&tag) else { return };
-        let expected = std::mem::replace(&mut dropped.offered, u64::MAX).min(requested);
-        if expected < dropped.below || origin.is_none() && expected < u64::MAX {
-            self.timers.set(PlumtreeTimer::Missed(tag), turn.now + GRACE);
-        }
-        let Some(origin) = origin else { return };
+    /// Reports the dropped messages of an origin that can no longer be expected. `requested` is its
+    /// lowest number that is announced or on its way. Returns the time of the next report, if one is due.
+    pub fn report(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        list: &MessageList,
+        (tag, requested): (Tag, Option<u64>),
+    ) -> Option<Time> {
+        let dropped = self.origins.get_mut(&tag)?;
+        let offered = std::mem::replace(&mut dropped.offered, u64::MAX);
+        let expected = offered.min(requested.unwrap_or(u64::MAX));
+        let Some(origin) = list.by_tag(&tag).and_then(|index| list.origin(index)) else {
+            if expected == u64::MAX {
+                self.origins.remove(&tag);
+            }
+            return (expected < u64::MAX).then(|| turn.now + GRACE);
+        };
         let end = dropped.below.min(expected).max(dropped.from);
         let gaps = origin.seen.gaps(dropped.from, end - dropped.from);
         let count: u64 = gaps.map(|(first, last)| last - first + 1).sum();
         dropped.from = end;
         if count > 0 {
-            self.missed = self.missed.saturating_add(count);
-            let advice = "this peer fetches messages more slowly than they are published";
+            self.count = self.count.saturating_add(count);
+            let reason = "its neighbours dropped them before this peer could fetch them";
             let keys = vec![
                 ("origin", origin.addr.to_string()),
                 ("count", count.to_string()),
-                ("advice", advice.to_owned()),
+                ("reason", reason.to_owned()),
             ];
             turn.note(Severity::Warn, "gossip missed", keys);
         }
+        (end < dropped.below).then(|| turn.now + GRACE)
     }
 
-    /// Forgets the dropped messages of origins that the list does not know.
-    pub(super) fn forget_dropped(&mut self) {
-        let (list, timers) = (&self.list, &self.timers);
-        self.dropped.retain(|tag, _| {
-            list.by_tag(tag).is_some() || timers.is_set(&PlumtreeTimer::Missed(*tag))
-        });
+    /// Forgets the origins that have been reported on, and that the list no longer knows.
+    pub fn forget_old(&mut self, list: &MessageList) {
+        self.origins.retain(|tag, it| list.by_tag(tag).is_some() || it.from < it.below);
     }
 }

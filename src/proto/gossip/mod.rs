@@ -1,9 +1,10 @@
 //! Gossip: spreads messages to all peers, and finds those that were lost on the way.
 //!
 //! - `plumtree` pushes messages along a tree. `lazy_push` announces them over all other links, and
-//!   requests those that did not arrive. `parent_watch` notices when the pushes stop.
-//! - `offers` passes on large messages, and all messages over a slow link, when `uplink` has room.
-//!   `downlink` answers such offers. `missed` reports the messages that a slow peer did not get.
+//!   requests those that did not arrive. `parent_check` and `parent_watch` notice when the pushes stop.
+//! - `offers` passes on the messages in `owed` when `uplink` has room: large ones, and all over a slow
+//!   link. `answers` requests them, and `downlink` follows them on their way. `missed` reports the
+//!   messages that a slow peer did not get (docs/design/slow-links.md).
 //! - `list` holds the messages, packed in `message_log`. `origins` has their publishers, and limits
 //!   their rates.
 //! - `authenticity` signs messages and checks signatures.
@@ -14,6 +15,7 @@
 //!
 //! A message crosses a link at most once in each direction, and is delivered once.
 
+mod answers;
 mod anti_entropy;
 pub(crate) mod authenticity;
 mod downlink;
@@ -24,6 +26,8 @@ mod message_log;
 mod missed;
 mod offers;
 mod origins;
+mod owed;
+mod parent_check;
 mod parent_watch;
 pub mod plumtree;
 pub mod reconcile;

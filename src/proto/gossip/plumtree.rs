@@ -30,9 +30,9 @@ use rand::rngs::SmallRng;
 use super::authenticity::{Author, KnownMembers, UnverifiedMessages};
 use super::downlink::{DownlinkRate, Inflow};
 use super::list::{MessageList, Offer, Rejection, cost_of};
-use super::missed::Dropped;
-use super::offers::Owed;
-use super::parent_watch::{ParentWatch, WatchStep};
+use super::missed::MissedMessages;
+use super::owed::Owed;
+use super::parent_watch::ParentWatch;
 use super::reconcile::Comparison;
 use super::runs::BitWindow;
 use super::uplink::{LARGE, Uplink};
@@ -43,7 +43,7 @@ use crate::proto::event::{Event, Severity};
 use crate::proto::kv::replica::Paths;
 use crate::proto::limits::Limit;
 use crate::proto::machine::Conn;
-use crate::proto::message::{Addr, Breach, Broadcast, Gossip, Incarnation, Message, Tag};
+use crate::proto::message::{Addr, Breach, Broadcast, Gossip, Incarnation, Tag};
 use crate::proto::planted::Flaw;
 use crate::proto::signature::Signing;
 use crate::proto::time::Time;
@@ -71,13 +71,6 @@ const OWN_PUSH_BUDGET: usize = 256 << 10;
 
 /// Time for which a former parent continues to push.
 const PARENT_OVERLAP: Duration = Duration::from_secs(1);
-
-/// Minimum time between two comparisons of the parent with another neighbour.
-const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
-/// Time beyond the round trips in which the parent has to answer a ping, if another neighbour does.
-const SLOW_ANSWER: Duration = Duration::from_millis(150);
-/// Time for which a neighbour is not chosen as the parent after it was too slow for that.
-const SLOW_PARENT_AVOIDED: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PlumtreeTimer {
@@ -135,7 +128,7 @@ pub(super) struct Link {
     pub round_trip: Option<Duration>,
     /// Time of the last answer to a ping, and of that ping.
     pub answered: Time,
-    answered_since: Time,
+    pub answered_ping: Time,
 }
 
 /// Limits pushes to a neighbour that reads slowly, and is of a release without offers.
@@ -169,15 +162,20 @@ impl Link {
         self.backpressure.congested
     }
 
-    /// The time of the last answer to a ping, if that ping was sent at `since` or later.
-    fn answered_ping(&self, since: Time) -> Time {
-        if self.answered_since >= since { self.answered } else { Time::default() }
+    /// Whether the other side lacks an owed message that arrived while the link was up.
+    pub fn is_due(&self, place: u64) -> bool {
+        self.owed.is_due(place) && !self.known.get(place)
+    }
+
+    /// Whether offered messages are on their way over this link.
+    pub fn is_fetching(&self, now: Time) -> bool {
+        self.inflow.is_fetching(now, self.edge.last_push, self.round_trip.unwrap_or_default())
     }
 
     /// Whether a message was not pushed, and the other side may still lack it.
     fn has_not_fetched(&self, place: u64) -> bool {
         let is_withheld = self.backpressure.withheld.get(place) && !self.known.get(place);
-        (is_withheld || self.owes_due(place)) && place >= self.backpressure.synced_before
+        (is_withheld || self.is_due(place)) && place >= self.backpressure.synced_before
     }
 }
 
@@ -269,8 +267,7 @@ pub struct Plumtree {
     pub(super) downlink: DownlinkRate,
     /// The links to which messages are owed.
     pub(super) creditors: BTreeSet<Conn>,
-    pub(super) dropped: BTreeMap<Tag, Dropped>,
-    pub(super) missed: u64,
+    pub(super) missed: MissedMessages,
     pub(super) timers: Timers<PlumtreeTimer>,
     pub(super) counters: Counters,
 }
@@ -292,8 +289,7 @@ impl Plumtree {
             uplink: Uplink::default(),
             downlink: DownlinkRate::default(),
             creditors: BTreeSet::new(),
-            dropped: BTreeMap::new(),
-            missed: 0,
+            missed: MissedMessages::default(),
             timers: Timers::default(),
             counters: Counters::default(),
         }
@@ -312,6 +308,12 @@ impl Plumtree {
 
     pub fn counters(&self) -> &Counters {
         &self.counters
+    }
+
+    /// Number of messages that this peer has missed since its start, because its neighbours dropped
+    /// them before it could fetch them.
+    pub fn missed(&self) -> u64 {
+        self.missed.count
     }
 
     pub fn list(&self) -> &MessageList {
@@ -369,7 +371,7 @@ impl Plumtree {
                 missing: 0,
                 round_trip: None,
                 answered: Time::default(),
-                answered_since: Time::default(),
+                answered_ping: Time::default(),
             },
         );
     }
@@ -453,64 +455,13 @@ impl Plumtree {
         }
     }
 
-    /// Checks whether the parent still pushes messages, or at least answers.
-    fn watch_parent(&mut self, turn: &mut PeerTurn<'_>) {
-        let Some(conn) = self.tree.parent else { return };
-        let Some(link) = self.links.get(&conn) else { return };
-        let round_trip = link.round_trip.unwrap_or_default();
-        // The answer may wait behind a large message.
-        let answered = if link.is_fetching(turn.now) { turn.now } else { link.answered };
-        let next = match self.tree.watch.check(turn.now, answered, round_trip) {
-            WatchStep::Wait(next) => next,
-            WatchStep::Ping(next) => {
-                turn.send(conn, Message::Ping(turn.wall().micros()));
-                next
-            }
-            WatchStep::Rest => return,
-            WatchStep::ParentHangs => {
-                self.tree.hanging = Some((conn, Duration::ZERO));
-                return;
-            }
-        };
-        self.timers.set(PlumtreeTimer::WatchParent, next);
-    }
-
-    /// Pings the parent together with another neighbour, because the tree seems slower than that one.
-    pub(super) fn compare_parent(&mut self, turn: &mut PeerTurn<'_>, other: Conn) {
-        let Some(parent) = self.tree.parent.filter(|parent| *parent != other) else { return };
-        let is_due = self.tree.compared.is_none_or(|(_, at)| turn.now.since(at) > COMPARE_INTERVAL);
-        if is_due && self.watches_parent && self.uplink.has(parent) {
-            self.tree.compared = Some(([parent, other], turn.now));
-            turn.send_many(vec![parent, other], Message::Ping(turn.wall().micros()));
-            let limit = SLOW_ANSWER + self.uplink.round_trips(parent);
-            self.timers.set(PlumtreeTimer::CompareParent, turn.now + limit);
-        }
-    }
-
-    /// Gives up the parent if only the other neighbour has answered promptly.
-    fn judge_parent(&mut self, now: Time) {
-        let Some((conns, pinged)) = self.tree.compared else { return };
-        let [Some(parent), Some(other)] = conns.map(|conn| self.links.get(&conn)) else { return };
-        let is_prompt =
-            (pinged..pinged + now.since(pinged) / 2).contains(&other.answered_ping(pinged));
-        let is_slow = parent.answered_ping(pinged) < pinged && !parent.is_fetching(now);
-        if is_prompt && is_slow && self.tree.parent == Some(conns[0]) {
-            self.tree.hanging = Some((conns[0], SLOW_PARENT_AVOIDED));
-        }
-    }
-
-    /// Takes the link to a stalled parent, so that the caller can choose a new parent.
-    pub(crate) fn take_hanging_parent(&mut self) -> Option<(Conn, Duration)> {
-        self.tree.hanging.take()
-    }
-
     /// Records a measured round trip of a link.
     pub(crate) fn round_trip(&mut self, now: Time, conn: Conn, sample: Duration) {
         self.uplink.add_round_trip(conn, sample);
         if let Some(link) = self.links.get_mut(&conn) {
             let micros = u64::try_from(sample.as_micros()).unwrap_or(u64::MAX);
             link.answered = now;
-            link.answered_since = Time::from_micros(now.micros().saturating_sub(micros));
+            link.answered_ping = Time::from_micros(now.micros().saturating_sub(micros));
             // Smoothed as in RFC 6298, section 2: 7/8 old and 1/8 new.
             link.round_trip = Some(match link.round_trip {
                 None => sample,
@@ -924,8 +875,16 @@ impl Plumtree {
             link.owed.forget_before(first);
             link.comparison.forget_before(first);
         }
-        self.forget_dropped();
+        self.missed.forget_old(&self.list);
         self.timers.set(PlumtreeTimer::Expire, turn.now + EXPIRE_INTERVAL);
+    }
+
+    fn report_missed(&mut self, turn: &mut PeerTurn<'_>, tag: Tag) {
+        let requested = self.missing.range((tag, 0)..=(tag, u64::MAX)).next();
+        let requested = requested.map(|((_, number), _)| *number);
+        if let Some(again) = self.missed.report(turn, &self.list, (tag, requested)) {
+            self.timers.set(PlumtreeTimer::Missed(tag), again);
+        }
     }
 
     /// Runs all timers that are due.

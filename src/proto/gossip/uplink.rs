@@ -38,6 +38,8 @@ const MARK_BYTES: (u64, u64) = (16 << 10, 64 << 10);
 const MARKED_ANNOUNCEMENTS: u32 = 16;
 /// Time for which an unanswered offer keeps its share of the window.
 const OFFER_HOLD: Duration = Duration::from_millis(50);
+/// Time without an offer after which a link comes before those that accept every offer.
+const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
 /// Time after which an unanswered offer is repeated.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
@@ -79,6 +81,8 @@ struct Outflow {
     /// Bytes of the offer that waits for its answer, and the time at which it was first made.
     offer: Option<(u64, Time)>,
     last_offer: Time,
+    /// The time since which the neighbour has accepted every offer.
+    accepts_since: Option<Time>,
     /// The shortest round trip so far.
     round_trip: Option<Duration>,
     /// The last report of the neighbour, and its time.
@@ -133,6 +137,16 @@ impl Outflow {
             .filter(|(_, until)| now < *until)
             .reduce(|one, other| (one.0 + other.0, one.1.min(other.1)))?;
         Some((bytes.saturating_sub(self.pipe()), until))
+    }
+
+    /// The place of this link in the order of offers. If all links took turns, a full uplink would delay
+    /// all of them alike. This way it delays the last ones, and they find other sources.
+    fn rank(&self, now: Time) -> (u8, Time) {
+        match self.accepts_since {
+            _ if now.since(self.last_offer) > MAX_PASSED_OVER => (0, self.last_offer),
+            Some(since) => (1, since),
+            None => (2, self.last_offer),
+        }
     }
 
     fn rate(&self, now: Time) -> Option<u64> {
@@ -292,7 +306,7 @@ impl Uplink {
     /// Ends an offer that was not accepted.
     pub fn end_offer(&mut self, conn: Conn) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.offer = None;
+            (link.offer, link.accepts_since) = (None, None);
         }
     }
 
@@ -300,6 +314,7 @@ impl Uplink {
     pub fn serve_offer(&mut self, conn: Conn, serial: Option<u64>) {
         if let Some(link) = self.links.get_mut(&conn) {
             (link.offer, link.has_served) = (None, true);
+            link.accepts_since.get_or_insert(link.last_offer);
             link.served = serial.unwrap_or(link.served);
             self.unmarked.push(conn);
         }
@@ -337,9 +352,8 @@ impl Uplink {
         Pace { rate, slow: slow.unwrap_or_default() }
     }
 
-    /// Chooses the link for the next offer: of those that are free, the one that has waited longest.
-    /// Each candidate comes with the time before which it gets none. Slow neighbours take no share of the
-    /// window, because they leave most of the uplink unused.
+    /// Chooses the link for the next offer. Each candidate comes with the time before which it gets none.
+    /// Slow neighbours take no share of the window, because they leave most of the uplink unused.
     pub fn next_offer(
         &self,
         now: Time,
@@ -365,7 +379,7 @@ impl Uplink {
             wake(until);
         }
         ready.retain(|(conn, _)| load < WINDOW || pace.is_slow(*conn));
-        match ready.into_iter().min_by_key(|(_, link)| link.last_offer) {
+        match ready.into_iter().min_by_key(|(_, link)| link.rank(now)) {
             Some((conn, link)) => NextOffer::Now(conn, usize::try_from(link.pipe()).unwrap_or(0)),
             None => NextOffer::Wait(later),
         }

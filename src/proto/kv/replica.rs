@@ -126,7 +126,7 @@ pub struct Replication {
     pub(super) timers: Timers<ReplicaTimer>,
 }
 
-/// What shows that this replica has the data of the network, and not just the writes of its own
+/// The evidence that this replica has the data of the network, and not just the writes of its own
 /// clients.
 #[derive(Debug)]
 enum Basis {

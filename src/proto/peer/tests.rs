@@ -17,6 +17,7 @@ use crate::proto::registry::{Record, Status};
 mod calls;
 mod identities;
 mod liars;
+mod offers;
 mod refusals;
 mod seedless;
 mod with_seeds;

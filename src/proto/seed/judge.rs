@@ -3,8 +3,8 @@
 //!
 //! An accept always rests on a probe that this seed has made itself:
 //! - A peer that joins has to answer at its address, in the incarnation that it claims.
-//! - A dead member must not answer, nor over an open connection. In addition members or a seed have to report it. So forged
-//!   reports, however many, remove no member that answers.
+//! - A dead member must not answer, nor over an open connection. In addition members or a seed have to
+//!   report it. So forged reports, however many, remove no member that answers.
 //! - A peer that leaves has to answer that it is leaving. A member that has moved to another
 //!   address must no longer answer at the old one.
 
@@ -211,7 +211,7 @@ impl Judge {
 
     /// Handles all timers that are due.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>, deaths: &DeathDetector) {
-        if let Some((_, peer)) = self.ping_deadlines.due(cx.turn.now) {
+        while let Some((_, peer)) = self.ping_deadlines.due(cx.turn.now) {
             self.connection_changed(cx, deaths, peer);
         }
         while self.held.front().is_some_and(|held| held.until <= cx.turn.now)

@@ -64,7 +64,7 @@ fn a_replica_comes_back_with_what_it_had() {
 
 /// Copying both files while the writer runs simulates a crash.
 #[test]
-fn what_is_on_disk_is_there_after_a_kill_whichever_file_has_it() {
+fn durable_writes_survive_a_kill_in_the_journal_or_the_database() {
     let dir = tempfile::tempdir().unwrap();
     let mut open = OpenReplica::open(dir.path()).unwrap();
     let mut store = open.take_store();

@@ -29,7 +29,7 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 /// its time to live alone, which is shorter on the wire.
 const FRESH: Duration = Duration::from_millis(50);
 
-/// What delays the deletes of this replica.
+/// The state that delays the deletes of this replica.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     /// By writer: the last time at which an earlier replica in the order deleted an expired value.

@@ -1,0 +1,201 @@
+//! The messages that this peer owes to one neighbour, and the next offer to it.
+//!
+//! A large message is owed to every neighbour that is not known to have it. A small one is owed if its
+//! push had to be left out. Owed messages are offered by origin and in order of their numbers, until the
+//! neighbour requests or declines them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::time::Duration;
+
+use super::list::MessageList;
+use super::runs::{BitWindow, gather, is_sane};
+use crate::proto::message::signal::{Answer, Offer};
+use crate::proto::message::{Runs, Tag};
+use crate::proto::time::{Time, backoff};
+
+/// Maximum number of messages in one offer. It is below the burst that a peer accepts of one origin.
+pub(super) const MAX_OFFERED: usize = 256;
+/// Bytes after which an offer ends, in addition to those that a distant link needs.
+const OFFER_BYTES: usize = 32 << 10;
+/// Number of offers of one origin in a row that a neighbour declines before it counts as served by others.
+const DECLINES_UNTIL_LAZY: u32 = 3;
+/// Interval and bytes of the offers to such a neighbour. Offering each message of a stream over each link
+/// would add a tenth to the traffic.
+const LAZY_OFFERS: (Duration, usize) = (Duration::from_millis(200), 128 << 10);
+/// Initial and maximum pause after a neighbour has put off an offer.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
+/// Maximum number of messages that are remembered as fetched elsewhere by one neighbour.
+const MAX_FETCHED_ELSEWHERE: usize = 64;
+
+/// The owed messages of one origin.
+#[derive(Clone, Copy, Debug)]
+struct OwedRange {
+    /// No lower number is owed.
+    next: u64,
+    /// Whether one of them is due: it arrived while the link was up. Earlier messages hold nobody up, and
+    /// the neighbour has not missed them if they are dropped.
+    is_due: bool,
+}
+
+/// The last offers, if the neighbour has declined them.
+#[derive(Clone, Copy, Debug, Default)]
+struct Declined {
+    origin: Tag,
+    times: u32,
+    at: Time,
+}
+
+#[derive(Debug)]
+pub(super) struct Owed {
+    /// Log positions of the messages. Those that the neighbour is known to have no longer count.
+    places: BitWindow,
+    origins: BTreeMap<Tag, OwedRange>,
+    /// The origin of the last offer. Origins take turns.
+    last_origin: Tag,
+    /// The first log position after the link came up.
+    first_due: u64,
+    /// Number of offers in a row that were put off, and the time of the first.
+    put_off: Option<(u32, Time)>,
+    paused_until: Time,
+    declined: Declined,
+    /// Messages that the neighbour has requested elsewhere, and that this peer does not have yet.
+    fetched_elsewhere: VecDeque<(Tag, u64)>,
+    /// Whether a comparison goes on once nothing is owed.
+    pub resumes_sync: bool,
+}
+
+impl Owed {
+    pub fn new(list: &MessageList) -> Self {
+        Self {
+            places: BitWindow::starting(list.first_place()),
+            origins: BTreeMap::new(),
+            last_origin: Tag::default(),
+            first_due: list.next_place(),
+            put_off: None,
+            paused_until: Time::default(),
+            declined: Declined::default(),
+            fetched_elsewhere: VecDeque::new(),
+            resumes_sync: false,
+        }
+    }
+
+    pub fn add(&mut self, (tag, number): (Tag, u64), place: u64) {
+        let range = self.origins.entry(tag).or_insert(OwedRange { next: number, is_due: false });
+        range.next = range.next.min(number);
+        range.is_due |= place >= self.first_due;
+        self.places.set(place);
+    }
+
+    /// Returns false if the message was not owed.
+    pub fn remove(&mut self, place: u64) -> bool {
+        let was_owed = self.places.get(place);
+        self.places.clear(place);
+        was_owed
+    }
+
+    pub fn is_due(&self, place: u64) -> bool {
+        place >= self.first_due && self.places.get(place)
+    }
+
+    /// The origins with due messages, each with its lowest owed number.
+    pub fn due_origins(&self) -> impl Iterator<Item = (Tag, u64)> {
+        self.origins.iter().filter(|(_, range)| range.is_due).map(|(tag, range)| (*tag, range.next))
+    }
+
+    pub fn add_fetched_elsewhere(&mut self, name: (Tag, u64)) {
+        self.fetched_elsewhere.truncate(MAX_FETCHED_ELSEWHERE - 1);
+        self.fetched_elsewhere.push_front(name);
+    }
+
+    pub fn is_fetched_elsewhere(&self, name: (Tag, u64)) -> bool {
+        self.fetched_elsewhere.contains(&name)
+    }
+
+    pub fn forget_before(&mut self, place: u64) {
+        self.places.forget_before(place);
+    }
+
+    /// The time since which the neighbour has put off every offer.
+    pub fn put_off_since(&self) -> Option<Time> {
+        self.put_off.map(|(_, since)| since)
+    }
+
+    /// Whether all owed messages are of a stream that the neighbour gets from others.
+    fn is_lazy(&self) -> bool {
+        let Declined { origin, times, .. } = self.declined;
+        times >= DECLINES_UNTIL_LAZY && self.origins.keys().all(|owed| *owed == origin)
+    }
+
+    pub fn next_offer_at(&self) -> Time {
+        let lazy = self.is_lazy().then(|| self.declined.at + LAZY_OFFERS.0);
+        self.paused_until.max(lazy.unwrap_or_default())
+    }
+
+    /// The next offer, and the bytes that are expected to be sent for it. It may be longer by `pipe`
+    /// bytes. None if nothing is owed.
+    pub fn next_offer(
+        &mut self,
+        (list, known): (&MessageList, &BitWindow),
+        pipe: usize,
+    ) -> Option<(Offer, usize)> {
+        let is_lazy = self.is_lazy();
+        let most = if is_lazy { LAZY_OFFERS.1 } else { OFFER_BYTES } + pipe;
+        while let Some((tag, range)) = self.next_origin() {
+            self.last_origin = tag;
+            let index = list.by_tag(&tag).unwrap_or(usize::MAX);
+            let (mut numbers, mut bytes) = (Vec::new(), 0);
+            let held = list.places_in(index, range.next, u64::MAX);
+            let owed = held.filter(|place| self.places.get(*place) && !known.get(*place));
+            for entry in owed.filter_map(|place| list.entry(place)) {
+                if bytes > 0 && bytes + entry.cost() > most || numbers.len() >= MAX_OFFERED {
+                    // The rest does not wait for the next lazy offer.
+                    self.declined.at = Time::default();
+                    break;
+                }
+                bytes += entry.cost();
+                numbers.push(entry.number());
+            }
+            let floor = list.floor_of(index);
+            let dropped_from = if range.is_due { range.next.min(floor) } else { floor };
+            match numbers.first() {
+                Some(next) => self.origins.insert(tag, OwedRange { next: *next, ..range }),
+                None => self.origins.remove(&tag),
+            };
+            if bytes > 0 || dropped_from < floor {
+                let expected = if is_lazy && bytes <= most { 0 } else { bytes };
+                let runs = gather(numbers);
+                return Some((
+                    Offer { tag, floor, dropped_from, bytes: bytes as u64, runs },
+                    expected,
+                ));
+            }
+        }
+        self.put_off = None;
+        None
+    }
+
+    fn next_origin(&self) -> Option<(Tag, OwedRange)> {
+        let after = self.origins.range((Bound::Excluded(self.last_origin), Bound::Unbounded));
+        after.chain(&self.origins).next().map(|(tag, range)| (*tag, *range))
+    }
+
+    /// Sets the time of the next offer by the answer to the last one.
+    pub fn answered(&mut self, now: Time, Answer { tag, wanted, declined, .. }: &Answer) {
+        self.put_off = (wanted.is_empty() && declined.is_empty()).then(|| {
+            let (times, since) = self.put_off.unwrap_or((0, now));
+            self.paused_until = now + backoff(PAUSE, times);
+            (times.saturating_add(1), since)
+        });
+        let last = self.declined;
+        let goes_on = last.origin == *tag && now.since(last.at) < 2 * LAZY_OFFERS.0;
+        let times = if goes_on { last.times.saturating_add(1) } else { 1 };
+        let times = if wanted.is_empty() && !declined.is_empty() { times } else { 0 };
+        self.declined = Declined { origin: *tag, times, at: now };
+    }
+}
+
+/// Whether received runs are valid, and name no more messages than an offer has.
+pub(super) fn fits_offer(runs: &Runs) -> bool {
+    is_sane(runs) && runs.iter().map(|(_, many)| *many).sum::<u64>() <= MAX_OFFERED as u64
+}

@@ -1,0 +1,133 @@
+//! Offers, input by input. The tests act as the neighbours.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::proto::gossip::tag;
+use crate::proto::kv::clock::VersionVector;
+use crate::proto::kv::message::Exchange;
+use crate::proto::message::signal::{self, Offer, Signal};
+
+const LARGE: usize = 100_000;
+
+impl Stage {
+    /// Links a neighbour that understands signals.
+    fn link_with_signals(&mut self, number: u16) -> Conn {
+        let conn = self.link(number);
+        self.hear(conn, Signal::Hello.into());
+        conn
+    }
+
+    /// Takes the messages that were sent since the last call.
+    fn take_sent(&mut self) -> Vec<(Conn, Message)> {
+        let sent = self.effects.drain(..).flat_map(|effect| match effect {
+            Effect::Send { conn, message } => vec![(conn, message)],
+            Effect::SendMany { conns, message } => {
+                conns.into_iter().map(|conn| (conn, message.clone())).collect()
+            }
+            _ => Vec::new(),
+        });
+        sent.collect()
+    }
+
+    fn take_signals(&mut self) -> Vec<(Conn, Signal)> {
+        let signal = |(conn, message)| match message {
+            Message::Broadcast(Broadcast::Have(have)) => Some((conn, Signal::read(&have)?)),
+            _ => None,
+        };
+        self.take_sent().into_iter().filter_map(signal).collect()
+    }
+
+    /// Offers message 1 of another peer, and returns whether it is requested.
+    fn offer(&mut self, conn: Conn) -> bool {
+        let (tag, bytes) = (tag(&addr(9), 7), LARGE as u64);
+        let offer = Offer { tag, floor: 0, dropped_from: 0, bytes, runs: vec![(1, 1)] };
+        self.hear(conn, Signal::Offer(offer).into());
+        let answer = self.take_signals().into_iter().find_map(|(to, signal)| match signal {
+            Signal::Answer(signal::Answer { wanted, .. }) if to == conn => Some(!wanted.is_empty()),
+            _ => None,
+        });
+        answer.expect("an offer is answered")
+    }
+}
+
+#[test]
+fn a_large_message_is_offered_to_one_neighbour_at_a_time_and_pushed_to_an_earlier_release() {
+    let mut stage = Stage::new(4, 3);
+    let (earlier, one, other) =
+        (stage.link(1), stage.link_with_signals(2), stage.link_with_signals(3));
+    stage.effects.clear();
+    stage.give(Input::Command(PeerCommand::Publish { token: 1, payload: vec![0; LARGE].into() }));
+    let (pushes, offers): (Vec<_>, Vec<_>) = (stage.take_sent().into_iter())
+        .partition(|(_, message)| matches!(message, Message::Broadcast(Broadcast::Gossip(_))));
+    assert!(matches!(pushes[..], [(conn, _)] if conn == earlier));
+    assert!(matches!(offers[..], [(conn, _)] if conn == one), "{offers:?}");
+    // The first one does not answer.
+    stage.pass(Duration::from_millis(60));
+    assert!(matches!(stage.take_signals()[..], [(conn, Signal::Offer(_))] if conn == other));
+}
+
+#[test]
+fn a_message_is_requested_again_only_when_its_link_has_fallen_silent() {
+    let mut stage = Stage::new(4, 3);
+    let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
+    let is_want = |message: &Message| matches!(message, Message::Broadcast(Broadcast::Want(_)));
+    assert!(stage.offer(one) && !stage.offer(other));
+    for _ in 0..40 {
+        stage.pass(Duration::from_millis(500));
+        stage.hear(other, Message::Ping(0));
+        stage.peer.arriving(stage.now, one, &mut stage.effects);
+    }
+    assert_eq!(stage.sent(is_want), 0);
+    assert!(!stage.peer.suspects(&addr(1)), "its frame has been arriving for 20 s");
+    stage.pass(Duration::from_secs(12));
+    let sent = stage.take_sent();
+    let wants: Vec<_> = sent.iter().filter(|(_, message)| is_want(message)).collect();
+    assert!(matches!(wants[..], [(conn, _)] if *conn == other), "{wants:?}");
+}
+
+#[test]
+fn a_replica_accepts_the_writes_of_one_neighbour_at_a_time() {
+    let mut stage = Stage::new(4, 3);
+    let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
+    let answer = |stage: &mut Stage, conn| {
+        let context = VersionVector::from_iter([("127.0.0.1:9@1".into(), 5)]);
+        stage.hear(conn, Exchange::Offer.with(context).into());
+        stage.take_sent().into_iter().find_map(|(_, message)| match message {
+            Message::StoreSync(message) => Some(message.exchange()?.0),
+            _ => None,
+        })
+    };
+    assert_eq!(answer(&mut stage, one), Some(Exchange::Accept));
+    assert_eq!(answer(&mut stage, other), Some(Exchange::Decline));
+    stage.hear(one, Exchange::End.with(VersionVector::new()).into());
+    assert_eq!(answer(&mut stage, other), Some(Exchange::Accept));
+    stage.pass(Duration::from_millis(1_100));
+    assert_eq!(answer(&mut stage, one), Some(Exchange::Accept), "the source is silent");
+}
+
+proptest! {
+    #[test]
+    fn no_sequence_of_signals_makes_a_peer_panic(
+        signals in proptest::collection::vec(
+            (0..7_u8, proptest::collection::vec((0..9_usize, 0..4_u64), 0..12), 0..2_000_u64),
+            0..40,
+        ),
+    ) {
+        let mut stage = Stage::new(4, 3);
+        let (conn, _) = (stage.link_with_signals(1), stage.link_with_signals(2));
+        let gossip = Gossip { payload: vec![0; LARGE].into(), ..stage.gossip(2) };
+        let known = u64::from_be_bytes(tag(&gossip.origin, gossip.life));
+        stage.hear(conn, Broadcast::Gossip(gossip).into());
+        for (kind, words, pause) in signals {
+            let word = |(choice, small): (usize, u64)| {
+                [known, known, u64::MAX - small, 1 << 40].get(choice).copied().unwrap_or(small)
+            };
+            let mut head = *b"signal:\0";
+            head[7] = kind;
+            let words = [head].into_iter().chain(words.into_iter().map(word).map(u64::to_be_bytes));
+            stage.hear(conn, Broadcast::Have(words.map(|word| (word, Vec::new())).collect()).into());
+            stage.pass(Duration::from_millis(pause));
+        }
+    }
+}
