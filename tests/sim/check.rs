@@ -113,6 +113,8 @@ pub struct Checks {
     /// The identities of large messages, by origin, incarnation and number.
     identities: HashMap<(Addr, Incarnation, u64), (Gossip, MessageId)>,
     pub published: BTreeMap<MessageId, Publication>,
+    /// Published messages that need not reach every peer.
+    pub unpromised: BTreeSet<MessageId>,
     pub delivered: HashMap<Life, BTreeSet<MessageId>>,
     /// When each process was first registered.
     pub registered: HashMap<Life, Time>,
@@ -139,6 +141,7 @@ impl Checks {
             sent: HashMap::new(),
             identities: HashMap::new(),
             published: BTreeMap::new(),
+            unpromised: BTreeSet::new(),
             delivered: HashMap::new(),
             registered: HashMap::new(),
             stores: Stores::default(),

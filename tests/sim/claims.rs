@@ -394,9 +394,11 @@ fn a_grant_after_stalled_disks_has_most_of_its_lease_left() {
             for seed in seeds {
                 world.disks.entry(seed).or_default().busy_until = world.now + stall;
             }
-            let first = wait(&mut world, peers[0], lease);
-            wait(&mut world, peers[1], lease);
-            holds_after(&mut world, first, stall + LEASE) && world.programs().violations.is_empty()
+            // They begin to wait at the same time, so either may be first.
+            let rivals = [0, 1].map(|place| wait(&mut world, peers[place], lease));
+            world.run_for(stall + LEASE);
+            rivals.into_iter().any(|rival| holds_after(&mut world, rival, Duration::ZERO))
+                && world.programs().violations.is_empty()
         })
     });
 }

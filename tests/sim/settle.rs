@@ -139,7 +139,8 @@ fn stores(world: &World, found: &mut Vec<Violation>) {
 fn messages(world: &World, excused: &BTreeSet<NodeId>, found: &mut Vec<Violation>) {
     let Some(checks) = &world.checks else { return };
     let lives: Vec<_> = world.peers_up().into_iter().map(|id| (id, world.nodes[id].life)).collect();
-    for (id, publication) in &checks.published {
+    for (id, publication) in checks.published.iter().filter(|it| !checks.unpromised.contains(it.0))
+    {
         let has = |life| checks.delivered.get(life).is_some_and(|ids| ids.contains(id));
         let Some((holder, _)) = lives.iter().find(|life| has(life)) else { continue };
         for life in lives.iter().filter(|(id, _)| !excused.contains(id)) {

@@ -16,6 +16,7 @@ use super::node::NodeId;
 use super::settle::unsettled_except;
 use super::tally::Tally;
 use super::workload::{Job, Workload, value};
+use super::world::World;
 
 /// Runs in the test suite, unless RUMORMILL_SIM_RUNS sets another number.
 const RUNS: u64 = 60;
@@ -52,7 +53,7 @@ const COVERED: [&str; 10] = [
 enum Undo {
     Start(NodeId),
     Resume(NodeId),
-    Heal,
+    Heal(NodeId),
 }
 
 struct Run {
@@ -149,7 +150,7 @@ impl Run {
             2 => {
                 world.note(id, || "== is cut off".to_owned());
                 world.cut(1 << id);
-                self.undo.push(Undo::Heal);
+                self.undo.push(Undo::Heal(id));
             }
             _ => {
                 let links: Vec<usize> = world.nodes[id].conns.values().map(|of| of.0).collect();
@@ -166,9 +167,22 @@ impl Run {
 
     fn end_oldest_fault(&mut self) {
         match self.undo.remove(0) {
-            Undo::Start(id) => self.load.world.start(id),
+            Undo::Start(id) => {
+                self.load.world.start(id);
+                // No two processes start at one address within a millisecond.
+                self.load.run_for(Duration::from_millis(2));
+            }
             Undo::Resume(id) => self.load.world.resume(id),
-            Undo::Heal => self.load.world.heal(),
+            Undo::Heal(id) => {
+                let World { nodes, checks, .. } = &mut self.load.world;
+                // Without seeds it may have found all others dead. Then it kept no message for them.
+                let is_alone = nodes[id].peer().is_some_and(|peer| peer.members().size() <= 1);
+                if let Some(checks) = checks.as_mut().filter(|checks| checks.open && is_alone) {
+                    let own = checks.published.iter().filter(|(_, it)| it.origin == nodes[id].addr);
+                    checks.unpromised.extend(own.map(|(message, _)| *message));
+                }
+                self.load.world.heal();
+            }
         }
     }
 
@@ -196,7 +210,7 @@ impl Run {
         let oldest = self.load.peers[0];
         self.undo.retain(|undo| match undo {
             Undo::Start(id) => *id == oldest || self.rng.random(),
-            Undo::Resume(_) | Undo::Heal => true,
+            Undo::Resume(_) | Undo::Heal(_) => true,
         });
         while !self.undo.is_empty() {
             self.end_oldest_fault();

@@ -190,8 +190,12 @@ impl Plumtree {
             self.send_step(turn, conn, Ranges { to, round: 0, salt, floor: 0, parts: reply });
         }
         let bytes = lacking.iter().filter_map(|place| self.list.entry(*place)).map(|it| it.bytes());
-        // Other neighbours may find the same messages missing.
-        let is_offered = self.uplink.has(conn) && bytes.sum::<usize>() >= LARGE;
+        let was_sent =
+            |place: &u64| self.links.get(&conn).is_some_and(|link| link.sent.get(*place));
+        // Other neighbours may find the same messages missing, and the receiver may have dropped those
+        // that it got before.
+        let is_offered = self.uplink.has(conn)
+            && (bytes.sum::<usize>() >= LARGE || lacking.iter().any(was_sent));
         let sent = if is_offered {
             self.owe_lacking(conn, &lacking, cut);
             lacking.len()
@@ -238,20 +242,22 @@ impl Plumtree {
             let (received, published) = (entry.received(), entry.published_here());
             let settled = |at: Time| at.since(received.max(published)) > SETTLE_TIME;
             let is_old = oldest.is_some_and(|oldest| now.since(published) >= oldest);
-            if is_old || MessageList::is_near_age_limit(now, &entry) {
+            let is_unoffered = link.guest && entry.bytes() >= LARGE;
+            if is_old || link.declined.get(*place) || MessageList::is_near_age_limit(now, &entry) {
                 false
             } else if link.sent.get(*place) {
                 // The message was sent before, and may be lost. Use its age when this peer sent the
                 // question, since the answer may have been queued for long.
-                let lost = settled(question.asked) && question.accounts_for(*place);
+                // A guest cannot decline a large message that it has dropped since.
+                let lost =
+                    settled(question.asked) && question.accounts_for(*place) && !is_unoffered;
                 resent += u64::from(lost);
                 lost
             } else {
                 // A message that arrived while this link was up was pushed or announced over it.
                 // Leave it to gossip at first.
                 let settled = now.since(received) > SETTLE_TIME;
-                let is_offered = link.guest && entry.bytes() >= LARGE;
-                settled || !is_offered && (link.guest || received <= link.since)
+                settled || !is_unoffered && (link.guest || received <= link.since)
             }
         });
         lacking.sort_unstable();

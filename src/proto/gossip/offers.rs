@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::MAX_PAYLOAD;
-use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES, MAX_MESSAGES_OF_PEER};
+use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, cost_of};
 use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Link, Plumtree, PlumtreeTimer};
 use super::uplink::NextOffer;
@@ -23,6 +23,11 @@ use crate::proto::turn::PeerTurn;
 /// the time for `STALL_BYTES`. The neighbour may itself wait for that many.
 const MAX_STALL: Duration = Duration::from_secs(10);
 const STALL_BYTES: usize = 8 * MAX_PAYLOAD;
+/// Number and bytes of the messages before the first owed one that are kept too. They may be on their way,
+/// and are requested again if a link or a peer fails.
+const MARGIN: (usize, usize) = (512, 5 * MAX_PAYLOAD);
+/// Time in which the comparison over a new link finds the earlier messages that the neighbour lacks.
+const FIRST_COMPARISON: Duration = Duration::from_secs(2);
 /// Maximum bytes of own messages that a leaving peer sends over one link. They fit its queue.
 const MAX_HANDED_OVER: usize = 8 << 20;
 
@@ -68,10 +73,7 @@ impl Plumtree {
     /// was cut short.
     pub(super) fn owe_lacking(&mut self, conn: Conn, places: &[u64], has_more: bool) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        for place in places {
-            link.sent.clear(*place);
-            link.known.clear(*place);
-        }
+        places.iter().for_each(|place| link.known.clear(*place));
         link.owed.resumes_sync |= has_more;
         self.owe(conn, places);
     }
@@ -88,15 +90,20 @@ impl Plumtree {
             return Err(Breach);
         }
         self.uplink.set_intake(turn.now, conn, *intake);
-        let (wanted_places, declined_places) =
+        let (mut wanted_places, declined_places) =
             (self.places_of(tag, wanted), self.places_of(tag, declined));
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
-        declined_places.into_iter().for_each(|place| link.known.set(place));
+        for place in declined_places {
+            link.known.set(place);
+            link.declined.set(place);
+        }
         link.owed.answered(turn.now, answer);
+        // An owed message was sent before only if a comparison has shown that it was lost.
+        wanted_places.retain(|place| link.owes(*place) || !link.sent.get(*place));
         if wanted.is_empty() {
             self.uplink.end_offer(conn);
         } else {
-            self.send_messages(turn, conn, &wanted_places, false);
+            self.send_messages(turn, conn, &wanted_places, true);
             self.uplink.serve_offer(conn, Some(*serial));
         }
         Ok(())
@@ -158,9 +165,15 @@ impl Plumtree {
         if links.is_empty() {
             return true;
         }
-        let mut dropped = self.list.dropped_for(&tag, (count, bytes));
-        let is_awaited = |place| links.iter().any(|link| link.is_due(place));
-        if dropped.any(|(place, lower)| lower < number && is_awaited(place)) {
+        let drops_owed = |size, links: &[&Link]| {
+            let mut dropped = self.list.dropped_for(&tag, size);
+            dropped.any(|(place, lower)| lower < number && links.iter().any(|it| it.is_due(place)))
+        };
+        let moving: Vec<&Link> =
+            links.iter().copied().filter(|it| it.owed.has_moved(&tag)).collect();
+        if drops_owed((count, bytes), &links)
+            || !moving.is_empty() && drops_owed((count + MARGIN.0, bytes + MARGIN.1), &moving)
+        {
             return false;
         }
         // Origins that are behind at the same time share half of the list.
@@ -169,6 +182,33 @@ impl Plumtree {
         backlogs.get(&tag).is_none_or(|(next, (count, bytes))| {
             number <= *next || *count <= MAX_MESSAGES / shares && *bytes <= MAX_BYTES / shares
         })
+    }
+
+    /// Whether this peer could keep an own payload of this length until it is passed on. `is_alone` if
+    /// there is no other member.
+    pub(crate) fn can_keep(&self, now: Time, bytes: usize, is_alone: bool) -> bool {
+        let (tag, size) = (self.author.tag(), (1, cost_of(bytes)));
+        let is_only_copy = |(place, _)| !is_alone && self.may_be_only_copy(now, place);
+        bytes > MAX_PAYLOAD
+            || self.has_room(now, (tag, u64::MAX), size)
+                && !self.list.dropped_for(&tag, size).any(is_only_copy)
+    }
+
+    /// Whether no neighbour may be able to pass on an own message yet.
+    fn may_be_only_copy(&self, now: Time, place: u64) -> bool {
+        let Some(published) = self.list.entry(place).map(|entry| entry.received()) else {
+            return false;
+        };
+        let mut links = self.links.values().filter(|link| !link.guest);
+        if !links.any(|link| link.since <= published || now.since(link.since) > FIRST_COMPARISON) {
+            return true;
+        }
+        // Neighbours may seem slow only because this peer's own uplink is.
+        let owes = |conn: &Conn| self.links.get(conn).is_some_and(|link| link.owes(place));
+        self.creditors.iter().any(owes) && {
+            let pace = self.uplink.pace(now);
+            !self.links.iter().any(|(conn, link)| link.known.get(place) && !pace.is_slow(*conn))
+        }
     }
 
     /// Whether so much is owed that this peer has to choose the messages that it takes.

@@ -36,6 +36,8 @@ struct OwedRange {
     /// Whether one of them is due: it arrived while the link was up. Earlier messages hold nobody up, and
     /// the neighbour has not missed them if they are dropped.
     is_due: bool,
+    /// Whether the neighbour has requested or declined some. They may still be on their way to it.
+    has_moved: bool,
 }
 
 /// The last offers, if the neighbour has declined them.
@@ -81,7 +83,11 @@ impl Owed {
     }
 
     pub fn add(&mut self, (tag, number): (Tag, u64), place: u64) {
-        let range = self.origins.entry(tag).or_insert(OwedRange { next: number, is_due: false });
+        let range = self.origins.entry(tag).or_insert(OwedRange {
+            next: number,
+            is_due: false,
+            has_moved: false,
+        });
         range.next = range.next.min(number);
         range.is_due |= place >= self.first_due;
         self.places.set(place);
@@ -94,8 +100,17 @@ impl Owed {
         was_owed
     }
 
+    pub fn contains(&self, place: u64) -> bool {
+        self.places.get(place)
+    }
+
     pub fn is_due(&self, place: u64) -> bool {
         place >= self.first_due && self.places.get(place)
+    }
+
+    /// Whether messages of an origin that are no longer owed may still be on their way to the neighbour.
+    pub fn has_moved(&self, tag: &Tag) -> bool {
+        self.origins.get(tag).is_some_and(|range| range.has_moved)
     }
 
     /// The origins with due messages, each with its lowest owed number.
@@ -187,6 +202,9 @@ impl Owed {
             self.paused_until = now + backoff(PAUSE, times);
             (times.saturating_add(1), since)
         });
+        if let Some(range) = self.origins.get_mut(tag) {
+            range.has_moved |= self.put_off.is_none();
+        }
         let last = self.declined;
         let goes_on = last.origin == *tag && now.since(last.at) < 2 * LAZY_OFFERS.0;
         let times = if goes_on { last.times.saturating_add(1) } else { 1 };

@@ -43,7 +43,8 @@ impl Plumtree {
     pub(super) fn compare_parent(&mut self, turn: &mut PeerTurn<'_>, other: Conn) {
         let Some(parent) = self.tree.parent.filter(|parent| *parent != other) else { return };
         let is_due = self.tree.compared.is_none_or(|(_, at)| turn.now.since(at) > COMPARE_INTERVAL);
-        if is_due && self.watches_parent && self.uplink.has(parent) {
+        let is_measured = self.links.get(&parent).is_some_and(|link| link.round_trip.is_some());
+        if is_due && is_measured && self.watches_parent && self.uplink.has(parent) {
             self.tree.compared = Some(([parent, other], turn.now));
             turn.send_many(vec![parent, other], Message::Ping(turn.wall().micros()));
             let limit = SLOW_ANSWER + self.uplink.round_trips(parent);

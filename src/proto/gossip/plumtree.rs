@@ -29,7 +29,7 @@ use rand::rngs::SmallRng;
 
 use super::authenticity::{Author, KnownMembers, UnverifiedMessages};
 use super::downlink::{DownlinkRate, Inflow};
-use super::list::{MessageList, Offer, Rejection, cost_of};
+use super::list::{MessageList, Offer, Rejection};
 use super::missed::MissedMessages;
 use super::owed::Owed;
 use super::parent_watch::ParentWatch;
@@ -104,6 +104,8 @@ pub(super) struct Link {
     pub sent: BitWindow,
     /// Log positions of the messages that the other side is known to have.
     pub known: BitWindow,
+    /// Log positions of the messages that the other side has declined. It may have dropped them since.
+    pub declined: BitWindow,
     /// Time at which the link came up.
     pub since: Time,
     /// The link is open for one comparison only. Nothing is pushed or announced over it.
@@ -160,6 +162,11 @@ impl Link {
             return false;
         }
         self.backpressure.congested
+    }
+
+    /// Whether the other side lacks an owed message.
+    pub fn owes(&self, place: u64) -> bool {
+        self.owed.contains(place) && !self.known.get(place)
     }
 
     /// Whether the other side lacks an owed message that arrived while the link was up.
@@ -347,6 +354,7 @@ impl Plumtree {
                 peer,
                 sent: BitWindow::starting(start),
                 known: BitWindow::starting(start),
+                declined: BitWindow::starting(start),
                 since: now,
                 guest,
                 comparison: Comparison::default(),
@@ -540,18 +548,6 @@ impl Plumtree {
     /// Whether this peer has published as fast as other peers allow.
     pub(crate) fn is_over_rate(&self, now: Time) -> bool {
         self.list.is_over_publish_rate(now, &self.author.address_and_life())
-    }
-
-    /// Whether this peer could keep an own payload of this length until it is passed on. `is_alone` if
-    /// there is no other member.
-    pub(crate) fn can_keep(&self, now: Time, bytes: usize, is_alone: bool) -> bool {
-        let (tag, size) = (self.author.tag(), (1, cost_of(bytes)));
-        let has_room = if is_alone || self.links.values().any(|link| !link.guest) {
-            self.has_room(now, (tag, u64::MAX), size)
-        } else {
-            self.list.dropped_for(&tag, size).next().is_none()
-        };
-        has_room || bytes > MAX_PAYLOAD
     }
 
     /// Publishes a message of this peer.
@@ -871,6 +867,7 @@ impl Plumtree {
         for link in self.links.values_mut() {
             link.sent.forget_before(first);
             link.known.forget_before(first);
+            link.declined.forget_before(first);
             link.backpressure.withheld.forget_before(first);
             link.owed.forget_before(first);
             link.comparison.forget_before(first);

@@ -22,8 +22,9 @@ pub(crate) const LARGE: usize = 8 << 10;
 /// Bytes of offered payloads under way below which another offer is made. They fill a local link.
 const WINDOW: u64 = 32 << 10;
 /// Bytes a second that a distant link is expected to carry. One round trip at this rate is added to its
-/// windows, so that distance alone limits nothing. The addition is at most `MAX_PIPE` bytes.
+/// windows, so that distance alone limits nothing.
 const PIPE_RATE: u64 = 12_500_000;
+/// Maximum bytes that are added to the windows of a distant link. An offer has to fit one answer.
 const MAX_PIPE: u64 = 1 << 20;
 /// Bytes under way on one link above which nothing more is pushed over it.
 const PUSH_WINDOW: u64 = 256 << 10;

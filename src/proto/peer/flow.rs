@@ -32,7 +32,8 @@ impl PeerMachine {
 
     /// Whether an own payload of this length could be kept until it is passed on.
     pub(super) fn can_keep(&self, now: Time, bytes: usize) -> bool {
-        self.gossip.plumtree.can_keep(now, bytes, self.cx.members.size() <= 1)
+        let is_alone = self.cx.members.size() <= 1 && (!self.has_seeds() || self.has_member_list());
+        self.gossip.plumtree.can_keep(now, bytes, is_alone)
     }
 
     /// Handles a message of gossip. The first signal shows that the neighbour understands offers.

@@ -53,7 +53,7 @@ impl Stage {
 
 #[test]
 fn a_large_message_is_offered_to_one_neighbour_at_a_time_and_pushed_to_an_earlier_release() {
-    let mut stage = Stage::new(4, 3);
+    let mut stage = Stage::new(4, 0);
     let (earlier, one, other) =
         (stage.link(1), stage.link_with_signals(2), stage.link_with_signals(3));
     stage.effects.clear();
@@ -69,7 +69,7 @@ fn a_large_message_is_offered_to_one_neighbour_at_a_time_and_pushed_to_an_earlie
 
 #[test]
 fn a_message_is_requested_again_only_when_its_link_has_fallen_silent() {
-    let mut stage = Stage::new(4, 3);
+    let mut stage = Stage::new(4, 0);
     let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
     let is_want = |message: &Message| matches!(message, Message::Broadcast(Broadcast::Want(_)));
     assert!(stage.offer(one) && !stage.offer(other));
@@ -88,7 +88,7 @@ fn a_message_is_requested_again_only_when_its_link_has_fallen_silent() {
 
 #[test]
 fn a_replica_accepts_the_writes_of_one_neighbour_at_a_time() {
-    let mut stage = Stage::new(4, 3);
+    let mut stage = Stage::new(4, 0);
     let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
     let answer = |stage: &mut Stage, conn| {
         let context = VersionVector::from_iter([("127.0.0.1:9@1".into(), 5)]);
@@ -114,7 +114,7 @@ proptest! {
             0..40,
         ),
     ) {
-        let mut stage = Stage::new(4, 3);
+        let mut stage = Stage::new(4, 0);
         let (conn, _) = (stage.link_with_signals(1), stage.link_with_signals(2));
         let gossip = Gossip { payload: vec![0; LARGE].into(), ..stage.gossip(2) };
         let known = u64::from_be_bytes(tag(&gossip.origin, gossip.life));
