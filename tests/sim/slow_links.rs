@@ -347,6 +347,20 @@ fn a_publisher_whose_only_neighbour_is_slow_loses_no_accepted_message() {
     });
 }
 
+#[test]
+fn members_with_slow_uplinks_do_not_keep_each_other_from_fast_sources() {
+    judge("slow uplinks", FLOOD_RUNS, |number| {
+        let rates = Rates::mbit(16.0);
+        let mut load = network(number, 5, rates);
+        for id in load.peers.clone().into_iter().skip(2) {
+            load.world.set_rates(id, Rates { up: Rates::mbit(0.5).up, ..rates });
+        }
+        let publisher = load.peers[0];
+        flood(&mut load, publisher, 130);
+        deliver_to_all(load)
+    });
+}
+
 /// Each origin exceeds its own share of the message list, and together they exceed the whole list.
 #[test]
 fn simultaneous_floods_lose_nothing_and_do_not_block_each_other() {

@@ -76,9 +76,8 @@ impl Plumtree {
         let firsts = self.links.values().filter(|link| link.is_fetching(now));
         let since = firsts.filter_map(|link| Some(link.inflow.fetches.front()?.since)).min();
         let Some(link) = self.links.get_mut(&conn) else { return };
-        while let Some(fetch) = link.inflow.fetches.front().filter(|it| it.serial <= served) {
+        while let Some(fetch) = link.inflow.end_fetch(now, served) {
             self.downlink.add(now, since.unwrap_or(now).min(fetch.since), fetch.bytes);
-            link.inflow.fetches.pop_front();
         }
         self.downlink.get().into_iter().for_each(|rate| self.uplink.set_own_rate(rate));
     }
@@ -140,11 +139,13 @@ impl Plumtree {
     }
 
     fn can_fetch(&self, conn: Conn, first: (Tag, u64), fetch: Fetch) -> bool {
+        let Some(offering) = self.links.get(&conn) else { return false };
         let (now, mut long, mut size) = (fetch.since, 0, (fetch.count, fetch.bytes));
         for (other, link) in self.links.iter().filter(|(_, link)| link.is_fetching(now)) {
             let fetches = &link.inflow.fetches;
             let limit = LONG_FETCH + self.uplink.round_trips(*other);
-            long += usize::from(fetches.front().is_some_and(|it| now.since(it.since) > limit));
+            let is_long = fetches.front().is_some_and(|it| now.since(it.since) > limit);
+            long += usize::from(is_long && !link.inflow.is_much_slower_than(&offering.inflow));
             size = fetches.iter().fold(size, |sum, it| (sum.0 + it.count, sum.1 + it.bytes));
             if *other == conn && fetches.len() >= MAX_FETCHES_OF_LINK {
                 return false;

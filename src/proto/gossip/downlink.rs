@@ -12,6 +12,8 @@ use crate::proto::time::Time;
 const FETCH_SILENCE: Duration = Duration::from_secs(1);
 /// Maximum duration of a fetch. It allows for the largest message at 70 kbit/s.
 const MAX_FETCH: Duration = Duration::from_secs(120);
+/// A source is slow if another one is this many times faster.
+const SLOW_SOURCE: u64 = 4;
 /// Time of fetching over which the rate is averaged, and the least time that gives one.
 const RATE_SPAN: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(5));
 
@@ -33,9 +35,26 @@ pub(super) struct Inflow {
     pub answers: u64,
     /// Time at which a part of a message last arrived.
     pub arriving: Time,
+    /// Bytes a second of the last fetch.
+    last_rate: Option<u64>,
 }
 
 impl Inflow {
+    /// Takes the oldest fetch if the sender has served it.
+    pub fn end_fetch(&mut self, now: Time, served: u64) -> Option<Fetch> {
+        self.fetches.front().filter(|fetch| fetch.serial <= served)?;
+        let fetch = self.fetches.pop_front()?;
+        let mut rate = DownlinkRate::default();
+        rate.add(now, fetch.since, fetch.bytes);
+        self.last_rate = rate.get();
+        Some(fetch)
+    }
+
+    /// Whether this link was so much slower than another one that its sender must be the limit.
+    pub fn is_much_slower_than(&self, other: &Self) -> bool {
+        self.last_rate.zip(other.last_rate).is_some_and(|(own, other)| own < other / SLOW_SOURCE)
+    }
+
     /// Whether the fetches are under way. `last_message` is when a whole message last arrived.
     pub fn is_fetching(&self, now: Time, last_message: Time, round_trip: Duration) -> bool {
         self.fetches.front().is_some_and(|Fetch { since, .. }| {

@@ -12,7 +12,7 @@ use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES, MAX_MESSAGES_OF_PE
 use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Link, Plumtree, PlumtreeTimer};
 use super::uplink::NextOffer;
-use crate::proto::limits::Limit;
+use crate::proto::event::Severity;
 use crate::proto::machine::Conn;
 use crate::proto::message::signal::{Answer, Signal};
 use crate::proto::message::{Breach, Broadcast, Runs, Tag};
@@ -28,6 +28,8 @@ const STALL_BYTES: usize = 8 * MAX_PAYLOAD;
 const MARGIN: (usize, usize) = (512, 5 * MAX_PAYLOAD);
 /// Time in which the comparison over a new link finds the earlier messages that the neighbour lacks.
 const FIRST_COMPARISON: Duration = Duration::from_secs(2);
+/// Time that the host allows for the last messages of a peer that leaves.
+const HAND_OVER_TIME: Duration = Duration::from_millis(300);
 /// Maximum bytes of own messages that a leaving peer sends over one link. They fit its queue.
 const MAX_HANDED_OVER: usize = 8 << 20;
 
@@ -225,17 +227,22 @@ impl Plumtree {
         let pace = self.uplink.pace(turn.now);
         let links = self.creditors.iter().filter(|conn| !pace.is_slow(**conn));
         let mut loads: Vec<(usize, Conn)> = links.map(|conn| (0, *conn)).collect();
-        for place in self.author.places.iter().copied() {
-            let is_passed_on = self.links.values().any(|link| link.known.get(place));
-            let Some(entry) = self.list.entry(place).filter(|_| !is_passed_on) else { continue };
+        let is_known = |place: &u64| self.links.values().any(|link| link.known.get(*place));
+        let own = self.author.places.iter().copied().filter(|place| !is_known(place));
+        let (mut count, mut bytes) = (0, 0);
+        for entry in own.filter_map(|place| self.list.entry(place)) {
             let Some((load, conn)) = loads.iter_mut().min() else { return };
+            (count, bytes) = (count + 1, bytes + entry.cost());
             *load += entry.cost();
-            if *load > MAX_HANDED_OVER {
-                turn.over_limit(Limit::Unfetched, None);
-            } else {
+            if *load <= MAX_HANDED_OVER {
                 self.counters.payloads_sent += 1;
                 turn.send(*conn, Broadcast::Gossip(entry.outgoing(turn.now)));
             }
+        }
+        if pace.duration_of(bytes) > HAND_OVER_TIME || bytes > MAX_HANDED_OVER {
+            let reason = "this peer leaves before its neighbours have fetched its messages";
+            let keys = vec![("count", count.to_string()), ("reason", reason.to_owned())];
+            turn.note(Severity::Warn, "gossip may be lost", keys);
         }
     }
 }

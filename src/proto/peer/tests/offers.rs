@@ -106,6 +106,25 @@ fn a_replica_accepts_the_writes_of_one_neighbour_at_a_time() {
     assert_eq!(answer(&mut stage, one), Some(Exchange::Accept), "the source is silent");
 }
 
+#[test]
+fn a_peer_that_leaves_warns_of_more_messages_than_it_can_hand_over() {
+    for (count, warnings) in [(1, 0), (10, 1)] {
+        let mut stage = Stage::new(4, 0);
+        stage.link_with_signals(1);
+        for token in 0..count {
+            stage.give(Input::Command(PeerCommand::Publish {
+                token,
+                payload: vec![0; LARGE].into(),
+            }));
+        }
+        stage.give(Input::Command(PeerCommand::Leave));
+        let sent = stage.sent(|it| matches!(it, Message::Broadcast(Broadcast::Gossip(_))));
+        let warned =
+            stage.events(|it| matches!(it, Event::Note { what: "gossip may be lost", .. }));
+        assert_eq!((sent as u64, warned), (count, warnings));
+    }
+}
+
 proptest! {
     #[test]
     fn no_sequence_of_signals_makes_a_peer_panic(
