@@ -243,7 +243,13 @@ impl Plumtree {
             let settled = |at: Time| at.since(received.max(published)) > SETTLE_TIME;
             let is_old = oldest.is_some_and(|oldest| now.since(published) >= oldest);
             let is_unoffered = link.guest && entry.bytes() >= LARGE;
-            if is_old || link.declined.get(*place) || MessageList::is_near_age_limit(now, &entry) {
+            // Neighbours that wait for offers need the uplink first.
+            let has_to_wait = is_unoffered && !self.creditors.is_empty();
+            if is_old
+                || has_to_wait
+                || link.declined.get(*place)
+                || MessageList::is_near_age_limit(now, &entry)
+            {
                 false
             } else if link.sent.get(*place) {
                 // The message was sent before, and may be lost. Use its age when this peer sent the

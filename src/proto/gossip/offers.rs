@@ -209,7 +209,10 @@ impl Plumtree {
         let owes = |conn: &Conn| self.links.get(conn).is_some_and(|link| link.owes(place));
         self.creditors.iter().any(owes) && {
             let pace = self.uplink.pace(now);
-            !self.links.iter().any(|(conn, link)| link.known.get(place) && !pace.is_slow(*conn))
+            // A guest may be gone before the message has arrived.
+            let mut fast =
+                self.links.iter().filter(|(conn, it)| !it.guest && !pace.is_slow(**conn));
+            !fast.any(|(_, link)| link.known.get(place))
         }
     }
 
