@@ -29,6 +29,8 @@ mod lock;
 mod openapi;
 #[path = "http/room.rs"]
 mod room;
+#[path = "network/stopped.rs"]
+mod stopped;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

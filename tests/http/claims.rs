@@ -90,6 +90,9 @@ fn status(peer: &Node, method: &str, query: &str) -> u16 {
 
 pub fn signal(child: &Child, signal: Signal) {
     kill(Pid::from_raw(child.id().cast_signed()), signal).unwrap();
+    if signal == Signal::SIGSTOP {
+        crate::stopped::wait_until_stopped(child.id());
+    }
 }
 
 /// A stream of events.

@@ -194,6 +194,9 @@ impl Network {
     pub fn signal(&self, addr: SocketAddr, name: &str) {
         let line = format!("kill -{name} {}", self.pid(addr));
         assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
+        if name == "STOP" {
+            crate::stopped::wait_until_stopped(self.pid(addr));
+        }
     }
 
     /// Kills a process with `kill -9` and waits for its end. Returns a time just before.

@@ -36,6 +36,7 @@ mod rounds;
 mod routes;
 mod slow;
 mod spaces;
+mod stopped;
 mod strangers;
 mod stub;
 mod succession;

@@ -76,6 +76,9 @@ impl Trio {
                 .unwrap()
                 .success()
         );
+        if name == "STOP" {
+            crate::stopped::wait_until_stopped(pid);
+        }
     }
 
     /// Runs clients of the seeds on a thread of their own. `work` gets the address of their host.

@@ -17,4 +17,6 @@ mod require;
 mod reserved;
 mod restarts;
 mod signals;
+#[path = "../network/stopped.rs"]
+mod stopped;
 mod words;

@@ -103,6 +103,9 @@ impl Running {
         let pid = self.0.id();
         let kills: Vec<String> = names.iter().map(|name| format!("kill -{name} {pid}")).collect();
         assert!(Command::new("sh").args(["-c", &kills.join(";")]).status().unwrap().success());
+        if names.last() == Some(&"STOP") {
+            crate::stopped::wait_until_stopped(pid);
+        }
     }
 
     /// Waits for the end. Returns the exit code, stderr, and how long the end took.

@@ -18,5 +18,7 @@ mod reserved;
 #[allow(dead_code)] // the network's tests use the rest
 #[path = "../network/spaces.rs"]
 mod spaces;
+#[path = "../network/stopped.rs"]
+mod stopped;
 mod terminal;
 mod view;

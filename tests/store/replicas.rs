@@ -131,8 +131,12 @@ impl Replicas {
 
     /// Calls the shell's `kill`, because a bare machine has no program of that name.
     pub fn signal(&self, place: usize, name: &str) {
-        let line = format!("kill -{name} {}", self.running[place].as_ref().unwrap().id());
+        let pid = self.running[place].as_ref().unwrap().id();
+        let line = format!("kill -{name} {pid}");
         assert!(Command::new("sh").args(["-c", &line]).status().unwrap().success());
+        if name == "STOP" {
+            crate::stopped::wait_until_stopped(pid);
+        }
     }
 
     /// Ends a replica with a signal that it handles. Returns its exit code.
