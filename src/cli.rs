@@ -34,9 +34,10 @@ use crate::logging::{self, LogHandle, Screen};
 use crate::maelstrom;
 use crate::net::secure::{NetworkKey, NetworkKeys};
 use crate::node::{self, EventLog, Log, NodeLog, Port};
-use crate::proto::config::{PeerConfig, SeedConfig};
-use crate::proto::event::Severity;
-use crate::proto::message::{Addr, Role};
+use crate::proto::base::address::Addr;
+use crate::proto::machine::config::{PeerConfig, SeedConfig};
+use crate::proto::machine::event::Severity;
+use crate::proto::message::Role;
 use crate::storage::{OpenReplica, OpenStore, has_secret, open_secret};
 
 mod descendants;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::proto::time::Time;
+use crate::proto::base::time::Time;
 
 /// The wall-clock time at startup plus the monotonic time since then. On Linux this includes system
 /// suspend, so a process notices that it was suspended.

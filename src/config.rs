@@ -22,9 +22,10 @@ pub(crate) use lock_args::{CLAIM_TOKEN, LockArgs};
 pub(crate) use secret_files::read_token;
 pub use secret_files::{KeyFileError, Token, TokenError, read_keys};
 
-use crate::proto::commands::ConfiguredSeeds;
-use crate::proto::config::Network;
-use crate::proto::message::{Addr, BadAddr, Identity};
+use crate::proto::base::address::{Addr, BadAddr};
+use crate::proto::base::identity::Identity;
+use crate::proto::machine::commands::ConfiguredSeeds;
+use crate::proto::machine::network::Network;
 
 /// Maximum size of CONFIG in bytes: room for ten thousand seeds with a comment each. The limit also
 /// guards against endless files such as `/dev/zero`.

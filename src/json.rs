@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde_json::{Map, Number, Value, json};
 
-use crate::proto::kv::clock::VersionVector;
-use crate::proto::kv::store::Version;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::value::{self, Literal};
-use crate::proto::registry::Status;
-use crate::proto::tags::TagMap;
+use crate::proto::kv::write::Version;
+use crate::proto::membership::registry::Status;
+use crate::proto::membership::tags::TagMap;
 use crate::views::{LinkView, MemberView, MessageView, SeedView, SeedsView};
 
 /// Formats microseconds since the Unix epoch as RFC 3339.

@@ -59,6 +59,7 @@ pub mod cli;
 #[warn(missing_docs)]
 pub mod client;
 mod clock;
+mod compat;
 #[cfg(feature = "programs")]
 pub mod config;
 #[cfg(feature = "programs")]
@@ -90,15 +91,18 @@ pub use node::{
     Publisher, Received, Request, RequestError, Requests, Seed, SeedHandle, SeedStatus, Stopped,
     Store, TagChanges, Written, bind,
 };
-pub use proto::address::Addr;
-pub use proto::claims::{ClaimError, ClaimRequest, NamedClaim};
-pub use proto::commands::{Delivery, MemberEvent, PublishError, TopicError};
-pub use proto::config::{InvalidConfig, Membership, Network, Overlay, PeerConfig, SeedConfig};
-pub use proto::event::{Event, Severity};
-pub use proto::kv::clock::Seen;
-pub use proto::kv::replica::{Edit, KeyChange, StoreError};
-pub use proto::kv::request::{Condition, ETag};
+pub use proto::base::address::Addr;
+pub use proto::base::version_vector::Seen;
+pub use proto::kv::condition::{Condition, ETag};
+pub use proto::kv::request::{KeyChange, StoreError};
 pub use proto::kv::store::Listing;
 pub use proto::kv::value::Value;
+pub use proto::kv::write::Edit;
+pub use proto::machine::claims::{ClaimError, ClaimRequest};
+pub use proto::machine::commands::{Delivery, MemberEvent, PublishError, TopicError};
+pub use proto::machine::config::{InvalidConfig, Membership, Overlay, PeerConfig, SeedConfig};
+pub use proto::machine::event::{Event, Severity};
+pub use proto::machine::network::Network;
+pub use proto::message::claims::NamedClaim;
 #[cfg(feature = "durable")]
 pub use storage::OpenReplica;

@@ -10,9 +10,10 @@
 
 use std::fmt;
 
-use crate::proto::event::{Event, Severity};
-use crate::proto::message::{Addr, Role};
-use crate::proto::time::Time;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::message::Role;
 
 #[cfg(feature = "programs")]
 mod console;

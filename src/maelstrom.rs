@@ -14,7 +14,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use crate::clock::Clock;
-use crate::proto::event::Severity;
+use crate::proto::machine::event::Severity;
 
 mod body;
 mod delivery;

@@ -3,18 +3,20 @@
 
 use bytes::Bytes;
 
-use crate::proto::gossip::MessageId;
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::Signature;
+use crate::proto::base::time::Time;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::gossip::plumtree::Flow;
-use crate::proto::gossip::topic::topic_of;
 use crate::proto::machine::Conn;
-use crate::proto::message::{Addr, Decision, Identity};
+use crate::proto::membership::change::Decision;
+use crate::proto::membership::registry::{Record, Status};
+use crate::proto::membership::tags::TagMap;
+use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
-use crate::proto::registry::{Record, Status};
 use crate::proto::seed::{Held, SeedMachine};
-use crate::proto::signature::Signature;
-use crate::proto::tags::TagMap;
-use crate::proto::time::Time;
 
 /// A current or former member.
 #[derive(Clone, Debug, PartialEq, Eq)]

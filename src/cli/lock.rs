@@ -26,8 +26,8 @@ use crate::client::{Client, ClientError, Event, Events, encoded};
 use crate::clock::Clock;
 use crate::config::{CLAIM_TOKEN, LockArgs};
 use crate::console::Failure;
-use crate::proto::claims::LEASES;
-use crate::proto::time::Time;
+use crate::proto::base::time::Time;
+use crate::proto::message::claims::LEASES;
 
 /// Interval at which the guard checks its deadlines and its parent. A timer would not count the time
 /// for which the machine sleeps.

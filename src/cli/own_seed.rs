@@ -15,9 +15,9 @@ use super::signals::notify_wait;
 use crate::config::read_seeds;
 use crate::net::names::look_up;
 use crate::node::NodeLog;
-use crate::proto::config::SeedConfig;
-use crate::proto::event::Severity;
-use crate::proto::message::Addr;
+use crate::proto::base::address::Addr;
+use crate::proto::machine::config::SeedConfig;
+use crate::proto::machine::event::Severity;
 
 /// Pause before unresolved names are looked up again.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);

@@ -17,13 +17,13 @@ use crate::http::Origin;
 use crate::logging::{LogOptions, Screen, level_of};
 use crate::maelstrom;
 use crate::net::secure::NetworkKeys;
-use crate::proto::config::{
-    DEFAULT_NETWORK, MAX_MEMBERS, MAX_MEMBERS_PER_SOURCE, Membership, Network, PeerConfig,
-    SeedConfig,
-};
-use crate::proto::event::Severity;
+use crate::proto::base::address::Addr;
 use crate::proto::kv::store::MAX_KEY;
-use crate::proto::message::Addr;
+use crate::proto::machine::config::{
+    MAX_MEMBERS, MAX_MEMBERS_PER_SOURCE, Membership, PeerConfig, SeedConfig,
+};
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::network::{DEFAULT_NETWORK, Network};
 
 /// A mistake in CONFIG, in another file, or in a combination of arguments.
 #[derive(Debug, thiserror::Error)]

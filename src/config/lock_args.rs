@@ -7,7 +7,7 @@ use clap::{CommandFactory, Parser};
 
 use super::args::AttachArgs;
 use super::values;
-use crate::proto::claims::LEASES;
+use crate::proto::message::claims::LEASES;
 
 /// The variable in which the command gets the fencing token.
 pub(crate) const CLAIM_TOKEN: &str = "RUMORMILL_CLAIM_TOKEN";

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::json::parse_duration;
-use crate::proto::config;
-use crate::proto::message::Addr;
+use crate::proto::base::address::Addr;
+use crate::proto::machine::config;
 
 /// Shortest interval or timeout. With a shorter one, a process would only handle timers.
 const SHORTEST: Duration = Duration::from_millis(1);

@@ -3,9 +3,9 @@
 use serde_json::Value;
 
 use crate::json::{self, NotExactly};
-use crate::proto::kv::replica::KeyError;
+use crate::proto::base::address::Addr;
+use crate::proto::kv::request::KeyError;
 use crate::proto::kv::store::MAX_KEY;
-use crate::proto::message::Addr;
 
 /// The text of `help`.
 pub const HELP: &str = "\

@@ -21,8 +21,8 @@ use tokio_stream::StreamExt;
 use super::openapi;
 use crate::json;
 use crate::node::{Handle, Hosted, Stopped};
-use crate::proto::kv::request::ETag;
-use crate::proto::limits::Limit;
+use crate::proto::base::limits::Limit;
+use crate::proto::kv::condition::ETag;
 
 /// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
 pub const MAX_BODY: usize = 1 << 20;

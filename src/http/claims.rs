@@ -21,9 +21,8 @@ use super::event_stream::{EventSender, Followers, SLOW, open_stream};
 use super::server::ClientReader;
 use crate::json::parse_duration;
 use crate::node::{Claim, PeerHandle};
-use crate::proto::claims::{
-    ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, LEASES, NamedClaim,
-};
+use crate::proto::machine::claims::{ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE};
+use crate::proto::message::claims::{LEASES, NamedClaim};
 
 /// Time for which a claim that does not wait ignores that its client has closed the connection. A client
 /// such as `nc -N` closes its sending side at once, and still reads the answer.

@@ -3,7 +3,7 @@
 use axum::http::{HeaderMap, HeaderName, header};
 
 use super::answer::{ApiError, bad};
-use crate::proto::kv::request::{Condition, ETag, Tags};
+use crate::proto::kv::condition::{Condition, ETag, Tags};
 
 /// Combines `If-Match` and `If-None-Match` into one condition.
 ///

@@ -13,7 +13,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 use super::answer::{ApiError, Served, as_documented, path_of};
-use crate::proto::message::{Addr, Role};
+use crate::proto::base::address::Addr;
+use crate::proto::message::Role;
 
 const PAGE: &str = include_str!("dashboard/index.html");
 

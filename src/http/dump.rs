@@ -13,9 +13,10 @@ use tokio_stream::StreamExt;
 
 use super::metadata::METADATA;
 use crate::json;
-use crate::proto::kv::clock::Seen;
-use crate::proto::kv::store::{Entry, Listing, Version};
+use crate::proto::base::version_vector::Seen;
+use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::view::View;
+use crate::proto::kv::write::Version;
 
 /// Approximate size of a chunk in bytes.
 const PIECE: usize = 64 << 10;

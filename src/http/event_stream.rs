@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::answer::{ApiError, OverLimit, Served, as_documented, bad, parameters_of};
 use crate::json::rfc3339;
 use crate::node::{EventLog, Follower, Logged, Missed, News};
-use crate::proto::limits::Limit;
+use crate::proto::base::limits::Limit;
 use crate::proto::message::Role;
 
 /// Maximum number of events that wait for one client. Each can be as large as a value. Older ones
@@ -190,8 +190,8 @@ fn to_json(logged: &Logged) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::event::{Event, Severity};
-    use crate::proto::time::Time;
+    use crate::proto::base::time::Time;
+    use crate::proto::machine::event::{Event, Severity};
 
     fn logged(role: Role, event: Event) -> Logged {
         Logged { at: Time::from_micros(1), role, me: ([127, 0, 0, 1], 5000).into(), event }

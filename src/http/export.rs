@@ -17,9 +17,10 @@ use super::answer::{ApiError, LINES, MAX_BODY, Served};
 use super::dump::{in_pieces, list_of, quoted, text_of};
 use crate::json::{self, TTL};
 use crate::node::PeerHandle;
-use crate::proto::config::{Membership, Overlay};
-use crate::proto::kv::clock::Seen;
-use crate::proto::kv::store::{Entry, Listing, Version};
+use crate::proto::base::version_vector::Seen;
+use crate::proto::kv::store::{Entry, Listing};
+use crate::proto::kv::write::Version;
+use crate::proto::machine::config::{Membership, Overlay};
 use crate::proto::peer::PeerMachine;
 
 /// The name of the export. It may also be that of a key. Then only a client that prefers lines gets
@@ -107,11 +108,13 @@ fn line_of(key: &str, versions: &[Version], adds: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::config::{Network, PeerConfig};
-    use crate::proto::kv::clock::VersionVector;
+    use crate::proto::base::address::Addr;
+    use crate::proto::base::time::Time;
+    use crate::proto::base::version_vector::VersionVector;
+    use crate::proto::machine::config::PeerConfig;
+    use crate::proto::machine::network::Network;
     use crate::proto::machine::{Effect, Input, Machine};
-    use crate::proto::message::{Addr, Purpose, Role, StoreSync, Welcome};
-    use crate::proto::time::Time;
+    use crate::proto::message::{Purpose, Role, StoreSync, Welcome};
 
     #[test]
     fn a_new_replica_waits_for_the_context_of_its_neighbour_and_not_just_for_the_link() {

@@ -20,9 +20,10 @@ use super::export::{BEGIN, END};
 use super::metadata::{METADATA, RequestMetadata, answer, wait_for_past};
 use crate::json::{self, NotExactly, TTL, parse_value};
 use crate::node::PeerHandle;
-use crate::proto::kv::clock::Seen;
-use crate::proto::kv::replica::{Edit, StoreError};
+use crate::proto::base::version_vector::Seen;
+use crate::proto::kv::request::StoreError;
 use crate::proto::kv::value::{MAX_VALUE, Value as StoredValue, ValueError};
+use crate::proto::kv::write::Edit;
 
 /// Number of lines that are written at a time, and maximum bytes of them.
 const TOGETHER: (usize, usize) = (500, 1 << 20);

@@ -16,9 +16,10 @@ use super::metadata::{
 };
 use crate::json::{TTL, parse_value};
 use crate::node::{Missed, News, PeerHandle, Store};
-use crate::proto::kv::replica::{Edit, Edited, KeyChange, Request};
-use crate::proto::kv::request::Condition;
+use crate::proto::kv::condition::Condition;
+use crate::proto::kv::request::{KeyChange, Request};
 use crate::proto::kv::store::Listing;
+use crate::proto::kv::write::{Edit, Edited};
 
 /// The kind of the event that follows the initial keys of a watch.
 const SYNCED: &str = "synced";

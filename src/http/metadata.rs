@@ -19,10 +19,10 @@ use super::answer::{
 };
 use crate::json;
 use crate::node::PeerHandle;
-use crate::proto::kv::clock::{Seen, is_name};
-use crate::proto::kv::replica::{KeyError, StoreError};
-use crate::proto::kv::request::ETag;
-use crate::proto::kv::store::Version;
+use crate::proto::base::version_vector::{Seen, is_name};
+use crate::proto::kv::condition::ETag;
+use crate::proto::kv::request::{KeyError, StoreError};
+use crate::proto::kv::write::Version;
 use crate::proto::peer::PeerMachine;
 
 /// The field, header and query parameter with the metadata.

@@ -11,9 +11,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use crate::proto::limits::Limit;
+use crate::proto::base::limits::Limit;
+use crate::proto::membership::registry::Status;
 use crate::proto::peer::PeerMachine;
-use crate::proto::registry::Status;
 use crate::proto::seed::SeedMachine;
 
 /// Name, help text and value.

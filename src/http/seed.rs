@@ -17,10 +17,12 @@ use super::event_stream::{self, Followers};
 use super::openapi::description;
 use super::{dashboard, metrics};
 use crate::node::{EventLog, SeedHandle};
-use crate::proto::hex::Hex;
-use crate::proto::message::{Addr, Decision, Role};
+use crate::proto::base::address::Addr;
+use crate::proto::base::hex::Hex;
+use crate::proto::base::signature::Signature;
+use crate::proto::membership::change::Decision;
+use crate::proto::message::Role;
 use crate::proto::seed::SeedMachine;
-use crate::proto::signature::Signature;
 use crate::{json, views};
 
 /// Returns all routes of a seed.

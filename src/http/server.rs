@@ -35,7 +35,7 @@ use tokio_util::task::TaskTracker;
 
 use super::answer::{OverLimit, no_such_path, with_whole_body, wrong_method};
 use super::auth::{Gate, guarded};
-use crate::proto::limits::Limit;
+use crate::proto::base::limits::Limit;
 
 /// Time that a client has to send the head of a request.
 const HEADER_PATIENCE: Duration = Duration::from_secs(10);

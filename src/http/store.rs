@@ -26,12 +26,14 @@ use super::metadata::{
 use super::{accept, dump, import, keys};
 use crate::json::{self, TTL, parse_value};
 use crate::node::PeerHandle;
-use crate::proto::event::Severity;
-use crate::proto::kv::clock::{Seen, VersionVector};
-use crate::proto::kv::replica::{self, Edit, KeyError, StoreError, check_key};
-use crate::proto::kv::request::{Condition, ETag, check_new_key};
+use crate::proto::base::version_vector::{Seen, VersionVector};
+use crate::proto::kv::condition::{Condition, ETag};
+use crate::proto::kv::request;
+use crate::proto::kv::request::{KeyError, StoreError, check_key, check_new_key};
 use crate::proto::kv::store::{MAX_KEY, RESERVED_KEY};
 use crate::proto::kv::value;
+use crate::proto::kv::write::Edit;
+use crate::proto::machine::event::Severity;
 
 type KeyPath = Result<Path<String>, PathRejection>;
 
@@ -196,7 +198,7 @@ async fn delete_if(
     seen: Option<Seen>,
 ) -> Served {
     let edit = Edit { key: key.into(), value: None };
-    let done = peer.store().ask(replica::Request::Edit(edit, condition), seen).await?;
+    let done = peer.store().ask(request::Request::Edit(edit, condition), seen).await?;
     let mut body = json!({ "result": "deleted", METADATA: done.seen.to_json() });
     if !done.beside.is_empty() {
         body["siblings"] = true.into();

@@ -11,9 +11,10 @@ use chrono::{DateTime, Utc};
 use super::console::ConsoleOutput;
 use super::file::LogFile;
 use super::{AT, Sink, TARGET};
-use crate::proto::event::Event;
-use crate::proto::message::{Addr, Role};
-use crate::proto::time::Time;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::machine::event::Event;
+use crate::proto::message::Role;
 
 /// Maximum length in bytes of a line in the file, newline included. Local file systems append far
 /// more than this atomically.

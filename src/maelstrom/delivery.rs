@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::proto::time::{Time, backoff};
+use crate::proto::base::time::{Time, backoff};
 
 /// Reordering window. A body counts as lost if it is still missing this long after a later one
 /// arrived.

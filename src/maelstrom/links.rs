@@ -17,11 +17,12 @@ use serde_json::{Value, json};
 use super::body::Frames;
 use super::delivery::{Deliveries, Parcel};
 use crate::net::codec::{self, HIGHEST, VersionRange};
-use crate::proto::hex::{self, Hex};
+use crate::proto::base::address::Addr;
+use crate::proto::base::hex::{self, Hex};
+use crate::proto::base::time::Time;
 use crate::proto::machine::{Conn, Effect, Input, OpenError};
 use crate::proto::message::signal::Signal;
-use crate::proto::message::{Addr, Answer, AntiEntropy, Broadcast, Hello, Message};
-use crate::proto::time::Time;
+use crate::proto::message::{Answer, AntiEntropy, Broadcast, Hello, Message};
 
 /// Maximum number of connections. A network of some hundred nodes needs thousands.
 const MAX_LINES: usize = 16_384;

@@ -17,15 +17,17 @@ use super::body::{Call, Envelope, Frames, MaelstromError, letter};
 use super::delivery::Parcel;
 use super::links::NodeLinks;
 use super::workload::{self, Counter, Elements, Workload};
-use crate::proto::commands::{PeerCommand, PeerReply, PublishError};
-use crate::proto::config::{Membership, Network, Overlay, PeerConfig};
-use crate::proto::event::Event;
+use crate::proto::base::address::Addr;
+use crate::proto::base::limits::Drops;
+use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::limits::Drops;
+use crate::proto::machine::commands::{PeerCommand, PeerReply, PublishError};
+use crate::proto::machine::config::{Membership, Overlay, PeerConfig};
+use crate::proto::machine::event::Event;
+use crate::proto::machine::network::Network;
 use crate::proto::machine::{Effect, EffectOf, Input, Machine};
-use crate::proto::message::{Addr, Gossip};
+use crate::proto::message::Gossip;
 use crate::proto::peer::PeerMachine;
-use crate::proto::time::Time;
 
 /// Maximum number of messages that wait for `init`. Further ones are refused, with a line on
 /// stderr.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::proto::hex::Hex;
+use crate::proto::base::hex::Hex;
 use crate::proto::message::Gossip;
 
 /// A workload, as `--workload` names it.

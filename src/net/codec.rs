@@ -18,9 +18,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::codec::{Decoder, LengthDelimitedCodec};
 
+use crate::proto::base::identity::Identity;
+use crate::proto::base::version_vector::MAX_CLOCK;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::kv::clock::MAX_CLOCK;
-use crate::proto::message::{Answer, Hello, Identity, Message, Records, ToPeer};
+use crate::proto::message::{Answer, Hello, Message, Records, ToPeer};
 
 #[doc(hidden)]
 pub use self::{ProtocolVersion as Version, VersionRange as Versions};
@@ -605,12 +606,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::proto::kv::clock::VersionVector;
+    use crate::proto::base::time::Time;
+    use crate::proto::base::version_vector::VersionVector;
     use crate::proto::kv::store::StoreState;
     use crate::proto::kv::value::Value;
+    use crate::proto::membership::registry::{Record, Status};
     use crate::proto::message::StoreSync;
-    use crate::proto::registry::{Record, Status};
-    use crate::proto::time::Time;
 
     fn whole(frame: &Frame<'_>) -> Vec<u8> {
         [frame.before, &frame.shared, frame.after].concat()

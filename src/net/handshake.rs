@@ -20,9 +20,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::codec::{self, DecodeError, EncodeError, ProtocolVersion, VersionRange};
 use super::names;
 use super::secure::{Security, Session};
-use crate::proto::config::Network;
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
-use crate::proto::message::{Addr, Answer, Hello, Identity, Purpose, Refusal, Refused, Welcome};
+use crate::proto::machine::network::Network;
+use crate::proto::message::{Answer, Hello, Purpose, Refusal, Refused, Welcome};
 
 #[cfg(feature = "encryption")]
 mod sealed;

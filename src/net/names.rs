@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+use crate::proto::base::address::Addr;
 use crate::proto::machine::OpenError;
-use crate::proto::message::Addr;
 
 /// Maximum number of names that are looked up at the same time, each in a thread of its own. This
 /// exceeds any practical number of seeds. Any further name counts as not found, and is looked up

@@ -5,8 +5,9 @@ use std::convert::Infallible;
 
 use bytes::BytesMut;
 
-use crate::proto::message::{Addr, Identity};
-use crate::proto::signature::{Signature, Signer, Statement};
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::{Signature, Signer, Statement};
 
 /// Maximum bytes in one record. The value is the same as for encrypted links.
 pub const MAX_RECORD: usize = 65_519;

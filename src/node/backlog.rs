@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
 
-use crate::proto::commands::{Delivery, MemberEvent};
-use crate::proto::message::Addr;
-use crate::proto::tags::{self, TagMap};
+use crate::proto::base::address::Addr;
+use crate::proto::machine::commands::{Delivery, MemberEvent};
+use crate::proto::membership::tags::{self, TagMap};
 
 /// Maximum number of messages queued for a subscriber. Further messages are dropped and counted.
 const MAX_UNTAKEN: usize = 65_536;

@@ -13,10 +13,11 @@ use super::handle::Stopped;
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
 use super::waiters::PeerWaiters;
-use crate::proto::claims::{
-    ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, NamedClaim,
+use crate::proto::machine::claims::{
+    ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE,
 };
-use crate::proto::commands::PeerCommand;
+use crate::proto::machine::commands::PeerCommand;
+use crate::proto::message::claims::NamedClaim;
 use crate::proto::peer::PeerMachine;
 
 /// The wait of [`Peer::claim`]: longer than any process runs.

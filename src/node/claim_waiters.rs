@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::clock::Clock;
-use crate::proto::claims::{ClaimError, NamedClaim};
-use crate::proto::time::Time;
+use crate::proto::base::time::Time;
+use crate::proto::machine::claims::ClaimError;
+use crate::proto::message::claims::NamedClaim;
 
 /// The time up to which a claim is valid, with the host's clock. So any thread can compare the two.
 #[derive(Clone, Copy, Debug)]

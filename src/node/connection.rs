@@ -20,8 +20,8 @@ use super::queue::{Priority, SendQueue};
 use crate::net::codec::{self, Frame, ProtocolVersion};
 use crate::net::handshake::Opened;
 use crate::net::secure::Opener;
+use crate::proto::base::address::Addr;
 use crate::proto::machine::Conn;
-use crate::proto::message::Addr;
 
 /// Queued bytes above which the connection is congested. Gossip is then announced over it instead
 /// of pushed.

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::proto::message::Identity;
+use crate::proto::base::identity::Identity;
 
 /// What a connection is counted against: an IP address or an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

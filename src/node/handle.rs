@@ -19,13 +19,13 @@ use super::host::Host;
 use super::inbox::{Hosted, Inbound};
 use super::listener::Port;
 use super::log::NodeLog;
-use crate::proto::commands::ConfiguredSeeds;
-#[cfg(feature = "durable")]
-use crate::proto::config::InvalidConfig;
-use crate::proto::config::Network;
+use crate::proto::base::address::Addr;
 #[cfg(feature = "http")]
 use crate::proto::machine::Conn;
-use crate::proto::message::Addr;
+use crate::proto::machine::commands::ConfiguredSeeds;
+#[cfg(feature = "durable")]
+use crate::proto::machine::config::InvalidConfig;
+use crate::proto::machine::network::Network;
 #[cfg(feature = "durable")]
 use crate::storage::StorageError;
 

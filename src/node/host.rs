@@ -27,12 +27,13 @@ use crate::clock::Clock;
 use crate::net::codec::{EncodeError, Encoder, ProtocolVersion, VersionRange};
 use crate::net::handshake::{self, Opened};
 use crate::net::secure::Security;
-use crate::proto::config::Network;
-use crate::proto::event::{Event, Severity};
-use crate::proto::limits::Limit;
+use crate::proto::base::address::Addr;
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::Time;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::network::Network;
 use crate::proto::machine::{Batch, Conn, DiskRoom, Effect, EffectOf, Input, OpenError};
-use crate::proto::message::{Addr, Answer, Hello, Message, Purpose, Welcome};
-use crate::proto::time::Time;
+use crate::proto::message::{Answer, Hello, Message, Purpose, Welcome};
 
 /// Capacity of the inbox, in batches. When it is full, the reader tasks block, and TCP backpressure
 /// slows the remote senders.

@@ -9,10 +9,10 @@ use super::connection_limits::ConnectionSlots;
 use super::log::HostLog;
 use crate::clock::Clock;
 use crate::net::handshake::Opened;
-use crate::proto::commands::ConfiguredSeeds;
+use crate::proto::base::time::Time;
+use crate::proto::machine::commands::ConfiguredSeeds;
 use crate::proto::machine::{Conn, EffectOf, Machine, OpenError};
 use crate::proto::message::{Hello, Message, Role, Welcome};
-use crate::proto::time::Time;
 
 /// An input for the host of a machine.
 pub enum Inbound<M: Hosted> {

@@ -24,11 +24,12 @@ use crate::clock::Clock;
 use crate::logging::Sink;
 use crate::net::handshake::{self, AcceptError, Opened};
 use crate::net::secure::Security;
-use crate::proto::config::Network;
-use crate::proto::event::Severity;
-use crate::proto::limits::Limit;
-use crate::proto::log_dedup::LogDedup;
-use crate::proto::message::{Addr, Hello, Purpose, Refused};
+use crate::proto::base::address::Addr;
+use crate::proto::base::limits::Limit;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::log_dedup::LogDedup;
+use crate::proto::machine::network::Network;
+use crate::proto::message::{Hello, Purpose, Refused};
 
 /// Maximum number of connections whose hello has not arrived. It is low, because such a connection
 /// costs an attacker nothing. An honest caller sends its hello within a round trip.

@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::recent::EventLog;
 use crate::clock::{Clock, wall_clock};
 use crate::logging::{LogCrate, Sink};
-use crate::proto::event::{Event, Severity};
-use crate::proto::limits::{Drops, Limit};
-use crate::proto::message::{Addr, Role};
+use crate::proto::base::address::Addr;
+use crate::proto::base::limits::{Drops, Limit};
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::message::Role;
 
 /// The destination of a node's lines. Cheap to clone.
 #[derive(Clone, Debug)]

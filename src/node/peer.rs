@@ -20,14 +20,15 @@ use super::listener::Port;
 use super::store::Store;
 use super::subscription::Subscription;
 use super::waiters::PeerWaiters;
-use crate::proto::commands::{MemberEvent, PeerCommand, PublishError, TopicError};
-use crate::proto::config::{InvalidConfig, PeerConfig, check_tags};
-use crate::proto::gossip::topic::with_topic;
-use crate::proto::gossip::{Counters, MAX_PAYLOAD, MessageId};
-use crate::proto::message::{Addr, Incarnation};
-use crate::proto::operator::{OperatorCommand, OperatorReply};
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::gossip::{Counters, MAX_PAYLOAD};
+use crate::proto::machine::commands::{MemberEvent, PeerCommand, PublishError, TopicError};
+use crate::proto::machine::config::{InvalidConfig, PeerConfig, check_tags};
+use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
+use crate::proto::membership::tags::TagMap;
+use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::with_topic;
 use crate::proto::peer::PeerMachine;
-use crate::proto::tags::TagMap;
 #[cfg(feature = "durable")]
 use crate::storage::{NeighboursFile, OpenReplica};
 

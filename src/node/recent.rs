@@ -12,9 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 use super::random_seed;
-use crate::proto::event::{Event, Severity};
-use crate::proto::message::{Addr, Role};
-use crate::proto::time::Time;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::message::Role;
 
 #[derive(Debug)]
 struct RecentItems<T> {
@@ -258,7 +259,7 @@ impl EventLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::registry::{Record, Status};
+    use crate::proto::membership::registry::{Record, Status};
 
     async fn told(follower: &mut Follower<u64>) -> (Missed, Vec<u64>) {
         let News { missed, items } = follower.next().await.unwrap();

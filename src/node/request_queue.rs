@@ -8,9 +8,9 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
-use crate::proto::calls::NOT_SERVED;
-use crate::proto::commands::ReplyTo;
-use crate::proto::message::Addr;
+use crate::proto::base::address::Addr;
+use crate::proto::machine::commands::ReplyTo;
+use crate::proto::peer::calls::NOT_SERVED;
 
 /// Maximum number of incoming requests queued for the program. Further requests are refused.
 const MAX_REQUESTS: usize = 1_024;

@@ -14,11 +14,11 @@ use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
 use super::request_queue::{QueuedRequest, RequestQueue};
 use super::waiters::PeerWaiters;
-use crate::proto::calls::{CallCommand, NOT_DELIVERED, NOT_SERVED, REPLY_TIMEOUT};
-use crate::proto::commands::{PeerCommand, ReplyTo};
+use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::message::Addr;
+use crate::proto::machine::commands::{PeerCommand, ReplyTo};
 use crate::proto::peer::PeerMachine;
+use crate::proto::peer::calls::{CallCommand, NOT_DELIVERED, NOT_SERVED, REPLY_TIMEOUT};
 
 /// Time in the queue after which the host is asked whether a request's caller still waits. A program
 /// that keeps up does not pay for that question.

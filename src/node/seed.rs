@@ -12,12 +12,14 @@ use super::handle::{Handle, Node, Stopped};
 use super::inbox::Hosted;
 use super::listener::Port;
 use super::log::HostLog;
-use crate::proto::commands::{ConfiguredSeeds, SeedCommand};
-use crate::proto::config::{InvalidConfig, SeedConfig};
-use crate::proto::message::{Addr, Decision, Role, Standing};
-use crate::proto::registry::Record;
+use crate::proto::base::address::Addr;
+use crate::proto::machine::commands::{ConfiguredSeeds, SeedCommand};
+use crate::proto::machine::config::{InvalidConfig, SeedConfig};
+use crate::proto::membership::change::{Decision, Standing};
+use crate::proto::membership::registry::Record;
+use crate::proto::membership::topology::Topology;
+use crate::proto::message::Role;
 use crate::proto::seed::SeedMachine;
-use crate::proto::topology::Topology;
 #[cfg(feature = "durable")]
 use crate::storage::OpenStore;
 

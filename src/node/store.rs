@@ -7,13 +7,14 @@ use tokio::sync::oneshot;
 use super::handle::{Handle, Stopped};
 use super::recent::{Follower, Recent};
 use super::waiters::PeerWaiters;
-use crate::proto::commands::PeerCommand;
-use crate::proto::kv::clock::{Seen, VersionVector};
-use crate::proto::kv::replica::{Done, Edit, Edited, KeyChange, Request, StoreError};
-use crate::proto::kv::request::{Condition, ETag};
-use crate::proto::kv::store::{Entry, Listing, Version};
+use crate::proto::base::version_vector::{Seen, VersionVector};
+use crate::proto::kv::condition::{Condition, ETag};
+use crate::proto::kv::request::{Done, KeyChange, Request, StoreError};
+use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::value::Value;
 use crate::proto::kv::view::View;
+use crate::proto::kv::write::{Edit, Edited, Version};
+use crate::proto::machine::commands::PeerCommand;
 use crate::proto::peer::PeerMachine;
 
 /// Maximum count and total bytes of the store changes buffered for resuming followers.
@@ -31,7 +32,7 @@ const MAX_LISTED: usize = 1_000;
 /// peer's writes. If the peer has a disk, a write is durable before it is answered.
 ///
 /// If the client has seen a write that has not reached this peer, the operation waits for it, at
-/// most for [`PeerConfig::causal_wait`](crate::proto::config::PeerConfig::causal_wait). Then it
+/// most for [`PeerConfig::causal_wait`](crate::proto::machine::config::PeerConfig::causal_wait). Then it
 /// fails with [`StoreError::Behind`].
 #[derive(Clone, Debug)]
 pub struct Store(Handle<PeerMachine>);
@@ -300,9 +301,10 @@ mod tests {
     use crate::node::bind;
     use crate::node::handle::Node;
     use crate::node::host::DiskWriter;
-    use crate::proto::config::{Network, PeerConfig};
-    use crate::proto::kv::replica::StoreChange;
+    use crate::proto::kv::request::StoreChange;
     use crate::proto::machine::Batch;
+    use crate::proto::machine::config::PeerConfig;
+    use crate::proto::machine::network::Network;
 
     /// A disk that completes its writes only when the node stops.
     #[derive(Debug)]

@@ -141,7 +141,7 @@ impl<B> fmt::Debug for Subscription<B> {
 mod tests {
     use super::*;
     use crate::node::backlog::ChangeBacklog;
-    use crate::proto::commands::MemberEvent;
+    use crate::proto::machine::commands::MemberEvent;
 
     #[tokio::test]
     async fn a_dropped_subscription_is_removed_without_a_message() {

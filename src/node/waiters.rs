@@ -17,15 +17,18 @@ use super::recent::Recent;
 use super::request_queue::RequestQueue;
 use super::subscription::Subscribers;
 use crate::clock::Clock;
-use crate::proto::commands::{ConfiguredSeeds, MemberEvent, PeerCommand, PeerReply, PublishError};
-use crate::proto::gossip::MessageId;
-use crate::proto::gossip::topic::topic_of;
-use crate::proto::kv::replica::{KeyChange, Reply};
-use crate::proto::message::{Addr, Role};
-use crate::proto::operator::OperatorReply;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::kv::request::{KeyChange, Reply};
+use crate::proto::machine::commands::{
+    ConfiguredSeeds, MemberEvent, PeerCommand, PeerReply, PublishError,
+};
+use crate::proto::machine::operator::OperatorReply;
+use crate::proto::membership::tags::TagMap;
+use crate::proto::message::Role;
+use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
-use crate::proto::tags::TagMap;
-use crate::proto::time::Time;
 
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;

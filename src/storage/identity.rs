@@ -13,8 +13,9 @@ use std::path::{Path, PathBuf};
 
 use super::{StorageError, UNFINISHED, put_in_place};
 use crate::net::secure::{KnownSeeds, Secret, exposes_made};
-use crate::proto::config::Network;
-use crate::proto::message::{Addr, Identity};
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::machine::network::Network;
 
 /// Name of the file with the secret.
 const SECRET: &str = "identity";

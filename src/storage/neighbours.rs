@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use super::UNFINISHED;
-use crate::proto::message::Addr;
+use crate::proto::base::address::Addr;
 
 /// Name of the file.
 const FILE: &str = "neighbours";

@@ -11,13 +11,14 @@ use redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefi
 use serde::Serialize;
 
 use super::{Backend, FileFormat, META, OpenDatabase, StorageError, Writer, open_of, put_in_place};
-use crate::proto::claims::{StoredClaim, forgotten_claims};
-use crate::proto::commands::{KeptLists, SeedChange};
-use crate::proto::identity::IDENTITY;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::{IDENTITY, Identity};
+use crate::proto::base::signature::{SIGNATURE, Signature};
 use crate::proto::machine::Batch;
-use crate::proto::message::{Addr, Identity, Incarnation, Standing};
-use crate::proto::registry::{Facts, Record, Status};
-use crate::proto::signature::{SIGNATURE, Signature};
+use crate::proto::machine::claims::{StoredClaim, forgotten_claims};
+use crate::proto::machine::commands::{KeptLists, SeedChange};
+use crate::proto::membership::change::Standing;
+use crate::proto::membership::registry::{Facts, Record, Status};
 
 /// Name of the file in the data directory.
 const FILE: &str = "registry.redb";

@@ -23,7 +23,7 @@ use super::volume::Volume;
 use super::{
     JOURNAL, OpenDatabase, SharedRoom, StorageError, Writer, catch_panic, classify_error, open,
 };
-use crate::proto::kv::replica::StoreChange;
+use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::store::StoreState;
 
 /// The handle for the writer of the replica.

@@ -11,9 +11,11 @@ use super::{
 };
 use crate::net::codec::{self, Opening, ProtocolVersion, VersionRange};
 use crate::net::secure::{Accepting, Dialling, Heard, Security, Session};
-use crate::proto::config::Network;
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
-use crate::proto::message::{Addr, Hello, Identity, Purpose, Refusal, Refused, Role, Welcome};
+use crate::proto::machine::network::Network;
+use crate::proto::message::{Hello, Purpose, Refusal, Refused, Role, Welcome};
 
 impl Incomplete {
     /// Reads the hello of an encrypted link.

@@ -154,7 +154,7 @@ async fn a_process_from_before_the_ranges_and_this_one_refuse_each_other_in_word
     let at = listener.local_addr().unwrap();
     let old_calls = async {
         let mut old = TcpStream::connect(at).await.unwrap();
-        old.write_all(&crate::proto::hex::parse(&hello_7).unwrap()).await.unwrap();
+        old.write_all(&crate::proto::base::hex::parse(&hello_7).unwrap()).await.unwrap();
         let mut answer = Vec::new();
         old.read_to_end(&mut answer).await.unwrap();
         answer

@@ -15,10 +15,11 @@ use sha2::{Digest, Sha256};
 
 use super::primitives::FastKey;
 use super::signatures::key_of;
-use crate::proto::config::Network;
-use crate::proto::hex::{self, Hex};
-use crate::proto::message::{Addr, Identity};
-use crate::proto::signature::{Signature, Statement};
+use crate::proto::base::address::Addr;
+use crate::proto::base::hex::{self, Hex};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::{Signature, Statement};
+use crate::proto::machine::network::Network;
 
 /// Bytes of a key (Noise, section 9: a pre-shared key has 32 bytes).
 pub const KEY: usize = 32;

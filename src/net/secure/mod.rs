@@ -20,8 +20,10 @@ pub use keys::{
 };
 pub use noise::{Accepting, Dialling, Heard, MAX_RECORD, NoiseError, Opener, Sealer, Session};
 
-use crate::proto::message::{Addr, Hello, Identity, Purpose, Refused, Role};
-use crate::proto::signature::{Signature, Signer, Statement};
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::{Signature, Signer, Statement};
+use crate::proto::message::{Hello, Purpose, Refused, Role};
 
 /// The keys and identities that a process needs for encrypted links.
 ///

@@ -20,7 +20,7 @@ use super::keys::{HINT, NetworkKey, dh_key_of};
 use super::primitives::{TAG, resolver};
 use super::short_probe::ShortProbe;
 use super::signatures::has_signed;
-use crate::proto::message::Identity;
+use crate::proto::base::identity::Identity;
 
 /// The Noise protocol name. AES and SHA-256 were chosen for their hardware support. With
 /// ChaCha20-Poly1305, a record of 200 bytes takes six times as long, and a delivery would cost 50 %
@@ -340,7 +340,7 @@ mod tests {
 
     use super::*;
     use crate::net::secure::{KnownSeeds, NetworkKeys, Secret};
-    use crate::proto::config::Network;
+    use crate::proto::machine::network::Network;
 
     const PROLOGUE: &[u8] = b"test";
 

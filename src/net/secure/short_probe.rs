@@ -21,8 +21,8 @@ use snow::params::CipherChoice;
 
 use super::keys::NetworkKey;
 use super::primitives::{TAG, resolver};
-use crate::proto::message::Identity;
-use crate::proto::signature::{SIGNATURE, Signature, Statement};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::{SIGNATURE, Signature, Statement};
 
 /// Size in bytes of each request's random nonce.
 const NONCE: usize = 32;

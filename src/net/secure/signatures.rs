@@ -16,8 +16,8 @@ use curve25519_dalek::{EdwardsPoint, Scalar};
 use ed25519_dalek::VerifyingKey;
 use sha2::{Digest, Sha512};
 
-use crate::proto::message::Identity;
-use crate::proto::signature::{Signature, Statement};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::{Signature, Statement};
 
 /// Maximum number of keys with a table for checking signatures, at 80 KiB each. Checks of further
 /// keys take longer.

@@ -3,8 +3,8 @@
 use super::*;
 use crate::net::handshake::open;
 use crate::node::Seed;
-use crate::proto::config::SeedConfig;
 use crate::proto::machine::OpenError;
+use crate::proto::machine::config::SeedConfig;
 use crate::proto::message::Role;
 
 /// The longest wait for something that should happen.

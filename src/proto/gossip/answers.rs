@@ -10,11 +10,11 @@ use super::downlink::Fetch;
 use super::owed::fits_offer;
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use super::runs::gather;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::{Answer, Intake, Offer, Signal};
 use crate::proto::message::{Breach, Runs, Tag};
-use crate::proto::time::Time;
-use crate::proto::turn::PeerTurn;
 
 /// Time after which a fetch counts as long, beyond the round trips.
 const LONG_FETCH: Duration = Duration::from_millis(100);

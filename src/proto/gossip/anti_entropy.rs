@@ -20,11 +20,11 @@ use super::list::{MAX_MESSAGES, MessageList};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use super::reconcile::{self, Findings, PendingQuestion};
 use super::uplink::LARGE;
-use crate::proto::event::Severity;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::{AntiEntropy, Breach, Parts, Print, Ranges};
-use crate::proto::time::Time;
-use crate::proto::turn::PeerTurn;
 
 /// Anti-entropy does not send messages younger than this, because gossip is probably still
 /// delivering them. It exceeds `FRESH_AGE`, below which messages are not even compared.

@@ -14,12 +14,15 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::list::{MAX_COMPARED_AGE, MAX_MESSAGES_OF_PEER, Rejection};
-use super::{MessageId, message_id, statement, tag};
-use crate::proto::config::{Network, PeerConfig};
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::Signing;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::message::{Addr, Gossip, Identity, Incarnation, Tag};
-use crate::proto::signature::Signing;
-use crate::proto::time::Time;
+use crate::proto::machine::config::PeerConfig;
+use crate::proto::machine::network::Network;
+use crate::proto::message::id::{MessageId, message_id, statement, tag};
+use crate::proto::message::{Gossip, Tag};
 
 /// The members in this peer's list, and their identities.
 pub(crate) trait KnownMembers {
@@ -291,9 +294,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::proto::gossip::message_id;
-    use crate::proto::signature::toy::Toy;
-    use crate::proto::signature::{Signature, Signer};
+    use crate::proto::base::signature::toy::Toy;
+    use crate::proto::base::signature::{Signature, Signer};
+    use crate::proto::message::id::message_id;
 
     /// Members of a test. Every address may have any of these identities.
     struct TestMembers {

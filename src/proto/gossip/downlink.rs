@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::proto::time::Time;
+use crate::proto::base::time::Time;
 
 /// Silence of a link after which its fetches are given up, in addition to half the time for which they
 /// have made progress. TCP pauses for a while after it has lost several packets.

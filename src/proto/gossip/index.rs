@@ -12,7 +12,8 @@
 
 use sha2::{Digest, Sha256};
 
-use super::MessageId;
+pub use crate::compat::proto::gossip_index::*;
+use crate::proto::message::id::MessageId;
 use crate::proto::message::{FANOUT, Prefix, Print, Salt};
 
 /// Maximum number of identities in one leaf. Smaller leaves make more nodes, and larger ones take
@@ -32,8 +33,6 @@ type Item = (MessageId, u64);
 /// Slot of an identity in the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdSlot(u32);
-#[doc(hidden)]
-pub use IdSlot as Key;
 
 /// All stored identities, compared or not, each with a number that the caller chooses.
 #[derive(Clone, Debug, Default)]

@@ -13,11 +13,11 @@ use super::plumtree::{
     ANNOUNCE_BATCH, ANNOUNCE_INTERVAL, Announcement, Link, MissingMessage, Plumtree, PlumtreeTimer,
 };
 use super::runs::{gather, is_sane};
-use crate::proto::limits::Limit;
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::{Breach, Broadcast, Runs, Tag};
-use crate::proto::time::Time;
-use crate::proto::turn::PeerTurn;
 
 /// Number of round trips for which a peer waits for an announced message before it requests it. The
 /// push may still be on its way. `GRAFT_BOUNDS` limits the wait: at least a time slice of the

@@ -22,12 +22,14 @@ use bytes::Bytes;
 
 use super::index::{IdIndex, PLACEHOLDER};
 use super::message_log::{Header, LoggedMessage, MessageLog};
-#[doc(hidden)] // the released name
-pub use super::origins::OriginState as Origin;
 use super::origins::{OriginState, OriginTable, clock_ahead};
-use super::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD, MessageId, message_id, published};
-use crate::proto::message::{Addr, Gossip, Identity, Incarnation, Tag};
-use crate::proto::time::Time;
+use super::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
+pub use crate::compat::proto::gossip_list::*;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::time::Time;
+use crate::proto::message::id::{MessageId, message_id, published};
+use crate::proto::message::{Gossip, Tag};
 
 /// Maximum number of messages held: an hour at 18 messages a second.
 pub const MAX_MESSAGES: usize = 65_536;
@@ -67,8 +69,6 @@ pub struct HeldMessage<'a> {
     pub origin: &'a OriginState,
     arrival: LoggedMessage<'a>,
 }
-#[doc(hidden)]
-pub use HeldMessage as Entry;
 
 impl HeldMessage<'_> {
     pub fn payload(&self) -> Bytes {
@@ -147,8 +147,6 @@ pub enum Rejection {
     /// Its origin publishes faster than the limit allows.
     Flood,
 }
-#[doc(hidden)]
-pub use Rejection as Refusal;
 
 /// The result of offering a message to the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -585,11 +583,6 @@ impl MessageList {
     /// Whether this peer has reached its publish rate limit. `me` is its address and incarnation.
     pub fn is_over_publish_rate(&self, now: Time, me: &(Addr, Incarnation)) -> bool {
         self.origins.is_over_publish_rate(now, me)
-    }
-
-    #[doc(hidden)]
-    pub fn has_said_enough(&self, now: Time, me: &(Addr, Incarnation)) -> bool {
-        self.is_over_publish_rate(now, me)
     }
 
     /// Returns how many messages were dropped for lack of room since the last call.

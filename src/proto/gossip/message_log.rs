@@ -13,9 +13,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::index::IdSlot;
+use crate::proto::base::signature::{SIGNATURE, Signature};
+use crate::proto::base::time::Time;
 use crate::proto::message::Gossip;
-use crate::proto::signature::{SIGNATURE, Signature};
-use crate::proto::time::Time;
 
 /// Number of log positions in one segment.
 const SEGMENT: u64 = 64;
@@ -293,7 +293,7 @@ mod tests {
         ) {
             let mut arrivals = MessageLog { next: start, ..MessageLog::default() };
             let mut index = super::super::index::IdIndex::default();
-            let key = index.hold(super::super::MessageId([1; 32]), 0);
+            let key = index.hold(crate::proto::message::id::MessageId([1; 32]), 0);
             let mut expected = Vec::new();
             for (number, (length, signed, _)) in messages.iter().enumerate() {
                 let gossip = gossip(number as u64, *length, *signed);

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::list::MessageList;
-use crate::proto::event::Severity;
+use crate::proto::base::time::Time;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Tag;
 use crate::proto::message::signal::Offer;
-use crate::proto::time::Time;
-use crate::proto::turn::PeerTurn;
 
 /// Time for other neighbours to offer a message that one has dropped. It is also the least time between
 /// two reports about one origin.

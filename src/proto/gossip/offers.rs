@@ -12,12 +12,12 @@ use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES, MAX_MESSAGES_OF_PE
 use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Link, Plumtree, PlumtreeTimer};
 use super::uplink::NextOffer;
-use crate::proto::event::Severity;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::{Answer, Signal};
 use crate::proto::message::{Breach, Broadcast, Runs, Tag};
-use crate::proto::time::Time;
-use crate::proto::turn::PeerTurn;
 
 /// Time after which this peer no longer waits for a neighbour that puts off every offer, in addition to
 /// the time for `STALL_BYTES`. The neighbour may itself wait for that many.

@@ -9,9 +9,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::runs::RunSet;
-use super::{AGE_ERROR, MAX_AGE, published, tag};
-use crate::proto::message::{Addr, Gossip, Identity, Incarnation, Tag};
-use crate::proto::time::Time;
+use super::{AGE_ERROR, MAX_AGE};
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::time::Time;
+use crate::proto::message::id::{published, tag};
+use crate::proto::message::{Gossip, Tag};
 
 /// Maximum number of known origins. Messages of further ones are refused.
 const MAX_ORIGINS: usize = 16_384;

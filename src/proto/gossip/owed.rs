@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use super::list::MessageList;
 use super::runs::{BitWindow, gather, is_sane};
+use crate::proto::base::time::{Time, backoff};
 use crate::proto::message::signal::{Answer, Offer};
 use crate::proto::message::{Runs, Tag};
-use crate::proto::time::{Time, backoff};
 
 /// Maximum number of messages in one offer. It is below the burst that a peer accepts of one origin.
 pub(super) const MAX_OFFERED: usize = 256;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::parent_watch::WatchStep;
 use super::plumtree::{Plumtree, PlumtreeTimer};
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Message;
-use crate::proto::time::Time;
-use crate::proto::turn::PeerTurn;
 
 /// Minimum time between two comparisons of the parent with another neighbour.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(500);

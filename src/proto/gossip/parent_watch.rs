@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::proto::time::Time;
+use crate::proto::base::time::Time;
 
 /// The parent counts as silent after this many average gaps between messages. The timeout is at
 /// least `MIN_SILENCE`, because processes on a busy machine may pause for milliseconds.

@@ -36,19 +36,21 @@ use super::parent_watch::ParentWatch;
 use super::reconcile::Comparison;
 use super::runs::BitWindow;
 use super::uplink::{LARGE, Uplink};
-use super::{Counters, MAX_PAYLOAD, MessageId, message_id};
-use crate::proto::commands::{Delivery, PeerReply, PublishError};
-use crate::proto::config::{Overlay, PeerConfig};
-use crate::proto::event::{Event, Severity};
+use super::{Counters, MAX_PAYLOAD};
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::limits::Limit;
+use crate::proto::base::planted::Flaw;
+use crate::proto::base::signature::Signing;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
 use crate::proto::kv::replica::Paths;
-use crate::proto::limits::Limit;
 use crate::proto::machine::Conn;
-use crate::proto::message::{Addr, Breach, Broadcast, Gossip, Incarnation, Tag};
-use crate::proto::planted::Flaw;
-use crate::proto::signature::Signing;
-use crate::proto::time::Time;
-use crate::proto::timers::Timers;
-use crate::proto::turn::PeerTurn;
+use crate::proto::machine::commands::{Delivery, PeerReply, PublishError};
+use crate::proto::machine::config::{Overlay, PeerConfig};
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::id::{MessageId, message_id};
+use crate::proto::message::{Breach, Broadcast, Gossip, Tag};
 
 /// Batching interval for announcements. A peer that misses a push waits up to this long for an
 /// announcement. But pushes are usually missed because a link was lost, and grafts repair that at
@@ -589,7 +591,7 @@ impl Plumtree {
     ) -> MessageId {
         let (id, origin, tag) = match self.list.entry(place) {
             Some(entry) => (*entry.id, entry.origin_index(), entry.origin.tag),
-            None => (super::message_id(&gossip), usize::MAX, Tag::default()),
+            None => (crate::proto::message::id::message_id(&gossip), usize::MAX, Tag::default()),
         };
         let bytes = u32::try_from(gossip.payload.len()).unwrap_or(u32::MAX);
         let under_way = turn.now + PUSH_TIME_PER_BYTE.saturating_mul(bytes);

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use super::index::{IdIndex, PLACEHOLDER, print};
 use super::runs::BitWindow;
+use crate::proto::base::time::Time;
 use crate::proto::message::{FANOUT, Parts, Prefix, Print, Salt};
-use crate::proto::time::Time;
 
 /// Largest range, in IDs, that is listed instead of split. A split also takes sixteen fingerprints.
 const MAX_SHORT_LIST: usize = 16;
@@ -259,7 +259,7 @@ impl Comparison {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::gossip::MessageId;
+    use crate::proto::message::id::MessageId;
     use proptest::prelude::*;
     use rand::rngs::SmallRng;
     use rand::{RngExt, SeedableRng};

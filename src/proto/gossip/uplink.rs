@@ -10,11 +10,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Message;
 use crate::proto::message::signal::{Intake, Signal};
-use crate::proto::time::Time;
-use crate::proto::turn::PeerTurn;
 
 /// Bytes from which a payload is offered and not pushed. An offer costs a round trip and some hundred
 /// bytes.

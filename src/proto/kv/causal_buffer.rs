@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::clock::{Dot, Replica};
 use super::write::Write;
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::version_vector::Dot;
 
 /// Maximum number of writes that wait for their causal past, and their maximum bytes.
 pub(super) const MAX_BUFFERED: (usize, usize) = (4_096, 16 << 20);

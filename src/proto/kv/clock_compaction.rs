@@ -12,15 +12,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clock::{Dot, MAX_EXTRA, MAX_SHOWN, Replica, Seen, VersionVector};
 use super::durability::DeferredAction;
 use super::replica::{ANNOUNCE_DELAY, ReplicaTimer, Replication};
 use super::request::StoreChange;
+use super::seal;
 use super::store::StoreState;
 use super::write::{MAX_ENDED, Write};
-use super::{name, seal};
-use crate::proto::time::Time;
-use crate::proto::turn::PeerTurn;
+use crate::proto::base::replica_name;
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Seen, VersionVector};
+use crate::proto::machine::turn::PeerTurn;
 
 /// Approximate maximum size in bytes of the metadata that a client is given. The client sends it
 /// with each request, and its writes carry it.
@@ -36,11 +38,11 @@ impl StoreState {
         if seen.size() <= MAX_SEEN || self.seals.is_empty() {
             return;
         }
-        let sealers = self.context.iter().filter(|(name, _)| name::is_seal_name(name));
+        let sealers = self.context.iter().filter(|(name, _)| replica_name::is_seal_name(name));
         let floor: VersionVector = sealers.map(|(name, count)| (name.clone(), count)).collect();
         seen.raise_floor(&floor);
         seen.clock.retain(|replica, count| {
-            name::is_seal_name(replica) || self.seals.count(replica) < count
+            replica_name::is_seal_name(replica) || self.seals.count(replica) < count
         });
         self.seals.compact_seen(seen);
     }
@@ -101,7 +103,7 @@ impl StoreState {
     /// qualifies if its address has a later incarnation, or no longer belongs to a member.
     pub(super) fn ended_lives(&self, is_member: impl Fn(SocketAddr) -> bool) -> VersionVector {
         let usual = self.context.iter().filter_map(|(replica, count)| {
-            name::parse(replica).map(|(addr, life)| (addr, life, replica, count))
+            replica_name::parse(replica).map(|(addr, life)| (addr, life, replica, count))
         });
         let usual: Vec<(SocketAddr, u64, &Replica, u64)> = usual.collect();
         let mut newest: BTreeMap<SocketAddr, u64> = BTreeMap::new();
@@ -117,14 +119,15 @@ impl StoreState {
 
     /// Replicas in the context that have existed longer than this one, each once.
     pub(super) fn older_replicas(&self) -> impl Iterator<Item = &str> {
-        let age = |name: &str| name::parse(name).map(|(addr, life)| (life, addr));
+        let age = |name: &str| replica_name::parse(name).map(|(addr, life)| (life, addr));
         let mine = age(&self.me);
         // A replica may have two entries, `NAME` for writes and `NAME!` for seals. Count it once.
-        let names =
-            self.context.iter().filter_map(|(name, _)| match name.strip_suffix(name::SEAL_SIGN) {
+        let names = self.context.iter().filter_map(|(name, _)| {
+            match name.strip_suffix(replica_name::SEAL_SIGN) {
                 Some(writer) => (self.context.get(writer) == 0).then_some(writer),
                 None => Some(&**name),
-            });
+            }
+        });
         names.filter(move |name| age(name).is_some_and(|theirs| mine.is_none_or(|m| theirs < m)))
     }
 
@@ -142,7 +145,7 @@ impl StoreState {
             return None;
         }
         let mut past = self.context.without(&replica);
-        past.retain(|name, _| name::is_seal_name(name));
+        past.retain(|name, _| replica_name::is_seal_name(name));
         let own = self.count(&replica);
         self.step_lamport();
         let write = Arc::new(Write {

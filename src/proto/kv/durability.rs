@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use super::request::{KeyChange, Reply, StoreChange};
 use super::write::Write;
+use crate::proto::machine::operator::OperatorReply;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, DiskRoom};
 use crate::proto::message::{Message, StoreSync};
-use crate::proto::operator::OperatorReply;
-use crate::proto::turn::PeerTurn;
 
 /// Maximum bytes queued for the disk. Beyond it, writes from other replicas are dropped and later
 /// recovered by anti-entropy. Clients are throttled anyway, because they wait for their answers.

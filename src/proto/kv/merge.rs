@@ -12,12 +12,13 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::clock::{Dot, Replica, VersionVector};
 use super::snapshot::{Merged, Snapshot};
-use super::store::{Entry, StoreState, Version, Write, WriteError};
+use super::store::{Entry, StoreState, WriteError};
 use super::table::{CHANGE, Garbage, MAX_STEP, Table};
-use super::write::{size_of, sort_versions};
-use crate::proto::cow_map::Cursor;
+use super::write::{Version, Write, size_of, sort_versions};
+use crate::proto::base::cow_map::Cursor;
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::message::Runs;
 
 /// Bytes of changed versions that count as the work of visiting one key. It bounds what one step

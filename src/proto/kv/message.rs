@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::clock::{Replica, VersionVector};
-use super::store::{Version, Write};
 use super::value::Value;
-use crate::proto::frames::frames;
+use super::write::{Version, Write};
+use crate::proto::base::frames::frames;
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::gossip::Runs;
 
 /// Approximate bytes of writes or versions in one frame. It is far below the longest frame, so that

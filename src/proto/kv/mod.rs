@@ -4,9 +4,8 @@
 //! - `store` is the state of one replica: its versions, and the log of its latest writes. Writes
 //!   that arrive before their causal past wait in `causal_buffer`.
 //! - `replica` keeps replicas up to date with each other, and serves the clients. `request` has
-//!   their requests and answers, and conditions on versions.
-//! - `clock` has the version vectors. `clock_compaction` keeps them short with the seals in `seal`.
-//!   `name` is how replicas are named.
+//!   their requests and answers, and `condition` their conditions on versions.
+//! - `clock_compaction` keeps the version vectors short with the seals in `seal`.
 //! - `snapshot` sends a replica what it lacks, if that is more than the log holds, and `merge`
 //!   takes it in.
 //! - `write` and `value` are what is stored. `table` holds the current versions, and a `view` is a
@@ -21,12 +20,11 @@
 //! 2014).
 
 mod causal_buffer;
-pub mod clock;
 mod clock_compaction;
+pub mod condition;
 mod durability;
 mod merge;
 pub mod message;
-mod name;
 mod neighbour_limits;
 pub mod replica;
 pub mod request;
@@ -38,11 +36,4 @@ pub mod value;
 pub(crate) mod view;
 pub mod write;
 
-#[doc(hidden)] // the names of these modules in earlier releases
-pub mod list {
-    pub use super::store::{Entry, Listing};
-}
-#[doc(hidden)]
-pub mod tag {
-    pub use super::request::{Condition, ETag, ETag as Tag, NoTag, Tags};
-}
+pub use crate::compat::proto::kv::*;

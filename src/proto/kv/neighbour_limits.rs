@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::clock::VersionVector;
-use crate::proto::log_dedup::RateLimit;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Conn;
-use crate::proto::time::Time;
+use crate::proto::machine::log_dedup::RateLimit;
 
 /// Minimum interval between requests to one neighbour for missing writes. It also spaces repairs,
 /// which send the neighbour the writes that it lacks.

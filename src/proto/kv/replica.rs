@@ -19,30 +19,31 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clock::{Dot, Replica, Seen, VersionVector};
 pub use super::durability::Paths;
 use super::durability::{DeferredAction, DurableQueue};
 use super::message::FRAME;
 use super::neighbour_limits::{AnnouncedContext, Limits, NeighbourLimits};
-pub use super::request::{
-    Done, Edit, Edited, KeyChange, KeyError, MAX_EDITS, Reply, Request, StoreChange, StoreCounters,
-    StoreError, check_key, seen_of,
-};
+pub use super::request::{KeyChange, Request, StoreChange, StoreCounters, StoreError};
 use super::seal;
 use super::snapshot::{FETCH_PATIENCE, PartOutcome, Snapshot, SnapshotTransfers};
-use super::store::{ReceiveResult, StoreState, Version, Write, WriteError};
+use super::store::{ReceiveResult, StoreState, WriteError};
 use super::value::Value;
 use super::view::View;
-use crate::proto::config::StoreConfig;
-use crate::proto::event::Severity;
-use crate::proto::frames::{frames, with_more};
-use crate::proto::limits::Limit;
+pub use super::write::Edit;
+use super::write::{Version, Write};
+pub use crate::compat::proto::kv_replica::*;
+use crate::proto::base::frames::{frames, with_more};
+use crate::proto::base::limits::Limit;
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
+use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
+use crate::proto::machine::config::StoreConfig;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::operator::{Arrival, Holding, OperatorReply};
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, DiskRoom};
 use crate::proto::message::{Breach, Inspection, StoreSync};
-use crate::proto::operator::{Arrival, Holding, OperatorReply};
-use crate::proto::time::Time;
-use crate::proto::timers::Timers;
-use crate::proto::turn::PeerTurn;
 
 mod backlog;
 mod clients;

@@ -21,10 +21,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::clock::{Dot, Replica, Seen, VersionVector};
-use super::name::{self, SEAL_SIGN};
 use super::write::Write;
-use crate::proto::time::Time;
+use crate::proto::base::replica_name::{self, Replica, SEAL_SIGN};
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 
 /// Approximate bytes that an ended incarnation takes in a frame.
 pub(super) const ENDED_BYTES: usize = 32;
@@ -169,7 +169,8 @@ impl Seals {
     fn counts_of(&self, replica: &str) -> impl Iterator<Item = (u64, u32)> + '_ {
         let seals = self.by_sealer.get(replica).into_iter().flatten();
         let itself = seals.zip(1_u64..).map(|(seal, count)| (count, *seal));
-        let life = if name::is_seal_name(replica) { None } else { name::parse(replica) };
+        let life =
+            if replica_name::is_seal_name(replica) { None } else { replica_name::parse(replica) };
         let ended = life.and_then(|(addr, life)| Some((self.ended.get(&addr)?, life)));
         let ended = ended.into_iter().flat_map(|(of, life)| {
             let from = of.partition_point(|ended| ended.life < life);
@@ -188,7 +189,7 @@ impl Seals {
     /// For each `NAME!` entry of `clock`, the index of the newest stored seal that the entry
     /// includes.
     fn newest_in(&self, clock: &VersionVector) -> Vec<u32> {
-        let sealers = clock.iter().filter(|(name, _)| name::is_seal_name(name));
+        let sealers = clock.iter().filter(|(name, _)| replica_name::is_seal_name(name));
         let newest = sealers.filter_map(|(name, count)| {
             let of = self.by_sealer.get(name)?;
             let known = of.len().min(usize::try_from(count).unwrap_or(usize::MAX));
@@ -218,7 +219,7 @@ impl Seals {
 
     /// Whether this replica has every seal that `clock` contains.
     pub(super) fn has_all_of(&self, clock: &VersionVector) -> bool {
-        let mut sealers = clock.iter().filter(|(name, _)| name::is_seal_name(name));
+        let mut sealers = clock.iter().filter(|(name, _)| replica_name::is_seal_name(name));
         sealers.all(|(name, count)| {
             self.by_sealer.get(name).is_some_and(|of| of.len() as u64 >= count)
         })
@@ -245,7 +246,7 @@ impl Seals {
             not_covered: beside,
         });
         for last in replaces {
-            if let Some((addr, life)) = name::parse(&last.replica) {
+            if let Some((addr, life)) = replica_name::parse(&last.replica) {
                 let of = self.ended.entry(addr).or_default();
                 let ended = EndedLife { life, count: last.count, seal: number };
                 of.insert(of.partition_point(|other| *other < ended), ended);
@@ -279,7 +280,7 @@ impl Seals {
         for (addr, of) in &self.ended {
             for EndedLife { life, count, seal } in of {
                 if let Some(replaces) = ends.get_mut(seal) {
-                    let replica = name::format_name(*addr, *life).into();
+                    let replica = replica_name::format_name(*addr, *life).into();
                     replaces.push(Dot { replica, count: *count });
                 }
             }

@@ -13,16 +13,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clock::{MAX_COUNT, Replica, VersionVector};
 use super::message::FRAME;
 use super::seal::ENDED_BYTES;
-use super::store::{MAX_KEY, StoreState, Version, Write};
+use super::store::{MAX_KEY, StoreState};
 use super::table::{Garbage, MAX_STEP, Table};
-use crate::proto::cow_map::Cursor;
+use super::write::{Version, Write};
+use crate::proto::base::cow_map::Cursor;
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::{MAX_COUNT, VersionVector};
 use crate::proto::gossip::runs;
 use crate::proto::machine::Conn;
 use crate::proto::message::{Runs, StoreSync};
-use crate::proto::time::Time;
 
 /// The state of a replica at one moment, without the versions that the receiver holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

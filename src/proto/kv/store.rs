@@ -12,15 +12,17 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::causal_buffer::CausalBuffer;
-use super::clock::{Dot, MAX_COUNT, MAX_SHOWN, Replica, Seen, VersionVector};
-use super::name;
 use super::seal::Seals;
 use super::table::Table;
 use super::value::{Value, ValueError};
 use super::write::{Edit, Edited, key_size, sort_versions};
 pub use super::write::{Version, Write};
-use crate::proto::cow_map::Cursor;
-use crate::proto::time::Time;
+pub use crate::compat::proto::kv_store::*;
+use crate::proto::base::cow_map::Cursor;
+use crate::proto::base::replica_name;
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_SHOWN, Seen, VersionVector};
 
 /// Longest key in characters that replicas accept from each other. A peer may set a lower limit,
 /// which applies only to its own clients.
@@ -53,8 +55,6 @@ pub enum ReceiveResult {
     /// evicted write.
     Dropped,
 }
-#[doc(hidden)]
-pub use ReceiveResult as Receipt;
 
 /// Why a write from another replica was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,8 +99,6 @@ pub struct StoreState {
     /// then covers all writes that were seen.
     pub(super) deletes: VersionVector,
 }
-#[doc(hidden)]
-pub use StoreState as Store;
 
 impl StoreState {
     pub fn new(me: Replica) -> Self {
@@ -344,7 +342,7 @@ impl StoreState {
         match (ahead.next(), ahead.next()) {
             (None, _) => Some(clock.clone()),
             (Some((name, count)), None)
-                if self.count(name) + 1 == count && !name::is_seal_name(name) =>
+                if self.count(name) + 1 == count && !replica_name::is_seal_name(name) =>
             {
                 let mut past = clock.without(name);
                 past.raise(name, count - 1);

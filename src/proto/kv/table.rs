@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::clock::{Dot, Replica};
 use super::write::{Version, size_of};
-use crate::proto::cow_map::{CowMap, Cursor};
-use crate::proto::time::Time;
+use crate::proto::base::cow_map::{CowMap, Cursor};
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::Dot;
 
 /// Work that one step of a long job may do, counted in keys visited. A step takes a few
 /// milliseconds, in which the machine handles no other input.

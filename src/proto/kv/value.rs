@@ -5,9 +5,9 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use crate::proto::hex::Hex;
-use crate::proto::ignored_in_eq::IgnoredInEq;
-use crate::proto::time::Time;
+use crate::proto::base::hex::Hex;
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::time::Time;
 use bytes::Bytes;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use super::clock::{Seen, VersionVector};
 use super::store::{Entry, ListCursor, Listing, StoreState};
 use super::write::exported;
-use crate::proto::time::Time;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::{Seen, VersionVector};
 
 /// The state of a replica at one moment. Cheap to clone.
 #[derive(Clone, Debug)]

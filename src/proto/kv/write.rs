@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::clock::{Dot, MAX_COUNT, Seen, VersionVector};
-use super::name;
 use super::value::Value;
-use crate::proto::time::Time;
+use crate::proto::base::replica_name;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
 
 /// Approximate bytes that a write takes in addition to its value and key.
 const OVERHEAD: usize = 160;
@@ -129,7 +129,7 @@ impl Write {
     }
 
     pub fn is_seal(&self) -> bool {
-        name::is_seal_name(&self.dot.replica)
+        replica_name::is_seal_name(&self.dot.replica)
     }
 
     /// Whether the writer had seen `dot`. `in_past` tests whether `past.clock` includes a dot, even
@@ -161,15 +161,15 @@ impl Write {
 /// Whether a seal is well-formed and within limits.
 pub(super) fn is_sane_seal(write: &Write) -> bool {
     let Write { dot, past, own, key, replaces, value, .. } = write;
-    name::is_seal_name(&dot.replica)
+    replica_name::is_seal_name(&dot.replica)
         && value.is_none()
         && key.is_empty()
         && own + 1 == dot.count
         && past.extra.is_empty()
         && past.floor.is_empty()
-        && past.clock.iter().all(|(name, _)| name::is_seal_name(name))
+        && past.clock.iter().all(|(name, _)| replica_name::is_seal_name(name))
         && (1..=MAX_ENDED).contains(&replaces.len())
-        && replaces.iter().all(|last| last.is_sane() && name::is_usual(&last.replica))
+        && replaces.iter().all(|last| last.is_sane() && replica_name::is_usual(&last.replica))
         && replaces.windows(2).all(|pair| pair[0].replica < pair[1].replica)
 }
 

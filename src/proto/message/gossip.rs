@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::proto::address::{Addr, Incarnation};
-use crate::proto::signature::Signature;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::signature::Signature;
 
 /// A gossip message as it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::proto::address::{Addr, Incarnation};
-use crate::proto::kv::clock::VersionVector;
-use crate::proto::registry::Record;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::membership::registry::Record;
 
 /// The last message over a link.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::proto::address::{Addr, Incarnation};
-use crate::proto::change::{Change, Decision, Fingerprint, LinkReport, Standing};
-use crate::proto::registry::Record;
-use crate::proto::seed_list::SeedList;
-use crate::proto::signature::Signature;
+pub use crate::compat::proto::message_seed::*;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::signature::Signature;
+use crate::proto::membership::change::{Change, Decision, Fingerprint, LinkReport, Standing};
+use crate::proto::membership::registry::Record;
+use crate::proto::membership::seed_list::SeedList;
 
 /// Records by address, shared in memory by all peers to which they are sent.
 pub type Records = Arc<[(Addr, Record)]>;
@@ -53,7 +54,7 @@ pub enum ToSeed {
         /// Number of the last [`ToPeer::News`] that arrived over this connection.
         news: u64,
         /// Checksum of the peer's records from this seed
-        /// ([`Registry::sum`](crate::proto::registry::Registry::sum)). If it differs although no
+        /// ([`Registry::sum`](crate::proto::membership::registry::Registry::sum)). If it differs although no
         /// update is missing, the answer is a [`ToPeer::List`].
         sum: u64,
         /// Number of the peer's seed list; 0 if the peer has only its CONFIG.
@@ -199,9 +200,6 @@ pub struct AcceptorState {
     /// The list that the seed has accepted, and its round.
     pub accepted: Option<(Round, SeedList)>,
 }
-
-#[doc(hidden)]
-pub use AcceptorState as Vow;
 
 /// Message between seeds about the seed list. `list` is the number of the next list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::message::{Addr, Identity, Incarnation, Role, Welcome};
-use crate::proto::time::Time;
+use crate::proto::message::{Role, Welcome};
 
 /// Maximum duration of a one-off session, such as a suspect notice or an inspection. A suspect
 /// notice is answered only after a probe, which takes most of this time. For direct requests, it
@@ -26,7 +28,7 @@ const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(50);
 
 /// The purpose of an open connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::proto) enum Session {
+pub(super) enum Session {
     /// This peer is a client of that seed.
     Seed(Addr),
     /// A link of the overlay.
@@ -79,7 +81,7 @@ impl Session {
 
 /// The purpose of a connection that is being opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::proto) enum Dial {
+pub(super) enum Dial {
     /// The connection will carry requests to a seed.
     Seed(Addr),
     /// The connection will be a link of the overlay.
@@ -128,7 +130,7 @@ impl Dial {
 
 /// All connections: the open ones and those that are being opened.
 #[derive(Debug, Default)]
-pub(in crate::proto) struct Connections {
+pub(super) struct Connections {
     open: BTreeMap<Conn, Session>,
     /// Identities that were proven over encrypted connections.
     proven: BTreeMap<Conn, Identity>,
@@ -225,7 +227,7 @@ impl Connections {
 
 /// A neighbour.
 #[derive(Clone, Debug)]
-pub(in crate::proto) struct Neighbour {
+pub(super) struct Neighbour {
     pub conn: Conn,
     pub incarnation: Incarnation,
     /// When the last message from it arrived.
@@ -245,7 +247,7 @@ pub(in crate::proto) struct Neighbour {
 
 /// The path to the root through one neighbour.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::proto) struct RootDistance {
+pub(super) struct RootDistance {
     /// The neighbour's own distance, as it last announced it.
     pub reported: Option<Duration>,
     /// The shortest of the last four to eight round trips. Longer samples reflect queueing rather

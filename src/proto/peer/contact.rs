@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use super::context::{Context, SeedQuorum, Timer};
 use super::seed_client::SeedClient;
-use crate::proto::event::Severity;
-use crate::proto::message::{Addr, Message};
-use crate::proto::time::Time;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::machine::event::Severity;
+use crate::proto::message::Message;
 
 /// Silence of all neighbours, in ping intervals, after which the seeds are pinged instead.
 const QUIET_INTERVALS: f64 = 1.5;

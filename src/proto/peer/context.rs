@@ -13,23 +13,27 @@ use rand::seq::{IndexedRandom, index};
 
 use super::connections::{Connections, Dial, MAX_SHORT_SESSION, Neighbour, Session};
 use super::quorum_view::SeedReport;
-use crate::proto::claims::Claims;
-use crate::proto::clocks::Clocks;
-use crate::proto::commands::PeerReply;
-use crate::proto::config::{Membership, Overlay, PeerConfig};
-use crate::proto::event::Severity;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::Signing;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::authenticity::KnownMembers;
-use crate::proto::kv::clock::VersionVector;
 use crate::proto::kv::request::StoreChange;
-use crate::proto::log_dedup::{LogDedup, RateLimit};
+use crate::proto::machine::clock_skew::Clocks;
+use crate::proto::machine::commands::PeerReply;
+use crate::proto::machine::config::{Membership, Overlay, PeerConfig};
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Effect, OpenError};
-use crate::proto::message::{Addr, Hello, Identity, Incarnation, Purpose, Role};
-use crate::proto::registry::{MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Record, Registry, Status};
-use crate::proto::signature::Signing;
-use crate::proto::time::Time;
-use crate::proto::timers::Timers;
-use crate::proto::turn::PeerTurn;
+use crate::proto::membership::registry::{
+    MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Record, Registry, Status,
+};
+use crate::proto::message::claims::Claims;
+use crate::proto::message::{Hello, Purpose, Role};
 
 /// Fraction of its interval by which a periodic timer may fire early, to coalesce with a ping
 /// round. An idle peer spends most of its processor time on waking up.
@@ -48,7 +52,7 @@ const MAX_PREVIOUS_IDENTITIES: usize = 1_024;
 
 /// The timers of a peer. Timers that are due at the same time fire in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::proto) enum Timer {
+pub(super) enum Timer {
     /// Start another attempt to register.
     Register,
     /// The seed is slow to answer: send the same request to another one.
@@ -105,7 +109,7 @@ pub(in crate::proto) enum Timer {
 
 /// How membership is decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::proto) enum Authority {
+pub(super) enum Authority {
     /// The seeds, by vote.
     Seeds,
     /// The peers, by exchanging records.
@@ -116,7 +120,7 @@ pub(in crate::proto) enum Authority {
 
 /// Whether a quorum of seeds is connected. Without one no leave can be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::proto) enum SeedQuorum {
+pub(super) enum SeedQuorum {
     Missing,
     /// Connected since this time.
     Since(Time),
@@ -124,7 +128,7 @@ pub(in crate::proto) enum SeedQuorum {
 
 /// The events that a part reports to the others. `events.rs` handles each of them.
 #[derive(Clone, Debug)]
-pub(in crate::proto) enum PeerEvent {
+pub(super) enum PeerEvent {
     // Links.
     /// A link has been opened, by this peer or by the other side.
     LinkUp { peer: Addr, conn: Conn, opened_here: bool },
@@ -217,7 +221,7 @@ pub(in crate::proto) enum PeerEvent {
 
 /// The reply to a neighbour that has sent its records.
 #[derive(Clone, Debug)]
-pub(in crate::proto) enum AwaitedReply {
+pub(super) enum AwaitedReply {
     /// No reply is needed.
     Nothing,
     /// Reply with the full member list.
@@ -228,7 +232,7 @@ pub(in crate::proto) enum AwaitedReply {
 
 /// The data that all parts share.
 #[derive(Debug)]
-pub(in crate::proto) struct Context {
+pub(super) struct Context {
     pub config: PeerConfig,
     pub rng: SmallRng,
     pub incarnation: Incarnation,
@@ -543,7 +547,7 @@ pub(super) fn sample(rng: &mut SmallRng, len: usize, many: usize) -> Vec<usize> 
 /// Earlier identities of members. A peer that loses its disk comes back at its address with a new
 /// identity, while messages with the old signature are still on their way.
 #[derive(Debug, Default)]
-pub(in crate::proto) struct PreviousIdentities(VecDeque<(Time, Addr, Incarnation, Identity)>);
+pub(super) struct PreviousIdentities(VecDeque<(Time, Addr, Incarnation, Identity)>);
 
 impl PreviousIdentities {
     /// Adds the identity that a member had up to an incarnation. It is kept for as long as a
@@ -566,7 +570,7 @@ impl PreviousIdentities {
 }
 
 /// The incarnations and identities of members, for the checks of gossip.
-pub(in crate::proto) struct MemberCensus<'a> {
+pub(super) struct MemberCensus<'a> {
     members: &'a Registry,
     previous: &'a PreviousIdentities,
     /// Without seeds there is no record of earlier incarnations, so any is accepted.

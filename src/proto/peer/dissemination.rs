@@ -23,17 +23,16 @@ use rand::RngExt;
 use super::connections::{Dial, RootDistance, Session};
 use super::context::{Context, PeerEvent, Timer, older, sample, seniority};
 use super::failure_detector::FailureDetector;
-use crate::proto::config::{Overlay as Shape, PeerConfig};
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::{Time, backoff};
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::replica::Replication;
-use crate::proto::log_dedup::RateLimit;
+use crate::proto::machine::config::{Overlay as Shape, PeerConfig};
+use crate::proto::machine::log_dedup::RateLimit;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::message::{
-    Addr, AntiEntropy, Breach, Broadcast, Gossip, Hello, Purpose, Refused,
-};
-use crate::proto::registry::{Registry, Status};
-use crate::proto::time::{Time, backoff};
-use crate::proto::turn::PeerTurn;
+use crate::proto::membership::registry::{Registry, Status};
+use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip, Hello, Purpose, Refused};
 
 /// Probability that an anti-entropy round includes a random member, in a small and in a large
 /// network. At the default interval, that is once every 40 s or 80 s.
@@ -499,7 +498,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::proto::registry::Record;
+    use crate::proto::membership::registry::Record;
 
     #[test]
     fn no_two_ports_share_a_moment() {

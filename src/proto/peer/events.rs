@@ -8,12 +8,13 @@ use super::failure_detector::{Defence, FailureDetector};
 use super::probes::Reason;
 use super::quorum_view::{Changes, MemberChange};
 use super::seed_client::SeedClient;
-use crate::proto::commands::PeerReply;
-use crate::proto::event::Severity;
+use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::machine::Conn;
+use crate::proto::machine::commands::PeerReply;
+use crate::proto::machine::event::Severity;
+use crate::proto::membership::registry::{Record, Status};
 use crate::proto::message::signal::Signal;
-use crate::proto::message::{Addr, Detection, Incarnation, Members};
-use crate::proto::registry::{Record, Status};
+use crate::proto::message::{Detection, Members};
 
 /// Up to this many member changes are all applied one by one. In a larger batch, only members that
 /// some part tracks are handled (see `relevant`).

@@ -26,14 +26,15 @@ use rand::RngExt;
 use super::connections::{Dial, Session};
 use super::context::{Authority, Context, PeerEvent, SeedQuorum, Timer, sample, seniority};
 use super::probes::{Finding, Outcome, Probe, Probes, Reason};
-use crate::proto::commands::MemberEvent;
-use crate::proto::event::{Event, Severity};
-use crate::proto::limits::Limit;
-use crate::proto::log_dedup::RateLimit;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::{Conn, OpenResult};
-use crate::proto::message::{Addr, Detection, Incarnation, Message, Purpose};
-use crate::proto::registry::{Record, Registry, Status};
-use crate::proto::time::{Time, backoff};
+use crate::proto::membership::registry::{Record, Registry, Status};
+use crate::proto::message::{Detection, Message, Purpose};
 
 /// Maximum number of open suspicions. A peer could not keep probing more suspects anyway.
 const MAX_SUSPICIONS: usize = 4_096;
@@ -968,7 +969,8 @@ mod tests {
     use rand::rngs::SmallRng;
 
     use super::*;
-    use crate::proto::config::{Network, PeerConfig};
+    use crate::proto::machine::config::PeerConfig;
+    use crate::proto::machine::network::Network;
 
     fn addr(port: u16) -> Addr {
         ([127, 0, 0, 1], port).into()

@@ -5,13 +5,14 @@ use std::time::Duration;
 use super::PeerMachine;
 use super::connections::Session;
 use super::failure_detector::FailureDetector;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
 use crate::proto::gossip::uplink::Uplink;
 use crate::proto::kv::message::Exchange;
 use crate::proto::kv::replica::Paths;
+use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Effect};
-use crate::proto::message::{Addr, Breach, Broadcast, Message, StoreSync};
-use crate::proto::time::Time;
-use crate::proto::turn::PeerTurn;
+use crate::proto::message::{Breach, Broadcast, Message, StoreSync};
 
 /// Approximate bytes of a gossip message without its payload and its signature.
 const GOSSIP_BYTES: usize = 40;

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::context::{Authority, Context, PeerEvent, Timer};
-use crate::proto::event::Severity;
-use crate::proto::kv::clock::VersionVector;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
-use crate::proto::message::Addr;
-use crate::proto::time::Time;
+use crate::proto::machine::event::Severity;
 
 /// Timeout for other replicas' answers. It is short, because programs that start several new peers
 /// write to them within a second.

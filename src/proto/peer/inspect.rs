@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use super::connections::{Dial, Session};
 use super::context::{Context, PeerEvent, Timer};
-use crate::proto::gossip::MessageId;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
 use crate::proto::gossip::list::MessageList;
 use crate::proto::kv::replica::Replication;
-use crate::proto::kv::store::Version;
+use crate::proto::kv::write::Version;
+use crate::proto::machine::operator::{Arrival, Holding, OperatorReply, Topic};
 use crate::proto::machine::{Conn, OpenResult};
-use crate::proto::message::{Addr, Breach, Inspection, Message, Purpose, Refused};
-use crate::proto::operator::{Arrival, Holding, OperatorReply, Topic};
-use crate::proto::time::Time;
+use crate::proto::message::id::MessageId;
+use crate::proto::message::{Breach, Inspection, Message, Purpose, Refused};
 
 /// Maximum number of outgoing requests in flight. Each has a connection.
 const MAX_QUESTIONS: usize = 1_024;

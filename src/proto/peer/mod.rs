@@ -25,9 +25,11 @@
 //! requests, `gossip` spreads messages and `kv` keeps the store. This file passes each input and
 //! timer to its part, and `events` handles the events.
 
-pub(super) mod connections;
+pub(crate) mod calls;
+mod claims;
+mod connections;
 mod contact;
-pub(super) mod context;
+mod context;
 mod dissemination;
 mod events;
 mod failure_detector;
@@ -50,6 +52,8 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+use self::calls::{CallCommand, DirectCalls, REPLY_TIMEOUT};
+use self::claims::PeerClaims;
 use self::connections::{Dial, Session};
 use self::contact::Contact;
 use self::context::{Authority, Context, Timer};
@@ -62,32 +66,29 @@ pub use self::quorum_view::SharedMembers;
 use self::seed_client::SeedClient;
 use self::seedless::Seedless;
 use self::tag_table::TagTable;
-use super::calls::{CallCommand, DirectCalls, REPLY_TIMEOUT};
-use super::claims::holder::PeerClaims;
-use super::claims::{ClaimCommand, ClaimTerm};
-use super::clocks::Clocks;
-use super::commands::{MemberEvent, PeerCommand, PeerReply, PublishError, ReplyTo};
-use super::config::{Membership, Network, PeerConfig};
-use super::event::{Event, Severity};
 use super::gossip::Counters;
 use super::gossip::plumtree::Plumtree;
 use super::kv::replica::Replication;
 use super::kv::request::{StoreChange, StoreError};
 use super::kv::store::StoreState;
-use super::limits::Limit;
 use super::machine::{Conn, DiskRoom, EffectOf, Input, Machine, OpenError, OpenResult};
-#[doc(hidden)] // the place of these messages in earlier releases
-pub use super::message::peer as message;
-use super::message::{
-    Addr, Breach, Broadcast, Hello, Identity, Incarnation, Message, Parting, Purpose, Refused,
-    Role, Welcome,
-};
-use super::operator::{OperatorCommand, Outcome};
-use super::registry::{Record, Registry, Status};
-use super::signature::Signer;
-use super::tags::TagMap;
-use super::time::{Time, offset_words};
-use super::turn::PeerTurn;
+use super::message::{Breach, Broadcast, Hello, Message, Parting, Purpose, Refused, Role, Welcome};
+pub use crate::compat::proto::peer::*;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::limits::Limit;
+use crate::proto::base::signature::Signer;
+use crate::proto::base::time::{Time, offset_words};
+use crate::proto::machine::claims::{ClaimCommand, ClaimTerm};
+use crate::proto::machine::clock_skew::Clocks;
+use crate::proto::machine::commands::{MemberEvent, PeerCommand, PeerReply, PublishError, ReplyTo};
+use crate::proto::machine::config::{Membership, PeerConfig};
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::network::Network;
+use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::membership::registry::{Record, Registry, Status};
+use crate::proto::membership::tags::TagMap;
 
 /// Time that a leaving peer waits for a seed to grant its leave. The whole leave may take 2 s
 /// (docs/CONTRACT.md).
@@ -193,7 +194,7 @@ impl PeerMachine {
     #[cfg(feature = "planted")]
     #[doc(hidden)]
     #[must_use]
-    pub fn with_claim_flaw(mut self, flaw: super::planted::ClaimFlaw) -> Self {
+    pub fn with_claim_flaw(mut self, flaw: crate::proto::base::planted::ClaimFlaw) -> Self {
         self.claims.plant(flaw);
         self
     }
@@ -560,18 +561,22 @@ impl PeerMachine {
             OperatorCommand::Ask { peer, topic } if peer == self.cx.me() => {
                 let list = self.gossip.plumtree.list();
                 let holding = inspect::holding(self.cx.now, topic, &self.replica, list);
-                self.replica.operated(&mut self.cx.turn(), token, Outcome::Asked(Ok(holding)));
+                self.replica.operated(
+                    &mut self.cx.turn(),
+                    token,
+                    OperatorReply::Asked(Ok(holding)),
+                );
                 return;
             }
             OperatorCommand::Ask { peer, topic } => {
                 if self.inspector.ask(&mut self.cx, token, (peer, topic)) {
                     return;
                 }
-                Outcome::Asked(Err("too many questions are under way".to_owned()))
+                OperatorReply::Asked(Err("too many questions are under way".to_owned()))
             }
-            OperatorCommand::Sync => Outcome::Synced(self.start_sync_round()),
+            OperatorCommand::Sync => OperatorReply::Synced(self.start_sync_round()),
             OperatorCommand::Admit(_) | OperatorCommand::Remove(_) if !has_peers_decide => {
-                Outcome::NotOurs
+                OperatorReply::NotOurs
             }
             OperatorCommand::Admit(peer) => self.seedless.admit(&mut self.cx, peer),
             OperatorCommand::Remove(peer) => self.seedless.remove(&mut self.cx, peer),

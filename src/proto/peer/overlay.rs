@@ -17,14 +17,15 @@ use rand_distr::{Distribution, Zipf};
 use super::connections::{Dial, Neighbour, RootDistance, Session};
 use super::context::{Authority, Context, PeerEvent, Timer, older, sample, seniority};
 use super::failure_detector::FailureDetector;
-use crate::proto::commands::MemberEvent;
-use crate::proto::config::Overlay as Shape;
-use crate::proto::event::{Event, Severity};
-use crate::proto::limits::Limit;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::Time;
+use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::config::Overlay as Shape;
+use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::message::{Addr, Hello, Incarnation, Parting, Purpose, Refused};
-use crate::proto::registry::{MAX_RISE_MILLIS, Status};
-use crate::proto::time::Time;
+use crate::proto::membership::registry::{MAX_RISE_MILLIS, Status};
+use crate::proto::message::{Hello, Parting, Purpose, Refused};
 
 /// Cooldown before a member is dialled again after a failed or broken link.
 const AVOID: Duration = Duration::from_secs(3);
@@ -556,8 +557,9 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use crate::proto::config::{Network, PeerConfig};
-    use crate::proto::registry::Record;
+    use crate::proto::machine::config::PeerConfig;
+    use crate::proto::machine::network::Network;
+    use crate::proto::membership::registry::Record;
 
     fn addr(number: u16) -> Addr {
         ([127, 0, 0, 1], 6000 + number).into()

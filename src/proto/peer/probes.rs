@@ -14,11 +14,12 @@ use rand::RngExt;
 
 use super::connections::Dial;
 use super::context::{Authority, Context, Timer};
-use crate::proto::limits::Limit;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::Time;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::message::{Addr, Incarnation, Purpose, Welcome};
-use crate::proto::registry::Registry;
-use crate::proto::time::Time;
+use crate::proto::membership::registry::Registry;
+use crate::proto::message::{Purpose, Welcome};
 
 /// Maximum number of probes in flight. At the limit, suspect notices start no new probes.
 const MAX_PROBES: usize = 256;

@@ -15,11 +15,13 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use smallvec::SmallVec;
 
-use crate::proto::commands::MemberEvent;
-use crate::proto::cow_map::CowMap;
-use crate::proto::ignored_in_eq::IgnoredInEq;
-use crate::proto::message::{Addr, Identity, Incarnation, Records};
-use crate::proto::registry::{Record, Registry, Status};
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::cow_map::CowMap;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::machine::commands::MemberEvent;
+use crate::proto::membership::registry::{Record, Registry, Status};
+use crate::proto::message::Records;
 
 /// Maximum number of differences kept for one seed: as many as a list may have records.
 const MAX_DIFFERENCES: usize = 1 << 20;
@@ -30,7 +32,7 @@ const MAX_STEPS: usize = 256;
 
 /// A seed's report about members.
 #[derive(Clone, Debug)]
-pub(in crate::proto) enum SeedReport {
+pub(super) enum SeedReport {
     /// Some records.
     Records(Records),
     /// The complete list of its records, in frames.

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::connections::Dial;
 use super::context::{Context, Timer};
-use crate::proto::message::{Addr, Purpose};
+use crate::proto::base::address::Addr;
+use crate::proto::message::Purpose;
 
 /// Interval between two probes of a lost peer. Four fit into the time that an empty peer waits
 /// before it founds a network.

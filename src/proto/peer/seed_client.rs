@@ -13,14 +13,15 @@ use rand::RngExt;
 use super::connections::{Dial, Session};
 use super::context::{Context, PeerEvent, SeedQuorum, Timer, may_exceed, sample};
 use super::quorum_view::{QuorumView, SeedReport};
-use crate::proto::commands::MemberEvent;
-use crate::proto::event::{Event, Severity};
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::network::{BEHIND_ADVICE, Network};
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::message::{Addr, Breach, Incarnation, Message, Purpose, Records, ToPeer, ToSeed};
-use crate::proto::network::{BEHIND_ADVICE, Network};
-use crate::proto::registry::{Record, Status};
-use crate::proto::seed_list::SeedList;
-use crate::proto::time::{Time, backoff};
+use crate::proto::membership::registry::{Record, Status};
+use crate::proto::membership::seed_list::SeedList;
+use crate::proto::message::{Breach, Message, Purpose, Records, ToPeer, ToSeed};
 
 /// Time after which another seed gets the same request. It is a few round trips across an ocean,
 /// and far less than the deadline of the request.
@@ -965,7 +966,7 @@ mod tests {
     use rand::rngs::SmallRng;
 
     use super::*;
-    use crate::proto::config::PeerConfig;
+    use crate::proto::machine::config::PeerConfig;
     use crate::proto::message::Welcome;
 
     fn seed(number: u16) -> Addr {

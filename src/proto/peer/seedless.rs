@@ -28,17 +28,18 @@ use super::failure_detector::FailureDetector;
 use super::initial_sync::InitialSync;
 use super::overlay::Overlay;
 use super::search;
-use crate::proto::commands::MemberEvent;
-use crate::proto::event::{Event, Severity};
-use crate::proto::kv::clock::VersionVector;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
-use crate::proto::limits::Limit;
-use crate::proto::log_dedup::RateLimit;
+use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::log_dedup::RateLimit;
+use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::message::{Addr, Breach, Incarnation, Members, Purpose, Refused, Welcome};
-use crate::proto::operator::Outcome;
-use crate::proto::registry::{Merge, RETENTION, Record, Registry, Status};
-use crate::proto::time::{Time, backoff};
+use crate::proto::membership::registry::{Merge, RETENTION, Record, Registry, Status};
+use crate::proto::message::{Breach, Members, Purpose, Refused, Welcome};
 
 /// Maximum number of records in a network without seeds, those of past members included. Each peer
 /// keeps all of them.
@@ -600,14 +601,14 @@ impl Seedless {
     // Commands of an operator.
 
     /// Admits a peer.
-    pub fn admit(&mut self, cx: &mut Context, peer: Addr) -> Outcome {
+    pub fn admit(&mut self, cx: &mut Context, peer: Addr) -> OperatorReply {
         if peer == cx.me() && self.removed {
             self.set_removed(cx, false);
             cx.report(PeerEvent::Exceed(cx.incarnation));
-            return Outcome::Admitted;
+            return OperatorReply::Admitted;
         }
         if cx.members.alive(&peer).is_some() {
-            return Outcome::AlreadyMember;
+            return OperatorReply::AlreadyMember;
         }
         let known = cx.members.get(&peer).map(|record| record.incarnation);
         let incarnation = known.map_or(0, |known| known.saturating_add(1));
@@ -619,12 +620,12 @@ impl Seedless {
         }
         self.spread(cx, vec![(peer, record)], None);
         cx.call(peer);
-        Outcome::Admitted
+        OperatorReply::Admitted
     }
 
     /// Removes a peer.
-    pub fn remove(&mut self, cx: &mut Context, peer: Addr) -> Outcome {
-        let Some(known) = cx.members.alive(&peer) else { return Outcome::NoMember };
+    pub fn remove(&mut self, cx: &mut Context, peer: Addr) -> OperatorReply {
+        let Some(known) = cx.members.alive(&peer) else { return OperatorReply::NoMember };
         let record = record_now(cx, known.incarnation, Status::Left);
         self.contacts.remove(&peer);
         self.names.removed(&peer);
@@ -635,7 +636,7 @@ impl Seedless {
         } else {
             self.spread(cx, vec![(peer, record)], None);
         }
-        Outcome::Removed
+        OperatorReply::Removed
     }
 
     // Catching up.

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::{Context, Timer};
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::time::Time;
 
 /// Time after which a responsive neighbour has sent its tags, even without an end mark. Earlier
 /// releases send none. Once one neighbour has answered, it also bounds the wait for the others.

@@ -9,12 +9,14 @@ use std::ops::Bound;
 
 use super::context::Context;
 use super::tag_fetch::TagFetch;
-use crate::proto::commands::PeerReply;
-use crate::proto::frames::frames;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::frames::frames;
 use crate::proto::machine::Conn;
-use crate::proto::message::{Addr, Breach, Incarnation};
-use crate::proto::registry::{Registry, Status};
-use crate::proto::tags::{MAX_TAGS, TagMap, TaggedMember, Tags, size_of};
+use crate::proto::machine::commands::PeerReply;
+use crate::proto::membership::registry::{Registry, Status};
+use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
+use crate::proto::message::Breach;
+use crate::proto::message::tags::{TaggedMember, Tags};
 
 /// Maximum number of members whose tags are kept: as many as a network may have members.
 const MAX_TAGGED: usize = 1 << 17;

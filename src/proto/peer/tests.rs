@@ -3,16 +3,16 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::proto::config::Network;
-use crate::proto::kv::clock::{Seen, VersionVector};
+use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::kv::value::Value;
 use crate::proto::machine::OpenError;
+use crate::proto::machine::network::Network;
+use crate::proto::membership::registry::{Record, Status};
 use crate::proto::message::{
     AntiEntropy, Broadcast, Detection, Gossip, Message, Purpose, Refusal, Refused, Role, ToPeer,
     ToSeed, Welcome,
 };
-use crate::proto::registry::{Record, Status};
 
 mod calls;
 mod identities;
@@ -428,7 +428,7 @@ fn a_message_is_delivered_once_and_crosses_each_link_once() {
     assert_eq!(delivered, 1);
     let sent = stage.sent(|m| matches!(m, Message::Broadcast(Broadcast::Gossip(_))));
     assert!(sent < conns.len(), "to those that had not brought it: {sent}");
-    let want = vec![(crate::proto::gossip::tag(&gossip.origin, gossip.life), vec![(1, 1)])];
+    let want = vec![(crate::proto::message::id::tag(&gossip.origin, gossip.life), vec![(1, 1)])];
     stage.effects.clear();
     for conn in &conns {
         stage.hear(*conn, Message::Broadcast(Broadcast::Want(want.clone())));
@@ -443,7 +443,7 @@ fn a_message_that_is_announced_and_does_not_come_is_asked_for() {
     let mut stage = Stage::new(4, 3);
     let conns: Vec<Conn> = stage.peer.cx.links();
     let gossip = stage.gossip(1);
-    let have = vec![(crate::proto::gossip::tag(&gossip.origin, gossip.life), vec![(1, 1)])];
+    let have = vec![(crate::proto::message::id::tag(&gossip.origin, gossip.life), vec![(1, 1)])];
     stage.hear(conns[1], Message::Broadcast(Broadcast::Have(have.clone())));
     let wants = |stage: &Stage| stage.sent(|m| matches!(m, Message::Broadcast(Broadcast::Want(_))));
     assert_eq!(wants(&stage), 0, "it may be on its way");

@@ -23,11 +23,12 @@ use std::time::Duration;
 
 use super::context::{PendingWrite, SeedContext, SeedEvent};
 use super::seed_connections::SeedStanding;
-use crate::proto::event::Severity;
-use crate::proto::message::{Addr, Standing};
-use crate::proto::seed_list::{FORCED_STEP, SeedList};
-use crate::proto::time::Time;
-use crate::proto::timers::Timers;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
+use crate::proto::machine::event::Severity;
+use crate::proto::membership::change::Standing;
+use crate::proto::membership::seed_list::{FORCED_STEP, SeedList};
 
 /// Time for which a seed with an empty disk waits for all other seeds before it founds a network
 /// without them.

@@ -7,22 +7,23 @@ use std::sync::Arc;
 use super::electorate::Electorate;
 use super::seed_connections::SeedConnections;
 use super::seed_registry::SeedRegistry;
-use crate::proto::claims::{Claims, StoredClaim};
-use crate::proto::clocks::Clocks;
-use crate::proto::commands::SeedChange;
-use crate::proto::event::{Event, Severity};
-use crate::proto::log_dedup::{LogDedup, RateLimit};
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::Signature;
+use crate::proto::machine::claims::StoredClaim;
+use crate::proto::machine::clock_skew::Clocks;
+use crate::proto::machine::commands::SeedChange;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
+use crate::proto::machine::network::MAX_NAMED;
+use crate::proto::machine::turn::SeedTurn;
 use crate::proto::machine::{Conn, OpenError};
+use crate::proto::membership::change::{Change, ChangeKind, Decision, Standing};
+use crate::proto::membership::registry::Record;
+use crate::proto::membership::seed_list::SeedList;
+use crate::proto::message::claims::Claims;
 use crate::proto::message::seed::AcceptorState;
-use crate::proto::message::{
-    Addr, Change, ChangeKind, Council, Decision, Hello, Identity, Incarnation, Message, Purpose,
-    Reconfiguration, Refused, Standing,
-};
-use crate::proto::network::MAX_NAMED;
-use crate::proto::registry::Record;
-use crate::proto::seed_list::SeedList;
-use crate::proto::signature::Signature;
-use crate::proto::turn::SeedTurn;
+use crate::proto::message::{Council, Hello, Message, Purpose, Reconfiguration, Refused};
 
 /// Maximum number of log lines in one minute about peers that are not members. It is enough for a
 /// thousand peers that register together.
@@ -33,7 +34,7 @@ const MAX_STRANGER_LINES: u32 = 3_000;
 const MAX_REPORT_LINES: u32 = 600;
 
 /// Identifies a change: proposals with equal keys propose the same change.
-pub(in crate::proto) type ChangeKey = (ChangeKind, Addr, Incarnation, Option<Identity>);
+pub(super) type ChangeKey = (ChangeKind, Addr, Incarnation, Option<Identity>);
 
 /// Returns the key of a change.
 pub(super) fn key(change: &Change) -> ChangeKey {
@@ -43,32 +44,32 @@ pub(super) fn key(change: &Change) -> ChangeKey {
 /// Identifies a peer's request that waits for a ballot, by connection and the peer's request
 /// number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::proto) struct RequestId {
+pub(super) struct RequestId {
     pub conn: Conn,
     pub request: u64,
 }
 
 /// Identifies a ballot among those of all seeds: its proposer, and the proposer's number for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::proto) struct BallotId {
+pub(super) struct BallotId {
     pub proposer: Addr,
     pub ballot: u64,
 }
 
 /// A vote for a change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(in crate::proto) struct Accept {
+pub(super) struct Accept {
     pub reason: String,
     /// The voter's signature; none over plain links.
     pub signature: Option<Signature>,
 }
 
 /// An accept, or the reason for a rejection.
-pub(in crate::proto) type Vote = Result<Accept, String>;
+pub(super) type Vote = Result<Accept, String>;
 
 /// An event that one part of a seed reports for another part to handle.
 #[derive(Clone, Debug)]
-pub(in crate::proto) enum SeedEvent {
+pub(super) enum SeedEvent {
     /// A change has to be put to the vote. `request` waits for the outcome.
     Propose { change: Change, request: Option<RequestId> },
     /// This seed has to vote on a change.
@@ -112,7 +113,7 @@ pub(in crate::proto) enum SeedEvent {
 
 /// State that keeps repeated lines out of the log, and the clocks that differ from this seed's.
 #[derive(Clone, Debug, Default)]
-pub(in crate::proto) struct SeedLog {
+pub(super) struct SeedLog {
     repeats: LogDedup,
     strangers: RateLimit,
     refused_reports: RateLimit,
@@ -121,7 +122,7 @@ pub(in crate::proto) struct SeedLog {
 
 /// Whether this seed votes. Only `Bootstrap` changes this.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(in crate::proto) struct Voting {
+pub(super) struct Voting {
     /// The persisted bootstrap stage. `Voting` means that the registry holds all granted changes.
     pub standing: Standing,
     pub may_vote: bool,
@@ -132,7 +133,7 @@ type Keys = Vec<(&'static str, String)>;
 
 /// The data that each part of the seed works with: the time, the queues of effects and events, and
 /// the shared state.
-pub(in crate::proto) struct SeedContext<'a> {
+pub(super) struct SeedContext<'a> {
     pub turn: SeedTurn<'a>,
     pub events: &'a mut Vec<SeedEvent>,
     pub electorate: &'a mut Electorate,
@@ -268,7 +269,7 @@ impl SeedContext<'_> {
 
 /// A pending disk write, with the data needed to continue once it is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(in crate::proto) enum PendingWrite {
+pub(super) enum PendingWrite {
     /// A committed record. `ballot` waits for its acknowledgement.
     Record { peer: Addr, record: Record, ballot: Option<BallotId>, decision: Option<Box<Decision>> },
     /// This seed's bootstrap stage.
@@ -338,7 +339,7 @@ impl PendingWrite {
 /// after the commit is repeated and acknowledged by a quorum. So the loss of a minority of disks
 /// undoes nothing that was ever granted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(in crate::proto) struct PendingWrites {
+pub(super) struct PendingWrites {
     batches: BTreeMap<u64, Vec<PendingWrite>>,
     last_batch: u64,
     /// Whether the records loaded at startup have yet to be confirmed by a quorum.
@@ -430,7 +431,7 @@ impl PendingWrites {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::time::Time;
+    use crate::proto::base::time::Time;
 
     fn addr(port: u16) -> Addr {
         ([127, 0, 0, 1], port).into()

@@ -14,13 +14,15 @@ use std::time::Duration;
 
 use super::context::{ChangeKey, SeedContext, SeedEvent, key};
 use super::status::ReportedLinks;
-use crate::proto::event::Severity;
-use crate::proto::limits::Limit;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
+use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::message::{Addr, Change, ChangeKind, Decision, Incarnation, Role, ToPeer};
-use crate::proto::registry::{Record, Registry, Status};
-use crate::proto::time::Time;
-use crate::proto::timers::Timers;
+use crate::proto::membership::change::{Change, ChangeKind, Decision};
+use crate::proto::membership::registry::{Record, Registry, Status};
+use crate::proto::message::{Role, ToPeer};
 
 /// Maximum number of open death reports per reporter, so that one member cannot fill the table.
 const MAX_REPORTS: usize = 256;
@@ -564,7 +566,7 @@ fn last_messages(cx: &SeedContext<'_>) -> impl Iterator<Item = (Addr, Time)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::message::CastVote;
+    use crate::proto::membership::change::CastVote;
     use crate::proto::message::Welcome;
     use crate::proto::seed::tests::fixture::{Fixture, peer, seed};
 

@@ -19,14 +19,18 @@ use std::time::Duration;
 
 use sha2::Digest;
 
-use crate::proto::commands::ConfiguredSeeds;
-use crate::proto::config::{Network, SeedConfig};
-use crate::proto::ignored_in_eq::IgnoredInEq;
-use crate::proto::message::{Addr, Change, Hello, Identity, Incarnation, Purpose, Refused, Role};
-use crate::proto::planted::Flaw;
-use crate::proto::registry::{Record, Status, hash_addr};
-use crate::proto::seed_list::{SeedList, names_of};
-use crate::proto::signature::{Signature, Signer, Signing, Statement};
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::planted::Flaw;
+use crate::proto::base::signature::{Signature, Signer, Signing, Statement};
+use crate::proto::machine::commands::ConfiguredSeeds;
+use crate::proto::machine::config::SeedConfig;
+use crate::proto::machine::network::Network;
+use crate::proto::membership::change::Change;
+use crate::proto::membership::registry::{Record, Status, hash_addr};
+use crate::proto::membership::seed_list::{SeedList, names_of};
+use crate::proto::message::{Hello, Purpose, Refused, Role};
 
 /// Maximum number of records that wait for more seeds to vouch for them. Only a very large network
 /// whose seeds all lost their identities could reach it.
@@ -37,11 +41,11 @@ const MAX_UNPROVEN: usize = 1 << 17;
 const MAX_IDENTITIES: usize = 4;
 
 /// The part of a record that its voters sign.
-pub(in crate::proto) type Transition = (Addr, Incarnation, Status, Option<Identity>);
+pub(super) type Transition = (Addr, Incarnation, Status, Option<Identity>);
 
 /// How well the votes for a record are proven.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::proto) enum Proof {
+pub(super) enum Proof {
     /// A quorum vouches for the record.
     Proven,
     /// The record lists a quorum of voters, but too few of their votes can be verified so far.
@@ -52,7 +56,7 @@ pub(in crate::proto) enum Proof {
 
 /// Which seed lists are accepted on the strength of CONFIG, even without enough signatures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::proto) enum ConfigTrust {
+pub(super) enum ConfigTrust {
     /// Any list within one change of CONFIG (`SeedList::is_near`). For a seed that has only its
     /// CONFIG, or no registry yet. After losing its disk, it cannot verify signatures of seeds that
     /// have since been removed.
@@ -65,7 +69,7 @@ pub(in crate::proto) enum ConfigTrust {
 
 /// This seed's settings, the seed lists, and the signatures of the seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(in crate::proto) struct Electorate {
+pub(super) struct Electorate {
     config: SeedConfig,
     signing: IgnoredInEq<Signing>,
     /// The identities of each seed, the present one first. Signatures of earlier identities stay
@@ -511,9 +515,9 @@ fn names_a_quorum(record: &Record, list: &SeedList, quorum: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::message::ChangeKind;
-    use crate::proto::registry::Facts;
-    use crate::proto::signature::toy::Toy;
+    use crate::proto::base::signature::toy::Toy;
+    use crate::proto::membership::change::ChangeKind;
+    use crate::proto::membership::registry::Facts;
 
     fn seed(place: u8) -> Addr {
         ([127, 0, 0, 1], 5000 + u16::from(place)).into()

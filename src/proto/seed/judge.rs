@@ -18,16 +18,16 @@ use super::context::{Accept, BallotId, ChangeKey, SeedContext, SeedEvent, Vote, 
 use super::death_detection::{DeathDetector, Evidence};
 use super::electorate::Electorate;
 use super::seed_registry::SeedRegistry;
-use crate::proto::event::Event;
-use crate::proto::limits::Limit;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::limits::Limit;
+use crate::proto::base::planted::Flaw;
+use crate::proto::base::time::{Time, offset_words};
+use crate::proto::base::timers::Timers;
+use crate::proto::machine::event::Event;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::message::{
-    Addr, Change, ChangeKind, Incarnation, Message, Refused, Role, Welcome,
-};
-use crate::proto::planted::Flaw;
-use crate::proto::registry::{MAX_AHEAD_MILLIS, Record, Registry, Status};
-use crate::proto::time::{Time, offset_words};
-use crate::proto::timers::Timers;
+use crate::proto::membership::change::{Change, ChangeKind};
+use crate::proto::membership::registry::{MAX_AHEAD_MILLIS, Record, Registry, Status};
+use crate::proto::message::{Message, Refused, Role, Welcome};
 
 /// Maximum number of reported deaths awaiting a probe. Further ones are rejected immediately. Joins
 /// have a separate limit, or join requests from strangers could crowd out the deaths.
@@ -869,10 +869,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::proto::base::signature::Signer;
+    use crate::proto::base::signature::toy::Toy;
     use crate::proto::seed::electorate::Proof;
     use crate::proto::seed::tests::fixture::{Fixture, peer, seed};
-    use crate::proto::signature::Signer;
-    use crate::proto::signature::toy::Toy;
 
     const NOW: Time = Time::from_millis(1_000);
 

@@ -24,7 +24,8 @@
 //! a crash could undo it.
 
 mod bootstrap;
-pub(super) mod context;
+mod claims;
+mod context;
 mod death_detection;
 mod electorate;
 mod judge;
@@ -42,6 +43,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::bootstrap::{Bootstrap, MAX_FOUNDERS};
+use self::claims::ClaimVotes;
 use self::context::{
     Accept, BallotId, ChangeKey, PendingWrite, PendingWrites, SeedContext, SeedEvent, SeedLog,
     Voting,
@@ -59,28 +61,28 @@ use self::seed_connections::{
 };
 use self::seed_registry::SeedRegistry;
 use self::status::{History, MAX_NEIGHBOURS, ReportedLinks};
-use super::claims::StoredClaim;
-use super::claims::votes::ClaimVotes;
-use super::clocks::Clocks;
-use super::commands::{KeptLists, SeedChange, SeedCommand};
-use super::config::SeedConfig;
-use super::event::{Event, Severity};
-use super::ignored_in_eq::IgnoredInEq;
-use super::limits::Limit;
 use super::machine::{Conn, EffectOf, Input, Machine, OpenResult};
-#[doc(hidden)] // the place of these messages in earlier releases
-pub use super::message::seed as message;
 use super::message::{
-    Addr, Breach, ChangeKind, Council, Decision, Hello, Identity, Message, Purpose,
-    Reconfiguration, Refused, Role, Standing, ToSeed, Welcome,
+    Breach, Council, Hello, Message, Purpose, Reconfiguration, Refused, Role, ToSeed, Welcome,
 };
-use super::planted::Flaw;
-use super::registry::{Merge, Record, Registry, Status};
-use super::seed_list::SeedList;
-use super::signature::{Signature, Signer};
-use super::time::{Time, offset_words};
-use super::topology::Topology;
-use super::turn::SeedTurn;
+pub use crate::compat::proto::seed::*;
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::limits::Limit;
+use crate::proto::base::planted::Flaw;
+use crate::proto::base::signature::{Signature, Signer};
+use crate::proto::base::time::{Time, offset_words};
+use crate::proto::machine::claims::StoredClaim;
+use crate::proto::machine::clock_skew::Clocks;
+use crate::proto::machine::commands::{KeptLists, SeedChange, SeedCommand};
+use crate::proto::machine::config::SeedConfig;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::turn::SeedTurn;
+use crate::proto::membership::change::{ChangeKind, Decision, Standing};
+use crate::proto::membership::registry::{Merge, Record, Registry, Status};
+use crate::proto::membership::seed_list::SeedList;
+use crate::proto::membership::topology::Topology;
 
 /// A timer that fires this late means that the process was suspended.
 const OVERSLEPT: Duration = Duration::from_secs(1);
@@ -223,7 +225,7 @@ impl SeedMachine {
     #[cfg(feature = "planted")]
     #[doc(hidden)]
     #[must_use]
-    pub fn with_claim_flaw(mut self, flaw: super::planted::ClaimFlaw) -> Self {
+    pub fn with_claim_flaw(mut self, flaw: crate::proto::base::planted::ClaimFlaw) -> Self {
         self.parts.claims.flaw = flaw;
         self
     }

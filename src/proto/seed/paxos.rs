@@ -13,12 +13,13 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::proto::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::address::Addr;
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::signature::Signature;
+use crate::proto::base::time::Time;
+use crate::proto::membership::seed_list::SeedList;
+use crate::proto::message::Reconfiguration;
 use crate::proto::message::seed::{AcceptorState, Round};
-use crate::proto::message::{Addr, Reconfiguration};
-use crate::proto::seed_list::SeedList;
-use crate::proto::signature::Signature;
-use crate::proto::time::Time;
 
 /// Retransmission interval for requests to seeds that have not answered. An answer takes a round
 /// trip and a write to disk.

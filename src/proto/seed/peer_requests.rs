@@ -12,16 +12,16 @@ use super::context::{RequestId, SeedContext, SeedEvent};
 use super::proposals::Proposals;
 use super::seed_connections::PeerSession;
 use super::seed_registry::MEMBERS_A_FRAME;
-use crate::proto::frames::{frames, with_more};
-use crate::proto::ignored_in_eq::IgnoredInEq;
-use crate::proto::limits::Limit;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::frames::{frames, with_more};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::message::{
-    Addr, Breach, Change, ChangeKind, Identity, Incarnation, Records, Refused, Standing, ToPeer,
-    ToSeed,
-};
-use crate::proto::registry::{Registry, Status};
-use crate::proto::time::Time;
+use crate::proto::membership::change::{Change, ChangeKind, Standing};
+use crate::proto::membership::registry::{Registry, Status};
+use crate::proto::message::{Breach, Records, Refused, ToPeer, ToSeed};
 
 /// Batching delay for updates to peers. For a death it counts from the previous update, so an
 /// isolated death is sent immediately. Without batching, a thousand peers that join or die at once
@@ -402,7 +402,7 @@ fn leave(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::registry::Record;
+    use crate::proto::membership::registry::Record;
 
     const NOW: Time = Time::from_millis(100);
 

@@ -16,17 +16,17 @@ use super::context::{
 };
 use super::judge::WAVE_PAUSE;
 use super::seed_registry::MEMBERS_A_FRAME;
-use crate::proto::event::Event;
-use crate::proto::frames::frames;
-use crate::proto::limits::Limit;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::frames::frames;
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
 use crate::proto::machine::Conn;
-use crate::proto::message::{
-    Addr, CastVote, Change, ChangeKind, Council, Decision, Incarnation, ToPeer,
-};
-use crate::proto::registry::{Facts, Record};
-use crate::proto::seed_list::SeedList;
-use crate::proto::time::Time;
-use crate::proto::timers::Timers;
+use crate::proto::machine::event::Event;
+use crate::proto::membership::change::{CastVote, Change, ChangeKind, Decision};
+use crate::proto::membership::registry::{Facts, Record};
+use crate::proto::membership::seed_list::SeedList;
+use crate::proto::message::{Council, ToPeer};
 
 /// Maximum number of open ballots; further requests are denied. The limit is doubled for deaths, so
 /// that a flood of join requests cannot block them.
@@ -594,8 +594,8 @@ impl Ballot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::commands::SeedChange;
     use crate::proto::machine::Effect;
+    use crate::proto::machine::commands::SeedChange;
     use crate::proto::message::Message;
     use crate::proto::seed::tests::fixture::{Fixture, peer, seed};
 

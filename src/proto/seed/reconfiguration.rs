@@ -14,19 +14,21 @@ use super::bootstrap::Bootstrap;
 use super::context::{PendingWrite, SeedContext, SeedEvent};
 use super::electorate::{ConfigTrust, Electorate};
 use super::paxos::{Paxos, PaxosQuestion};
-use crate::proto::commands::ConfiguredSeeds;
-use crate::proto::event::Severity;
-use crate::proto::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::address::Addr;
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::planted::Flaw;
+use crate::proto::base::signature::Signature;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
+use crate::proto::machine::commands::ConfiguredSeeds;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::network::{BEHIND_ADVICE, Network};
+use crate::proto::machine::turn::SeedTurn;
+use crate::proto::membership::change::Standing;
+use crate::proto::membership::registry::MAX_AHEAD_MILLIS;
+use crate::proto::membership::seed_list::{Difference, SeedList};
 use crate::proto::message::seed::{AcceptorState, Round};
-use crate::proto::message::{Addr, Hello, Reconfiguration, Role, Standing, ToPeer};
-use crate::proto::network::{BEHIND_ADVICE, Network};
-use crate::proto::planted::Flaw;
-use crate::proto::registry::MAX_AHEAD_MILLIS;
-use crate::proto::seed_list::{Difference, SeedList};
-use crate::proto::signature::Signature;
-use crate::proto::time::Time;
-use crate::proto::turn::SeedTurn;
+use crate::proto::message::{Hello, Reconfiguration, Role, ToPeer};
 
 /// Maximum number of processes that wait to become seeds. They are added one at a time.
 const MAX_APPLICANTS: usize = 4;
@@ -775,9 +777,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::proto::base::signature::toy::Toy;
     use crate::proto::machine::Effect;
     use crate::proto::seed::tests::fixture::Fixture;
-    use crate::proto::signature::toy::Toy;
 
     fn seed(port: u16) -> Addr {
         ([127, 0, 0, 1], port).into()

@@ -26,12 +26,14 @@ use sha2::{Digest, Sha256};
 use super::bootstrap::Bootstrap;
 use super::context::{BallotId, PendingWrite, SeedContext, SeedEvent};
 use super::electorate::Proof;
-use crate::proto::event::Severity;
-use crate::proto::frames::{frames, with_more};
-use crate::proto::ignored_in_eq::IgnoredInEq;
-use crate::proto::message::{Addr, Breach, Council, Decision, Fingerprint, Incarnation, Standing};
-use crate::proto::registry::{Record, Registry, Status, hash_addr};
-use crate::proto::time::Time;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::frames::{frames, with_more};
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::time::Time;
+use crate::proto::machine::event::Severity;
+use crate::proto::membership::change::{Decision, Fingerprint, Standing};
+use crate::proto::membership::registry::{Record, Registry, Status, hash_addr};
+use crate::proto::message::{Breach, Council};
 
 /// Maximum number of records in one frame.
 const RECORDS_A_FRAME: usize = 4_096;
@@ -637,7 +639,7 @@ fn proven(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::registry::RETENTION;
+    use crate::proto::membership::registry::RETENTION;
     use crate::proto::seed::tests::fixture::{Fixture, peer, seed};
     use proptest::prelude::*;
 

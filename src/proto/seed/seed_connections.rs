@@ -16,14 +16,17 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::electorate::Electorate;
-use crate::proto::event::Severity;
-use crate::proto::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::timers::Timers;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::turn::SeedTurn;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::message::{Addr, Identity, Message, Purpose, Role, Standing};
-use crate::proto::registry::Registry;
-use crate::proto::time::{Time, backoff};
-use crate::proto::timers::Timers;
-use crate::proto::turn::SeedTurn;
+use crate::proto::membership::change::Standing;
+use crate::proto::membership::registry::Registry;
+use crate::proto::message::{Message, Purpose, Role};
 
 /// Interval between two comparisons of the registries, which also serve as the seeds' heartbeat.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
@@ -46,7 +49,7 @@ const LIST_PAUSE: Duration = Duration::from_millis(300);
 
 /// The purpose of a connection. It decides which messages either end may send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(in crate::proto) enum SeedSession {
+pub(super) enum SeedSession {
     /// This seed has dialled that seed, and accepts its messages.
     ToSeed(Addr),
     /// A process that claims to be that seed has dialled this one. This seed only sends over the
@@ -68,7 +71,7 @@ impl SeedSession {
 
 /// A peer that dialled this seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(in crate::proto) struct PeerSession {
+pub(super) struct PeerSession {
     /// The address that the peer claims.
     pub peer: Addr,
     /// The identity that it has proven, over an encrypted link.
@@ -86,7 +89,7 @@ impl PeerSession {
 
 /// Timers of the connections with other seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::proto) enum ConnectionTimer {
+pub(super) enum ConnectionTimer {
     /// Dial the given seed again.
     Redial(Addr),
     /// Compare the registry with those of the other seeds.
@@ -145,7 +148,7 @@ impl OtherSeed {
 
 /// The bootstrap stage of another seed: fresh, founding or voting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::proto) struct SeedStanding {
+pub(super) struct SeedStanding {
     /// The stage last reported; `None` without a connection on which to receive that seed's
     /// messages.
     pub reported: Option<Standing>,
@@ -157,7 +160,7 @@ pub(in crate::proto) struct SeedStanding {
 
 /// Result of this seed's attempt to open a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::proto) enum DialResult {
+pub(super) enum DialResult {
     /// A seed answered. `clock` is its wall clock in Unix milliseconds, or 0 if unknown.
     Seed { seed: Addr, clock: u64, identity: Option<Identity> },
     /// A seed could not be reached.
@@ -168,7 +171,7 @@ pub(in crate::proto) enum DialResult {
 
 /// All connections of a seed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(in crate::proto) struct SeedConnections {
+pub(super) struct SeedConnections {
     open: BTreeMap<Conn, SeedSession>,
     /// The connections of peers, by the address that each claims.
     of_peers: BTreeSet<(Addr, Conn)>,

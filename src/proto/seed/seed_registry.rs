@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::ops::Deref;
 
-use crate::proto::frames::{frames, with_more};
-use crate::proto::ignored_in_eq::IgnoredInEq;
-use crate::proto::message::{Addr, Change, ChangeKind, Incarnation, Records};
-use crate::proto::planted::Flaw;
-use crate::proto::registry::{Merge, RETENTION, Record, Registry, Status};
-use crate::proto::time::Time;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::frames::{frames, with_more};
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::planted::Flaw;
+use crate::proto::base::time::Time;
+use crate::proto::membership::change::{Change, ChangeKind};
+use crate::proto::membership::registry::{Merge, RETENTION, Record, Registry, Status};
+use crate::proto::message::Records;
 
 /// Maximum number of members in one frame of a list.
 pub(super) const MEMBERS_A_FRAME: usize = 4_096;
@@ -71,7 +73,7 @@ impl DroppedLives {
 
 /// Result of adding a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::proto) struct Added {
+pub(super) struct Added {
     pub merge: Merge,
     /// Whether the record was dropped at this seed before, and came again from a seed that still
     /// had it. Such a record is not logged as a transition.
@@ -80,7 +82,7 @@ pub(in crate::proto) struct Added {
 
 /// The registry, and the data that depends on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(in crate::proto) struct SeedRegistry {
+pub(super) struct SeedRegistry {
     registry: Registry,
     /// Number of members per source (IPv4 address or IPv6 /64 prefix).
     sources: BTreeMap<SourceKey, usize>,

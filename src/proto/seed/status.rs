@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::proto::frames::frames;
-use crate::proto::ignored_in_eq::IgnoredInEq;
-use crate::proto::message::{Addr, Decision, LinkReport};
-use crate::proto::registry::Registry;
-use crate::proto::time::Time;
-use crate::proto::topology::Topology;
+use crate::proto::base::address::Addr;
+use crate::proto::base::frames::frames;
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::time::Time;
+use crate::proto::membership::change::{Decision, LinkReport};
+use crate::proto::membership::registry::Registry;
+use crate::proto::membership::topology::Topology;
 
 /// Maximum number of decisions kept per member: enough to see why it comes and goes.
 const MAX_OF_MEMBER: usize = 16;
@@ -182,8 +183,8 @@ fn in_frames(reports: impl Iterator<Item = LinkReport>) -> Vec<Vec<LinkReport>> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::message::{CastVote, Change, ChangeKind};
-    use crate::proto::registry::{Record, Status};
+    use crate::proto::membership::change::{CastVote, Change, ChangeKind};
+    use crate::proto::membership::registry::{Record, Status};
 
     fn addr(port: u16) -> Addr {
         ([127, 0, 0, 1], port).into()

@@ -9,9 +9,10 @@ use redb::{
 
 use super::pending::{Head, Pending};
 use crate::clock::Clock;
-use crate::proto::kv::clock::VersionVector;
-use crate::proto::kv::store::{StoreState, Version, Write};
-use crate::proto::time::Time;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::kv::store::StoreState;
+use crate::proto::kv::write::{Version, Write};
 use crate::storage::{FileFormat, META, VERSION_KEY};
 
 /// Maps each key to its versions, as JSON.

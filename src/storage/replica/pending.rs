@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::proto::kv::clock::{Dot, Replica, VersionVector};
-use crate::proto::kv::replica::StoreChange;
-use crate::proto::kv::store::{Version, Write};
-use crate::proto::time::Time;
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::{Dot, VersionVector};
+use crate::proto::kv::request::StoreChange;
+use crate::proto::kv::write::{Version, Write};
 
 /// Approximate bytes of a version in the database, without its value.
 const VERSION_BYTES: usize = 300;

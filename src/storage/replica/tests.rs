@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
-use crate::proto::kv::clock::VersionVector;
-use crate::proto::kv::store::Write;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::value::Value;
-use crate::proto::time::Time;
+use crate::proto::kv::write::Write;
 use serde_json::json;
 
 const FILE: &str = FORMAT.name;
@@ -323,7 +323,7 @@ const RELEASED_JOURNAL: &str = "\
 
 #[test]
 fn released_formats_open_whole_and_their_times_to_live_begin_only_once() {
-    let journal = crate::proto::hex::parse(RELEASED_JOURNAL).unwrap();
+    let journal = crate::proto::base::hex::parse(RELEASED_JOURNAL).unwrap();
     for format in [2, 3, 4] {
         let dir = released(format);
         fs::write(dir.path().join(JOURNAL), &journal).unwrap();

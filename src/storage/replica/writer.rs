@@ -20,7 +20,7 @@ use redb::Database;
 
 use super::database::{self, Ending, Timeline};
 use super::pending::{Entry, Pending};
-use crate::proto::kv::replica::StoreChange;
+use crate::proto::kv::request::StoreChange;
 use crate::proto::machine::{Batch, DiskRoom};
 use crate::storage::journal::Journal;
 use crate::storage::volume::{Volume, is_full};

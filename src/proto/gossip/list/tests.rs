@@ -2,8 +2,8 @@
 
 use super::super::origins::MAX_NON_MEMBERS;
 use super::*;
+use crate::proto::base::signature::Signature;
 use crate::proto::gossip::reconcile;
-use crate::proto::signature::Signature;
 use bytes::Bytes;
 use std::time::Duration;
 

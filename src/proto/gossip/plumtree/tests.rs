@@ -5,10 +5,10 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::*;
-use crate::proto::config::Network;
-use crate::proto::event::Event;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::machine::Effect;
+use crate::proto::machine::event::Event;
+use crate::proto::machine::network::Network;
 use crate::proto::message::{AntiEntropy, Gossip, Message};
 
 const START: Time = Time::from_millis(1_800_000_000_000);
@@ -16,7 +16,8 @@ const START: Time = Time::from_millis(1_800_000_000_000);
 const SLOW: Conn = 1;
 const FAST: Conn = 3;
 
-type Said = Effect<crate::proto::commands::PeerReply, crate::proto::kv::request::StoreChange>;
+type Said =
+    Effect<crate::proto::machine::commands::PeerReply, crate::proto::kv::request::StoreChange>;
 
 fn addr(number: u16) -> Addr {
     ([127, 0, 0, 1], 6000 + number).into()
@@ -123,7 +124,7 @@ fn a_publisher_is_told_what_its_list_dropped_before_a_slow_neighbour_had_it() {
         stage.pass(ANNOUNCE_INTERVAL * 2);
         if fetched > 0 {
             stage.plumtree.set_congested(SLOW, false);
-            let tag = super::super::tag(&addr(0), START.millis());
+            let tag = crate::proto::message::id::tag(&addr(0), START.millis());
             while stage.pushed(SLOW) < fetched {
                 let want = [(tag, vec![(1, 10)])];
                 let before = stage.pushed(SLOW);
@@ -147,7 +148,7 @@ fn whoever_asks_for_what_is_gone_has_its_publisher_told() {
     stage.publish(10);
     stage.pass(ANNOUNCE_INTERVAL * 2);
     stage.publish(10);
-    let tag = super::super::tag(&addr(0), START.millis());
+    let tag = crate::proto::message::id::tag(&addr(0), START.millis());
     let ask = |stage: &mut TestPeer, numbers| {
         let want = [(tag, vec![numbers])];
         assert!(stage.act(|plumtree, turn| plumtree.on_want(turn, FAST, &want)).is_ok());

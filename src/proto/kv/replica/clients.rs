@@ -7,13 +7,12 @@
 use std::sync::Arc;
 
 use super::{
-    DeferredAction, Done, Edit, Edited, KeyChange, Limit, PeerTurn, Replication, Reply, Request,
-    Seen, StoreError, Value, Version, VersionVector, Write,
+    DeferredAction, Limit, PeerTurn, Replication, Seen, Value, Version, VersionVector, Write,
 };
-use crate::proto::kv::request::Condition;
-use crate::proto::kv::store::EditResult;
-use crate::proto::kv::store::Listing;
-use crate::proto::kv::write::exported;
+use crate::proto::kv::condition::Condition;
+use crate::proto::kv::request::{Done, KeyChange, Reply, Request, StoreError};
+use crate::proto::kv::store::{EditResult, Listing};
+use crate::proto::kv::write::{Edit, Edited, exported};
 
 /// Approximate bytes that the disk gets for a write in addition to its key and value, which it gets
 /// twice: in the write and in the key's versions.

@@ -14,8 +14,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Edit, PeerTurn, Replica, ReplicaTimer, Replication, STEP_PAUSE, Seen, Time, Write};
-use crate::proto::cow_map::Cursor;
+use super::{PeerTurn, Replica, ReplicaTimer, Replication, STEP_PAUSE, Seen, Time, Write};
+use crate::proto::base::cow_map::Cursor;
+use crate::proto::kv::write::Edit;
 
 /// How long other replicas wait for the writer of an expired value to delete it.
 const GRACE: Duration = Duration::from_millis(500);

@@ -11,10 +11,11 @@ use std::time::Duration;
 use super::clients::MAX_CHANGES;
 use super::{
     Breach, Conn, DeferredAction, FRAME, Inspection, Limit, Paths, PeerTurn, ReplicaTimer,
-    Replication, STEP_PAUSE, Severity, Snapshot, StoreChange, Time, Write, WriteError,
+    Replication, STEP_PAUSE, Severity, Snapshot, Time, Write, WriteError,
 };
-use crate::proto::cow_map::Cursor;
+use crate::proto::base::cow_map::Cursor;
 use crate::proto::kv::merge::Merge;
+use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::table::{MAX_STEP, Table};
 
 /// Time without a new snapshot after one did not fit on the disk.

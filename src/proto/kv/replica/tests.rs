@@ -3,11 +3,11 @@
 use serde_json::json;
 
 use super::*;
-use crate::proto::commands::PeerReply;
-use crate::proto::event::Event;
 use crate::proto::kv::neighbour_limits::MIN_ASK_INTERVAL;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine;
+use crate::proto::machine::commands::PeerReply;
+use crate::proto::machine::event::Event;
 use crate::proto::message::Message;
 
 mod clients;
@@ -471,7 +471,7 @@ fn two_sides_of_a_cut_may_count_more_than_fits_and_still_talk() {
 fn a_writer_that_has_seen_the_greatest_lamport_time_is_taken_still() {
     let mut stage = TestReplica::new();
     let mut last = Write::clone(&writes(1)[0]);
-    last.lamport = crate::proto::kv::clock::MAX_COUNT;
+    last.lamport = crate::proto::base::version_vector::MAX_COUNT;
     assert!(stage.hear(Message::StoreSync(StoreSync::Write(Arc::new(last.clone())))));
     stage.put("k", value(json!(1)));
     let write = stage.last_write();

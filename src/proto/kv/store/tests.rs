@@ -8,8 +8,8 @@ mod values;
 use serde_json::json;
 
 use super::*;
+use crate::proto::base::version_vector::{MAX_EXTRA, MAX_SHOWN};
 use crate::proto::kv::causal_buffer::MAX_BUFFERED;
-use crate::proto::kv::clock::{MAX_EXTRA, MAX_SHOWN};
 use crate::proto::kv::clock_compaction::MAX_SEEN;
 use crate::proto::kv::snapshot::Snapshot;
 

@@ -1,7 +1,7 @@
 //! Direct requests: their connections, timeouts and flow control.
 
 use super::*;
-use crate::proto::commands::ReplyTo;
+use crate::proto::machine::commands::ReplyTo;
 use crate::proto::message::Calls;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -1,11 +1,11 @@
 //! Members whose addresses are bound to an identity by the seeds.
 
 use super::*;
-use crate::proto::config::Network;
-use crate::proto::gossip::message_id;
-use crate::proto::gossip::statement;
-use crate::proto::message::{Answer, Hello, Identity};
-use crate::proto::signature::toy::Toy;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::toy::Toy;
+use crate::proto::machine::network::Network;
+use crate::proto::message::id::{message_id, statement};
+use crate::proto::message::{Answer, Hello};
 
 const OWNER: Option<Identity> = Some(Identity([1; 32]));
 const OTHER: Option<Identity> = Some(Identity([2; 32]));

@@ -2,7 +2,7 @@
 //! tests act as the sender.
 
 use super::*;
-use crate::proto::config::Membership;
+use crate::proto::machine::config::Membership;
 use crate::proto::message::Members;
 
 /// Peer 5 in a network without seeds.

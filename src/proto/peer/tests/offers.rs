@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::proto::gossip::tag;
-use crate::proto::kv::clock::VersionVector;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::message::Exchange;
+use crate::proto::message::id::tag;
 use crate::proto::message::signal::{self, Offer, Signal};
 
 const LARGE: usize = 100_000;

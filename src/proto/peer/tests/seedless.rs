@@ -1,11 +1,11 @@
 //! Membership without seeds, input by input. The tests act as the other peers.
 
 use super::*;
-use crate::proto::commands::MemberEvent;
-use crate::proto::config::Membership;
-use crate::proto::kv::clock::VersionVector;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::config::Membership;
+use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
 use crate::proto::message::{Detection, Members, Message, StoreSync};
-use crate::proto::operator::{OperatorCommand, OperatorReply};
 
 /// Peer 5 in a network without seeds.
 fn stage(contacts: &[u16]) -> Stage {

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use super::connections::MAX_SHORT_SESSION;
 use super::*;
-use crate::proto::claims::{ClaimRequest, ClaimVote, Claims};
-use crate::proto::commands::{ConfiguredSeeds, MemberEvent};
-use crate::proto::seed_list::SeedList;
-use crate::proto::tags::{TaggedMember, Tags};
+use crate::proto::machine::claims::ClaimRequest;
+use crate::proto::machine::commands::{ConfiguredSeeds, MemberEvent};
+use crate::proto::membership::seed_list::SeedList;
+use crate::proto::message::claims::{ClaimVote, Claims};
+use crate::proto::message::tags::{TaggedMember, Tags};
 
 fn seed(number: u16) -> Addr {
     ([127, 0, 0, 1], 5000 + number).into()

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use super::super::electorate::accept_statement;
 use super::*;
 use crate::net::codec;
-use crate::proto::commands::{ConfiguredSeeds, SeedChange};
+use crate::proto::base::signature::toy::Toy;
+use crate::proto::machine::commands::{ConfiguredSeeds, SeedChange};
+use crate::proto::membership::registry::RETENTION;
 use crate::proto::message::{Answer, Council};
-use crate::proto::registry::RETENTION;
-use crate::proto::signature::toy::Toy;
 
 /// Several seeds, each with a disk. Their connections deliver at once and in order.
 pub(super) struct Cluster {

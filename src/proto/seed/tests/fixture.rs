@@ -1,16 +1,17 @@
 //! The layers below the parts of a seed, for the tests of one part.
 
-use crate::proto::config::{Network, SeedConfig};
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
 use crate::proto::machine::EffectOf;
-use crate::proto::message::{Addr, Standing};
+use crate::proto::machine::config::SeedConfig;
+use crate::proto::machine::network::Network;
+use crate::proto::machine::turn::SeedTurn;
+use crate::proto::membership::change::Standing;
 use crate::proto::seed::SeedMachine;
-use crate::proto::seed::context::PendingWrites;
-use crate::proto::seed::context::{SeedContext, SeedEvent, SeedLog, Voting};
+use crate::proto::seed::context::{PendingWrites, SeedContext, SeedEvent, SeedLog, Voting};
 use crate::proto::seed::electorate::Electorate;
 use crate::proto::seed::seed_connections::SeedConnections;
 use crate::proto::seed::seed_registry::SeedRegistry;
-use crate::proto::time::Time;
-use crate::proto::turn::SeedTurn;
 
 pub(in crate::proto) struct Fixture {
     pub electorate: Electorate,

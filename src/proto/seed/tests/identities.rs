@@ -2,7 +2,7 @@
 //! it.
 
 use super::*;
-use crate::proto::message::Identity;
+use crate::proto::base::identity::Identity;
 
 /// The member, and another process that has the network's key.
 const OWNER: Option<Identity> = Some(Identity([1; 32]));

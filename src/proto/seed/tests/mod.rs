@@ -13,14 +13,13 @@ use std::time::Duration;
 
 use super::registry_sync::HashTree;
 use super::*;
-use crate::proto::config::Network;
-use crate::proto::limits::Limit;
+use crate::proto::base::address::Incarnation;
+use crate::proto::base::limits::Limit;
 use crate::proto::machine::OpenError;
-use crate::proto::message::{
-    CastVote, Change, ChangeKind, Council, Decision, Incarnation, Message, Reconfiguration,
-    Records, ToPeer, ToSeed,
-};
-use crate::proto::registry::{Record, Status};
+use crate::proto::machine::network::Network;
+use crate::proto::membership::change::{CastVote, Change, ChangeKind, Decision};
+use crate::proto::membership::registry::{Record, Status};
+use crate::proto::message::{Council, Message, Reconfiguration, Records, ToPeer, ToSeed};
 
 type Effect = EffectOf<SeedMachine>;
 

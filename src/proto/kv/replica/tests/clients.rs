@@ -1,7 +1,7 @@
 //! Requests for several keys and with conditions, and the stream of changes.
 
 use super::*;
-use crate::proto::kv::request::{Condition, ETag, Tags};
+use crate::proto::kv::condition::{Condition, ETag, Tags};
 
 /// The number of missed changes, then keys and their values.
 type Told = (u64, Vec<(String, Option<serde_json::Value>)>);

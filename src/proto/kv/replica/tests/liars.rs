@@ -105,7 +105,7 @@ fn lies_about_its_own_writes_rename_a_replica_only_a_few_times() {
 #[test]
 fn a_lamport_time_that_nobody_can_have_reached_is_not_followed() {
     let mut stage = TestReplica::new();
-    let greatest = crate::proto::kv::clock::MAX_COUNT;
+    let greatest = crate::proto::base::version_vector::MAX_COUNT;
     let mut far = Write::clone(&writes(1)[0]);
     far.lamport = greatest;
     assert!(stage.hear(Message::StoreSync(StoreSync::Write(Arc::new(far)))));
@@ -127,7 +127,7 @@ fn a_lamport_time_that_nobody_can_have_reached_is_not_followed() {
 #[test]
 fn lives_are_ended_after_a_write_and_a_seal_of_the_greatest_lamport_time() {
     let mut stage = with_lives();
-    let greatest = crate::proto::kv::clock::MAX_COUNT;
+    let greatest = crate::proto::base::version_vector::MAX_COUNT;
     let mut liar = StoreState::new("127.0.0.1:3@7".into());
     let mut far = Write::clone(&liar.put(NOW, "k", value(json!(1)), None).0);
     far.lamport = greatest;

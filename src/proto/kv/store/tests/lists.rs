@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::super::*;
+use crate::proto::base::time::Time;
 use crate::proto::kv::value::Value;
-use crate::proto::time::Time;
 
 const NOW: Time = Time::from_millis(1_800_000_000_000);
 

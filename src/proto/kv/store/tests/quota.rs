@@ -5,10 +5,10 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::super::*;
-use crate::proto::kv::clock::Seen;
-use crate::proto::kv::request::Edit;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::store::EditResult;
-use crate::proto::time::Time;
+use crate::proto::kv::write::Edit;
 
 const NOW: Time = Time::from_millis(1_800_000_000_000);
 

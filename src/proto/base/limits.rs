@@ -1,0 +1,150 @@
+//! Counts everything that is dropped because of a limit, by kind, and logs each kind at most once
+//! an hour.
+//!
+//! Each table and each queue has a limit, which is a constant beside the code that uses it.
+//! docs/reference/limits.md lists them all. Code that reaches its limit reports that with
+//! [`Event::OverLimit`], and the host of the machine counts it. So everything that is dropped is
+//! counted, and a flood costs one line an hour for each kind.
+//!
+//! [`Event::OverLimit`]: crate::proto::machine::event::Event::OverLimit
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::time::Time;
+
+/// Time after which the same kind is logged again.
+const REPEAT_AFTER: Duration = Duration::from_secs(3_600);
+
+macro_rules! limits {
+    ($($name:ident, $label:literal, $says:literal;)*) => {
+        /// A limit, named after the things that are dropped once it is reached.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Limit {
+            $(#[doc = $says] $name,)*
+        }
+
+        impl Limit {
+            pub const ALL: &[Self] = &[$(Self::$name),*];
+
+            /// Its name in the metrics.
+            pub const fn label(self) -> &'static str {
+                match self {
+                    $(Self::$name => $label,)*
+                }
+            }
+
+            /// Its description in the log.
+            pub const fn words(self) -> &'static str {
+                match self {
+                    $(Self::$name => $says,)*
+                }
+            }
+        }
+    };
+}
+
+limits! {
+    HalfOpen, "half_open", "a connection was closed that had been silent for longest: too many had not sent a hello";
+    OfAddress, "connections_of_address", "a connection was closed: too many come from its address";
+    OfIdentity, "connections_of_identity", "a connection was closed: too many belong to its identity";
+    Connections, "connections", "a connection was closed: too many are open";
+    Unserved, "connections_unserved", "a connection was closed: too many wait for an HTTP thread";
+    Queue, "link_queue", "a link was closed: the other side does not read";
+    Forwarded, "eager_forwarded", "a forwarded message was announced instead of pushed: the link is slow";
+    Own, "eager_own", "an own message was announced instead of pushed: the link is slow";
+    Guests, "guests", "a comparison of sets was refused: too many are in progress";
+    Inquirers, "inquirers", "a question was refused: too many are in progress";
+    Brief, "links_brief", "a link was refused: earlier ones with this caller broke at once";
+    Origins, "gossip_origins", "a message was refused: too many origins, or too many gaps in the numbers of its origin";
+    Flood, "gossip_flood", "a message was refused: its origin publishes faster than the limit";
+    Early, "gossip_early", "a message was dropped while it waited for the record of its origin";
+    Announced, "gossip_announced", "an announcement was forgotten: too many messages are missing";
+    Messages, "messages", "a message was dropped from the message list early: the list is full";
+    Unfetched, "own_unfetched", "an own message was dropped before all neighbours had fetched it";
+    Gone, "own_gone", "a neighbour asked for an own message that had been dropped";
+    Held, "held_writes", "a write was dropped while it waited for the writes that it depends on: too many wait";
+    Unwritten, "unwritten_bytes", "writes of other replicas were dropped: too many bytes wait for the disk";
+    Seals, "seals", "a seal of ended replicas was put off: too many arrived within a minute";
+    Replicas, "replicas", "a write was refused: there are too many replicas, or its name is too long";
+    Waiting, "waiting_requests", "a request was answered without waiting for missing writes: too many wait";
+    StoreBytes, "store_bytes", "a write of a client was refused: the store is full";
+    Suspicions, "suspicions", "a suspicion was dropped: too many members are suspected";
+    Notices, "suspect_notices", "a suspect notice was dropped: too many probes are in progress";
+    Doubts, "doubts", "a member that did not answer is not checked again: too many are in doubt";
+    Records, "member_records", "a record of a member was dropped: the list of members is full";
+    Members, "members", "a registration was refused: the registry is full";
+    MembersOfSource, "members_of_source", "a registration was refused: its source has too many members";
+    Ballots, "ballots", "a proposal was dropped: too many ballots are open";
+    Requests, "requests_of_connection", "a request was denied: too many of its connection are in progress";
+    Judgements, "judgements", "a vote was no: too many proposals wait for a probe";
+    Cases, "cases", "a report of a death was dropped: too many are being examined";
+    Reports, "reports_of_peer", "a report of a death was dropped: the same peer has reported too many";
+    Names, "claims", "a claim was refused: too many names are held";
+    Neighbours, "reported_links", "a list of links was shortened: the peer reports too many";
+    HttpConnections, "http_connections", "an HTTP connection was closed: too many are open";
+    Body, "http_body", "a request was refused: its body is too long";
+    Followers, "log_followers", "a client that wants to follow the log was refused: too many follow it";
+    SlowFollower, "slow_follower", "a client that follows the log was disconnected: it reads too slowly";
+}
+
+/// Drop counts for one limit.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tally {
+    all: u64,
+    /// Drops since the last log line.
+    unlogged: u64,
+    last_logged: Option<Time>,
+}
+
+/// Counts of everything that was dropped.
+#[derive(Clone, Debug, Default)]
+pub struct Drops(BTreeMap<Limit, Tally>);
+
+impl Drops {
+    /// Counts drops. If a log line is due, returns the number of drops since the previous line.
+    pub fn count(&mut self, now: Time, limit: Limit, times: u64) -> Option<u64> {
+        let tally = self.0.entry(limit).or_default();
+        tally.all = tally.all.saturating_add(times);
+        tally.unlogged = tally.unlogged.saturating_add(times);
+        if tally.last_logged.is_some_and(|logged| now.since(logged) < REPEAT_AFTER) {
+            return None;
+        }
+        tally.last_logged = Some(now);
+        Some(std::mem::take(&mut tally.unlogged))
+    }
+
+    /// Number of things dropped of each kind.
+    pub fn all(&self) -> impl Iterator<Item = (Limit, u64)> + '_ {
+        Limit::ALL.iter().map(|limit| (*limit, self.0.get(limit).map_or(0, |tally| tally.all)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_is_counted_and_one_line_an_hour_tells_of_each_kind() {
+        let start = Time::from_millis(1_800_000_000_000);
+        let mut drops = Drops::default();
+        let mut told = Vec::new();
+        for second in 0..7_200 {
+            let now = start + Duration::from_secs(second);
+            told.extend(drops.count(now, Limit::Held, 2).map(|times| (second, times)));
+            if second == 10 {
+                assert_eq!(drops.count(now, Limit::Cases, 1), Some(1), "each kind by itself");
+            }
+        }
+        assert_eq!(told, [(0, 2), (3_600, 7_200)]);
+        let counted: Vec<_> = drops.all().filter(|(_, all)| *all > 0).collect();
+        assert_eq!(counted, [(Limit::Held, 14_400), (Limit::Cases, 1)]);
+    }
+
+    #[test]
+    fn no_two_kinds_share_a_name() {
+        let labels: std::collections::BTreeSet<_> =
+            Limit::ALL.iter().map(|limit| limit.label()).collect();
+        assert_eq!(labels.len(), Limit::ALL.len());
+    }
+}

@@ -1,0 +1,18 @@
+//! Values and small tools that all other parts of the protocol use.
+
+pub mod address;
+pub(super) mod cow_map;
+pub(super) mod frames;
+pub mod hex;
+pub mod identity;
+pub(super) mod ignored_in_eq;
+pub mod limits;
+#[cfg(feature = "planted")]
+pub mod planted;
+#[cfg(not(feature = "planted"))]
+pub(super) mod planted;
+pub mod replica_name;
+pub mod signature;
+pub mod time;
+pub mod timers;
+pub mod version_vector;

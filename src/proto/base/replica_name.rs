@@ -1,0 +1,114 @@
+//! The names of replicas. In logs and on disk a name is text. On the wire it is sent as an address
+//! and a time, which take half as many bytes. This matters because each write carries a name.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// The name of a replica: an address, and the time at which the replica took the name. So no two
+/// replicas ever have the same name.
+pub type Replica = Arc<str>;
+
+/// Suffix of the name under which a replica numbers its seals (clock compaction writes). Seals need
+/// a counter of their own. With a shared counter, seeing a write would imply seeing all earlier
+/// seals, and every write that they cover.
+pub(crate) const SEAL_SIGN: char = '!';
+
+/// A name on the wire.
+#[derive(Serialize, Deserialize)]
+enum WireName {
+    /// `IP:PORT@MILLISECONDS`, the form in which this program names replicas.
+    Usual(SocketAddr, u64),
+    /// Any other name.
+    Text(Arc<str>),
+    /// A usual name followed by [`SEAL_SIGN`], under which that replica makes seals.
+    Sealer(SocketAddr, u64),
+}
+
+/// Parses `IP:PORT@MILLISECONDS`. None unless the name is exactly as `format_name` would write it.
+pub(crate) fn parse(name: &str) -> Option<(SocketAddr, u64)> {
+    let (addr, life) = name.rsplit_once('@')?;
+    let (_, port) = addr.rsplit_once(':')?;
+    if !is_plain(port) || !is_plain(life) {
+        return None;
+    }
+    let (addr, life) = (addr.parse().ok()?, life.parse().ok()?);
+    // An IPv4 address has only one spelling, so the check is skipped for it. That saves time,
+    // because names are parsed with each write.
+    let is_same = || format_name(addr, life) == name;
+    (matches!(addr, SocketAddr::V4(_)) || is_same()).then_some((addr, life))
+}
+
+/// Whether `number` has only digits and no leading zeros.
+fn is_plain(number: &str) -> bool {
+    number.bytes().all(|byte| byte.is_ascii_digit()) && (number == "0" || !number.starts_with('0'))
+}
+
+/// Whether `name` has the form `IP:PORT@MILLISECONDS`.
+pub fn is_usual(name: &str) -> bool {
+    parse(name).is_some()
+}
+
+/// Whether `name` has the form `IP:PORT@MILLISECONDS!`.
+pub fn is_seal_name(name: &str) -> bool {
+    name.strip_suffix(SEAL_SIGN).is_some_and(is_usual)
+}
+
+pub(crate) fn format_name(addr: SocketAddr, life: u64) -> String {
+    format!("{addr}@{life}")
+}
+
+pub fn serialize<S: Serializer>(name: &Replica, to: S) -> Result<S::Ok, S::Error> {
+    if to.is_human_readable() {
+        return name.serialize(to);
+    }
+    let (replica, seals) = name.strip_suffix(SEAL_SIGN).map_or((&**name, false), |of| (of, true));
+    match (parse(replica), seals) {
+        (Some((addr, life)), false) => WireName::Usual(addr, life).serialize(to),
+        (Some((addr, life)), true) => WireName::Sealer(addr, life).serialize(to),
+        (None, _) => WireName::Text(name.clone()).serialize(to),
+    }
+}
+
+pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Replica, D::Error> {
+    if from.is_human_readable() {
+        return Replica::deserialize(from);
+    }
+    Ok(match WireName::deserialize(from)? {
+        WireName::Usual(addr, life) => format_name(addr, life).into(),
+        WireName::Text(name) => name,
+        WireName::Sealer(addr, life) => format!("{addr}@{life}{SEAL_SIGN}").into(),
+    })
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Name(#[serde(with = "self")] pub Replica);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_taken_apart_only_if_it_is_the_same_when_put_together() {
+        for usual in ["127.0.0.1:6000@7", "[::1]:6000@1795533702858"] {
+            let (addr, life) = parse(usual).unwrap();
+            assert_eq!(format_name(addr, life), usual);
+        }
+        for other in [
+            "",
+            "a",
+            "127.0.0.1:6000",
+            "127.0.0.1:6000@07",
+            "127.0.0.1:06000@7",
+            "127.0.0.1:6000@+7",
+            "127.0.00.1:6000@7",
+            "127.0.0.1:6000@",
+            "[0::1]:1@2",
+            "x@1@2",
+        ] {
+            assert_eq!(parse(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,519 @@
+//! Version vectors: which writes exist, and which of them a replica or a client has seen.
+//!
+//! Each replica numbers its writes 1, 2, 3 and so on. A replica and a number make a *dot*, which
+//! identifies a write. A [`VersionVector`] has for each replica the number of its writes that were
+//! seen. One number is enough, because a replica receives the writes of each other replica in
+//! order. A client may also have seen *single writes* out of sequence, such as write 7 after writes
+//! 1 to 3 ([`Seen`]).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::replica_name::{self, Name, Replica};
+
+/// The identity of one write.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Dot {
+    /// The replica that made the write.
+    #[serde(with = "replica_name")]
+    pub replica: Replica,
+    /// Number of the write among those of its replica, from 1.
+    pub count: u64,
+}
+
+/// For each replica, the number of its writes that were seen.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(into = "Vec<(Name, u64)>", from = "Vec<(Name, u64)>")]
+pub struct VersionVector(Vec<(Replica, u64)>);
+
+impl From<VersionVector> for Vec<(Name, u64)> {
+    fn from(clock: VersionVector) -> Self {
+        clock.0.into_iter().map(|(replica, count)| (Name(replica), count)).collect()
+    }
+}
+
+impl From<Vec<(Name, u64)>> for VersionVector {
+    fn from(entries: Vec<(Name, u64)>) -> Self {
+        Self(entries.into_iter().map(|(Name(replica), count)| (replica, count)).collect())
+    }
+}
+
+impl VersionVector {
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    pub fn get(&self, replica: &str) -> u64 {
+        self.place(replica).map_or(0, |place| self.0[place].1)
+    }
+
+    fn place(&self, replica: &str) -> Result<usize, usize> {
+        self.0.binary_search_by(|(name, _)| name.as_ref().cmp(replica))
+    }
+
+    pub fn contains(&self, dot: &Dot) -> bool {
+        dot.count <= self.get(&dot.replica)
+    }
+
+    /// Adds the first `count` writes of a replica.
+    pub fn raise(&mut self, replica: &Replica, count: u64) {
+        if count == 0 {
+            return;
+        }
+        match self.place(replica) {
+            Ok(place) => self.0[place].1 = self.0[place].1.max(count),
+            Err(place) => {
+                // Grow by exactly one entry. Every version holds a version vector, and doubling
+                // would waste up to half of that memory.
+                self.0.reserve_exact(1);
+                self.0.insert(place, (replica.clone(), count));
+            }
+        }
+    }
+
+    pub(crate) fn retain(&mut self, mut is_kept: impl FnMut(&str, u64) -> bool) {
+        self.0.retain(|(replica, count)| is_kept(replica, *count));
+    }
+
+    #[must_use]
+    pub fn without(&self, replica: &str) -> Self {
+        Self(self.0.iter().filter(|(name, _)| **name != *replica).cloned().collect())
+    }
+
+    /// Interns `replica`: reuses this vector's allocation of the same name, if any. Every write
+    /// carries replica names, and separate copies would take more memory than the values.
+    pub(crate) fn intern(&self, replica: &mut Replica) {
+        if let Ok(place) = self.place(replica) {
+            *replica = self.0[place].0.clone();
+        }
+    }
+
+    /// Interns every replica name in `clock` against this vector.
+    pub(crate) fn intern_all(&self, clock: &mut VersionVector) {
+        clock.0.iter_mut().for_each(|(replica, _)| self.intern(replica));
+    }
+
+    /// Adds a write, and the earlier ones of its replica.
+    pub fn add(&mut self, dot: &Dot) {
+        self.raise(&dot.replica, dot.count);
+    }
+
+    /// Adds everything that the other version vector has seen.
+    pub fn merge(&mut self, other: &VersionVector) {
+        let beyond = self.zip_counts(other).filter(|(_, count, here)| count > here);
+        let beyond: Vec<(Replica, u64)> =
+            beyond.map(|(replica, count, _)| (replica.clone(), count)).collect();
+        beyond.iter().for_each(|(replica, count)| self.raise(replica, *count));
+    }
+
+    /// This version vector with further entries. Their replicas must not be in it yet.
+    pub(crate) fn with_entries(&self, others: impl Iterator<Item = (Replica, u64)>) -> Self {
+        let mut all: Vec<(Replica, u64)> = self.0.iter().cloned().chain(others).collect();
+        all.sort();
+        Self(all)
+    }
+
+    /// Yields `(replica, count in other, count in self)` for each entry of `other`.
+    pub(crate) fn zip_counts<'a>(
+        &'a self,
+        other: &'a VersionVector,
+    ) -> impl Iterator<Item = (&'a Replica, u64, u64)> {
+        // Both vectors usually hold the same interned names, so compare pointers first.
+        let mut mine = self.0.iter().peekable();
+        other.0.iter().map(move |(replica, count)| {
+            let is_before =
+                |(name, _): &&(Replica, u64)| !Arc::ptr_eq(name, replica) && name < replica;
+            while mine.next_if(is_before).is_some() {}
+            let here = mine.peek().filter(|(name, _)| name == replica).map_or(0, |(_, here)| *here);
+            (replica, *count, here)
+        })
+    }
+
+    /// Whether this version vector has seen everything that the other one has.
+    pub fn covers(&self, other: &VersionVector) -> bool {
+        self.zip_counts(other).all(|(_, count, here)| here >= count)
+    }
+
+    /// Replicas and counts, ordered by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&Replica, u64)> {
+        self.0.iter().map(|(replica, count)| (replica, *count))
+    }
+
+    /// Total number of writes.
+    pub fn total(&self) -> u64 {
+        self.0.iter().map(|(_, count)| *count).fold(0, u64::saturating_add)
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether this vector is well-formed and within limits. Check every received vector.
+    pub fn is_sane(&self) -> bool {
+        self.0.windows(2).all(|pair| pair[0].0 < pair[1].0)
+            && self
+                .0
+                .iter()
+                .all(|(name, count)| is_sane_name(name) && (1..=MAX_COUNT).contains(count))
+            && self.size() <= MAX_CLOCK
+    }
+
+    /// Upper bound on the bytes that the version vector takes on the wire and in memory.
+    pub fn size(&self) -> usize {
+        self.0.iter().map(|(name, _)| name.len() + ENTRY_OVERHEAD).sum()
+    }
+
+    /// Whether there is room for an entry of this replica. An existing entry always has room. With
+    /// a version vector beyond [`MAX_CLOCK`], no message that carries it would fit a frame.
+    pub fn has_room_for(&self, replica: &str) -> bool {
+        is_sane_name(replica)
+            && (self.get(replica) > 0 || self.size() + replica.len() + ENTRY_OVERHEAD <= MAX_CLOCK)
+    }
+}
+
+impl VersionVector {
+    /// Whether replica `me`, which has seen this version vector, may write. Its first write adds an
+    /// entry to every version vector. If other replicas had no room for that entry, the write would
+    /// be acknowledged and then lost.
+    pub(crate) fn has_room_to_begin(&self, me: &str) -> bool {
+        self.get(me) > 0 || self.size() + me.len() + ENTRY_OVERHEAD <= MAX_CLOCK_TO_BEGIN
+    }
+}
+
+impl FromIterator<(Replica, u64)> for VersionVector {
+    fn from_iter<T: IntoIterator<Item = (Replica, u64)>>(entries: T) -> Self {
+        let mut clock = Self::new();
+        for (replica, count) in entries {
+            clock.raise(&replica, count);
+        }
+        clock
+    }
+}
+
+/// The writes that a client has seen: a version vector, and single writes beyond it.
+///
+/// Two clients may write at the same replica without having seen each other's writes. Each has then
+/// seen its own write and not the other one. A count alone could not express that.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Seen {
+    /// The writes seen in order.
+    pub clock: VersionVector,
+    /// Single writes beyond the version vector.
+    pub extra: Vec<Dot>,
+    /// Further writes that a replica must have before it may serve this client. For example, a
+    /// client that found a key deleted must not read from a replica that lacks the delete. The
+    /// client was not shown these writes, so its own writes do not replace them.
+    #[serde(default)]
+    pub floor: VersionVector,
+}
+
+/// Greatest count in metadata. Some JSON readers cannot represent larger integers exactly (RFC
+/// 8259, section 6), so their clients could not send them back. At a million writes a second this
+/// lasts for 285 years.
+pub(crate) const MAX_COUNT: u64 = (1 << 53) - 1;
+/// Maximum number of single writes (`Seen::extra`) in a write's past. Every replica stores them.
+pub const MAX_EXTRA: usize = 64;
+/// Maximum number of single writes (`Seen::extra`) in a client's metadata. It fits one batch of
+/// writes or one page of keys. The store trims any excess, since only it can tell which dots still
+/// matter.
+pub const MAX_SHOWN: usize = 1_024;
+/// Longest name of a replica in bytes: an address and an incarnation, with room for the names that
+/// other implementations use.
+const MAX_NAME: usize = 128;
+/// Maximum size of a version vector in bytes, by [`VersionVector::size`]. It has room for ten
+/// thousand incarnations of replicas that wrote. A version vector has to fit a frame together with
+/// the longest value.
+pub const MAX_CLOCK: usize = 512 << 10;
+/// A replica may make its first write only while its version vector is within this many bytes. That
+/// write adds an entry to every vector. The headroom up to `MAX_CLOCK` is for new writers across a
+/// network partition, since both sides' entries must fit after it heals.
+const MAX_CLOCK_TO_BEGIN: usize = MAX_CLOCK - MAX_CLOCK / 4;
+/// Bytes that an entry of a version vector takes in addition to its name.
+const ENTRY_OVERHEAD: usize = 16;
+/// Separates the replica name from the number of a single write, as in `NAME#7`.
+const SINGLE_SIGN: char = '#';
+/// Marks a run of single writes, as in `NAME#7-9`.
+const RANGE_SIGN: char = '-';
+/// Follows the name of a replica in [`Seen::floor`].
+const FLOOR_SIGN: char = '^';
+
+/// Why the metadata of a client is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MetadataError {
+    /// It is not a JSON object.
+    #[error("causal-metadata has to be a JSON object or null")]
+    NoObject,
+    /// A count is not an integer, is too large, or contradicts its key, as in `"NAME#7": 8`.
+    #[error("causal-metadata of {0:?} is no count")]
+    NoCount(String),
+    /// It has more single writes than any client is given.
+    #[error("causal-metadata has more than {MAX_SHOWN} single writes")]
+    TooMany,
+    /// A key in the object is not a replica name.
+    #[error("causal-metadata names an unknown replica {0:?}")]
+    UnknownReplica(String),
+}
+
+/// Whether `name` has the form of a replica name, known or not. Replicas of this program are named
+/// by an address and an incarnation. Those of other programs are often named by an address alone.
+pub fn is_name(name: &str) -> bool {
+    replica_name::is_usual(name)
+        || replica_name::is_seal_name(name)
+        || name.parse::<SocketAddr>().is_ok()
+}
+
+fn is_sane_name(name: &str) -> bool {
+    // These characters are separators in client metadata. Two single-character searches are much
+    // faster than one search for both, and each version vector has many names.
+    let is_free_of = |sign: char| !name.contains(sign);
+    !name.is_empty() && name.len() <= MAX_NAME && is_free_of(SINGLE_SIGN) && is_free_of(FLOOR_SIGN)
+}
+
+impl Dot {
+    /// Whether the name and count are valid. Check every received dot.
+    pub fn is_sane(&self) -> bool {
+        is_sane_name(&self.replica) && (1..=MAX_COUNT).contains(&self.count)
+    }
+}
+
+impl Seen {
+    /// A client that has seen exactly the writes of this version vector.
+    pub fn of(clock: VersionVector) -> Self {
+        Self { clock, ..Self::default() }
+    }
+
+    pub fn contains(&self, dot: &Dot) -> bool {
+        self.clock.contains(dot) || self.extra.contains(dot)
+    }
+
+    /// Whether this metadata is well-formed and within limits. Check all received metadata.
+    pub fn is_sane(&self) -> bool {
+        self.clock.is_sane()
+            && self.floor.is_sane()
+            && self.extra.len() <= MAX_EXTRA
+            && self.extra.iter().all(Dot::is_sane)
+    }
+
+    /// Whether a replica with this context has everything that the client has seen.
+    pub fn is_within(&self, context: &VersionVector) -> bool {
+        context.covers(&self.clock)
+            && context.covers(&self.floor)
+            && self.extra.iter().all(|single| context.contains(single))
+    }
+
+    /// Adds `floor` to the writes that a replica must have before it may serve this client.
+    pub(crate) fn raise_floor(&mut self, floor: &VersionVector) {
+        self.floor.merge(floor);
+        self.normalize();
+    }
+
+    pub(crate) fn add(&mut self, dots: impl IntoIterator<Item = Dot>) {
+        self.extra.extend(dots);
+        self.normalize();
+    }
+
+    /// Upper bound on the size of this metadata in bytes.
+    pub(crate) fn size(&self) -> usize {
+        let extra = self.extra.iter().map(|single| single.replica.len() + ENTRY_OVERHEAD);
+        self.clock.size() + self.floor.size() + extra.sum::<usize>()
+    }
+
+    /// Interns all replica names against `names`.
+    pub(crate) fn intern(&mut self, names: &VersionVector) {
+        names.intern_all(&mut self.clock);
+        names.intern_all(&mut self.floor);
+        self.extra.iter_mut().for_each(|single| names.intern(&mut single.replica));
+    }
+
+    /// Folds contiguous single writes into `clock`: count 3 plus dot 4 becomes count 4. Then drops
+    /// the entries of the floor that the version vector covers.
+    fn normalize(&mut self) {
+        self.extra.sort();
+        self.extra.dedup();
+        self.absorb(|clock, single| clock.get(&single.replica) + 1 >= single.count);
+    }
+
+    /// Moves the single writes for which `goes_in` returns true into the version vector, the lowest
+    /// first. All earlier writes of their replica then count as seen, too.
+    pub(crate) fn absorb(&mut self, goes_in: impl Fn(&VersionVector, &Dot) -> bool) {
+        let Self { clock, extra, floor } = self;
+        extra.retain(|single| {
+            let goes_in = goes_in(clock, single);
+            if goes_in {
+                clock.add(single);
+            }
+            !goes_in
+        });
+        floor.0.retain(|(replica, count)| clock.get(replica) < *count);
+    }
+
+    /// The smallest version vector that covers `clock`, `extra` and `floor`. A replica must have
+    /// seen it to serve this client.
+    pub fn bound(&self) -> VersionVector {
+        let mut clock = self.clock.clone();
+        clock.merge(&self.floor);
+        self.extra.iter().for_each(|dot| clock.add(dot));
+        clock
+    }
+
+    /// The metadata that a client is given.
+    pub fn to_json(&self) -> serde_json::Value {
+        let mut object = serde_json::Map::new();
+        for (replica, count) in self.clock.iter() {
+            object.insert(replica.to_string(), count.into());
+        }
+        let follows = |one: &Dot, next: &Dot| {
+            one.replica == next.replica && one.count.checked_add(1) == Some(next.count)
+        };
+        for run in self.extra.chunk_by(follows) {
+            let [Dot { replica, count: first }, ..] = run else { continue };
+            let last = run.last().map_or(*first, |dot| dot.count);
+            let to = if last > *first { format!("{RANGE_SIGN}{last}") } else { String::new() };
+            object.insert(format!("{replica}{SINGLE_SIGN}{first}{to}"), last.into());
+        }
+        for (replica, count) in self.floor.iter() {
+            object.insert(format!("{replica}{FLOOR_SIGN}"), count.into());
+        }
+        serde_json::Value::Object(object)
+    }
+
+    /// Reads the metadata that a client has returned. None if it is null.
+    ///
+    /// # Errors
+    ///
+    /// If it is not an object of counts, or if `is_replica` returns false for one of its names.
+    pub fn from_json(
+        json: &serde_json::Value,
+        is_replica: impl Fn(&str) -> bool,
+    ) -> Result<Option<Self>, MetadataError> {
+        let object = match json {
+            serde_json::Value::Null => return Ok(None),
+            serde_json::Value::Object(object) => object,
+            _ => return Err(MetadataError::NoObject),
+        };
+        let mut seen = Self::default();
+        for (name, count) in object {
+            let no_count = || MetadataError::NoCount(name.clone());
+            let count = count.as_u64().filter(|count| *count <= MAX_COUNT).ok_or_else(no_count)?;
+            let floor = name.strip_suffix(FLOOR_SIGN);
+            let (replica, single) = match (floor, name.rsplit_once(SINGLE_SIGN)) {
+                (Some(replica), _) => (replica, None),
+                (None, Some((replica, number))) => (replica, Some(number)),
+                (None, None) => (name.as_str(), None),
+            };
+            if !is_replica(replica) {
+                return Err(MetadataError::UnknownReplica(name.clone()));
+            }
+            match single {
+                None if floor.is_some() => seen.floor.raise(&replica.into(), count),
+                None => seen.clock.raise(&replica.into(), count),
+                Some(run) => {
+                    let (first, last) = run.split_once(RANGE_SIGN).unwrap_or((run, run));
+                    let first =
+                        first.parse::<u64>().ok().filter(|first| (1..=count).contains(first));
+                    let first = first.filter(|_| last.parse() == Ok(count)).ok_or_else(no_count)?;
+                    let room = (MAX_SHOWN - seen.extra.len()) as u64;
+                    if count - first >= room {
+                        return Err(MetadataError::TooMany);
+                    }
+                    let replica: Replica = replica.into();
+                    let of = |count| Dot { replica: replica.clone(), count };
+                    seen.extra.extend((first..=count).map(of));
+                }
+            }
+        }
+        seen.normalize();
+        Ok(Some(seen))
+    }
+}
+
+impl fmt::Display for VersionVector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let map: BTreeMap<&str, u64> = self.iter().map(|(name, count)| (&**name, count)).collect();
+        write!(f, "{map:?}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn dot(replica: &str, count: u64) -> Dot {
+        Dot { replica: replica.into(), count }
+    }
+
+    #[test]
+    fn a_clock_has_seen_what_was_added_and_what_came_before() {
+        let mut clock = VersionVector::new();
+        clock.add(&dot("b", 3));
+        clock.add(&dot("a", 1));
+        clock.add(&dot("b", 2));
+        assert!(clock.contains(&dot("b", 3)) && clock.contains(&dot("b", 1)));
+        assert!(!clock.contains(&dot("b", 4)) && !clock.contains(&dot("c", 1)));
+        let mut other = VersionVector::new();
+        other.add(&dot("c", 1));
+        assert!(!clock.covers(&other));
+        clock.merge(&other);
+        assert!(clock.covers(&other) && clock.is_sane());
+        assert_eq!(clock.to_string(), r#"{"a": 1, "b": 3, "c": 1}"#);
+    }
+
+    #[test]
+    fn metadata_comes_back_as_it_was_given() {
+        let mut seen = Seen::default();
+        seen.clock.add(&dot("127.0.0.1:6000@7", 2));
+        seen.add([dot("127.0.0.1:6000@7", 5)]);
+        let json = seen.to_json();
+        assert_eq!(json, json!({"127.0.0.1:6000@7": 2, "127.0.0.1:6000@7#5": 5}));
+        assert_eq!(Seen::from_json(&json, |_| true), Ok(Some(seen.clone())));
+        assert!(seen.contains(&dot("127.0.0.1:6000@7", 5)));
+        assert!(!seen.contains(&dot("127.0.0.1:6000@7", 4)));
+        assert_eq!(seen.bound().get("127.0.0.1:6000@7"), 5);
+        let floor = [("127.0.0.1:6000@7".into(), 9), ("127.0.0.1:6001@7".into(), 1)];
+        seen.raise_floor(&floor.into_iter().collect());
+        let json = seen.to_json();
+        assert_eq!(json["127.0.0.1:6000@7^"], 9);
+        assert_eq!(Seen::from_json(&json, |name| !name.ends_with('^')), Ok(Some(seen.clone())));
+        assert_eq!(seen.bound().get("127.0.0.1:6000@7"), 9);
+        assert!(!seen.contains(&dot("127.0.0.1:6000@7", 9)), "it was not shown");
+        seen.add([dot("127.0.0.1:6001@7", 1)]);
+        assert_eq!(seen.floor.get("127.0.0.1:6001@7"), 0, "what was shown is above it");
+        assert_eq!(Seen::from_json(&json!(null), |_| true), Ok(None));
+    }
+
+    #[test]
+    fn no_replica_has_a_name_that_metadata_would_take_for_something_else() {
+        for (name, is_sane) in
+            [("a", true), ("a^", false), ("a#1", false), ("127.0.0.1:1@5^", false)]
+        {
+            assert_eq!(dot(name, 1).is_sane(), is_sane, "{name}");
+            assert_eq!(VersionVector::new().has_room_for(name), is_sane, "{name}");
+        }
+    }
+
+    #[test]
+    fn metadata_that_makes_no_sense_is_refused() {
+        for json in [json!(1), json!([1]), json!("x"), json!({"a": -1}), json!({"a": 1.5})] {
+            assert!(Seen::from_json(&json, |_| true).is_err(), "{json}");
+        }
+        for json in [json!({"a": 1_u64 << 53}), json!({"a": u64::MAX})] {
+            assert!(Seen::from_json(&json, |_| true).is_err(), "{json}");
+        }
+        for json in [json!({"a": "1"}), json!({"a": 1e30}), json!({"a#1": 2}), json!({"a#x": 2})] {
+            assert!(Seen::from_json(&json, |_| true).is_err(), "{json}");
+        }
+        assert_eq!(
+            Seen::from_json(&json!({"nobody": 1}), |name| name == "a"),
+            Err(MetadataError::UnknownReplica("nobody".to_owned()))
+        );
+    }
+}

@@ -1,0 +1,111 @@
+//! The commands about claims, their errors, and the votes that a seed persists. A claim is a name that
+//! has at most one holder at any time (docs/design/claims.md).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::proto::base::address::Addr;
+use crate::proto::message::claims::{MAX_NAME, MAX_NAMES};
+
+/// The lease of a claim that names none.
+pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
+/// A program's request for a name.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ClaimRequest {
+    pub name: Arc<str>,
+    pub lease: Duration,
+    /// How long to wait for the name while somebody else holds it.
+    pub wait: Duration,
+}
+
+/// The end of a claim, besides a release and the loss of the seeds.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ClaimTerm {
+    /// It ends at once when the peer leaves.
+    Program,
+    /// A client in another process is told each time that is left. The name stays taken for that time,
+    /// unless the claim is cancelled.
+    Client,
+    /// It ends after this time, unless it is renewed. The name stays taken for that time.
+    Ttl(Duration),
+}
+
+/// A command for [`PeerMachine::handle_claim`](crate::proto::peer::PeerMachine::handle_claim). The reply
+/// repeats `command`, and `PeerCommand::CancelClaim` with that number ends a claim or a watch.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ClaimCommand {
+    /// Claim a name. Answered with `PeerReply::Claimed`.
+    Claim { command: u64, request: ClaimRequest, term: ClaimTerm },
+    /// Let the claim with this token end after `ttl` from now. Answered with `PeerReply::Claimed`.
+    Renew { command: u64, name: Arc<str>, token: u64, ttl: Duration },
+    /// Take the name from the claim that holds it at this peer.
+    Revoke { name: Arc<str> },
+    /// Look up the holder of a name. Answered with `PeerReply::Claims`, and with `watches` again after
+    /// each change.
+    Look { command: u64, name: Arc<str>, watches: bool },
+}
+
+/// Why a name was not granted.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[non_exhaustive]
+pub enum ClaimError {
+    /// Another claim holds the name.
+    #[error("{by} holds it")]
+    Held {
+        /// The member that holds it. It may be this peer itself.
+        by: Addr,
+    },
+    /// No quorum of seeds has answered in time.
+    #[error("no quorum of seeds has answered; are enough of them running, and upgraded?")]
+    NoQuorum,
+    /// The network has no seeds, and so no quorum that could decide.
+    #[error("this network has no seeds, and only seeds can grant a name")]
+    NoSeeds,
+    /// The name is empty or too long.
+    #[error("a name has 1 to {MAX_NAME} bytes")]
+    Name,
+    /// The lease is too short or too long.
+    #[error("a lease lasts half a second to ten minutes")]
+    Lease,
+    /// The peer is leaving, or has stopped.
+    #[error("the peer is leaving the network")]
+    Leaving,
+    /// The seeds have no room for another name.
+    #[error("{MAX_NAMES} names are held, and the seeds keep no more; release some")]
+    Full,
+    /// The grant that was to be renewed or released has ended, or is one of another peer.
+    #[error(
+        "this peer holds no grant of the name with that token; stop the work, and claim it again"
+    )]
+    Over,
+}
+
+/// The votes for one name, as a seed keeps them on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StoredClaim {
+    pub name: Arc<str>,
+    /// The token of this seed's vote. Without a vote it is the greatest known token. In the entry
+    /// without a name it is the greatest token of the forgotten names.
+    pub token: u64,
+    /// The peer that has this seed's vote.
+    pub holder: Option<Addr>,
+    /// The lease of this seed's vote in milliseconds. Without a vote it is the token up to which all
+    /// claims are over. In the entry without a name it is the number of the seed list under which the
+    /// seed has adopted the votes of a quorum.
+    pub lease: u64,
+    /// The adopted votes of other seeds: holder, token and milliseconds. Those seeds may be removed before
+    /// the lease ends.
+    #[serde(default)]
+    pub others: Vec<(Addr, u64, u64)>,
+}
+
+/// The greatest token of all names that a seed has forgotten, as an entry without a name.
+pub fn forgotten_claims(floor: u64) -> StoredClaim {
+    StoredClaim { token: floor, ..StoredClaim::default() }
+}

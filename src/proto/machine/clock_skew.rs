@@ -1,0 +1,220 @@
+//! Detects clock skew between this process and others.
+//!
+//! No decision depends on the skew (docs/design/gossip.md). It is logged so that an operator can
+//! fix a clock before its timestamps mislead people. Handshakes and pings carry the sender's clock.
+//! For gossip, the origin's clock is the message's publication time plus its age.
+//!
+//! Skew is logged at most once an hour per process. Memory is bounded, however many senders report
+//! a wrong time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::event::Event;
+use super::turn::Turn;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+
+/// Skew below this is ignored. Networks delay messages, and not every clock is synchronised.
+const TOLERANCE: Duration = Duration::from_secs(10);
+/// Time after which a difference is logged again.
+const REPEAT_AFTER: Duration = Duration::from_secs(3_600);
+/// How long measuring pauses after this process was suspended. Messages that queued up meanwhile
+/// would make their senders' clocks look slow.
+const UNSURE_AFTER_SLEEP: Duration = Duration::from_secs(5);
+/// Time by which a ping may be older than the last right time of its sender. That time may have come
+/// over another connection, while the ping waited for a slow or cut link.
+const OVERTAKEN: Duration = Duration::from_secs(120);
+/// Smallest ping number that is read as a timestamp: a day in 2001, in Unix microseconds.
+const MIN_CLOCK_PING: u64 = 1_000_000_000_000_000;
+/// Maximum number of processes whose skew is tracked. A new entry evicts the least recently logged
+/// one, provided that entry is older than [`REPEAT_AFTER`].
+const MAX_ORIGINS: usize = 1_024;
+
+/// The measured clock skew of other processes.
+#[derive(Clone, Debug, Default)]
+pub struct Clocks {
+    /// By how much each clock is ahead, in milliseconds, and when that was last logged.
+    offsets: BTreeMap<Addr, (i64, Time)>,
+    /// Processes whose clocks were within `TOLERANCE` in a handshake or ping, and when.
+    agreed: BTreeMap<Addr, Time>,
+    /// Nothing is measured before this time, because this process slept.
+    unsure_until: Time,
+}
+
+impl Clocks {
+    /// Measures a peer's skew. `clock` is its time in Unix milliseconds, or 0 if it sent none.
+    pub(crate) fn observe<R, K>(&mut self, turn: &mut Turn<'_, R, K>, peer: Addr, clock: u64) {
+        if clock > 0 {
+            let (theirs, ours) = (i128::from(clock), i128::from(turn.wall().millis()));
+            let ahead = i64::try_from(theirs - ours).unwrap_or(i64::MAX);
+            if Duration::from_millis(ahead.unsigned_abs()) >= TOLERANCE {
+                self.agreed.remove(&peer);
+            } else {
+                if self.agreed.len() >= MAX_ORIGINS {
+                    self.agreed.retain(|_, at| turn.now.since(*at) < REPEAT_AFTER);
+                }
+                if self.agreed.len() < MAX_ORIGINS {
+                    self.agreed.insert(peer, turn.now);
+                }
+            }
+            self.record(turn, peer, ahead);
+        }
+    }
+
+    /// Measures skew from a ping. This crate uses the time in microseconds as the ping number.
+    /// Numbers too small to be a timestamp are ignored.
+    pub(crate) fn observe_ping<R, K>(
+        &mut self,
+        turn: &mut Turn<'_, R, K>,
+        peer: Addr,
+        number: u64,
+    ) {
+        // A ping that is late looks like one of a slow clock. A handshake cannot be that late.
+        let behind = turn.wall().since(Time::from_micros(number));
+        let unchecked = self.agreed.get(&peer).map_or(Duration::ZERO, |at| turn.now.since(*at));
+        let may_be_late = (TOLERANCE..unchecked + OVERTAKEN).contains(&behind);
+        if number >= MIN_CLOCK_PING && !may_be_late {
+            self.observe(turn, peer, number / 1_000);
+        }
+    }
+
+    /// Records the skew that a gossip message suggests, in milliseconds. Ignored if a recent
+    /// handshake or ping showed no skew. Message times derive from the origin's clock at startup,
+    /// and that clock may have been corrected since.
+    pub(crate) fn observe_message<R, K>(
+        &mut self,
+        turn: &mut Turn<'_, R, K>,
+        origin: Addr,
+        ahead: i64,
+    ) {
+        let agreed = self.agreed.get(&origin);
+        if agreed.is_none_or(|at| turn.now.since(*at) >= REPEAT_AFTER) {
+            self.record(turn, origin, ahead);
+        }
+    }
+
+    /// Records that a peer's clock is `ahead` milliseconds ahead (negative means behind).
+    fn record<R, K>(&mut self, turn: &mut Turn<'_, R, K>, peer: Addr, ahead: i64) {
+        if turn.now < self.unsure_until {
+            return;
+        }
+        let is_right = Duration::from_millis(ahead.unsigned_abs()) < TOLERANCE;
+        if let Some((offset, told)) = self.offsets.get_mut(&peer)
+            && (is_right || turn.now.since(*told) < REPEAT_AFTER)
+        {
+            // Keep the entry even if the skew is gone. Otherwise a flapping clock would bypass the
+            // limit of one line an hour.
+            *offset = if is_right { 0 } else { ahead };
+            return;
+        }
+        if is_right {
+            return;
+        }
+        if self.offsets.len() >= MAX_ORIGINS && !self.offsets.contains_key(&peer) {
+            let oldest = self.offsets.iter().min_by_key(|(_, (_, told))| *told);
+            let Some((oldest, told)) = oldest.map(|(peer, (_, told))| (*peer, *told)) else {
+                return;
+            };
+            if turn.now.since(told) < REPEAT_AFTER {
+                // Many clocks were wrong within an hour, and more lines would not help.
+                return;
+            }
+            self.offsets.remove(&oldest);
+        }
+        self.offsets.insert(peer, (ahead, turn.now));
+        turn.log(Event::ClockSkew { peer, ahead });
+    }
+
+    /// Stops measuring for a while, because this process slept.
+    pub(crate) fn pause_after_sleep(&mut self, now: Time) {
+        self.unsure_until = now + UNSURE_AFTER_SLEEP;
+    }
+
+    /// Adjusts the recorded skews after the local clock jumped by `by` milliseconds (negative means
+    /// backwards).
+    pub(crate) fn own_clock_set(&mut self, by: i64) {
+        for (offset, _) in self.offsets.values_mut().filter(|(offset, _)| *offset != 0) {
+            *offset = offset.saturating_sub(by);
+            if Duration::from_millis(offset.unsigned_abs()) < TOLERANCE {
+                *offset = 0;
+            }
+        }
+    }
+
+    /// The largest skew in either direction, in milliseconds (positive means ahead). 0 if none.
+    pub fn worst(&self) -> i64 {
+        let offsets = self.offsets.values().map(|(offset, _)| *offset);
+        offsets.max_by_key(|offset| offset.unsigned_abs()).unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_off_is_told_once_an_hour() {
+        let peer: Addr = ([127, 0, 0, 1], 6000).into();
+        let start = Time::from_millis(1_800_000_000_000);
+        let mut clocks = Clocks::default();
+        let mut lines: Vec<crate::proto::machine::Effect<(), ()>> = Vec::new();
+        for minute in 0..=120_u64 {
+            let now = start + Duration::from_secs(minute * 60);
+            let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
+            clocks.observe(turn, peer, now.millis() - 600_000);
+            clocks.observe(turn, ([127, 0, 0, 1], 6001).into(), now.millis() + 3_000);
+            clocks.observe(turn, ([127, 0, 0, 1], 6002).into(), 0);
+        }
+        assert_eq!(lines.len(), 3, "{lines:?}");
+        assert_eq!(clocks.worst(), -600_000);
+    }
+
+    #[test]
+    fn a_clock_that_is_right_and_wrong_by_turns_is_told_no_more_often() {
+        let peer: Addr = ([127, 0, 0, 1], 6000).into();
+        let start = Time::from_millis(1_800_000_000_000);
+        let mut clocks = Clocks::default();
+        let mut lines: Vec<crate::proto::machine::Effect<(), ()>> = Vec::new();
+        for minute in 0..120_u64 {
+            let now = start + Duration::from_secs(minute * 60);
+            let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
+            let ahead = if minute % 2 == 0 { 600_000 } else { 0 };
+            clocks.observe(turn, peer, now.millis() + ahead);
+            assert_eq!(clocks.worst(), ahead.cast_signed(), "minute {minute}");
+        }
+        assert_eq!(lines.len(), 2, "{lines:?}");
+    }
+
+    #[test]
+    fn a_difference_is_forgotten_when_our_clock_is_set_and_none_is_measured_after_a_sleep() {
+        let peer: Addr = ([127, 0, 0, 1], 6000).into();
+        let now = Time::from_millis(1_800_000_000_000);
+        let mut clocks = Clocks::default();
+        let mut lines: Vec<crate::proto::machine::Effect<(), ()>> = Vec::new();
+        clocks.pause_after_sleep(now);
+        clocks.observe(&mut Turn { now, ahead: 0, effects: &mut lines }, peer, 1);
+        assert_eq!((clocks.worst(), lines.len()), (0, 0), "it lay in a buffer meanwhile");
+
+        let now = now + UNSURE_AFTER_SLEEP;
+        let theirs = now.millis() + 600_000;
+        clocks.observe(&mut Turn { now, ahead: 0, effects: &mut lines }, peer, theirs);
+        assert_eq!((clocks.worst(), lines.len()), (600_000, 1));
+        clocks.own_clock_set(599_000);
+        assert_eq!(clocks.worst(), 0);
+        clocks.observe(&mut Turn { now, ahead: 599_000_000, effects: &mut lines }, peer, theirs);
+        assert_eq!((clocks.worst(), lines.len()), (0, 1));
+    }
+
+    #[test]
+    fn strangers_with_wrong_clocks_fill_neither_the_log_nor_memory() {
+        let now = Time::from_millis(1_800_000_000_000);
+        let mut clocks = Clocks::default();
+        let mut lines: Vec<crate::proto::machine::Effect<(), ()>> = Vec::new();
+        let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
+        for port in 1..=u16::MAX {
+            clocks.observe(turn, ([127, 0, 0, 1], port).into(), u64::MAX);
+        }
+        assert_eq!((clocks.offsets.len(), lines.len()), (MAX_ORIGINS, MAX_ORIGINS));
+    }
+}

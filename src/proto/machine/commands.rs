@@ -1,0 +1,263 @@
+//! Commands to the peer and seed machines, their replies, and the changes that a seed persists.
+//! They fill in the associated types of [`Machine`](super::Machine).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Conn;
+use super::claims::{ClaimError, ClaimRequest, StoredClaim};
+use super::operator::{OperatorCommand, OperatorReply};
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::version_vector::Seen;
+use crate::proto::kv::request::{KeyChange, Reply, Request};
+use crate::proto::membership::change::Standing;
+use crate::proto::membership::registry::Record;
+use crate::proto::membership::seed_list::SeedList;
+use crate::proto::membership::tags::TagMap;
+use crate::proto::message::Gossip;
+use crate::proto::message::claims::NamedClaim;
+use crate::proto::message::id::MessageId;
+use crate::proto::message::seed::AcceptorState;
+
+/// A command to a peer. The reply repeats its `token`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum PeerCommand {
+    /// Publish a payload. Answered with [`PeerReply::Published`].
+    Publish { token: u64, payload: Bytes },
+    /// Read or write the store. Answered with [`PeerReply::Stored`]. `seen` are the writes that the
+    /// client has seen. `None` means every write that this replica has.
+    Store { token: u64, request: Request, seen: Option<Seen> },
+    /// Report each change of the store from now on, as [`PeerReply::Changed`].
+    Follow,
+    /// Claim a name that only one member may hold at a time. Answered with [`PeerReply::Claimed`].
+    Claim { token: u64, request: ClaimRequest },
+    /// Release the claim on `name` that was granted with this fencing token.
+    Release { name: Arc<str>, token: u64 },
+    /// Cancel the `Claim` command with this token, whether it is still pending or was granted.
+    CancelClaim { token: u64 },
+    /// List the claims that members hold. Answered with [`PeerReply::Claims`].
+    Claims { token: u64 },
+    /// Any other command of an operator. Answered with [`PeerReply::Operated`].
+    Operate { token: u64, order: OperatorCommand },
+    /// Set the tags of this peer.
+    Tag(TagMap),
+    /// Send a request to the application at a member. Answered with [`PeerReply::Replied`].
+    Call { token: u64, to: Addr, payload: Bytes },
+    /// Start delivering requests from applications on other members, as [`PeerReply::Called`].
+    TakeCalls,
+    /// Reply to a request from another member's application. `to` comes from
+    /// [`PeerReply::Called`].
+    Reply { to: ReplyTo, payload: Bytes },
+    /// Leave the network and stop. Ends in [`Effect::Stopped`](super::Effect::Stopped).
+    Leave,
+    /// CONFIG was read again.
+    Configure(ConfiguredSeeds),
+}
+
+/// A peer's reply to a command, or a notification for the embedding program. A reply carries the
+/// `token` of its command.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum PeerReply {
+    /// A member's tags have changed to this set. The member may be this peer.
+    Tagged(Addr, TagMap),
+    /// Answer to [`PeerCommand::Publish`]: the message's identity, or why it was not published.
+    Published { token: u64, result: Result<MessageId, PublishError> },
+    /// Answer to [`PeerCommand::Store`].
+    Stored { token: u64, reply: Reply },
+    /// Keys of the store have changed, in this order, and the changes are on disk. `missed` is the
+    /// number of earlier changes that were left out because there are too many. Sent only after
+    /// [`PeerCommand::Follow`].
+    Changed { changes: Vec<KeyChange>, missed: u64 },
+    /// Answer to [`PeerCommand::Claim`]: the fencing token, or why the name was not granted.
+    Claimed { token: u64, result: Result<u64, ClaimError> },
+    /// This peer has lost the claim on `name` that was granted with this fencing token.
+    ClaimLost { name: Arc<str>, token: u64 },
+    /// Answer to [`PeerCommand::Claims`]: the claims that members hold, in order of name, or why
+    /// they are unknown.
+    Claims { token: u64, claims: Result<Vec<NamedClaim>, ClaimError> },
+    /// Answer to [`PeerCommand::Operate`].
+    Operated { token: u64, outcome: OperatorReply },
+    /// Answer to [`PeerCommand::Call`]: the reply, or why there is none.
+    Replied { token: u64, result: Result<Bytes, String> },
+    /// A request from another member's application. Answer it with [`PeerCommand::Reply`].
+    Called { reply_to: ReplyTo, from: Addr, payload: Bytes },
+    /// A gossip message for the application. Each message is delivered once in a run of the peer.
+    Deliver(Delivery),
+    /// Membership or neighbourhood changed.
+    Member(MemberEvent),
+    /// The membership changes caused by one seed message, sorted by address. The host must skip
+    /// events about `but`, which is this peer's own address.
+    Members { events: Arc<[MemberEvent]>, but: Addr },
+}
+
+/// Identifies a received direct request, so that the application can reply to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ReplyTo {
+    /// None if the application at this peer is the caller.
+    pub(crate) conn: Option<Conn>,
+    pub(crate) number: u64,
+}
+
+/// A command to a seed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum SeedCommand {
+    /// Stop. Ends in [`Effect::Stopped`](super::Effect::Stopped).
+    Stop,
+    /// CONFIG was read again.
+    Configure(ConfiguredSeeds),
+}
+
+/// The seeds that a CONFIG lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct ConfiguredSeeds {
+    /// The seeds, in sorted order.
+    pub seeds: Vec<Addr>,
+    /// Modification time of CONFIG, in Unix milliseconds. 0 if there is no file.
+    pub written: u64,
+}
+
+/// The seed lists on the disk of a seed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct KeptLists {
+    /// The history of seed lists, oldest first. The last entry was in force when it was saved.
+    pub lists: Vec<SeedList>,
+    /// This seed's Paxos state for the next list: its promise and the list it accepted.
+    pub vow: AcceptorState,
+    /// Modification time of CONFIG when the seed last read it, in Unix milliseconds. `None` if the
+    /// seed never read a CONFIG.
+    pub config: Option<u64>,
+}
+
+#[cfg(any(test, feature = "planted"))]
+impl KeptLists {
+    /// Applies a change in memory, for tests that simulate a disk.
+    #[doc(hidden)]
+    pub fn keep(&mut self, change: &SeedChange) {
+        match change {
+            SeedChange::Lists(lists) => {
+                for list in lists {
+                    self.lists.retain(|kept| kept.number != list.number);
+                    self.lists.push(list.clone());
+                }
+                self.lists.sort_by_key(|list| list.number);
+            }
+            SeedChange::Vow(vow) => self.vow = vow.clone(),
+            SeedChange::Config(written) => self.config = Some(*written),
+            SeedChange::Retire => *self = Self { config: self.config, ..Self::default() },
+            _ => {}
+        }
+    }
+}
+
+/// One change of a seed's durable state.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum SeedChange {
+    /// Store this record, unless the stored record of the peer takes precedence
+    /// ([`Registry::merge`]).
+    ///
+    /// [`Registry::merge`]: crate::proto::membership::registry::Registry::merge
+    Record(Addr, Record),
+    /// Delete the record for this address, unless it has a later incarnation.
+    Forget(Addr, Incarnation),
+    /// Store the seed's bootstrap stage.
+    Standing(Standing),
+    /// Add these founder marks to the stored set. A mark is a unique number from a seed that
+    /// founded the network.
+    Founders(Vec<u64>),
+    /// Back up all stored data to a file with this number in its name. Used when other seeds have
+    /// founded the network again without this seed.
+    SetAside(u64),
+    /// Store these seed lists, overwriting any with the same number.
+    Lists(Vec<SeedList>),
+    /// Store the Paxos state for the next seed list: the promise and the accepted list.
+    Vow(AcceptorState),
+    /// Store the modification time of the CONFIG that was last read, in Unix milliseconds.
+    Config(u64),
+    /// Delete all stored data except [`SeedChange::Config`], because this process is no longer a
+    /// seed. The next start needs CONFIG's stored modification time to detect edits.
+    Retire,
+    /// Store this seed's vote on which member holds a claim.
+    Claim(StoredClaim),
+    /// Delete a claim. Store `floor`, the highest fencing token of all deleted claims.
+    ForgetClaim { name: Arc<str>, floor: u64 },
+}
+
+/// Why a payload could not be published.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum PublishError {
+    /// The payload exceeds `MAX_PAYLOAD`.
+    #[error("payload of {0} bytes is over the limit of {limit}", limit = crate::proto::gossip::MAX_PAYLOAD)]
+    TooLong(usize),
+    /// The peer is leaving.
+    #[error("the peer is leaving the network")]
+    Leaving,
+    /// The network has not passed on enough of this peer's earlier messages, or this peer is over the
+    /// rate limit that other peers enforce. The limit is 5,000 messages a second, or 1,000 if they are
+    /// signed.
+    #[error("the peer is busy; try again")]
+    Busy,
+}
+
+/// Why a payload could not be published under a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+#[non_exhaustive]
+pub enum TopicError {
+    /// The topic is empty or too long.
+    #[error("a topic has 1 to {limit} bytes", limit = crate::proto::message::topic::MAX_TOPIC)]
+    Length,
+    /// Publishing failed for a reason unrelated to the topic.
+    #[error(transparent)]
+    Publish(#[from] PublishError),
+}
+
+/// A gossip message handed to the application.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Delivery {
+    /// SHA-256 over origin, incarnation, number, time and payload.
+    pub id: MessageId,
+    pub gossip: Gossip,
+    /// The neighbour that sent it. None for this peer's own message.
+    pub from: Option<Addr>,
+}
+
+/// A change of the network, for an embedding program.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum MemberEvent {
+    /// A quorum of seeds has this peer in its registry. Without seeds: this peer's replica has
+    /// caught up with an existing replica.
+    Registered,
+    /// A member joined, or came back in a later incarnation.
+    Joined(Addr, Incarnation),
+    /// A member left of its own accord or, without seeds, was removed by an operator.
+    Left(Addr),
+    /// The seeds committed a member dead or, without seeds, peers found it dead.
+    Dead(Addr),
+    /// Fewer than a quorum of seeds still have this member's record. The rest lost or dropped it.
+    Forgotten(Addr),
+    /// This peer suspects a member.
+    Suspected(Addr),
+    /// A suspected member turned out to be alive.
+    Refuted(Addr),
+    /// A link is up.
+    NeighbourUp(Addr),
+    /// A link is down.
+    NeighbourDown(Addr),
+}
+
+impl MemberEvent {
+    /// The peer that the event is about. `None` if that is this peer itself.
+    pub fn peer(&self) -> Option<Addr> {
+        match self {
+            MemberEvent::Registered => None,
+            MemberEvent::Joined(peer, _)
+            | MemberEvent::Left(peer)
+            | MemberEvent::Dead(peer)
+            | MemberEvent::Forgotten(peer)
+            | MemberEvent::Suspected(peer)
+            | MemberEvent::Refuted(peer)
+            | MemberEvent::NeighbourUp(peer)
+            | MemberEvent::NeighbourDown(peer) => Some(*peer),
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! The events of the shared log, word for word as in docs/reference/log.md.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use bytes::Bytes;
+
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::limits::{Drops, Limit};
+use crate::proto::base::time::Time;
+use crate::proto::membership::change::ChangeKind;
+use crate::proto::membership::registry::Status;
+use crate::proto::message::Records;
+use crate::proto::message::topic::topic_of;
+
+/// How important an event is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Severity {
+    /// It ends the process.
+    Error,
+    /// A user should act on it.
+    Warn,
+    /// It is part of the normal operation of the network.
+    Info,
+    /// It only matters when looking for a fault.
+    Debug,
+}
+
+/// One line of the log, without its time, its level and the name of the process.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[allow(missing_docs)] // the names are the keys that docs/CONTRACT.md explains
+pub enum Event {
+    /// A seed has started. There are `of` seeds, and a decision needs `quorum` votes.
+    SeedListening { quorum: usize, of: usize },
+    /// A peer has started.
+    PeerListening { incarnation: Incarnation },
+    /// This seed proposes a registration to all seeds.
+    RegistrationProposed { peer: Addr, incarnation: Incarnation },
+    /// This seed has voted on a change.
+    Vote { on: ChangeKind, peer: Addr, accept: bool, reason: String, incarnation: Incarnation },
+    /// A quorum has accepted a registration.
+    RegistrationCommitted { peer: Addr, incarnation: Incarnation, votes: usize, of: usize },
+    /// A registration got no quorum.
+    RegistrationRejected { peer: Addr, votes: usize, of: usize, reason: String },
+    /// This seed proposes a death that the reporters have found.
+    DeadNodeProposed { peer: Addr, reporters: Vec<Addr>, incarnation: Incarnation },
+    /// A quorum has accepted a death.
+    DeadNodeCommitted { peer: Addr, votes: usize, of: usize, incarnation: Incarnation },
+    /// A death got no quorum.
+    DeadNodeRejected { peer: Addr, votes: usize, of: usize, reason: String },
+    /// A quorum has accepted a leave.
+    LeaveCommitted { peer: Addr, votes: usize, of: usize, incarnation: Incarnation },
+    /// A leave got no quorum.
+    LeaveRejected { peer: Addr, votes: usize, of: usize, reason: String },
+    /// The registry has this many members after a change.
+    PeerList { size: usize },
+
+    /// `seed` has accepted this peer, bringing the total to `count` seeds.
+    Registered { seed: Addr, count: usize, quorum: usize },
+    /// A seed has sent its list after a registration.
+    PeerListReceived {
+        seed: Addr,
+        /// The list as it arrived, including members that are gone.
+        frames: Vec<Records>,
+    },
+    /// A link is up. This peer now has `degree` links.
+    NeighbourUp { peer: Addr, degree: usize },
+    /// A link is down, and this peer has `degree` left.
+    NeighbourDown { peer: Addr, degree: usize },
+    /// This peer has published a message.
+    GossipSent { message: Bytes },
+    /// A message has arrived for the first time.
+    GossipReceived { message: Bytes, from: Addr },
+    /// This peer suspects a member.
+    Suspected { peer: Addr, reason: &'static str },
+    /// Another peer has reported its suspicion.
+    SuspectNotice { peer: Addr, from: Addr },
+    /// A suspected member is alive.
+    SuspicionRefuted { peer: Addr, by: Addr },
+    /// Witnesses have confirmed that the suspected `peer` does not answer.
+    PeerLevelConsensus { peer: Addr, witnesses: Vec<Addr> },
+    /// This peer reports a death with this text.
+    DeadNodeMessage { text: String },
+    /// This peer's member list now records `peer` as dead.
+    DeadNodeConfirmed {
+        peer: Addr,
+        /// The seed that reported the death. None in a network without seeds.
+        seed: Option<Addr>,
+        votes: usize,
+        of: usize,
+    },
+
+    /// Another process's clock differs from the local clock.
+    ClockSkew {
+        peer: Addr,
+        /// By how much its clock is ahead, in milliseconds.
+        ahead: i64,
+    },
+
+    /// Something was dropped because of a limit. Machines report each case. The host counts them,
+    /// and writes one line an hour for each kind.
+    OverLimit {
+        limit: Limit,
+        /// The sender of the dropped item, if known.
+        from: Option<Addr>,
+        /// Number of cases.
+        times: u64,
+    },
+
+    /// An event that other processes log as well, or that was logged a moment ago. It is logged at
+    /// debug level.
+    Aside(Box<Event>),
+
+    /// Any other event: a fixed message followed by key-value pairs.
+    Note { severity: Severity, what: &'static str, keys: Vec<(&'static str, String)> },
+}
+
+impl Event {
+    /// Demotes the event to debug level unless `worth` is true.
+    pub fn aside_unless(self, worth: bool) -> Self {
+        if worth { self } else { Event::Aside(Box::new(self)) }
+    }
+
+    /// Throttles `OverLimit` events to one per limit per hour, and passes other events through.
+    /// Returns None for a suppressed event, whose count is added to the next logged one.
+    pub fn counted(self, now: Time, drops: &mut Drops) -> Option<Self> {
+        let Event::OverLimit { limit, from, times } = self else { return Some(self) };
+        let times = drops.count(now, limit, times)?;
+        Some(Event::OverLimit { limit, from, times })
+    }
+
+    /// A compact copy for keeping in memory, with long payloads and lists truncated as in the log.
+    /// Otherwise a peer joining a large network would retain several lists of 100,000 members.
+    pub fn to_keep(&self) -> Self {
+        let many = |frames: &[Records]| frames.iter().map(|frame| frame.len()).sum::<usize>();
+        let what = match self {
+            Event::GossipSent { message } if message.len() > SHOWN_PAYLOAD => "gossip sent",
+            Event::GossipReceived { message, .. } if message.len() > SHOWN_PAYLOAD => {
+                "gossip received"
+            }
+            Event::PeerListReceived { frames, .. } if many(frames) > KEPT_MEMBERS => {
+                "peer list received"
+            }
+            _ => return self.clone(),
+        };
+        let keys = self.fields().into_iter().map(|(key, value)| (key, value.shortened()));
+        Event::Note { severity: self.severity(), what, keys: keys.collect() }
+    }
+
+    /// How important the event is.
+    pub fn severity(&self) -> Severity {
+        match self {
+            Event::Note { severity, .. } => *severity,
+            Event::Aside(_) => Severity::Debug,
+            Event::RegistrationRejected { .. }
+            | Event::DeadNodeRejected { .. }
+            | Event::LeaveRejected { .. }
+            | Event::Suspected { .. }
+            | Event::OverLimit { .. }
+            | Event::ClockSkew { .. } => Severity::Warn,
+            _ => Severity::Info,
+        }
+    }
+}
+
+/// The value of one field of an event.
+#[derive(Clone)]
+pub enum Field<'a> {
+    /// A value that needs no quotes: an address, or one of a few fixed words.
+    Plain(&'a dyn fmt::Display),
+    /// A number.
+    Number(u64),
+    /// Number of votes and number of eligible voters, shown as `2/3`.
+    Votes(usize, usize),
+    /// Any text.
+    Text(Cow<'a, str>),
+    /// Addresses, in order.
+    Addrs(Cow<'a, [Addr]>),
+    /// A published payload. It is cut if it is long.
+    Payload(&'a [u8]),
+}
+
+/// Maximum bytes of a payload that are shown.
+const SHOWN_PAYLOAD: usize = 256;
+
+/// Maximum number of members kept in an event for programs that follow the log. A line in the log
+/// file shows fewer.
+const KEPT_MEMBERS: usize = 1_000;
+
+/// A payload as text. A truncated payload ends in `...(+N more)`.
+fn shown(payload: &[u8]) -> String {
+    let start = payload.get(..SHOWN_PAYLOAD).unwrap_or(payload);
+    let text = String::from_utf8_lossy(start);
+    match payload.len() - start.len() {
+        0 => text.into_owned(),
+        more => format!("{text}...(+{more} more)"),
+    }
+}
+
+fn count(number: usize) -> Field<'static> {
+    Field::Number(u64::try_from(number).unwrap_or(u64::MAX))
+}
+
+fn addrs(addrs: &[Addr]) -> Field<'_> {
+    Field::Addrs(Cow::Borrowed(addrs))
+}
+
+fn text(text: &str) -> Field<'_> {
+    Field::Text(Cow::Borrowed(text))
+}
+
+impl Field<'_> {
+    /// The value without quotes.
+    pub fn text(&self) -> String {
+        match self {
+            Field::Text(text) => text.to_string(),
+            Field::Addrs(addrs) if addrs.is_empty() => String::new(),
+            Field::Payload(payload) => shown(payload),
+            other => other.to_string(),
+        }
+    }
+
+    /// The value without quotes. A truncated list ends in `...(+N more)`.
+    fn shortened(&self) -> String {
+        match self {
+            Field::Addrs(addrs) if addrs.len() > KEPT_MEMBERS => {
+                let (first, more) = addrs.split_at(KEPT_MEMBERS);
+                format!("{}...(+{} more)", Addr::join(first), more.len())
+            }
+            other => other.text(),
+        }
+    }
+}
+
+/// The value as printed in a log line. It is quoted if it is empty, or has a space, a control
+/// character, a quote or a backslash. It never takes more than one line.
+impl fmt::Display for Field<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Field::Plain(value) => value.fmt(f),
+            Field::Number(number) => number.fmt(f),
+            Field::Votes(votes, of) => write!(f, "{votes}/{of}"),
+            Field::Text(text) => quoted(text, f),
+            Field::Addrs(addrs) if addrs.is_empty() => f.write_str("\"\""),
+            Field::Addrs(addrs) => {
+                for (i, addr) in addrs.iter().enumerate() {
+                    if i > 0 {
+                        f.write_str(",")?;
+                    }
+                    write!(f, "{addr}")?;
+                }
+                Ok(())
+            }
+            Field::Payload(payload) => quoted(&shown(payload), f),
+        }
+    }
+}
+
+/// The fields of a message: its payload, and its topic if it has one.
+fn gossip(message: &Bytes) -> Vec<(&'static str, Field<'_>)> {
+    match topic_of(message) {
+        None => vec![("message", Field::Payload(message))],
+        Some((topic, payload)) => {
+            let payload = message.get(message.len() - payload.len()..).unwrap_or_default();
+            vec![("message", Field::Payload(payload)), ("topic", Field::Text(topic.into()))]
+        }
+    }
+}
+
+fn quoted(text: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let plain = |c: char| !(c.is_whitespace() || c.is_control() || c == '"' || c == '\\');
+    if !text.is_empty() && text.chars().all(plain) {
+        f.write_str(text)
+    } else {
+        write!(f, "{text:?}")
+    }
+}
+
+/// One line of the log, without its time, its level and the name of the process.
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.words())?;
+        self.fields().iter().try_for_each(|(key, value)| write!(f, " {key}={value}"))
+    }
+}
+
+/// The name of a field, and its value.
+pub type Named<'a> = (&'static str, Field<'a>);
+
+impl Event {
+    /// The words to grep for (docs/reference/log.md).
+    pub fn words(&self) -> &str {
+        match self {
+            Event::SeedListening { .. } | Event::PeerListening { .. } => "listening",
+            Event::RegistrationProposed { .. } => "registration proposed",
+            Event::Vote { .. } => "vote",
+            Event::RegistrationCommitted { .. } => "registration committed",
+            Event::RegistrationRejected { .. } => "registration rejected",
+            Event::DeadNodeProposed { .. } => "dead-node proposed",
+            Event::DeadNodeCommitted { .. } => "dead-node committed",
+            Event::DeadNodeRejected { .. } => "dead-node rejected",
+            Event::LeaveCommitted { .. } => "leave committed",
+            Event::LeaveRejected { .. } => "leave rejected",
+            Event::PeerList { .. } => "peer list",
+            Event::Registered { .. } => "registered",
+            Event::PeerListReceived { .. } => "peer list received",
+            Event::NeighbourUp { .. } => "neighbour up",
+            Event::NeighbourDown { .. } => "neighbour down",
+            Event::GossipSent { .. } => "gossip sent",
+            Event::GossipReceived { .. } => "gossip received",
+            Event::Suspected { .. } => "suspected",
+            Event::SuspectNotice { .. } => "suspect notice",
+            Event::SuspicionRefuted { .. } => "suspicion refuted",
+            Event::PeerLevelConsensus { .. } => "peer-level consensus",
+            Event::DeadNodeMessage { text } => text,
+            Event::DeadNodeConfirmed { .. } => "dead node confirmed",
+            Event::ClockSkew { .. } => "clock skew",
+            Event::OverLimit { .. } => "over the limit",
+            Event::Aside(event) => event.words(),
+            Event::Note { what, .. } => what,
+        }
+    }
+
+    /// The fields, in the order of docs/reference/log.md.
+    pub fn fields(&self) -> Vec<Named<'_>> {
+        use Field::{Number, Plain, Votes};
+        match self {
+            Event::SeedListening { quorum, of } => {
+                vec![("quorum", count(*quorum)), ("of", count(*of))]
+            }
+            Event::PeerListening { incarnation } => vec![("incarnation", Number(*incarnation))],
+            Event::RegistrationProposed { peer, incarnation } => {
+                vec![("peer", Plain(peer)), ("incarnation", Number(*incarnation))]
+            }
+            Event::RegistrationRejected { peer, votes, of, reason }
+            | Event::DeadNodeRejected { peer, votes, of, reason }
+            | Event::LeaveRejected { peer, votes, of, reason } => {
+                vec![("peer", Plain(peer)), ("votes", Votes(*votes, *of)), ("reason", text(reason))]
+            }
+            Event::DeadNodeCommitted { peer, votes, of, incarnation }
+            | Event::LeaveCommitted { peer, votes, of, incarnation } => {
+                let (incarnation, votes) = (Number(*incarnation), Votes(*votes, *of));
+                vec![("peer", Plain(peer)), ("votes", votes), ("incarnation", incarnation)]
+            }
+            Event::PeerList { size } => vec![("size", count(*size))],
+            Event::NeighbourUp { peer, degree } | Event::NeighbourDown { peer, degree } => {
+                vec![("peer", Plain(peer)), ("degree", count(*degree))]
+            }
+            Event::GossipSent { message } => gossip(message),
+            Event::Suspected { peer, reason } => {
+                vec![("peer", Plain(peer)), ("reason", text(reason))]
+            }
+            Event::SuspectNotice { peer, from } => {
+                vec![("peer", Plain(peer)), ("from", Plain(from))]
+            }
+            Event::SuspicionRefuted { peer, by } => vec![("peer", Plain(peer)), ("by", Plain(by))],
+            Event::DeadNodeMessage { .. } => Vec::new(),
+            Event::Aside(event) => event.fields(),
+            Event::Note { keys, .. } => {
+                keys.iter().map(|(key, value)| (*key, text(value))).collect()
+            }
+            Event::Vote { on, peer, accept, reason, incarnation } => vec![
+                ("on", text(on.words())),
+                ("peer", Plain(peer)),
+                ("accept", Plain(accept)),
+                ("reason", text(reason)),
+                ("incarnation", Number(*incarnation)),
+            ],
+            Event::RegistrationCommitted { peer, incarnation, votes, of } => {
+                let (incarnation, votes) = (Number(*incarnation), Votes(*votes, *of));
+                vec![("peer", Plain(peer)), ("incarnation", incarnation), ("votes", votes)]
+            }
+            Event::PeerLevelConsensus { peer, witnesses } => {
+                vec![("peer", Plain(peer)), ("witnesses", addrs(witnesses))]
+            }
+            Event::GossipReceived { message, from } => {
+                let mut fields = gossip(message);
+                fields.push(("from", Plain(from)));
+                fields
+            }
+            Event::DeadNodeProposed { peer, reporters, incarnation } => {
+                let incarnation = Number(*incarnation);
+                vec![
+                    ("peer", Plain(peer)),
+                    ("reporters", addrs(reporters)),
+                    ("incarnation", incarnation),
+                ]
+            }
+            Event::Registered { seed, count, quorum } => {
+                vec![("seed", Plain(seed)), ("count", Votes(*count, *quorum))]
+            }
+            Event::PeerListReceived { seed, frames } => list_fields(seed, frames),
+            Event::DeadNodeConfirmed { peer, seed, votes, of } => {
+                let seed = seed.as_ref().map_or_else(|| text("none"), |seed| Plain(seed));
+                vec![("peer", Plain(peer)), ("seed", seed), ("votes", Votes(*votes, *of))]
+            }
+            Event::ClockSkew { peer, ahead } => skew_fields(peer, *ahead),
+            Event::OverLimit { limit, from, times } => {
+                let mut fields = vec![("limit", text(limit.label()))];
+                fields.extend(from.as_ref().map(|from| ("from", Plain(from))));
+                fields.push(("times", Number(*times)));
+                fields.push(("reason", text(limit.words())));
+                fields
+            }
+        }
+    }
+}
+
+fn list_fields<'a>(seed: &'a Addr, frames: &[Records]) -> Vec<Named<'a>> {
+    let records = frames.iter().flat_map(|frame| frame.iter());
+    let alive = records.filter(|(_, record)| record.status == Status::Alive);
+    let peers: Vec<Addr> = alive.map(|(peer, _)| *peer).collect();
+    let size = count(peers.len());
+    vec![("seed", Field::Plain(seed)), ("size", size), ("peers", Field::Addrs(peers.into()))]
+}
+
+fn skew_fields(peer: &Addr, ahead: i64) -> Vec<Named<'_>> {
+    let words = crate::proto::base::time::offset_words(ahead);
+    let advice = format!("the clock of {peer} is {words} of ours: set the wrong one right");
+    let offset = format!("{:+}s", ahead / 1_000);
+    vec![
+        ("peer", Field::Plain(peer)),
+        ("offset", Field::Text(offset.into())),
+        ("advice", Field::Text(advice.into())),
+    ]
+}

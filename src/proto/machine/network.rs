@@ -1,0 +1,315 @@
+//! The network that a process belongs to: its name and its history of seed lists.
+//!
+//! The number of a list never changes. Each list has one seed more or one less than the list before
+//! it, so that quorums of the two always overlap (docs/design/seed-list.md). CONFIG is only the
+//! starting point. Until seeds report the list in force, the process treats its CONFIG as list
+//! number 1.
+
+use std::collections::BTreeMap;
+
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::Signer;
+use crate::proto::membership::seed_list::{FORCED_STEP, SeedList};
+use crate::proto::message::{Hello, Purpose, Refused, Role};
+
+/// Maximum number of recent seed lists kept. Operators change lists by hand, so there are few. Old
+/// lists are rarely needed, since a record refers only to the list of its latest vote.
+pub const MAX_LISTS: usize = 1_024;
+
+/// Maximum number of seed addresses in a hello. More would not fit the opening frame. A process
+/// that has only its CONFIG sends them, so receivers can tell an upcoming seed list from another
+/// network's.
+pub const MAX_NAMED: usize = 32;
+
+/// The network that this process belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Network {
+    /// Its name. Networks with different names refuse each other.
+    pub name: String,
+    /// The lists by number, each with its digest. The last one is in force, unless this process
+    /// lacks a later one.
+    lists: BTreeMap<u64, (SeedList, [u8; 32])>,
+    /// The list in force and its digest.
+    in_force: (SeedList, [u8; 32]),
+    /// Whether `in_force` is only assumed from CONFIG, because no seed has reported a list yet.
+    assumed: bool,
+    /// The identities of seeds that are in the settings, or that seeds have proven to this process.
+    identities: BTreeMap<Addr, Identity>,
+}
+
+/// Advice for an operator whose CONFIG does not list the seeds in force.
+pub(crate) const BEHIND_ADVICE: &str = "write the seeds in force into CONFIG, then send this process \
+                                        SIGHUP; if CONFIG is right already, just send SIGHUP";
+
+/// The name of a network if an embedding program gives no other.
+pub const DEFAULT_NETWORK: &str = "rumormill";
+
+impl Network {
+    /// A network with this name and these seeds, in any order.
+    pub fn new(name: impl Into<String>, seeds: impl IntoIterator<Item = Addr>) -> Self {
+        let first = SeedList::first(seeds);
+        let digest = first.digest();
+        let lists = BTreeMap::from([(first.number, (first.clone(), digest))]);
+        let (name, in_force, identities) = (name.into(), (first, digest), BTreeMap::new());
+        Self { name, lists, in_force, assumed: true, identities }
+    }
+
+    /// A network without seeds. Its members are fixed, or peers exchange them
+    /// ([`PeerConfig::membership`](super::config::PeerConfig::membership)).
+    pub fn without_seeds(name: impl Into<String>) -> Self {
+        Self::new(name, [])
+    }
+
+    /// Pins a seed's identity. A process with any other identity is refused at that address.
+    #[must_use]
+    pub fn with_identity(mut self, seed: Addr, identity: Identity) -> Self {
+        self.identities.insert(seed, identity);
+        self
+    }
+
+    /// Records the identity that a seed has proven to this process. The host has already checked
+    /// that it does not contradict an earlier one.
+    pub fn meet(&mut self, seed: Addr, identity: Identity) {
+        self.identities.insert(seed, identity);
+    }
+
+    /// The identity of the seed at this address, if it is in the settings or in the list in force.
+    pub fn identity(&self, seed: &Addr) -> Option<Identity> {
+        self.identities.get(seed).or_else(|| self.list().identities.get(seed)).copied()
+    }
+
+    /// Whether seeds decide on the members.
+    pub fn has_seeds(&self) -> bool {
+        !self.seeds().is_empty()
+    }
+
+    /// The seeds in sorted order. A vote identifies a seed by its index in this list.
+    pub fn seeds(&self) -> &[Addr] {
+        &self.list().seeds
+    }
+
+    /// ⌊n/2⌋+1 of the n seeds in force, reachable or not.
+    pub fn quorum(&self) -> usize {
+        self.list().quorum()
+    }
+
+    /// SHA-256 over the sorted seed list.
+    pub fn digest(&self) -> [u8; 32] {
+        self.in_force.1
+    }
+
+    /// The latest list that this process has.
+    pub fn list(&self) -> &SeedList {
+        &self.in_force.0
+    }
+
+    /// The list with this number, if it is remembered.
+    pub fn list_of(&self, number: u64) -> Option<&SeedList> {
+        self.lists.get(&number).map(|(list, _)| list)
+    }
+
+    /// Whether no seed has reported the list in force yet.
+    pub fn is_assumed(&self) -> bool {
+        self.assumed
+    }
+
+    /// The number of the list in force, as it is sent to others. 0 if this process has only its
+    /// CONFIG.
+    pub fn told_number(&self) -> u64 {
+        if self.assumed { 0 } else { self.list().number }
+    }
+
+    /// Whether a list with these seeds is or was in force, according to the lists of this process.
+    pub fn has_had(&self, seeds: &[Addr]) -> bool {
+        self.lists.values().any(|(list, _)| list.seeds == seeds)
+    }
+
+    /// The lists after this number, for a process that lacks them.
+    pub fn lists_after(&self, number: u64) -> Vec<SeedList> {
+        self.lists.range(number + 1..).map(|(_, (list, _))| list.clone()).collect()
+    }
+
+    /// Whether the consecutive `lists` extend this process's history without a gap. Votes cast
+    /// under a missing list could not be checked. Lists imposed by `--force-new-network` are
+    /// exempt, because they skip numbers.
+    pub fn is_continued_by(&self, lists: &[SeedList]) -> bool {
+        let first = lists.first().map_or(u64::MAX, |list| list.number);
+        first <= self.told_number() + 1
+            || first.is_multiple_of(FORCED_STEP)
+            || lists.len() >= MAX_LISTS
+    }
+
+    /// Adopts lists that are in force, or were. Returns whether the list in force has changed for
+    /// this process.
+    pub fn follow(&mut self, lists: Vec<SeedList>) -> bool {
+        if lists.is_empty() {
+            return false;
+        }
+        let before = self.told_number();
+        if self.assumed {
+            self.lists.clear();
+        }
+        for list in lists {
+            for (seed, name) in &list.names {
+                // The name is remembered so that the seed can be dialled. If the name is invalid,
+                // no process can reach that seed anyway.
+                let _ = Addr::named(name, seed.port());
+            }
+            let digest = list.digest();
+            self.lists.insert(list.number, (list, digest));
+        }
+        while self.lists.len() > MAX_LISTS {
+            self.lists.pop_first();
+        }
+        if let Some((_, last)) = self.lists.last_key_value() {
+            self.in_force = last.clone();
+            self.assumed = false;
+        }
+        before != self.told_number()
+    }
+
+    /// Starts again with the seeds in CONFIG.
+    pub fn assume(&mut self, seeds: impl IntoIterator<Item = Addr>) {
+        let identities = std::mem::take(&mut self.identities);
+        *self = Self { identities, ..Self::new(std::mem::take(&mut self.name), seeds) };
+    }
+
+    /// Returns the length of the prefix of `lists` that can be verified. Each list needs signatures
+    /// from a quorum of its predecessor's seeds. A signature counts only if the signer's identity
+    /// is known from the settings, a handshake, or an earlier verified list.
+    pub fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
+        let (mut before, mut proven) = (self.list(), 0);
+        let mut named: BTreeMap<Addr, Identity> = BTreeMap::new();
+        for (place, list) in lists.iter().enumerate() {
+            if list.number <= before.number {
+                continue;
+            }
+            let statement = list.statement(&self.name);
+            let signed = list.accepts.iter().filter(|(seed, signature)| {
+                let who = self.identities.get(seed).or_else(|| named.get(seed));
+                before.contains(seed)
+                    && who.is_some_and(|who| signer.has_signed(who, &statement, signature))
+            });
+            if !list.follows(before) || signed.count() < before.quorum() {
+                break;
+            }
+            named.extend(list.newly_named(before));
+            (before, proven) = (list, place + 1);
+        }
+        proven
+    }
+
+    /// The hello with which a process of this network opens a connection.
+    pub fn hello(
+        &self,
+        role: Role,
+        from: Addr,
+        incarnation: Incarnation,
+        purpose: Purpose,
+    ) -> Hello {
+        let is_named = self.assumed && self.seeds().len() <= MAX_NAMED;
+        Hello {
+            network: self.name.clone(),
+            list: self.told_number(),
+            seeds: self.digest(),
+            config: if is_named { self.seeds().to_vec() } else { Vec::new() },
+            role,
+            from,
+            incarnation,
+            purpose,
+            clock: 0,
+            identity: None,
+        }
+    }
+
+    /// Refuses a caller whose seed list shows that it belongs to another network. A newer or older
+    /// list of this network is accepted. So is a CONFIG that already holds the next list.
+    pub fn objection(&self, hello: &Hello) -> Option<Refused> {
+        let is_known = self.lists.values().any(|(_, digest)| *digest == hello.seeds);
+        let belongs = if !self.has_seeds() || is_known {
+            is_known
+        } else if hello.list == 0 {
+            // While founding a network, all seeds must start from the same list.
+            let founds = self.assumed && hello.role == Role::Seed;
+            !founds && !hello.config.is_empty() && self.list().admits(&hello.config)
+        } else {
+            self.assumed || !self.lists.contains_key(&hello.list)
+        };
+        (!belongs).then_some(Refused::SeedList)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::base::signature::toy::Toy;
+
+    fn seed(port: u16) -> Addr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    fn list(number: u64, ports: &[u16]) -> SeedList {
+        SeedList { number, since: number, ..SeedList::first(ports.iter().copied().map(seed)) }
+    }
+
+    fn network(lists: &[&[u16]]) -> Network {
+        let mut network = Network::new("test", lists[0].iter().copied().map(seed));
+        network.follow((1..).zip(lists).map(|(number, ports)| list(number, ports)).collect());
+        network
+    }
+
+    #[test]
+    fn a_caller_may_be_ahead_or_behind_and_no_stranger() {
+        let here = network(&[&[1, 2, 3], &[1, 2, 3, 4], &[2, 3, 4]]);
+        let (seed_role, peer_role) = (Role::Seed, Role::Peer);
+        let hello = |network: &Network, role| network.hello(role, seed(9), 1, Purpose::Link);
+        let of = |ports: &[u16]| Network::new("test", ports.iter().copied().map(seed));
+        for (what, other, welcome) in [
+            ("the same", here.clone(), true),
+            ("behind by one", network(&[&[1, 2, 3], &[1, 2, 3, 4]]), true),
+            ("ahead", network(&[&[1, 2, 3], &[1, 2, 3, 4], &[2, 3, 4], &[2, 3]]), true),
+            ("another network", network(&[&[5, 6]]), false),
+            ("with the first CONFIG", of(&[1, 2, 3]), true),
+            ("with the CONFIG that comes next", of(&[2, 3, 4, 5]), true),
+            ("with one seed for another", of(&[2, 3, 5]), true),
+            ("with two more", of(&[2, 3, 4, 5, 6]), true), // it hears that this is too much at once
+            ("with two others", of(&[2, 5, 6]), false),
+            ("without seeds", of(&[]), false),
+        ] {
+            for role in [seed_role, peer_role] {
+                let refused = here.objection(&hello(&other, role));
+                assert_eq!(refused.is_none(), welcome, "{what}: {refused:?}");
+            }
+        }
+        let fresh = of(&[1, 2, 3]);
+        assert_eq!(
+            fresh.objection(&hello(&here, seed_role)),
+            None,
+            "it hears which list is in force"
+        );
+        let other = of(&[1, 2, 3, 4]);
+        assert_eq!(fresh.objection(&hello(&other, seed_role)), Some(Refused::SeedList));
+        assert_eq!(fresh.objection(&hello(&other, peer_role)), None);
+        let open = of(&[]);
+        assert_eq!(open.objection(&hello(&open, peer_role)), None);
+        assert_eq!(open.objection(&hello(&here, peer_role)), Some(Refused::SeedList));
+    }
+
+    #[test]
+    fn a_list_that_nobody_has_signed_does_not_say_who_signs_the_next() {
+        let identities: BTreeMap<Addr, Identity> =
+            [1, 2, 3].map(|port| (seed(port), Toy(9).identity())).into();
+        let told = SeedList { identities: identities.clone(), ..list(1, &[1, 2, 3]) };
+        let mut next = SeedList { identities, ..list(2, &[1, 2]) };
+        let statement = next.statement("test");
+        next.accepts = [1, 2, 3].map(|port| (seed(port), Toy(9).sign(&statement))).into();
+        let mut here = Network::new("test", [1, 2, 3].map(seed));
+        here.follow(vec![told]);
+        assert_eq!(here.proven(std::slice::from_ref(&next), &Toy(0)), 0);
+        let known = [1, 2, 3]
+            .into_iter()
+            .fold(here, |network, port| network.with_identity(seed(port), Toy(9).identity()));
+        assert_eq!(known.proven(&[next], &Toy(0)), 1, "the settings do");
+    }
+}

@@ -1,0 +1,196 @@
+//! A seed list, and the rules for replacing it with the next.
+//!
+//! A list differs from the one before it by one seed more or one less, so that quorums of the two
+//! always overlap (docs/design/seed-list.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::registry::hash_addr;
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::{Signature, Statement};
+
+/// A list imposed by `--force-new-network` is numbered with the next multiple of this: 1,000
+/// follows 7. The gap exceeds the number of lists that the other seeds could have agreed on
+/// meanwhile.
+pub const FORCED_STEP: u64 = 1_000;
+
+/// One list of seeds.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SeedList {
+    /// Its number. The first list of a network has 1.
+    pub number: u64,
+    /// Time of its proposal, in Unix milliseconds. 0 for the first list.
+    pub since: u64,
+    /// Hash of the previous list (its `statement`), or all zeros for the first list. The hashes
+    /// form a chain, so verifying this list also lets a process verify all earlier ones.
+    pub before: [u8; 32],
+    /// The seeds in sorted order. A vote identifies a seed by its index in this list.
+    pub seeds: Vec<Addr>,
+    /// The names of the seeds that are listed by host name.
+    pub names: BTreeMap<Addr, String>,
+    /// The seed identities known to the proposer. Empty over plain links.
+    pub identities: BTreeMap<Addr, Identity>,
+    /// Signatures from the quorum of the previous list that accepted this list. Empty for the first
+    /// list, and over plain links.
+    pub accepts: BTreeMap<Addr, Signature>,
+}
+
+/// The names of the seeds that are listed by host name.
+pub fn names_of(seeds: &[Addr]) -> BTreeMap<Addr, String> {
+    seeds.iter().filter_map(|seed| Some((*seed, seed.name()?.to_string()))).collect()
+}
+
+/// The difference between two seed lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Difference {
+    /// Seeds that only the other list has.
+    pub added: Vec<Addr>,
+    /// Seeds that only this one has.
+    pub removed: Vec<Addr>,
+}
+
+impl Difference {
+    /// Whether the lists are the same.
+    pub fn is_none(&self) -> bool {
+        self.added.is_empty() && self.removed.is_empty()
+    }
+}
+
+impl SeedList {
+    /// The first list of a network.
+    pub fn first(seeds: impl IntoIterator<Item = Addr>) -> Self {
+        let seeds: BTreeSet<Addr> = seeds.into_iter().collect();
+        let (identities, accepts) = (BTreeMap::new(), BTreeMap::new());
+        let seeds: Vec<Addr> = seeds.into_iter().collect();
+        let names = names_of(&seeds);
+        Self { number: 1, since: 0, before: [0; 32], seeds, names, identities, accepts }
+    }
+
+    /// ⌊n/2⌋+1 of its n seeds, reachable or not.
+    pub fn quorum(&self) -> usize {
+        self.seeds.len() / 2 + 1
+    }
+
+    pub fn contains(&self, seed: &Addr) -> bool {
+        self.seeds.binary_search(seed).is_ok()
+    }
+
+    /// Whether both have the same number and the same seeds, even if signatures differ.
+    pub fn is_same(&self, other: &SeedList) -> bool {
+        (self.number, &self.seeds) == (other.number, &other.seeds)
+    }
+
+    /// The index of a seed, which identifies it in votes.
+    pub fn place(&self, seed: &Addr) -> Option<u16> {
+        self.seeds.binary_search(seed).ok().and_then(|place| u16::try_from(place).ok())
+    }
+
+    /// Builds a successor that an operator imposes without the seeds' consent. Its number exceeds
+    /// that of any list the seeds may have agreed on meanwhile.
+    pub fn forced(&self, network: &str, since: u64, seeds: &[Addr]) -> Self {
+        let number = (self.number / FORCED_STEP + 1) * FORCED_STEP;
+        let before = self.statement(network).0;
+        Self { number, since, before, ..Self::first(seeds.iter().copied()) }
+    }
+
+    /// Whether this list or an earlier one was imposed by `--force-new-network`.
+    pub fn is_forced(&self) -> bool {
+        self.number >= FORCED_STEP
+    }
+
+    /// The seeds to add and to remove to get from this list to `other`.
+    pub fn difference(&self, other: &[Addr]) -> Difference {
+        Difference {
+            added: other.iter().filter(|seed| !self.contains(seed)).copied().collect(),
+            removed: self.seeds.iter().filter(|seed| !other.contains(seed)).copied().collect(),
+        }
+    }
+
+    /// Whether `other` is this list with one seed more, one less, or one replaced. Lists without a
+    /// common seed belong to two networks.
+    pub fn is_near(&self, other: &[Addr]) -> bool {
+        let Difference { added, removed } = self.difference(other);
+        added.len() <= 1 && removed.len() <= 1 && removed.len() < self.seeds.len()
+    }
+
+    /// Whether a process that starts from `config` belongs to this network. It does if `is_near`
+    /// holds or most seeds in `config` are in this list. Its CONFIG is then merely older or newer.
+    pub fn admits(&self, config: &[Addr]) -> bool {
+        let common = config.iter().filter(|seed| self.contains(seed)).count();
+        self.is_near(config) || common > config.len() / 2
+    }
+
+    /// Whether this list may follow `before`. It must have the next number, be sorted, and add or
+    /// remove exactly one seed.
+    pub fn follows(&self, before: &SeedList) -> bool {
+        let Difference { added, removed } = before.difference(&self.seeds);
+        self.number == before.number + 1
+            && self.seeds.is_sorted_by(|one, other| one < other)
+            && !self.seeds.is_empty()
+            && added.len() + removed.len() == 1
+    }
+
+    /// The identities of seeds added since `before`. These are the only identities that the
+    /// acceptors of this list verified.
+    pub fn newly_named(&self, before: &SeedList) -> impl Iterator<Item = (Addr, Identity)> {
+        let new = self.identities.iter().filter(|(seed, _)| !before.contains(seed));
+        new.map(|(seed, identity)| (*seed, *identity))
+    }
+
+    /// SHA-256 over the seeds.
+    pub fn digest(&self) -> [u8; 32] {
+        let mut hash = Sha256::new();
+        self.seeds.iter().for_each(|seed| hash_addr(&mut hash, seed));
+        hash.finalize().into()
+    }
+
+    /// The statement that a seed signs to accept this list.
+    pub fn statement(&self, network: &str) -> Statement {
+        Statement::new("seed list", network, |hash| {
+            hash.update(self.number.to_le_bytes());
+            hash.update(self.since.to_le_bytes());
+            hash.update(self.before);
+            hash.update(self.digest());
+            for (seed, identity) in &self.identities {
+                hash_addr(hash, seed);
+                hash.update(identity.0);
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seed(port: u16) -> Addr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    fn list(number: u64, ports: &[u16]) -> SeedList {
+        SeedList { number, since: number, ..SeedList::first(ports.iter().copied().map(seed)) }
+    }
+
+    #[test]
+    fn a_list_follows_another_by_one_seed() {
+        let before = list(3, &[1, 2, 3]);
+        for (number, ports, follows) in [
+            (4, &[1, 2, 3, 4][..], true),
+            (4, &[1, 3], true),
+            (4, &[1, 2, 3], false),
+            (4, &[1, 2, 4], false), // two steps, since quorums of the two need not meet
+            (4, &[1], false),
+            (5, &[1, 2], false),
+            (3, &[1, 2], false),
+        ] {
+            assert_eq!(list(number, ports).follows(&before), follows, "{number} {ports:?}");
+        }
+        assert!(!list(2, &[]).follows(&list(1, &[1])), "somebody has to be left");
+        let backwards = SeedList { seeds: vec![seed(2), seed(1)], ..list(2, &[]) };
+        assert!(!backwards.follows(&list(1, &[1])));
+    }
+}

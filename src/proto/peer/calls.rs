@@ -1,0 +1,491 @@
+//! Direct requests between the programs at two members (docs/protocol.md, section 2.13).
+//!
+//! A caller opens one connection to a member, and sends all its requests over it. Replies carry the
+//! number of their request, so they may come in any order. A request is sent at most once.
+//!
+//! A program should not work on requests that nobody waits for. So the number of a request also has
+//! its time limit, and a caller closes a connection on which it has given up requests.
+//!
+//! The links of the overlay are not used. Either side may close a link at any time, which would lose
+//! the requests in flight. Large replies would also delay gossip.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::connections::{Dial, Session};
+use super::context::{Context, Timer};
+use crate::proto::base::address::Addr;
+use crate::proto::base::limits::Limit;
+use crate::proto::base::time::Time;
+use crate::proto::gossip::MAX_PAYLOAD;
+use crate::proto::machine::commands::{PeerReply, ReplyTo};
+use crate::proto::machine::{Conn, OpenResult};
+use crate::proto::message::{Breach, Calls, Purpose};
+
+/// Time that a caller waits for a reply by default. A connection is kept this long after its last
+/// request.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time limit of a direct request. A longer one is shortened, because it has to fit into the
+/// number of the request.
+const MAX_REPLY_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Maximum number of this peer's requests that wait for a reply from one member. Each may hold 1 MiB
+/// until it is sent.
+const MAX_PENDING: usize = 1_024;
+/// Maximum number of this peer's requests that wait for replies from all members. Several stuck
+/// members leave room for the others.
+const MAX_PENDING_IN_ALL: usize = 16 * MAX_PENDING;
+/// Number of connections above which an idle one is closed for each new one. Each takes a descriptor.
+const MAX_KEPT: usize = 256;
+/// Maximum number of connections for direct requests to one member. At this number the newest is no
+/// longer replaced when a caller gives up.
+const MAX_CONNECTIONS_TO_MEMBER: usize = 8;
+/// Age below which a connection is not replaced. Otherwise a program that cancels many requests
+/// would use up the ports of its host.
+const MIN_CONNECTION_AGE: Duration = Duration::from_millis(100);
+/// Maximum bytes of unsent requests and replies. Beyond it, the connection with the most is closed.
+const MAX_UNSENT: usize = 256 << 20;
+/// Least size in bytes at which an unsent message is counted, so that their number is bounded too.
+const MIN_COUNTED: usize = 4 << 10;
+/// Maximum bytes sent in one turn. The host reports congestion only after a turn, and closes a
+/// connection that has 16 MiB queued.
+const MAX_BURST: usize = 4 << 20;
+/// Delay that gathers several reasons to wake up into one turn.
+const SOON: Duration = Duration::from_millis(1);
+/// Number of low bits of a request's number that identify it. The others have its time limit.
+const ID_BITS: u32 = 44;
+/// Unit of the time limit in a request's number, in milliseconds.
+const LIMIT_UNIT: u64 = 10;
+
+/// The end of the reason for a failure, if the request has certainly not reached the other program.
+pub(crate) const NOT_DELIVERED: &str = "; the request was not delivered";
+/// The reason for refusing a request while no program takes any.
+pub(crate) const NOT_SERVED: &str = "no program takes requests at that peer";
+
+/// A command of this peer's program.
+#[derive(Debug)]
+pub(crate) enum CallCommand {
+    /// Send a request, and wait for its reply until `limit` has passed.
+    Call { token: u64, to: Addr, payload: Bytes, limit: Duration },
+    /// The caller no longer waits for this request.
+    Cancel { token: u64 },
+    /// The program will not get these requests, for this reason.
+    Refuse { requests: Vec<ReplyTo>, why: &'static str },
+}
+
+/// The part of a token or number that identifies a request.
+fn id_of(number: u64) -> u64 {
+    number & ((1 << ID_BITS) - 1)
+}
+
+/// The number of a request whose caller waits this much longer.
+fn with_limit(id: u64, limit: Duration) -> u64 {
+    let units = (limit.as_millis() as u64).div_ceil(LIMIT_UNIT).max(1);
+    id | units << ID_BITS
+}
+
+impl ReplyTo {
+    /// Time for which the caller was still going to wait when it sent the request.
+    pub(crate) fn time_limit(self) -> Duration {
+        match self.number >> ID_BITS {
+            0 => REPLY_TIMEOUT, // a caller of an earlier release
+            units => Duration::from_millis(units * LIMIT_UNIT).min(MAX_REPLY_TIMEOUT),
+        }
+    }
+}
+
+/// A request that waits for its reply.
+#[derive(Clone, Copy, Debug)]
+struct PendingCall {
+    token: u64,
+    to: Addr,
+    /// None if it goes to this peer's own program.
+    conn: Option<Conn>,
+    deadline: Time,
+}
+
+/// A connection that this peer has opened.
+#[derive(Debug)]
+struct CallConnection {
+    to: Addr,
+    since: Time,
+    /// When it will be closed, unless there are further requests.
+    until: Time,
+    /// Whether a caller has given up a request on it.
+    has_abandoned: bool,
+}
+
+/// The requests of this peer's program, and its replies to other programs.
+#[derive(Debug, Default)]
+pub(super) struct DirectCalls {
+    /// Whether the program accepts requests.
+    pub is_serving: bool,
+    /// The requests that wait for a reply, by `id_of` their token.
+    pending: BTreeMap<u64, PendingCall>,
+    /// Their number for each member.
+    pending_at: BTreeMap<Addr, usize>,
+    /// The connection for new requests to each member.
+    routes: BTreeMap<Addr, Conn>,
+    opened: BTreeMap<Conn, CallConnection>,
+    outbox: CallOutbox,
+}
+
+impl DirectCalls {
+    pub fn command(&mut self, cx: &mut Context, command: CallCommand) {
+        match command {
+            CallCommand::Call { token, to, payload, limit } => {
+                self.call(cx, (token, to), payload, limit.min(MAX_REPLY_TIMEOUT));
+            }
+            CallCommand::Cancel { token } => self.abandon(cx, id_of(token), "it was cancelled"),
+            CallCommand::Refuse { requests, why } => {
+                requests.into_iter().for_each(|to| self.reply(cx, to, Err(why.to_owned())));
+            }
+        }
+    }
+
+    /// Whether the caller of a request that the program has received can still get the reply.
+    pub fn is_awaited(&self, cx: &Context, ReplyTo { conn, number }: ReplyTo) -> bool {
+        match conn {
+            Some(conn) => cx.connections.get(conn).is_some(),
+            None => self.pending.contains_key(&id_of(number)),
+        }
+    }
+
+    /// Sends a request of this peer's program.
+    fn call(
+        &mut self,
+        cx: &mut Context,
+        (token, to): (u64, Addr),
+        payload: Bytes,
+        limit: Duration,
+    ) {
+        let at_member = self.pending_at.get(&to).copied().unwrap_or(0);
+        let refusal = if at_member >= MAX_PENDING {
+            Some(format!("{MAX_PENDING} requests wait for replies from {to}; send fewer at once"))
+        } else if self.pending.len() >= MAX_PENDING_IN_ALL {
+            Some(format!("{MAX_PENDING_IN_ALL} requests wait for replies; send fewer at once"))
+        } else {
+            limit.is_zero().then(|| "the time limit is zero".to_owned())
+        };
+        if let Some(why) = refusal {
+            return cx.turn().reply(PeerReply::Replied { token, result: Err(why + NOT_DELIVERED) });
+        }
+        let (id, deadline) = (id_of(token), cx.now + limit);
+        cx.timers.set_earlier(Timer::Calls, deadline);
+        let conn = (to != cx.me()).then(|| self.route(cx, to));
+        self.pending.insert(id, PendingCall { token, to, conn, deadline });
+        self.pending_at.insert(to, at_member + 1);
+        let Some(conn) = conn else {
+            return self.deliver(cx, ReplyTo { conn, number: with_limit(id, limit) }, to, payload);
+        };
+        if let Some(opened) = self.opened.get_mut(&conn) {
+            opened.until = opened.until.max(deadline).max(cx.now + REPLY_TIMEOUT);
+        }
+        self.send(cx, (conn, Calls::Request { number: id, payload }, deadline));
+    }
+
+    /// Returns the connection for a request to this member, and opens one if necessary.
+    fn route(&mut self, cx: &mut Context, to: Addr) -> Conn {
+        // After a suspension of this process, a request may come before the overdue timer.
+        let is_fresh = |conn: &&Conn| self.opened.get(conn).is_some_and(|it| cx.now < it.until);
+        if let Some(conn) = self.routes.get(&to).filter(is_fresh) {
+            return *conn;
+        }
+        if self.opened.len() >= MAX_KEPT {
+            let busy = self.busy();
+            if let Some(&idle) = self.opened.keys().find(|conn| !busy.contains(conn)) {
+                self.close(cx, idle);
+            }
+        }
+        let conn = cx.dial(to, Purpose::Ask, Dial::Calls(to));
+        self.outbox.blocked.insert(conn);
+        self.routes.insert(to, conn);
+        let (since, until) = (cx.now, cx.now);
+        self.opened.insert(conn, CallConnection { to, since, until, has_abandoned: false });
+        conn
+    }
+
+    /// The connections on which a request waits for its reply.
+    fn busy(&self) -> BTreeSet<Conn> {
+        self.pending.values().filter_map(|call| call.conn).collect()
+    }
+
+    fn send(&mut self, cx: &mut Context, unsent: (Conn, Calls, Time)) {
+        self.outbox.send_or_keep(cx, unsent);
+        if let Some(fullest) = self.outbox.overflowing() {
+            let peer = cx.connections.get(fullest).and_then(Session::peer);
+            cx.turn().over_limit(Limit::Queue, peer);
+            self.close(cx, fullest);
+        }
+    }
+
+    /// Closes a connection that is idle or has too much to send.
+    fn close(&mut self, cx: &mut Context, conn: Conn) {
+        cx.connections.remove(conn);
+        cx.connections.end_dial(conn);
+        cx.turn().close(conn);
+        self.connection_lost(cx, conn, "too many bytes wait to be sent; send fewer at once");
+    }
+
+    /// Passes the unsent replies to the host, because this peer stops.
+    pub fn stop(&mut self, cx: &mut Context) {
+        for (conn, message, _) in std::mem::take(&mut self.outbox).unsent {
+            if matches!(message, Calls::Reply { .. }) {
+                cx.turn().send(conn, message);
+            }
+        }
+    }
+
+    /// Handles the result of dialling a member.
+    pub fn dial_ended(&mut self, cx: &mut Context, (conn, to): (Conn, Addr), result: OpenResult) {
+        match result {
+            Ok(_) => {
+                cx.connections.insert(conn, Session::CallsSent(to));
+                self.relieved(cx, conn);
+            }
+            Err(error) => self.connection_lost(cx, conn, &error.to_string()),
+        }
+    }
+
+    /// Handles a message over a connection that a caller has opened.
+    pub fn request_received(
+        &mut self,
+        cx: &mut Context,
+        (conn, from): (Conn, Addr),
+        message: Calls,
+    ) -> Result<(), Breach> {
+        let Calls::Request { number, payload } = within_limit(message)? else { return Err(Breach) };
+        let reply_to = ReplyTo { conn: Some(conn), number };
+        let mut since = cx.now + reply_to.time_limit();
+        if let Some(Session::CallsReceived { since: earlier, .. }) = cx.connections.get(conn) {
+            since = since.max(earlier);
+        }
+        cx.insert_short(conn, Session::CallsReceived { from, since });
+        self.deliver(cx, reply_to, from, payload);
+        Ok(())
+    }
+
+    /// Handles a message over a connection that this peer has opened.
+    pub fn reply_received(
+        &mut self,
+        cx: &mut Context,
+        conn: Conn,
+        message: Calls,
+    ) -> Result<(), Breach> {
+        let Calls::Reply { number, result } = within_limit(message)? else { return Err(Breach) };
+        self.complete(cx, Some(conn), number, result);
+        Ok(())
+    }
+
+    fn deliver(&mut self, cx: &mut Context, reply_to: ReplyTo, from: Addr, payload: Bytes) {
+        if cx.leaving {
+            self.reply(cx, reply_to, Err("that peer is leaving".to_owned()));
+        } else if self.is_serving {
+            cx.turn().reply(PeerReply::Called { reply_to, from, payload });
+        } else {
+            self.reply(cx, reply_to, Err(NOT_SERVED.to_owned()));
+        }
+    }
+
+    /// Sends a reply, or the reason why there is none.
+    pub fn reply(&mut self, cx: &mut Context, to: ReplyTo, result: Result<Bytes, String>) {
+        let ReplyTo { conn, number } = to;
+        match conn {
+            None => self.complete(cx, None, number, result),
+            Some(conn) if cx.connections.get(conn).is_some() => {
+                self.send(cx, (conn, Calls::Reply { number, result }, cx.now + to.time_limit()));
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Passes a reply to the program, unless it is late or comes from another member. A reason in
+    /// place of a reply is always that of a refusal.
+    fn complete(
+        &mut self,
+        cx: &mut Context,
+        conn: Option<Conn>,
+        number: u64,
+        result: Result<Bytes, String>,
+    ) {
+        if self.pending.get(&id_of(number)).is_some_and(|call| call.conn == conn) {
+            self.end(cx, id_of(number), result.map_err(|why| why + NOT_DELIVERED));
+        }
+    }
+
+    /// Ends a pending request, and passes its result to the program.
+    fn end(&mut self, cx: &mut Context, id: u64, result: Result<Bytes, String>) {
+        let Some(PendingCall { token, to, conn, .. }) = self.pending.remove(&id) else { return };
+        match self.pending_at.get_mut(&to) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.pending_at.remove(&to)),
+        }
+        cx.turn().reply(PeerReply::Replied { token, result });
+        // The connection may be ready to be closed now.
+        if conn.and_then(|conn| self.opened.get(&conn)).is_some_and(|it| it.has_abandoned) {
+            cx.timers.set_earlier(Timer::Calls, cx.now + SOON);
+        }
+    }
+
+    /// Ends a request without a reply. If it is still unsent, it is never sent.
+    fn abandon(&mut self, cx: &mut Context, id: u64, why: &str) {
+        let Some(conn) = self.pending.get(&id).map(|call| call.conn) else { return };
+        if let Some(opened) = conn.and_then(|conn| self.opened.get_mut(&conn)) {
+            opened.has_abandoned = true;
+        }
+        let outcome = if self.outbox.withdraw(id) { NOT_DELIVERED } else { "" };
+        self.end(cx, id, Err(format!("{why}{outcome}")));
+    }
+
+    fn abandon_all(&mut self, cx: &mut Context, why: &str, matches: impl Fn(&PendingCall) -> bool) {
+        let ids = self.pending.iter().filter(|(_, call)| matches(call)).map(|(id, _)| *id);
+        for id in ids.collect::<Vec<_>>() {
+            self.abandon(cx, id, why);
+        }
+    }
+
+    /// Holds messages back while the queue of their connection is full.
+    pub fn congested(&mut self, conn: Conn) {
+        self.outbox.blocked.insert(conn);
+    }
+
+    /// Sends the messages that were held back for this connection.
+    pub fn relieved(&mut self, cx: &mut Context, conn: Conn) {
+        if self.outbox.blocked.remove(&conn) {
+            self.outbox.retry(cx);
+        }
+    }
+
+    /// Forgets a connection, and fails the requests that were sent over it.
+    pub fn connection_lost(&mut self, cx: &mut Context, conn: Conn, why: &str) {
+        self.opened.remove(&conn);
+        self.routes.retain(|_, route| *route != conn);
+        self.abandon_all(cx, why, |call| call.conn == Some(conn));
+        self.outbox.forget(conn);
+    }
+
+    /// Replaces the connections on which callers have given up, and closes each once nobody waits on
+    /// it. Such a connection may be stuck. And its end shows the other peer that the requests are void.
+    fn replace_abandoned(&mut self, cx: &mut Context) {
+        let abandoned = self.opened.iter().filter(|(_, opened)| opened.has_abandoned);
+        let abandoned: Vec<_> = abandoned.map(|(conn, it)| (*conn, it.to, it.since)).collect();
+        let busy = if abandoned.is_empty() { BTreeSet::new() } else { self.busy() };
+        for (conn, to, since) in abandoned {
+            let to_member = || self.opened.values().filter(|other| other.to == to).count();
+            if cx.now < since + MIN_CONNECTION_AGE {
+                cx.timers.set_earlier(Timer::Calls, since + MIN_CONNECTION_AGE);
+            } else if !busy.contains(&conn) {
+                self.close(cx, conn);
+            } else if self.routes.get(&to) == Some(&conn) && to_member() < MAX_CONNECTIONS_TO_MEMBER
+            {
+                self.routes.remove(&to);
+            }
+        }
+    }
+
+    /// Times requests out, closes idle connections, and continues to send.
+    pub fn wake(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        self.abandon_all(cx, "no answer in time", |call| call.deadline <= now);
+        while let Some((&idle, _)) = self.opened.iter().find(|(_, it)| it.until <= now) {
+            self.close(cx, idle);
+        }
+        self.replace_abandoned(cx);
+        self.outbox.retry(cx);
+        let deadlines = self.pending.values().map(|call| call.deadline);
+        if let Some(next) = deadlines.chain(self.opened.values().map(|it| it.until)).min() {
+            cx.timers.set_earlier(Timer::Calls, next);
+        }
+    }
+}
+
+/// Sends requests and replies no faster than their connections take them.
+#[derive(Debug, Default)]
+struct CallOutbox {
+    /// Connections that are still being opened, or are congested.
+    blocked: BTreeSet<Conn>,
+    /// Unsent messages, oldest first, each with a time by which its caller will have given up.
+    unsent: VecDeque<(Conn, Calls, Time)>,
+    /// Counted size of the unsent messages.
+    bytes: usize,
+    /// The time of the latest turn that has sent something, and the bytes sent in it.
+    burst: (Time, usize),
+}
+
+impl CallOutbox {
+    /// The connection with the most unsent bytes, if all together exceed the limit.
+    fn overflowing(&self) -> Option<Conn> {
+        if self.bytes <= MAX_UNSENT {
+            return None;
+        }
+        let mut sizes: BTreeMap<Conn, usize> = BTreeMap::new();
+        for (conn, message, _) in &self.unsent {
+            *sizes.entry(*conn).or_default() += counted_size(message);
+        }
+        sizes.into_iter().max_by_key(|(_, size)| *size).map(|(conn, _)| conn)
+    }
+
+    /// Drops expired messages, and sends as many of the others as possible.
+    fn retry(&mut self, cx: &mut Context) {
+        self.bytes = 0;
+        for unsent @ (.., deadline) in std::mem::take(&mut self.unsent) {
+            if cx.now < deadline {
+                self.send_or_keep(cx, unsent);
+            }
+        }
+    }
+
+    fn send_or_keep(
+        &mut self,
+        cx: &mut Context,
+        (conn, mut message, deadline): (Conn, Calls, Time),
+    ) {
+        let sent = if self.burst.0 == cx.now { self.burst.1 } else { 0 };
+        if sent >= MAX_BURST {
+            cx.timers.set_earlier(Timer::Calls, cx.now + SOON);
+        } else if !self.blocked.contains(&conn) {
+            self.burst = (cx.now, sent + payload_size(&message));
+            if let Calls::Request { number, .. } = &mut message {
+                *number = with_limit(*number, deadline.since(cx.now));
+            }
+            return cx.turn().send(conn, message);
+        }
+        cx.timers.set_earlier(Timer::Calls, deadline);
+        self.bytes += counted_size(&message);
+        self.unsent.push_back((conn, message, deadline));
+    }
+
+    /// Removes a request. Returns false if it has been sent.
+    fn withdraw(&mut self, id: u64) -> bool {
+        let is_it =
+            |message: &Calls| matches!(message, Calls::Request { number, .. } if *number == id);
+        let place = self.unsent.iter().position(|(_, message, _)| is_it(message));
+        let Some((_, request, _)) = place.and_then(|at| self.unsent.remove(at)) else {
+            return false;
+        };
+        self.bytes -= counted_size(&request);
+        true
+    }
+
+    fn forget(&mut self, conn: Conn) {
+        self.blocked.remove(&conn);
+        self.unsent.retain(|(to, ..)| *to != conn);
+        self.bytes = self.unsent.iter().map(|(_, message, _)| counted_size(message)).sum();
+    }
+}
+
+fn counted_size(message: &Calls) -> usize {
+    payload_size(message).max(MIN_COUNTED)
+}
+
+fn payload_size(message: &Calls) -> usize {
+    match message {
+        Calls::Request { payload, .. } | Calls::Reply { result: Ok(payload), .. } => payload.len(),
+        Calls::Reply { result: Err(why), .. } => why.len(),
+    }
+}
+
+fn within_limit(message: Calls) -> Result<Calls, Breach> {
+    (payload_size(&message) <= MAX_PAYLOAD).then_some(message).ok_or(Breach)
+}

@@ -1,0 +1,265 @@
+//! The claims of this peer: names that it holds, wants to hold or looks up (docs/design/claims.md).
+//! This file passes each command, message and timer to the part for it.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | this one | passes commands, messages and timers to the parts below |
+//! | `name_claims` | the claims of one name, from the ticket to the release |
+//! | `ticket` | its ticket in the seeds' lines |
+//! | `lease` | the votes for one token, and how long they are valid |
+//! | `releases` | repeats releases until the seeds have them |
+//! | `lookups` | finds out which member holds a name |
+//! | `to_seeds` | sends a message |
+
+mod lease;
+mod lookups;
+mod name_claims;
+mod releases;
+mod ticket;
+mod to_seeds;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::lookups::Lookups;
+use self::name_claims::{Common, NameClaims, reply};
+use super::context::{Authority, Context, Timer};
+use crate::proto::base::address::Addr;
+use crate::proto::base::planted::ClaimFlaw;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
+use crate::proto::machine::claims::{ClaimCommand, ClaimError, ClaimRequest, ClaimTerm};
+use crate::proto::machine::commands::PeerReply;
+use crate::proto::message::Breach;
+use crate::proto::message::claims::{Claims, LEASES, MAX_NAME, ToClaimant};
+
+/// All claims of this peer.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct PeerClaims {
+    names: BTreeMap<Arc<str>, NameClaims>,
+    /// The next step of each name.
+    timers: Timers<Arc<str>>,
+    common: Common,
+    lookups: Lookups,
+}
+
+impl PeerClaims {
+    #[cfg(feature = "planted")]
+    pub fn plant(&mut self, flaw: ClaimFlaw) {
+        self.common.flaw = flaw;
+    }
+
+    /// The token with which this peer holds a name.
+    pub fn token_of(&self, name: &str) -> Option<u64> {
+        Some(self.names.get(name)?.held()?.0)
+    }
+
+    /// The names that this peer holds now, with their tokens.
+    pub fn held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, u64)> {
+        self.names.iter().filter_map(move |(name, claims)| {
+            claims.held().filter(|(_, until)| now < *until).map(|(token, _)| (name, token))
+        })
+    }
+
+    /// Number of claims that hold their name, and of those that wait.
+    pub fn counts(&self) -> (usize, usize) {
+        let held = self.names.values().filter_map(NameClaims::held).count();
+        (held, self.names.values().map(NameClaims::waiting).sum())
+    }
+
+    /// Takes a held name whose validity has changed, with its token and the new end.
+    pub fn take_renewal(&mut self) -> Option<(Arc<str>, u64, Time)> {
+        self.common.renewals.pop_first().map(|(name, (token, until))| (name, token, until))
+    }
+
+    // Commands.
+
+    pub fn command(&mut self, cx: &mut Context, command: ClaimCommand) {
+        match command {
+            ClaimCommand::Claim { command, request, term } => match objection(cx, &request, term) {
+                Some(error) => reply(cx, command, Err(error)),
+                None => {
+                    let name = Arc::clone(&request.name);
+                    let new = || NameClaims::new(Arc::clone(&name));
+                    let claims = self.names.entry(Arc::clone(&name)).or_insert_with(new);
+                    claims.claim(cx, &self.common, command, (request, term));
+                    self.change(cx, &name, |_, _, _| ());
+                }
+            },
+            ClaimCommand::Renew { command, ttl, .. } if !is_lease(ttl) => {
+                reply(cx, command, Err(ClaimError::Lease));
+            }
+            ClaimCommand::Renew { command, name, token, ttl } => {
+                let claims = self.names.get_mut(&name);
+                if claims.is_some_and(|claims| claims.renew(cx.now, command, token, ttl)) {
+                    self.change(cx, &name, |_, _, _| ());
+                } else {
+                    reply(cx, command, Err(ClaimError::Over));
+                }
+            }
+            ClaimCommand::Revoke { name } => self.change(cx, &name, NameClaims::revoke),
+            ClaimCommand::Look { command, name, watches } => {
+                self.look(cx, command, Some(name), watches)
+            }
+        }
+        self.wake(cx);
+    }
+
+    /// Gives up the name that was granted with this token.
+    pub fn release(&mut self, cx: &mut Context, name: &Arc<str>, token: u64) {
+        self.change(cx, name, |claims, cx, common| claims.release(cx, common, token));
+        self.wake(cx);
+    }
+
+    /// Ends the claim or the watch of this command.
+    pub fn cancel(&mut self, cx: &mut Context, command: u64) {
+        self.lookups.cancel(command);
+        let cancel = |claims: &mut NameClaims, cx: &mut Context, common: &mut Common| {
+            claims.cancel(cx, common, command);
+        };
+        self.change_all(cx, |claims| claims.has_command(command), cancel);
+    }
+
+    /// Ends all claims, because this peer leaves.
+    pub fn leave(&mut self, cx: &mut Context) {
+        self.change_all(cx, |_| true, NameClaims::leave);
+    }
+
+    /// Looks up the holder of a name, or of all names.
+    pub fn look(&mut self, cx: &mut Context, command: u64, name: Option<Arc<str>>, watches: bool) {
+        if name.as_deref().is_some_and(|name| !is_name(name)) {
+            cx.turn().reply(PeerReply::Claims { token: command, claims: Err(ClaimError::Name) });
+        } else if cx.authority() != Authority::Seeds {
+            cx.turn().reply(PeerReply::Claims { token: command, claims: Ok(Vec::new()) });
+        } else {
+            self.lookups.begin(cx.now, (self.common.next_request(), command), name, watches);
+            self.wake(cx);
+        }
+    }
+
+    // The seeds.
+
+    /// Repeats the requests for all names, because this peer has registered or has other seeds.
+    pub fn ask_anew(&mut self, cx: &mut Context) {
+        self.change_all(cx, |_| true, |claims, cx, _| claims.ask_anew(cx.now));
+    }
+
+    pub fn seed_connected(&mut self, cx: &mut Context, seed: Addr) {
+        self.common.releases.seed_connected(cx, seed);
+    }
+
+    /// Handles a message of a seed.
+    pub fn received(
+        &mut self,
+        cx: &mut Context,
+        seed: Addr,
+        message: Claims,
+    ) -> Result<(), Breach> {
+        let (now, me) = (cx.now, cx.me());
+        let message = ToClaimant::decode(message, |name| Some((me, self.token_of(name)?)))?;
+        // A seed that was removed may still answer.
+        match message.filter(|_| cx.config.network.seeds().contains(&seed)) {
+            Some(ToClaimant::Report(report)) => {
+                if let Some(report) = self.lookups.reported(now, seed, report)
+                    && let Some(name) = report.name()
+                {
+                    self.change(cx, name, |it, _, common| it.reported(now, common, seed, &report));
+                }
+            }
+            Some(ToClaimant::Line { name, ticket, state }) => {
+                self.change(cx, &name, |claims, cx, _| {
+                    claims.line_answered(cx, seed, ticket, state)
+                });
+            }
+            Some(ToClaimant::Vote { name, token, sent, vote }) => {
+                self.change(cx, &name, |it, cx, common| {
+                    it.voted(cx, common, seed, (token, sent, vote))
+                });
+            }
+            Some(ToClaimant::Released { name, token }) => {
+                self.common.releases.acknowledged(cx, seed, (name, token));
+            }
+            Some(ToClaimant::Free { name, .. }) => {
+                self.change(cx, &name, |it, _, _| it.ask_anew(now))
+            }
+            None => {}
+        }
+        self.wake(cx);
+        Ok(())
+    }
+
+    // Progress.
+
+    /// Changes the claims of a name, if there are any, and takes the steps that follow.
+    fn change(
+        &mut self,
+        cx: &mut Context,
+        name: &Arc<str>,
+        change: impl FnOnce(&mut NameClaims, &mut Context, &mut Common),
+    ) {
+        let Some(claims) = self.names.get_mut(name) else { return };
+        change(claims, cx, &mut self.common);
+        match claims.advance(cx, &mut self.common) {
+            Some(next) => self.timers.set(Arc::clone(name), next),
+            None => {
+                self.names.remove(name);
+                self.timers.cancel(name);
+                self.common.renewals.remove(name);
+            }
+        }
+    }
+
+    fn change_all(
+        &mut self,
+        cx: &mut Context,
+        is_affected: impl Fn(&NameClaims) -> bool,
+        change: impl Fn(&mut NameClaims, &mut Context, &mut Common),
+    ) {
+        let affected = self.names.iter().filter(|(_, claims)| is_affected(claims));
+        for name in affected.map(|(name, _)| Arc::clone(name)).collect::<Vec<_>>() {
+            self.change(cx, &name, &change);
+        }
+        self.wake(cx);
+    }
+
+    /// Sends the requests that are due, and ends the claims whose time is over.
+    pub fn wake(&mut self, cx: &mut Context) {
+        while let Some((_, name)) = self.timers.due(cx.now) {
+            self.change(cx, &name, |_, _, _| ());
+        }
+        self.lookups.wake(cx, self.common.flaw);
+        if self.common.flaw == ClaimFlaw::ReleasesOnce {
+            self.common.releases = Default::default();
+        }
+        self.common.releases.wake(cx);
+        let times = [self.timers.next(), self.lookups.wake_at(), self.common.releases.wake_at()];
+        match times.into_iter().flatten().min() {
+            Some(next) => cx.timers.set(Timer::Claims, next),
+            None => cx.timers.cancel(&Timer::Claims),
+        }
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=MAX_NAME).contains(&name.len())
+}
+
+fn is_lease(time: Duration) -> bool {
+    (LEASES.0..=LEASES.1).contains(&time)
+}
+
+/// Why a claim is refused without a request to the seeds.
+fn objection(cx: &Context, request: &ClaimRequest, term: ClaimTerm) -> Option<ClaimError> {
+    if cx.leaving {
+        Some(ClaimError::Leaving)
+    } else if cx.authority() != Authority::Seeds {
+        Some(ClaimError::NoSeeds)
+    } else if !is_name(&request.name) {
+        Some(ClaimError::Name)
+    } else if !is_lease(request.lease) || matches!(term, ClaimTerm::Ttl(ttl) if !is_lease(ttl)) {
+        Some(ClaimError::Lease)
+    } else {
+        None
+    }
+}

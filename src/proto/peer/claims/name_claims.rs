@@ -1,0 +1,525 @@
+//! This peer's claims of one name: the one that holds it, and those that wait.
+//!
+//! A waiting claim takes a ticket that is greater than all those that a quorum of seeds knows. The
+//! first one stands in the seeds' lines. When it has its turn at a quorum, it requests their votes.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::RngExt;
+
+use super::lease::{Lease, Need};
+use super::releases::Releases;
+use super::ticket::Place;
+use super::to_seeds::send_to_all;
+use crate::proto::base::address::Addr;
+use crate::proto::base::planted::ClaimFlaw;
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::machine::claims::{ClaimError, ClaimRequest, ClaimTerm};
+use crate::proto::machine::commands::PeerReply;
+use crate::proto::machine::event::Severity;
+use crate::proto::message::claims::{
+    ANSWER_TIMEOUT, ClaimVote, LineState, REPEAT, Report, Ticket, ToVoter,
+};
+use crate::proto::peer::context::Context;
+
+/// First and greatest time that a candidate keeps its votes without a grant. It doubles with each
+/// failure, for slow links and disks.
+const ATTEMPT: (Duration, Duration) = (Duration::from_millis(700), Duration::from_secs(8));
+/// Share of that time for which a candidate waits for the remaining seeds, once a quorum has answered
+/// and too few have granted the name. Those seeds may be down.
+const SPLIT_SHARE: u32 = 8;
+/// Share of that time up to which a failed candidate pauses. The pause is random, because seeds
+/// without lines give all waiters their turn at once.
+const PAUSE_SHARE: u32 = 32;
+/// Time that is added to a time to live, because a client counts from the arrival of the answer.
+const DELIVERY: Duration = Duration::from_millis(25);
+
+/// The state that the claims of all names share.
+#[derive(Debug, Default)]
+pub(super) struct Common {
+    /// The greatest token that this peer has used or received.
+    last_token: u64,
+    last_ticket: Ticket,
+    last_request: u64,
+    pub releases: Releases,
+    /// The names whose validity has changed, with the token and the new end.
+    pub renewals: BTreeMap<Arc<str>, (u64, Time)>,
+    pub flaw: ClaimFlaw,
+}
+
+impl Common {
+    /// A number for a request for a report.
+    pub fn next_request(&mut self) -> u64 {
+        self.last_request += 1;
+        self.last_request
+    }
+}
+
+/// A claim that is not granted yet.
+#[derive(Debug)]
+struct Waiter {
+    command: u64,
+    lease: Duration,
+    term: ClaimTerm,
+    /// Time up to which the command waits for another holder to release the name.
+    wait_until: Time,
+    /// Time up to which the command waits for a quorum to answer.
+    answer_by: Time,
+    /// The wall clock at its start. It orders the claims that begin while no seed is reached.
+    began: Time,
+    /// Number of the first request for the seeds' last tickets that was sent after its start.
+    request: u64,
+    ticket: Option<Ticket>,
+}
+
+impl Waiter {
+    fn need(&self) -> Need {
+        let ttl = if let ClaimTerm::Ttl(ttl) = self.term { ttl + DELIVERY } else { Duration::ZERO };
+        Need { lease: self.lease, ttl, rest: Duration::ZERO }
+    }
+}
+
+/// The votes that the first waiter has requested.
+#[derive(Debug)]
+struct Attempt {
+    lease: Lease,
+    /// Time at which the candidate withdraws.
+    ends: Time,
+}
+
+/// A command that waits until a new time to live is covered.
+#[derive(Debug)]
+struct Renewal {
+    command: u64,
+    ttl: Duration,
+    answer_by: Time,
+}
+
+/// A claim that was granted.
+#[derive(Debug)]
+struct Held {
+    /// The command whose cancellation releases the name. None once a time to live was renewed.
+    command: Option<u64>,
+    votes: Lease,
+    lease: Duration,
+    /// Whether the holder is another process, which cannot be stopped at once.
+    is_remote: bool,
+    /// The end of its time to live.
+    ends: Option<Time>,
+    renewals: Vec<Renewal>,
+    /// Whether the loss was reported. The name stays taken for the time that the holder was promised.
+    is_lost: bool,
+}
+
+impl Held {
+    fn valid_until(&self) -> Time {
+        self.ends.into_iter().fold(self.votes.valid_until(), Time::min)
+    }
+
+    fn need(&self, now: Time) -> Need {
+        let ttl = self.renewals.iter().map(|renewal| renewal.ttl).max().unwrap_or_default();
+        Need { lease: self.lease, ttl, rest: self.ends.unwrap_or_default().since(now) }
+    }
+
+    /// Reports the end of the claim to the program, once. `what` is the event for the log.
+    fn report_end(&mut self, cx: &mut Context, name: &Arc<str>, what: (Severity, &'static str)) {
+        if !std::mem::replace(&mut self.is_lost, true) {
+            log(cx, what, name, self.votes.token);
+            cx.turn()
+                .reply(PeerReply::ClaimLost { name: Arc::clone(name), token: self.votes.token });
+            for Renewal { command, .. } in self.renewals.drain(..) {
+                reply(cx, command, Err(ClaimError::Over));
+            }
+        }
+    }
+}
+
+const LOST: (Severity, &str) = (Severity::Warn, "claim lost");
+const RELEASED: (Severity, &str) = (Severity::Info, "claim released");
+const EXPIRED: (Severity, &str) = (Severity::Info, "claim expired");
+
+/// This peer's claims of one name.
+#[derive(Debug)]
+pub(super) struct NameClaims {
+    name: Arc<str>,
+    held: Option<Held>,
+    /// Oldest first.
+    waiting: VecDeque<Waiter>,
+    /// The number of the last request for its last ticket that each seed has answered.
+    answered: BTreeMap<Addr, u64>,
+    /// Time of the next such request.
+    next_request: Time,
+    place: Place,
+    attempt: Option<Attempt>,
+    /// The token of the first attempt. Votes for this address with a smaller one are another process's.
+    first_token: Option<u64>,
+    /// Number of failed attempts since the last grant.
+    failures: u32,
+    /// Time before which no attempt begins.
+    paused_until: Time,
+}
+
+impl NameClaims {
+    pub fn new(name: Arc<str>) -> Self {
+        Self {
+            name,
+            held: None,
+            waiting: VecDeque::new(),
+            answered: BTreeMap::new(),
+            next_request: Time::default(),
+            place: Place::default(),
+            attempt: None,
+            first_token: None,
+            failures: 0,
+            paused_until: Time::default(),
+        }
+    }
+
+    /// The token with which the name is held, and the time up to which it is valid.
+    pub fn held(&self) -> Option<(u64, Time)> {
+        let held = self.held.as_ref().filter(|held| !held.is_lost)?;
+        Some((held.votes.token, held.valid_until()))
+    }
+
+    /// Number of claims that wait.
+    pub fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    // Commands. `advance` has to follow each.
+
+    pub fn claim(
+        &mut self,
+        cx: &Context,
+        common: &Common,
+        command: u64,
+        (ClaimRequest { lease, wait, .. }, term): (ClaimRequest, ClaimTerm),
+    ) {
+        self.waiting.push_back(Waiter {
+            command,
+            lease,
+            term,
+            wait_until: cx.now + wait,
+            answer_by: cx.now + wait.max(ANSWER_TIMEOUT),
+            began: cx.wall(),
+            request: common.last_request + 1,
+            ticket: None,
+        });
+        self.next_request = cx.now;
+    }
+
+    /// Gives the claim with this token a new time to live. Returns false if it is over.
+    pub fn renew(&mut self, now: Time, command: u64, token: u64, ttl: Duration) -> bool {
+        let is_valid = self.held().is_some_and(|held| held.0 == token && now < held.1);
+        let Some(held) = self.held.as_mut().filter(|_| is_valid) else { return false };
+        held.renewals.push(Renewal {
+            command,
+            ttl: ttl + DELIVERY,
+            answer_by: now + ANSWER_TIMEOUT,
+        });
+        held.votes.hurry(now);
+        true
+    }
+
+    /// Gives up the name if it was granted with this token.
+    pub fn release(&mut self, cx: &mut Context, common: &mut Common, token: u64) {
+        if self.held.as_ref().is_some_and(|held| held.votes.token == token) {
+            self.end_held(cx, common, RELEASED);
+        }
+    }
+
+    /// Whether this command holds the name or waits for it.
+    pub fn has_command(&self, command: u64) -> bool {
+        self.held.as_ref().is_some_and(|held| held.command == Some(command))
+            || self.waiting.iter().any(|waiter| waiter.command == command)
+    }
+
+    /// Ends the claim of this command.
+    pub fn cancel(&mut self, cx: &mut Context, common: &mut Common, command: u64) {
+        if self.held.as_ref().is_some_and(|held| held.command == Some(command)) {
+            self.end_held(cx, common, RELEASED);
+        }
+        self.refuse(cx, common, |waiter| {
+            (waiter.command == command).then_some(ClaimError::Leaving)
+        });
+    }
+
+    /// Takes the name from its holder. A client that follows its claim is given time to stop.
+    pub fn revoke(&mut self, cx: &mut Context, common: &mut Common) {
+        match &mut self.held {
+            Some(held) if held.is_remote && held.ends.is_none() => {
+                held.report_end(cx, &self.name, LOST)
+            }
+            _ => self.end_held(cx, common, RELEASED),
+        }
+    }
+
+    /// Ends all claims, because this peer leaves.
+    pub fn leave(&mut self, cx: &mut Context, common: &mut Common) {
+        self.refuse(cx, common, |_| Some(ClaimError::Leaving));
+        self.give_up(cx, common, RELEASED);
+    }
+
+    /// Ends the claim against the will of its holder. The name stays taken if that is another process.
+    fn give_up(&mut self, cx: &mut Context, common: &mut Common, what: (Severity, &'static str)) {
+        match &mut self.held {
+            Some(held) if held.is_remote && common.flaw != ClaimFlaw::ReleasesAtLeave => {
+                held.report_end(cx, &self.name, LOST);
+            }
+            _ => self.end_held(cx, common, what),
+        }
+    }
+
+    fn end_held(&mut self, cx: &mut Context, common: &mut Common, what: (Severity, &'static str)) {
+        if let Some(mut held) = self.held.take() {
+            held.report_end(cx, &self.name, what);
+            common.releases.release(cx, &self.name, &held.votes);
+            // The seeds' answers so far name this claim.
+            self.place.ask_anew();
+        }
+    }
+
+    /// Ends each waiting claim for which `reason` returns one.
+    fn refuse(
+        &mut self,
+        cx: &mut Context,
+        common: &mut Common,
+        reason: impl Fn(&Waiter) -> Option<ClaimError>,
+    ) {
+        let mut attempt = self.attempt.take();
+        self.waiting.retain(|waiter| {
+            let own = attempt.take();
+            let Some(error) = reason(waiter) else {
+                self.attempt = self.attempt.take().or(own);
+                return true;
+            };
+            if let Some(Attempt { lease, .. }) = own {
+                common.releases.release(cx, &self.name, &lease);
+            }
+            reply(cx, waiter.command, Err(error));
+            false
+        });
+    }
+
+    // Messages of the seeds. `advance` has to follow each.
+
+    pub fn reported(&mut self, now: Time, common: &mut Common, seed: Addr, report: &Report) {
+        common.last_ticket = common.last_ticket.max(report.last_ticket);
+        let answered = self.answered.entry(seed).or_default();
+        *answered = report.number.max(*answered);
+        self.place.heard_from(now, seed);
+    }
+
+    pub fn line_answered(&mut self, cx: &Context, seed: Addr, ticket: Ticket, state: LineState) {
+        // A vote for an attempt of this peer names no rival, and ends with the attempt's release.
+        let is_own = matches!(state, LineState::Voted { by, token }
+            if by == cx.me() && self.first_token.is_some_and(|first| first <= token));
+        self.place.answered(cx.now, seed, ticket, if is_own { LineState::Opening } else { state });
+    }
+
+    /// Repeats the requests at once, because the seeds may answer differently now.
+    pub fn ask_anew(&mut self, now: Time) {
+        self.place.ask_anew();
+        self.next_request = now;
+    }
+
+    pub fn voted(
+        &mut self,
+        cx: &mut Context,
+        common: &mut Common,
+        seed: Addr,
+        (token, sent, vote): (u64, Time, ClaimVote),
+    ) {
+        if let ClaimVote::Low(least) = vote {
+            common.last_token = common.last_token.max(least.saturating_sub(1));
+        }
+        if let Some(held) = self.held.as_mut().filter(|it| it.votes.token == token && !it.is_lost) {
+            let before = held.valid_until();
+            if held.votes.count(cx, seed, sent, vote) && !held.renewals.is_empty() {
+                held.votes.hurry(cx.now);
+            }
+            if held.valid_until() != before {
+                common.renewals.insert(Arc::clone(&self.name), (token, held.valid_until()));
+            }
+            // Only seeds that have lost their votes can refuse a holder.
+            if held.votes.counts().1 >= cx.quorum() && common.flaw != ClaimFlaw::IgnoresRefusals {
+                // Another claim may hold the name already, so a client has no time left.
+                let ends = cx.now + Duration::from_millis(1);
+                held.ends = Some(ends);
+                common.renewals.insert(Arc::clone(&self.name), (token, ends));
+                self.give_up(cx, common, LOST);
+            }
+        } else if let Some(attempt) = self.attempt.as_mut().filter(|it| it.lease.token == token) {
+            if attempt.lease.count(cx, seed, sent, vote) {
+                attempt.lease.hurry(cx.now);
+            }
+            let ((granted, refused), quorum) = (attempt.lease.counts(), cx.quorum());
+            if refused + quorum > cx.config.network.seeds().len() {
+                attempt.ends = cx.now;
+            } else if granted < quorum && granted + refused >= quorum {
+                attempt.ends =
+                    attempt.ends.min(cx.now + backoff(ATTEMPT, self.failures) / SPLIT_SHARE);
+            }
+        }
+    }
+
+    // Progress.
+
+    /// Takes all steps that are due. Returns the time of the next one, or None if no claim is left.
+    pub fn advance(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
+        let now = cx.now;
+        if let Some(held) = self.held.as_ref().filter(|held| held.valid_until() <= now) {
+            let what = if held.ends.is_some_and(|ends| ends <= now) { EXPIRED } else { LOST };
+            self.end_held(cx, common, what);
+        }
+        self.end_attempt(cx, common);
+        self.refuse_overdue(cx, common);
+        let tickets = self.take_tickets(cx, common);
+        let attempt = self.request_votes(cx, common);
+        let held = self.renew_held(cx, common);
+        let first = self.waiting.front();
+        let is_hurried =
+            first.is_some_and(|first| first.wait_until <= now) && self.attempt.is_none();
+        let first = (first.and_then(|first| first.ticket), is_hurried);
+        let place = self.place.update(cx, &self.name, first, common.flaw);
+        let deadlines =
+            self.waiting.iter().flat_map(|waiter| [waiter.wait_until, waiter.answer_by]);
+        let deadlines = deadlines.filter(|at| now < *at);
+        [tickets, attempt, held, place].into_iter().flatten().chain(deadlines).min()
+    }
+
+    fn refuse_overdue(&mut self, cx: &mut Context, common: &mut Common) {
+        let now = cx.now;
+        let obstacle = match &self.held {
+            Some(_) => Some(ClaimError::Held { by: cx.me() }),
+            // The attempt may still succeed.
+            None if self.attempt.is_some() => None,
+            None => self.place.obstacle(cx),
+        };
+        let refusal = self.place.refusal(cx);
+        self.refuse(cx, common, |waiter| match &obstacle {
+            Some(ClaimError::Full) => obstacle.clone(),
+            Some(_) if waiter.wait_until <= now => obstacle.clone(),
+            _ => (waiter.answer_by <= now).then(|| refusal.clone()),
+        });
+    }
+
+    /// Gives each claim its ticket once a quorum has answered a request that was sent after its start.
+    fn take_tickets(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
+        let waiting = self.waiting.iter_mut().enumerate();
+        for (ahead, waiter) in waiting.filter(|(_, waiter)| waiter.ticket.is_none()) {
+            let has_answered = |seed: &&Addr| self.answered.get(seed) >= Some(&waiter.request);
+            if cx.config.network.seeds().iter().filter(has_answered).count() < cx.quorum() {
+                if self.next_request <= cx.now {
+                    self.next_request = cx.now + REPEAT;
+                    let (name, number) = (Arc::clone(&self.name), common.next_request());
+                    send_to_all(cx, &ToVoter::Read { name, number, watches: false });
+                }
+                return Some(self.next_request);
+            }
+            common.last_ticket = common.last_ticket.saturating_add(1).max(waiter.began.micros());
+            let mut ticket = common.last_ticket.min(Ticket::MAX >> 1);
+            if common.flaw == ClaimFlaw::JumpsTheLine {
+                ticket = 1;
+            }
+            waiter.ticket = Some(ticket);
+            if ahead > 0 {
+                // It is not in line yet, but later waiters at other peers need greater tickets.
+                let name = Arc::clone(&self.name);
+                send_to_all(cx, &ToVoter::Wait { name, ticket, stands: false });
+            }
+        }
+        None
+    }
+
+    /// Grants the first waiter the name, or withdraws its attempt, if it is time for either.
+    fn end_attempt(&mut self, cx: &mut Context, common: &mut Common) {
+        let now = cx.now;
+        let (Some(attempt), Some(first)) = (&self.attempt, self.waiting.front()) else { return };
+        let is_hasty = common.flaw == ClaimFlaw::GrantsLate && now < attempt.lease.valid_until();
+        if attempt.lease.covers(now, first.need()) || is_hasty {
+            if let (Some(attempt), Some(first)) = (self.attempt.take(), self.waiting.pop_front()) {
+                self.grant(cx, common, &first, attempt.lease);
+            }
+        } else if attempt.ends <= now
+            || attempt.lease.is_outdated(cx)
+            || attempt.lease.has_lapsed(now)
+        {
+            common.releases.release(cx, &self.name, &attempt.lease);
+            let pause = backoff(ATTEMPT, self.failures) / PAUSE_SHARE;
+            self.paused_until = now + cx.rng.random_range(Duration::ZERO..pause);
+            (self.attempt, self.failures) = (None, self.failures.saturating_add(1));
+            self.place.ask_anew();
+        }
+    }
+
+    fn grant(&mut self, cx: &mut Context, common: &mut Common, waiter: &Waiter, mut votes: Lease) {
+        let (token, ttl) = (votes.token, waiter.need().ttl);
+        votes.granted(cx.now);
+        let held = Held {
+            command: Some(waiter.command),
+            votes,
+            lease: waiter.lease,
+            is_remote: waiter.term != ClaimTerm::Program,
+            ends: (!ttl.is_zero()).then(|| cx.now + ttl),
+            renewals: Vec::new(),
+            is_lost: false,
+        };
+        common.renewals.insert(Arc::clone(&self.name), (token, held.valid_until()));
+        (self.held, self.failures) = (Some(held), 0);
+        log(cx, (Severity::Info, "claim granted"), &self.name, token);
+        reply(cx, waiter.command, Ok(token));
+    }
+
+    /// Begins an attempt if it is this peer's turn, and sends the requests of the attempt.
+    fn request_votes(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
+        let first = self.waiting.front().filter(|_| self.held.is_none())?;
+        if self.attempt.is_none() {
+            let least = self.place.turn(cx, first.ticket?)?;
+            if cx.now < self.paused_until {
+                return Some(self.paused_until);
+            }
+            let token = common.last_token.saturating_add(1).max(least).max(cx.wall().millis());
+            common.last_token = token;
+            self.first_token.get_or_insert(token);
+            let ends = cx.now + backoff(ATTEMPT, self.failures);
+            self.attempt = Some(Attempt { lease: Lease::new(cx, token), ends });
+        }
+        let Attempt { lease, ends } = self.attempt.as_mut()?;
+        Some(lease.request(cx, &self.name, first.need(), true).min(*ends))
+    }
+
+    /// Answers the renewals of a time to live, and renews the votes.
+    fn renew_held(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
+        let (now, held) = (cx.now, self.held.as_mut()?);
+        if held.is_lost {
+            return Some(held.valid_until());
+        }
+        let token = held.votes.token;
+        for renewal in std::mem::take(&mut held.renewals) {
+            let need = Need { lease: Duration::ZERO, ttl: renewal.ttl, rest: Duration::ZERO };
+            if held.votes.covers(now, need) {
+                (held.ends, held.command, held.is_remote) = (Some(now + renewal.ttl), None, true);
+                common.renewals.insert(Arc::clone(&self.name), (token, held.valid_until()));
+                reply(cx, renewal.command, Ok(token));
+            } else if renewal.answer_by <= now {
+                reply(cx, renewal.command, Err(ClaimError::NoQuorum));
+            } else {
+                held.renewals.push(renewal);
+            }
+        }
+        let next = held.votes.request(cx, &self.name, held.need(now), !held.renewals.is_empty());
+        let answers = held.renewals.iter().map(|renewal| renewal.answer_by);
+        Some(answers.fold(next.min(held.valid_until()), Time::min))
+    }
+}
+
+pub(super) fn reply(cx: &mut Context, command: u64, result: Result<u64, ClaimError>) {
+    cx.turn().reply(PeerReply::Claimed { token: command, result });
+}
+
+fn log(cx: &mut Context, (severity, what): (Severity, &'static str), name: &str, token: u64) {
+    cx.turn().note(severity, what, vec![("name", name.to_owned()), ("token", token.to_string())]);
+}

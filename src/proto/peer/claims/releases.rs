@@ -1,0 +1,115 @@
+//! The releases of this peer that some seed has not acknowledged. Each is sent again over a new
+//! connection with that seed. Until a quorum has it, the peer also keeps dialling the seeds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::lease::Lease;
+use super::to_seeds::send;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
+use crate::proto::message::claims::{LEASES, MAX_NAMES, REPEAT, ToVoter};
+use crate::proto::peer::context::Context;
+
+/// Maximum number of releases that are kept: two for each name that the seeds have room for. Beyond
+/// it, the release that would be dropped next is dropped at once.
+const MAX_RELEASES: usize = 2 * MAX_NAMES;
+
+/// A name and a token.
+type Key = (Arc<str>, u64);
+
+#[derive(Debug)]
+struct Release {
+    held: bool,
+    lease: Duration,
+    acknowledged: BTreeSet<Addr>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Releases {
+    open: BTreeMap<Key, Release>,
+    /// The releases that no quorum has acknowledged.
+    unconfirmed: BTreeSet<Key>,
+    /// The time at which each release is dropped.
+    expiries: Timers<Key>,
+    /// Time of the next repetition.
+    next: Time,
+}
+
+impl Releases {
+    /// Ends the votes for a token at all seeds.
+    pub fn release(&mut self, cx: &mut Context, name: &Arc<str>, lease: &Lease) {
+        let (key, held) = ((Arc::clone(name), lease.token), lease.was_valid());
+        // The release of a held name also ends this peer's earlier claims of it.
+        let earlier = self.open.range((Arc::clone(name), 0)..key.clone()).filter(|_| held);
+        for key in earlier.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.remove(&key);
+        }
+        if self.open.len() >= MAX_RELEASES
+            && let Some((_, first)) = self.expiries.due(Time::from_micros(u64::MAX))
+        {
+            self.remove(&first);
+        }
+        if self.unconfirmed.is_empty() {
+            self.next = cx.now + REPEAT;
+        }
+        // Seeds that are down count the lease anew when they start.
+        self.expiries.set(key.clone(), cx.now + lease.longest + LEASES.1);
+        self.unconfirmed.insert(key.clone());
+        let release = Release { held, lease: lease.longest, acknowledged: BTreeSet::new() };
+        self.open.insert(key.clone(), release);
+        self.send(cx, &key, None);
+    }
+
+    fn remove(&mut self, key: &Key) {
+        self.open.remove(key);
+        self.unconfirmed.remove(key);
+        self.expiries.cancel(key);
+    }
+
+    /// Sends a release to the seeds that have not acknowledged it, or to `only` one of them.
+    fn send(&self, cx: &mut Context, key @ (name, token): &Key, only: Option<Addr>) {
+        let Some(Release { held, acknowledged, .. }) = self.open.get(key) else { return };
+        for seed in cx.config.network.seeds().to_vec() {
+            if !acknowledged.contains(&seed) && only.is_none_or(|only| only == seed) {
+                let (name, token, held) = (Arc::clone(name), *token, *held);
+                send(cx, seed, ToVoter::Release { name, token, held });
+            }
+        }
+    }
+
+    pub fn acknowledged(&mut self, cx: &Context, seed: Addr, key: Key) {
+        let Some(release) = self.open.get_mut(&key) else { return };
+        release.acknowledged.insert(seed);
+        let seeds = cx.config.network.seeds();
+        let count = seeds.iter().filter(|seed| release.acknowledged.contains(seed)).count();
+        if count == seeds.len() {
+            self.remove(&key);
+        } else if count >= cx.quorum() && self.unconfirmed.remove(&key) {
+            self.expiries.set(key, cx.now + release.lease);
+        }
+    }
+
+    /// Repeats the releases that may have been lost with an earlier connection.
+    pub fn seed_connected(&self, cx: &mut Context, seed: Addr) {
+        self.open.keys().for_each(|key| self.send(cx, key, Some(seed)));
+    }
+
+    pub fn wake_at(&self) -> Option<Time> {
+        let repetition = (!self.unconfirmed.is_empty()).then_some(self.next);
+        self.expiries.next().into_iter().chain(repetition).min()
+    }
+
+    pub fn wake(&mut self, cx: &mut Context) {
+        while let Some((_, key)) = self.expiries.due(cx.now) {
+            self.remove(&key);
+        }
+        // One release is enough to open a connection, or to find that one is dead.
+        if let Some(key) = self.unconfirmed.first().filter(|_| self.next <= cx.now) {
+            self.next = cx.now + REPEAT;
+            self.send(cx, key, None);
+        }
+    }
+}

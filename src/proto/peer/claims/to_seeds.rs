@@ -1,0 +1,16 @@
+//! How a peer sends a message about claims. Its seed connections deliver the message.
+
+use crate::proto::base::address::Addr;
+use crate::proto::message::claims::ToVoter;
+use crate::proto::peer::context::{Context, PeerEvent};
+
+pub(super) fn send(cx: &mut Context, seed: Addr, message: ToVoter) {
+    let message = message.encode(cx.config.network.told_number());
+    cx.report(PeerEvent::ClaimMessage { seed, message });
+}
+
+pub(super) fn send_to_all(cx: &mut Context, message: &ToVoter) {
+    for seed in cx.config.network.seeds().to_vec() {
+        send(cx, seed, message.clone());
+    }
+}

@@ -1,0 +1,527 @@
+//! This seed's votes on claims: names of which each has at most one holder (docs/design/claims.md).
+//!
+//! A peer holds a name while a quorum of seeds has voted for it. Each seed votes for one holder at a
+//! time, and its vote ends with the lease. Since two quorums share a seed, there are never two
+//! holders. Each grant has a fencing token, and a seed accepts only a greater one than before.
+//!
+//! A seed that is new, or whose seed list has changed, first adopts the votes of a quorum. At other
+//! times the vote of one seed does not bind another. So a minority cannot block a name.
+//!
+//! This file handles peers and other seeds, and writes the votes to disk. `name_votes` has the votes
+//! for one name, and `lines` its waiters and watchers.
+
+mod lines;
+mod name_votes;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::lines::Lines;
+use self::name_votes::{Decision, NameVotes};
+use super::context::{PendingWrite, SeedContext};
+use crate::proto::base::address::Addr;
+use crate::proto::base::limits::Limit;
+use crate::proto::base::planted::{ClaimFlaw, Flaw};
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
+use crate::proto::machine::Conn;
+use crate::proto::machine::claims::StoredClaim;
+use crate::proto::membership::change::Standing;
+use crate::proto::message::Breach;
+use crate::proto::message::claims::{
+    ClaimVote, Claims, LEASES, LineState, MAX_NAME, MAX_NAMES, Report, TableRow, Ticket,
+    ToClaimant, ToVoter, VoteRequest,
+};
+
+/// Time for which a release is not written while peers wait. The vote for the next one then takes
+/// its place, so a handover costs one write.
+const WRITE_DELAY: Duration = Duration::from_millis(20);
+/// Duration of a write after which the disk counts as stalled. Waiters then rely on other seeds.
+const STALLED: Duration = Duration::from_millis(500);
+/// Time for which no waiter gets its turn after this seed has started, or could not vote. All waiters
+/// return to their lines in that time, so the first one to return is not preferred.
+const OPENING: Duration = Duration::from_millis(450);
+
+/// Answers that wait for a write, each with its connection.
+type Answers = Vec<(Conn, Claims)>;
+/// A vote that another seed has reported, with the time at which it ends.
+type ForeignVote = (Arc<str>, (Addr, u64), Time);
+
+/// The votes of this seed on names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(in crate::proto) struct ClaimVotes {
+    names: BTreeMap<Arc<str>, NameVotes>,
+    /// The names without a vote, by their last token. The first one is forgotten when room is needed.
+    free: BTreeSet<(u64, Arc<str>)>,
+    /// The greatest token among the names that were forgotten, and among those that other seeds have
+    /// reported. New claims have to be greater.
+    floor: u64,
+    /// The greatest token of all.
+    greatest: u64,
+    /// Number of the seed list under which this seed has adopted the votes of a quorum.
+    adopted_under: u64,
+    /// The votes in the last table of each other seed. A table can arrive just before the seed list
+    /// under which it has to be adopted.
+    foreign: BTreeMap<Addr, Vec<ForeignVote>>,
+    lines: Lines,
+    /// Time before which no waiter gets its turn.
+    opens: Time,
+    /// The names whose write is delayed, each with its deadline and the answers that wait for it.
+    delayed: BTreeMap<Arc<str>, (Time, Answers)>,
+    /// The start of each write that is not on disk yet, oldest first.
+    writing: VecDeque<Time>,
+    timers: Timers<Arc<str>>,
+    pub flaw: ClaimFlaw,
+}
+
+impl ClaimVotes {
+    /// Restores the votes that were on disk.
+    pub fn recover(&mut self, claims: impl IntoIterator<Item = StoredClaim>) {
+        for claim in claims {
+            self.greatest = self.greatest.max(claim.token);
+            if claim.name.is_empty() {
+                (self.floor, self.adopted_under) = (claim.token, claim.lease);
+            } else {
+                self.names.insert(Arc::clone(&claim.name), NameVotes::recover(claim));
+            }
+        }
+    }
+
+    /// Begins all leases anew.
+    pub fn start(&mut self, now: Time) {
+        for (name, votes) in &mut self.names {
+            votes.restart(now);
+            self.greatest = self.greatest.max(votes.last);
+            match votes.next_expiry() {
+                Some(expiry) => {
+                    self.timers.set(Arc::clone(name), expiry);
+                    self.opens = now + OPENING;
+                }
+                None => drop(self.free.insert((votes.last, Arc::clone(name)))),
+            }
+        }
+    }
+
+    /// Number of names for which this seed has voted, and of the peers in its lines.
+    pub fn counts(&self) -> (usize, usize) {
+        (self.names.len() - self.free.len(), self.lines.waiters())
+    }
+
+    // Peers.
+
+    /// Handles a message of a peer. `is_member` is whether the peer is the member at its address.
+    pub fn peer_message(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        (conn, peer, is_member): (Conn, Addr, bool),
+        message: Claims,
+    ) -> Result<(), Breach> {
+        let (message, list) = ToVoter::decode(message)?;
+        let (now, in_force) = (cx.turn.now, cx.electorate.network().told_number());
+        // A vote that is due to expire must not be reported or renewed.
+        self.wake(cx);
+        let knows_votes = self.finish_adoption(cx);
+        let may_vote = knows_votes && is_in_quorum(cx);
+        let is_entitled = is_member && list == Some(in_force);
+        match message {
+            ToVoter::Read { .. } | ToVoter::List { .. } if !knows_votes => {}
+            ToVoter::Read { name, number, watches } => {
+                if watches {
+                    self.lines.watch(now, &name, (conn, number));
+                }
+                let report = Report { number, ..self.report_on(now, &name) };
+                cx.turn.send(conn, ToClaimant::Report(report).encode());
+            }
+            ToVoter::List { number } => {
+                let votes = self.names.iter().filter_map(|(name, votes)| votes.reported(now, name));
+                let report = Report { number, free: None, last_ticket: 0, votes: votes.collect() };
+                cx.turn.send(conn, ToClaimant::Report(report).encode());
+            }
+            ToVoter::Wait { name, ticket, stands } => {
+                let is_stalled = self.writing.front().is_some_and(|at| now.since(*at) > STALLED);
+                if !may_vote || is_stalled {
+                    self.opens = now + OPENING;
+                }
+                let is_ready = may_vote && !is_stalled && is_entitled;
+                self.wait(cx, &name, (ticket, peer, conn), (stands, is_ready));
+            }
+            ToVoter::Request(request) => {
+                let decision = match self.names.get(&request.name).and_then(NameVotes::voted) {
+                    _ if may_vote && is_entitled => self.vote(cx, (conn, peer), &request),
+                    // A seed that has lost its registry has no such member, but may have a new holder.
+                    Some((by, token)) if may_vote && request.holds && token > request.token => {
+                        Decision::Answer(ClaimVote::Held { by, token })
+                    }
+                    _ => Decision::Answer(ClaimVote::Unready),
+                };
+                self.answer(cx, conn, request, decision);
+            }
+            ToVoter::Release { name, token, held } => {
+                self.release(cx, (conn, peer), name, token, held)
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a peer that enters a line, stays in it or leaves it.
+    fn wait(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        name: &Arc<str>,
+        (ticket, peer, conn): (Ticket, Addr, Conn),
+        (stands, mut is_ready): (bool, bool),
+    ) {
+        let rank = (ticket, peer, conn);
+        if !stands || !is_ready {
+            self.lines.leave(name, rank);
+        } else if !self.lines.enter(cx.turn.now, name, rank) {
+            cx.turn.over_limit(Limit::Names, Some(peer));
+            is_ready = false;
+        }
+        if is_ready && self.state_of(cx.turn.now, name) == LineState::Full && stands {
+            cx.turn.over_limit(Limit::Names, Some(peer));
+        }
+        if !is_ready {
+            let (name, state) = (Arc::clone(name), LineState::Unready);
+            cx.turn.send(conn, ToClaimant::Line { name, ticket, state }.encode());
+        }
+        self.call_next(cx, name, is_ready.then_some(rank));
+    }
+
+    fn vote(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        from: (Conn, Addr),
+        request: &VoteRequest,
+    ) -> Decision {
+        if !self.make_room(cx, &request.name) {
+            cx.turn.over_limit(Limit::Names, Some(from.1));
+            return Decision::Answer(ClaimVote::Unready);
+        }
+        let (now, floor, flaws) = (cx.turn.now, self.floor, (cx.electorate.flaw(), self.flaw));
+        let vote =
+            |votes: &mut NameVotes| (votes.vote(now, from, (request, floor), flaws), votes.last);
+        let (decision, last) = self.change(cx, &request.name, vote);
+        if matches!(decision, Decision::Write) && request.token < last {
+            // On disk, the new vote replaces the one with the greater token.
+            self.raise_floor(cx, last);
+        }
+        decision
+    }
+
+    fn answer(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        conn: Conn,
+        VoteRequest { name, token, sent, waits, .. }: VoteRequest,
+        decision: Decision,
+    ) {
+        let answer =
+            |vote| ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote }.encode();
+        match decision {
+            Decision::Answer(vote) => {
+                if waits && matches!(vote, ClaimVote::Held { .. }) {
+                    self.lines.enter_without_ticket(&name, conn);
+                }
+                cx.turn.send(conn, answer(vote));
+            }
+            Decision::Write => self.write(cx, &name, Some((conn, answer(ClaimVote::Granted)))),
+        }
+    }
+
+    /// Ends a claim, and acknowledges that once a restart cannot undo it.
+    fn release(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        (conn, peer): (Conn, Addr),
+        name: Arc<str>,
+        token: u64,
+        held: bool,
+    ) {
+        let answer = ToClaimant::Released { name: Arc::clone(&name), token }.encode();
+        if !self.names.contains_key(&name) {
+            return cx.turn.send(conn, answer);
+        }
+        let delay = if self.lines.has_waiters(&name) { WRITE_DELAY } else { Duration::ZERO };
+        let delayed = self.delayed.entry(Arc::clone(&name));
+        delayed.or_insert((cx.turn.now + delay, Vec::new())).1.push((conn, answer));
+        self.change(cx, &name, |votes| votes.release(peer, token, held));
+    }
+
+    /// Takes the peer of a closed connection out of all lines. Without one it drops silent peers.
+    pub fn drop_absent(&mut self, cx: &mut SeedContext<'_>, closed: Option<Conn>) {
+        for name in self.lines.drop_absent(cx.turn.now, closed) {
+            self.call_next(cx, &name, None);
+        }
+    }
+
+    fn report_on(&self, now: Time, name: &Arc<str>) -> Report {
+        let vote = self.names.get(name).and_then(|votes| votes.reported(now, name));
+        let free = vote.is_none().then(|| Arc::clone(name));
+        let last_ticket = self.lines.last_ticket();
+        Report { number: 0, free, last_ticket, votes: vote.into_iter().collect() }
+    }
+
+    /// The state of a name for its first waiter.
+    fn state_of(&self, now: Time, name: &str) -> LineState {
+        let votes = self.names.get(name);
+        match votes.and_then(NameVotes::voted) {
+            Some((by, token)) => LineState::Voted { by, token },
+            None if votes.is_none() && self.is_full() => LineState::Full,
+            None if now < self.opens => LineState::Opening,
+            None => {
+                let least = votes.map_or(self.floor + 1, |votes| votes.least(self.floor));
+                // Making room for the name raises the floor.
+                let is_replacing = votes.is_none() && self.names.len() >= MAX_NAMES;
+                let forgotten = self.free.first().filter(|_| is_replacing);
+                LineState::Turn { least: forgotten.map_or(least, |(last, _)| least.max(last + 1)) }
+            }
+        }
+    }
+
+    // The state of a name.
+
+    /// Changes the votes of a known name. Then it drops those that are over, and notifies the waiters
+    /// and the watchers.
+    fn change<T>(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        name: &Arc<str>,
+        change: impl FnOnce(&mut NameVotes) -> T,
+    ) -> T {
+        let now = cx.turn.now;
+        let votes = self.names.entry(Arc::clone(name)).or_default();
+        let reported = |votes: &NameVotes| {
+            votes.reported(now, name).map(|vote| (vote.claim.token, vote.is_renewed))
+        };
+        let before = reported(votes);
+        if votes.voted().is_none() {
+            self.free.remove(&(votes.last, Arc::clone(name)));
+        }
+        let result = change(votes);
+        // A dropped vote that stayed on disk would get a new lease at each restart.
+        if votes.drop_over(now) {
+            self.delayed.entry(Arc::clone(name)).or_insert((now + WRITE_DELAY, Vec::new()));
+        }
+        if votes.voted().is_none() {
+            self.free.insert((votes.last, Arc::clone(name)));
+        }
+        self.greatest = self.greatest.max(votes.last);
+        if reported(votes) != before {
+            self.lines.notify_watchers(&mut cx.turn, name, &self.report_on(now, name));
+        }
+        if self.delayed.get(name).is_some_and(|(due, _)| *due <= now) {
+            self.write(cx, name, None);
+        }
+        self.call_next(cx, name, None);
+        result
+    }
+
+    /// Gives the first waiter its turn if the name is free, answers `asking`, and sets the timer.
+    fn call_next(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        name: &Arc<str>,
+        asking: Option<(Ticket, Addr, Conn)>,
+    ) {
+        let state = match (self.state_of(cx.turn.now, name), asking) {
+            (LineState::Voted { by, token }, Some((_, peer, _)))
+                if self.flaw == ClaimFlaw::TrustsAddress && by == peer
+                    || cx.electorate.flaw() == Flaw::TwoHolders =>
+            {
+                LineState::Turn { least: token + 1 }
+            }
+            (state, _) => state,
+        };
+        let times = [
+            self.lines.call(&mut cx.turn, name, state, asking),
+            (state == LineState::Opening && self.lines.has_waiters(name)).then_some(self.opens),
+            self.names.get(name).and_then(NameVotes::next_expiry),
+            self.delayed.get(name).map(|(due, _)| *due),
+        ];
+        match times.into_iter().flatten().min() {
+            Some(next) => self.timers.set(Arc::clone(name), next),
+            None => self.timers.cancel(name),
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.names.len() >= MAX_NAMES && self.free.is_empty()
+    }
+
+    /// Forgets the free name with the least token if this one needs its place. Returns false if all
+    /// names are held.
+    fn make_room(&mut self, cx: &mut SeedContext<'_>, name: &str) -> bool {
+        if self.names.len() < MAX_NAMES || self.names.contains_key(name) {
+            return true;
+        }
+        let Some((last, name)) = self.free.pop_first() else { return false };
+        self.floor = self.floor.max(last);
+        self.names.remove(&name);
+        let answers = self.delayed.remove(&name).map(|(_, answers)| answers).unwrap_or_default();
+        let forget = PendingWrite::ForgetClaim { name, floor: self.floor };
+        self.persist(cx, Some(forget), self.stored_floor(), answers);
+        true
+    }
+
+    // The disk.
+
+    /// Writes the votes of a name. Afterwards it sends `answer`, and the answers that were delayed.
+    fn write(&mut self, cx: &mut SeedContext<'_>, name: &Arc<str>, answer: Option<(Conn, Claims)>) {
+        let Some(claim) = self.names.get(name).map(|votes| votes.to_stored(name)) else { return };
+        let delayed = self.delayed.remove(name).into_iter().flat_map(|(_, answers)| answers);
+        self.persist(cx, None, claim, answer.into_iter().chain(delayed).collect());
+    }
+
+    fn persist(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        before: Option<PendingWrite>,
+        claim: StoredClaim,
+        answers: Answers,
+    ) {
+        self.writing.push_back(cx.turn.now);
+        cx.persist(before.into_iter().chain([PendingWrite::Claim { claim, answers }]).collect());
+    }
+
+    fn stored_floor(&self) -> StoredClaim {
+        StoredClaim { token: self.floor, lease: self.adopted_under, ..StoredClaim::default() }
+    }
+
+    /// Makes sure that new claims need a greater token than this one, also after a restart.
+    fn raise_floor(&mut self, cx: &mut SeedContext<'_>, token: u64) {
+        if token > self.floor {
+            (self.floor, self.greatest) = (token, self.greatest.max(token));
+            self.persist(cx, None, self.stored_floor(), Vec::new());
+        }
+    }
+
+    /// Notes that the votes of a name are on disk.
+    pub fn written(&mut self, cx: &mut SeedContext<'_>, claim: &StoredClaim) {
+        self.writing.pop_front();
+        if self.names.contains_key(&claim.name) {
+            self.change(cx, &claim.name, |votes| votes.written(claim));
+        }
+    }
+
+    // Other seeds.
+
+    /// All votes, for another seed. None if no name was ever claimed. Of the free names it has only
+    /// the greatest token.
+    pub fn table(&self, now: Time) -> Option<Claims> {
+        let voted = self.names.iter().filter(|(_, votes)| votes.voted().is_some());
+        let rows = voted.map(|(name, votes)| votes.row(now, name)).collect();
+        (self.greatest > 0).then_some(Claims::Table { request: None, floor: self.greatest, rows })
+    }
+
+    /// Handles the table of another seed.
+    pub fn seed_message(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        seed: Addr,
+        message: Claims,
+    ) -> Result<(), Breach> {
+        let now = cx.turn.now;
+        let Claims::Table { request: None, floor, rows } = message else { return Err(Breach) };
+        let is_sane = |row: &TableRow| {
+            (1..=MAX_NAME).contains(&row.name.len())
+                && row.votes.iter().all(|(_, token, _)| *token <= row.last)
+        };
+        let count: usize = rows.iter().map(|row| row.votes.len().max(1)).sum();
+        let greatest = rows.iter().map(|row| row.last.max(row.ended)).fold(floor, u64::max);
+        if count > MAX_NAMES * 4 || greatest >= u64::MAX - 1 || !rows.iter().all(is_sane) {
+            return Err(Breach);
+        }
+        let adopts = !self.finish_adoption(cx) || self.flaw == ClaimFlaw::SpreadsVotes;
+        let is_correction = !rows.is_empty() && rows.iter().all(|row| row.votes.is_empty());
+        let (mut foreign, mut corrections) = (Vec::new(), Vec::new());
+        for TableRow { name, ended, votes, .. } in rows {
+            let known = self.names.get(&name).map(|known| known.ended);
+            if known.is_some_and(|known| known < ended) {
+                self.change(cx, &name, |known| known.ended = ended);
+            }
+            let ended = known.unwrap_or_default().max(ended);
+            for (holder, token, left) in votes {
+                let (name, left) = (Arc::clone(&name), Duration::from_millis(left).min(LEASES.1));
+                if token > ended {
+                    foreign.push((name, (holder, token), now + left));
+                } else {
+                    corrections.push(TableRow { name, last: ended, ended, votes: Vec::new() });
+                }
+            }
+        }
+        if !corrections.is_empty() {
+            // That seed has missed a release.
+            cx.send(&seed, Claims::Table { request: None, floor: 0, rows: corrections });
+        }
+        if adopts {
+            self.adopt(cx, foreign);
+        } else if !is_correction {
+            self.foreign.insert(seed, foreign);
+        }
+        // The seeds that have voted for these tokens may lose their disks, one after another.
+        self.raise_floor(cx, greatest);
+        Ok(())
+    }
+
+    /// Adopts the last tables of the other seeds, because another seed list is in force.
+    pub fn list_changed(&mut self, cx: &mut SeedContext<'_>) {
+        for foreign in std::mem::take(&mut self.foreign).into_values() {
+            self.adopt(cx, foreign);
+        }
+    }
+
+    fn adopt(&mut self, cx: &mut SeedContext<'_>, foreign: Vec<ForeignVote>) {
+        let now = cx.turn.now;
+        for (name, claim, expires) in foreign {
+            if self.make_room(cx, &name)
+                && self.change(cx, &name, |votes| votes.adopt(now, claim, expires))
+            {
+                self.write(cx, &name, None);
+            }
+        }
+    }
+
+    /// Stops adopting votes once this seed has those of a quorum under the list in force. Returns
+    /// whether it has them.
+    fn finish_adoption(&mut self, cx: &mut SeedContext<'_>) -> bool {
+        let in_force = cx.electorate.network().told_number();
+        if self.adopted_under != in_force && is_in_quorum(cx) {
+            self.adopted_under = in_force;
+            if self.greatest > 0 {
+                self.persist(cx, None, self.stored_floor(), Vec::new());
+            }
+        }
+        self.adopted_under == in_force && cx.voting.standing == Standing::Voting
+    }
+
+    // Timers.
+
+    pub fn wake_at(&self) -> Option<Time> {
+        self.timers.next()
+    }
+
+    /// Drops expired votes and silent waiters, and makes the delayed writes.
+    pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
+        while let Some((_, name)) = self.timers.due(cx.turn.now) {
+            match self.names.contains_key(&name) {
+                true => self.change(cx, &name, |_| ()),
+                false => self.call_next(cx, &name, None),
+            }
+        }
+    }
+}
+
+/// Whether this seed votes, and forms a quorum with seeds that have compared their registries with it
+/// under the list in force. Then it has received their votes, because a seed sends those first.
+fn is_in_quorum(cx: &SeedContext<'_>) -> bool {
+    let network = cx.electorate.network();
+    let (me, in_force) = (cx.electorate.me(), Some(network.told_number()));
+    let has_sent = |seed: &&Addr| **seed != me && cx.connections.list_at(seed) == in_force;
+    let others = cx.electorate.seeds().iter().filter(has_sent).count();
+    cx.voting.may_vote && cx.electorate.is_listed() && others + 1 >= network.quorum()
+}
+
+#[cfg(test)]
+mod tests;
