@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, index};
 
 use super::connections::{Connections, Dial, MAX_SHORT_SESSION, Neighbour, Session};
-use super::quorum_view::SeedReport;
+use super::membership::seed_reports::SeedReport;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signing;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::PeerMachine;
 use super::context::{Authority, PeerEvent, may_exceed};
+use super::failure_detector::probes::Reason;
 use super::failure_detector::{Defence, FailureDetector};
-use super::probes::Reason;
-use super::quorum_view::{Changes, MemberChange};
-use super::seed_client::SeedClient;
+use super::membership::seed_client::SeedClient;
+use super::membership::seed_reports::{Changes, MemberChange};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::PeerReply;

@@ -21,7 +21,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::context::{PendingWrite, SeedContext, SeedEvent};
+use super::context::SeedContext;
+use super::event::SeedEvent;
+use super::pending_writes::PendingWrite;
 use super::seed_connections::SeedStanding;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;

@@ -12,7 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::context::{ChangeKey, SeedContext, SeedEvent, key};
+use super::ballot::{ChangeKey, key};
+use super::context::SeedContext;
+use super::event::SeedEvent;
 use super::status::ReportedLinks;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;

@@ -8,7 +8,7 @@
 //! | part | job |
 //! | --- | --- |
 //! | `Proposals` | a change from the request to the commit, with its ballot |
-//! | `Judge` | this seed's own vote, and every reason for a rejection |
+//! | `Judge` | this seed's own vote; `objection.rs` has every reason for a rejection |
 //! | `DeathDetector` | finds members that may be dead |
 //! | `Bootstrap` | when this seed may vote after its start |
 //! | `RegistrySync` | keeps the registries of all seeds equal |
@@ -23,14 +23,19 @@
 //! A change is on disk before this seed answers it, counts it or sends it to other seeds. Otherwise
 //! a crash could undo it.
 
+mod ballot;
 mod bootstrap;
 mod claims;
 mod context;
 mod death_detection;
 mod electorate;
+mod event;
 mod judge;
+mod objection;
 mod paxos;
 mod peer_requests;
+mod pending_writes;
+mod probe_queue;
 mod proposals;
 mod reconfiguration;
 mod registry_sync;
@@ -42,16 +47,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::ballot::{Accept, BallotId, ChangeKey};
 use self::bootstrap::{Bootstrap, MAX_FOUNDERS};
 use self::claims::ClaimVotes;
-use self::context::{
-    Accept, BallotId, ChangeKey, PendingWrite, PendingWrites, SeedContext, SeedEvent, SeedLog,
-    Voting,
-};
+use self::context::{SeedContext, SeedLog, Voting};
 use self::death_detection::{DeathDetector, DeathReport};
 use self::electorate::Electorate;
+use self::event::SeedEvent;
 use self::judge::Judge;
 use self::peer_requests::PeerRequests;
+use self::pending_writes::{PendingWrite, PendingWrites};
 use self::proposals::Proposals;
 use self::reconfiguration::{SeedListChanges, note_forced, send_lists, warn_of_even_number};
 pub use self::registry_sync::Held;

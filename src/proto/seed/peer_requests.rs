@@ -8,7 +8,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::context::{RequestId, SeedContext, SeedEvent};
+use super::ballot::RequestId;
+use super::context::SeedContext;
+use super::event::SeedEvent;
 use super::proposals::Proposals;
 use super::seed_connections::PeerSession;
 use super::seed_registry::MEMBERS_A_FRAME;

@@ -11,10 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::context::{
-    Accept, BallotId, ChangeKey, PendingWrite, RequestId, SeedContext, SeedEvent, Vote, key,
-};
+use super::ballot::{Accept, BallotId, ChangeKey, RequestId, Vote, key};
+use super::context::SeedContext;
+use super::event::SeedEvent;
 use super::judge::WAVE_PAUSE;
+use super::pending_writes::PendingWrite;
 use super::seed_registry::MEMBERS_A_FRAME;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::frames;

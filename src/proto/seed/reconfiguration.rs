@@ -11,9 +11,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::bootstrap::Bootstrap;
-use super::context::{PendingWrite, SeedContext, SeedEvent};
+use super::context::SeedContext;
 use super::electorate::{ConfigTrust, Electorate};
+use super::event::SeedEvent;
 use super::paxos::{Paxos, PaxosQuestion};
+use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;

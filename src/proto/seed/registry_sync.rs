@@ -23,9 +23,12 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
+use super::ballot::BallotId;
 use super::bootstrap::Bootstrap;
-use super::context::{BallotId, PendingWrite, SeedContext, SeedEvent};
+use super::context::SeedContext;
 use super::electorate::Proof;
+use super::event::SeedEvent;
+use super::pending_writes::PendingWrite;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;

@@ -36,7 +36,7 @@ use crate::proto::message::claims::{Claims, LEASES, MAX_NAME, ToClaimant};
 
 /// All claims of this peer.
 #[derive(Debug, Default)]
-pub(in crate::proto) struct PeerClaims {
+pub(super) struct PeerClaims {
     names: BTreeMap<Arc<str>, NameClaims>,
     /// The next step of each name.
     timers: Timers<Arc<str>>,

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use self::lines::Lines;
 use self::name_votes::{Decision, NameVotes};
-use super::context::{PendingWrite, SeedContext};
+use super::context::SeedContext;
+use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::{ClaimFlaw, Flaw};
@@ -50,7 +51,7 @@ type ForeignVote = (Arc<str>, (Addr, u64), Time);
 
 /// The votes of this seed on names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(in crate::proto) struct ClaimVotes {
+pub(super) struct ClaimVotes {
     names: BTreeMap<Arc<str>, NameVotes>,
     /// The names without a vote, by their last token. The first one is forgotten when room is needed.
     free: BTreeSet<(u64, Arc<str>)>,

@@ -1,19 +1,25 @@
 //! The layers below the parts of a seed, for the tests of one part.
 
 use crate::proto::base::address::Addr;
+use crate::proto::base::address::Incarnation;
 use crate::proto::base::time::Time;
 use crate::proto::machine::EffectOf;
+use crate::proto::machine::OpenResult;
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::Standing;
+use crate::proto::membership::change::{Change, ChangeKind};
+use crate::proto::message::{Role, Welcome};
 use crate::proto::seed::SeedMachine;
-use crate::proto::seed::context::{PendingWrites, SeedContext, SeedEvent, SeedLog, Voting};
+use crate::proto::seed::context::{SeedContext, SeedLog, Voting};
 use crate::proto::seed::electorate::Electorate;
+use crate::proto::seed::event::SeedEvent;
+use crate::proto::seed::pending_writes::PendingWrites;
 use crate::proto::seed::seed_connections::SeedConnections;
 use crate::proto::seed::seed_registry::SeedRegistry;
 
-pub(in crate::proto) struct Fixture {
+pub(in super::super) struct Fixture {
     pub electorate: Electorate,
     pub registry: SeedRegistry,
     pub effects: Vec<EffectOf<SeedMachine>>,
@@ -24,11 +30,11 @@ pub(in crate::proto) struct Fixture {
     pub voting: Voting,
 }
 
-pub(in crate::proto) fn seed(place: u16) -> Addr {
+pub(in super::super) fn seed(place: u16) -> Addr {
     ([127, 0, 0, 1], 5000 + place).into()
 }
 
-pub(in crate::proto) fn peer(number: u16) -> Addr {
+pub(in super::super) fn peer(number: u16) -> Addr {
     ([127, 0, 0, 1], 6000 + number).into()
 }
 
@@ -60,4 +66,14 @@ impl Fixture {
             voting: &mut self.voting,
         }
     }
+}
+
+pub(in super::super) fn change(kind: ChangeKind, number: u16) -> Change {
+    let (incarnation, reporters, identity) = (7, vec![seed(1)], None);
+    let reporters = if kind == ChangeKind::Dead { reporters } else { Vec::new() };
+    Change { kind, peer: peer(number), incarnation, at: 1, reporters, identity }
+}
+
+pub(in super::super) fn answer(role: Role, incarnation: Incarnation, leaving: bool) -> OpenResult {
+    Ok(Welcome { role, from: peer(0), incarnation, leaving, clock: 0, identity: None })
 }

@@ -2,7 +2,7 @@
 
 mod clusters;
 mod crowds;
-pub(in crate::proto) mod fixture;
+pub(in super::super) mod fixture;
 mod identities;
 mod reconfiguration;
 mod refusals;

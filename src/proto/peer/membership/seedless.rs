@@ -20,13 +20,6 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::connections::Dial;
-use super::context::{
-    Authority, AwaitedReply, Context, PeerEvent, Timer, is_believable, may_exceed,
-};
-use super::failure_detector::FailureDetector;
-use super::initial_sync::InitialSync;
-use super::overlay::Overlay;
 use super::search;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
@@ -40,6 +33,13 @@ use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
 use crate::proto::membership::registry::{Merge, RETENTION, Record, Registry, Status};
 use crate::proto::message::{Breach, Members, Purpose, Refused, Welcome};
+use crate::proto::peer::connections::Dial;
+use crate::proto::peer::context::{
+    Authority, AwaitedReply, Context, PeerEvent, Timer, is_believable, may_exceed,
+};
+use crate::proto::peer::failure_detector::FailureDetector;
+use crate::proto::peer::initial_sync::InitialSync;
+use crate::proto::peer::overlay::Overlay;
 
 /// Maximum number of records in a network without seeds, those of past members included. Each peer
 /// keeps all of them.
@@ -72,7 +72,7 @@ enum Progress {
 
 /// Membership without seeds.
 #[derive(Debug, Default)]
-pub(super) struct Seedless {
+pub struct Seedless {
     /// Peers from the settings, and peers that an operator has admitted here. Each is dialled while
     /// it is not a member.
     contacts: BTreeSet<Addr>,

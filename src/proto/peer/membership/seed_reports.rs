@@ -1,17 +1,11 @@
-//! The records on which a quorum of seeds agrees.
-//!
-//! One seed's report is not enough: a process that answers at a dead seed's address could invent
-//! members or remove living ones. So this peer accepts a record once a quorum of the configured
-//! seeds has reported it, for joins and deaths alike. It drops a record once so many seeds lack it
-//! that the rest are not a quorum (docs/design/membership.md). As long as the lying seeds are fewer
-//! than a quorum, an honest seed has committed each accepted record.
+//! The reports of the seeds about members, and the changes of the accepted list that follow from them.
 //!
 //! Only the differences between each seed's list and the accepted list are kept. So this costs
 //! nothing while all agree.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
 use smallvec::SmallVec;
 
@@ -25,14 +19,9 @@ use crate::proto::message::Records;
 
 /// Maximum number of differences kept for one seed: as many as a list may have records.
 const MAX_DIFFERENCES: usize = 1 << 20;
-/// Maximum number of state transitions cached by [`SharedMembers`]. While thousands of peers join,
-/// each list version from the seeds starts its own chain of transitions. The chains converge a few
-/// steps later.
-const MAX_STEPS: usize = 256;
-
 /// A seed's report about members.
 #[derive(Clone, Debug)]
-pub(super) enum SeedReport {
+pub enum SeedReport {
     /// Some records.
     Records(Records),
     /// The complete list of its records, in frames.
@@ -45,7 +34,7 @@ pub(super) enum SeedReport {
 
 impl SeedReport {
     /// Compares by pointer, so equal data in separate allocations counts as different.
-    fn is_same(&self, other: &Self) -> bool {
+    pub fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (SeedReport::Records(one), SeedReport::Records(other)) => Arc::ptr_eq(one, other),
             (SeedReport::List(one), SeedReport::List(other)) => {
@@ -61,7 +50,7 @@ impl SeedReport {
 
 /// A change of the accepted list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum MemberChange {
+pub enum MemberChange {
     /// A quorum of the seeds reports this record.
     Accepted(Addr, Record),
     /// Fewer than a quorum of seeds can still have this member. Carries its last accepted record.
@@ -91,14 +80,14 @@ impl MemberChange {
 
 /// The changes that follow from a seed's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Changes {
+pub struct Changes {
     /// Sorted by address. Each address occurs once.
     pub members: Vec<MemberChange>,
     /// Whether a member's time of joining has changed, which may change the order of joining.
     pub reordered: bool,
     /// Identities that were replaced, each with the last incarnation that used it.
     pub previous_identities: Vec<(Addr, Incarnation, Identity)>,
-    events: IgnoredInEq<OnceLock<Arc<[MemberEvent]>>>,
+    pub(super) events: IgnoredInEq<OnceLock<Arc<[MemberEvent]>>>,
 }
 
 impl Changes {
@@ -154,30 +143,46 @@ fn is_same_transition(one: Option<&Record>, other: Option<&Record>) -> bool {
 
 /// The reports of all seeds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct SeedViews {
+pub struct SeedViews {
     quorum: usize,
     seeds: usize,
     of: BTreeMap<Addr, SeedReports>,
 }
 
 impl SeedViews {
-    fn new(seeds: usize, quorum: usize) -> Self {
+    pub fn new(seeds: usize, quorum: usize) -> Self {
         Self { quorum, seeds, of: BTreeMap::new() }
     }
 
     /// Replaces the seeds. Reports of removed seeds no longer count.
-    fn set_seeds(&mut self, seeds: &[Addr], quorum: usize) {
+    pub fn set_seeds(&mut self, seeds: &[Addr], quorum: usize) {
         self.of.retain(|seed, _| seeds.contains(seed));
         (self.seeds, self.quorum) = (seeds.len(), quorum);
     }
 
+    /// Whether no seed has reported yet.
+    pub fn is_empty(&self) -> bool {
+        self.of.is_empty()
+    }
+
+    /// A seed's report about a peer: `None` if there is no report, `Some(None)` if the seed has no
+    /// record.
+    pub fn reported_by<'a>(
+        &'a self,
+        accepted: &'a Registry,
+        seed: &Addr,
+        peer: &Addr,
+    ) -> Option<Option<&'a Record>> {
+        self.of.get(seed)?.of(peer, accepted.get(peer))
+    }
+
     /// Members for which some seed's report differs from the accepted record.
-    fn disputed(&self) -> BTreeSet<Addr> {
+    pub fn disputed(&self) -> BTreeSet<Addr> {
         self.of.values().flat_map(|view| view.differs.keys()).collect()
     }
 
     /// Finds an accepted or reported record that is equal to this one.
-    fn find_equal<'a>(
+    pub fn find_equal<'a>(
         &'a self,
         accepted: &'a Registry,
         peer: &Addr,
@@ -311,7 +316,7 @@ impl SeedViews {
 
     /// The checksum of a seed's records ([`Registry::sum`]). `None` if it has not sent its whole
     /// list.
-    fn sum_of(&self, accepted: &Registry, seed: &Addr) -> Option<u64> {
+    pub fn sum_of(&self, accepted: &Registry, seed: &Addr) -> Option<u64> {
         let view = self.of.get(seed).filter(|view| view.complete)?;
         let of =
             |peer: &Addr, record: Option<&Record>| record.map_or(0, |record| record.summand(peer));
@@ -322,7 +327,7 @@ impl SeedViews {
     }
 
     /// Adds a report, and updates `members` to what a quorum reports now.
-    fn apply(&mut self, members: &mut Registry, seed: Addr, report: &SeedReport) -> Changes {
+    pub fn apply(&mut self, members: &mut Registry, seed: Addr, report: &SeedReport) -> Changes {
         let (touched, reordered) = match report {
             SeedReport::Records(records) => {
                 let (mut touched, mut reordered) = (Vec::with_capacity(records.len()), false);
@@ -357,7 +362,7 @@ impl SeedViews {
     }
 
     /// Updates `members` to what a quorum reports about the `touched` ones.
-    fn settle(
+    pub fn settle(
         &mut self,
         members: &mut Registry,
         mut touched: Vec<Addr>,
@@ -399,152 +404,6 @@ fn is_better_detail(known: Option<&Record>, record: &Record) -> bool {
         known.same_transition(record) && record.precedence(known) == Ordering::Greater
     })
 }
-
-/// The seeds' reports about members, and what a quorum of them agrees on.
-#[derive(Debug, Default)]
-pub(super) struct QuorumView {
-    views: Arc<SeedViews>,
-    /// Number of changes so far. It identifies a state of the list.
-    version: u64,
-    shared: Option<SharedMembers>,
-}
-
-impl QuorumView {
-    pub fn new(seeds: usize, quorum: usize) -> Self {
-        Self { views: Arc::new(SeedViews::new(seeds, quorum)), version: 0, shared: None }
-    }
-
-    /// Shares memory and work with other peers of this process.
-    pub fn share(&mut self, with: SharedMembers) {
-        self.shared = Some(with);
-    }
-
-    /// Replaces the seeds, and updates `members` to what a quorum of them has reported.
-    pub fn set_seeds(&mut self, members: &mut Registry, seeds: &[Addr], quorum: usize) -> Changes {
-        let views = Arc::make_mut(&mut self.views);
-        views.set_seeds(seeds, quorum);
-        let disputed = views.disputed().into_iter().collect();
-        let changes = views.settle(members, disputed, false);
-        self.version += changes.members.len() as u64;
-        changes
-    }
-
-    pub fn version(&self) -> u64 {
-        self.version
-    }
-
-    /// A seed's report about a peer: `None` if there is no report, `Some(None)` if the seed has no
-    /// record.
-    pub fn reported_by<'a>(
-        &'a self,
-        members: &'a Registry,
-        seed: &Addr,
-        peer: &Addr,
-    ) -> Option<Option<&'a Record>> {
-        self.views.of.get(seed)?.of(peer, members.get(peer))
-    }
-
-    /// The checksum of a seed's records ([`Registry::sum`]). `None` if it has not sent its whole
-    /// list.
-    pub fn sum_of(&self, members: &Registry, seed: &Addr) -> Option<u64> {
-        self.views.sum_of(members, seed)
-    }
-
-    /// Replaces reported records by equal ones that are already in memory. All seeds send a
-    /// newcomer the same list, so a hundred thousand members are kept only once.
-    pub fn reuse(&self, members: &Registry, reported: &mut Records) {
-        // `get_mut` fails if simulated peers share this report. Its records are then stored only
-        // once anyway.
-        for (peer, record) in Arc::get_mut(reported).into_iter().flatten() {
-            if let Some(known) = self.views.find_equal(members, peer, record) {
-                *record = known.clone();
-            }
-        }
-    }
-
-    /// Adds a seed's report, and updates `members` to what a quorum reports now.
-    pub fn apply(
-        &mut self,
-        members: &mut Registry,
-        seed: Addr,
-        report: &SeedReport,
-    ) -> Arc<Changes> {
-        let changes = match &self.shared {
-            Some(shared) => shared.apply(members, &mut self.views, seed, report),
-            None => Arc::new(Arc::make_mut(&mut self.views).apply(members, seed, report)),
-        };
-        self.version += changes.members.len() as u64;
-        changes
-    }
-}
-
-/// The list of members, and the reports that led to it.
-type State = (Registry, Arc<SeedViews>);
-
-/// The state before a report, the report, and the state after it.
-#[derive(Debug)]
-struct Step {
-    before: State,
-    seed: Addr,
-    report: SeedReport,
-    after: State,
-    changes: Arc<Changes>,
-}
-
-/// A cache of evaluated seed reports, shared by the peers in one process, for
-/// [`PeerMachine::sharing`](super::PeerMachine::sharing).
-///
-/// Two peers in the same state that get the same report end in the same state again. So the first
-/// peer evaluates the report, and the others reuse the result. Without this, a simulation of a
-/// hundred thousand peers would need a list for each of them. Sharing never changes what a peer
-/// does.
-#[derive(Clone, Debug, Default)]
-pub struct SharedMembers(Arc<Mutex<VecDeque<Step>>>);
-
-impl SharedMembers {
-    fn apply(
-        &self,
-        members: &mut Registry,
-        views: &mut Arc<SeedViews>,
-        seed: Addr,
-        report: &SeedReport,
-    ) -> Arc<Changes> {
-        let mut steps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Views are compared by pointer. Each peer allocates its own initial, empty view, so empty
-        // views are compared by value.
-        let is_same_view = |one: &Arc<SeedViews>, other: &Arc<SeedViews>| {
-            Arc::ptr_eq(one, other) || one.of.is_empty() && one == other
-        };
-        let is_same = |step: &&Step| {
-            step.seed == seed
-                && step.before.0.is_same(members)
-                && is_same_view(&step.before.1, views)
-                && step.report.is_same(report)
-        };
-        if let Some(Step { after, changes, .. }) = steps.iter().rev().find(is_same) {
-            (*members, *views) = after.clone();
-            return Arc::clone(changes);
-        }
-        let before = (members.clone(), Arc::clone(views));
-        let changes = Arc::new(Arc::make_mut(views).apply(members, seed, report));
-        // Other peers may have reached an equal state by other steps. If so, share its memory.
-        let known = || steps.iter().rev().map(|step| &step.after);
-        if let Some((known, _)) = known().find(|(known, _)| known == members) {
-            *members = known.clone();
-        }
-        if let Some((_, known)) = known().find(|(_, known)| known == views) {
-            *views = Arc::clone(known);
-        }
-        let after = (members.clone(), Arc::clone(views));
-        if steps.len() >= MAX_STEPS {
-            steps.pop_front();
-        }
-        let (report, result) = (report.clone(), Arc::clone(&changes));
-        steps.push_back(Step { before, seed, report, after, changes: result });
-        changes
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -555,65 +414,6 @@ mod tests {
 
     fn record(incarnation: u64, status: Status) -> Record {
         Record::plain(incarnation, status, 1, vec![0, 1])
-    }
-
-    fn alive(at: u64) -> Record {
-        Record::plain(5, Status::Alive, at, vec![0, 1])
-    }
-
-    /// A description, the reports of seeds in their order, and the record that is accepted in the
-    /// end.
-    type Case<'a> = (&'a str, &'a [(u16, Option<Record>)], Option<(u64, Status)>);
-
-    /// Three seeds report one member in their lists.
-    fn check(table: &[Case<'_>]) {
-        for (what, reports, expected) in table {
-            let (mut view, mut members) = (QuorumView::new(3, 2), Registry::new());
-            let peer = addr(6_000);
-            for (seed, record) in *reports {
-                let list: Vec<(Addr, Record)> = record.iter().map(|r| (peer, r.clone())).collect();
-                let report = SeedReport::List(vec![list.into()]);
-                view.apply(&mut members, addr(*seed), &report);
-            }
-            let accepted = members.get(&peer).map(|record| (record.incarnation, record.status));
-            assert_eq!(accepted, *expected, "{what}");
-        }
-    }
-
-    #[test]
-    fn a_record_counts_once_a_quorum_has_reported_it() {
-        use Status::{Alive, Dead};
-        let alive = Some(record(5, Alive));
-        let dead = Some(record(5, Dead));
-        let ghost = Some(record(9, Alive));
-        let both = [(1, alive.clone()), (2, alive.clone())];
-        let buried = [(1, alive.clone()), (2, alive.clone()), (3, dead.clone()), (1, dead.clone())];
-        let table: &[Case<'_>] = &[
-            ("one seed is not enough", &both[..1], None),
-            ("however often it reports", &[(1, alive.clone()), (1, alive.clone())], None),
-            ("two of three are a quorum", &both, Some((5, Alive))),
-            ("a death implies a life", &[(1, alive.clone()), (2, dead.clone())], Some((5, Alive))),
-            ("another incarnation does not", &[(1, alive.clone()), (2, ghost.clone())], None),
-            ("one seed cannot remove a member", &buried[..3], Some((5, Alive))),
-            ("two can", &buried, Some((5, Dead))),
-        ];
-        check(table);
-    }
-
-    #[test]
-    fn a_record_is_dropped_once_no_quorum_can_know_it() {
-        use Status::{Alive, Dead};
-        let alive = Some(record(5, Alive));
-        let dead = Some(record(5, Dead));
-        let earlier = Some(record(4, Alive));
-        let lost = [(1, alive.clone()), (2, alive.clone()), (3, None), (1, None)];
-        let replaced = [(1, dead.clone()), (2, dead), (1, earlier.clone()), (2, earlier)];
-        let table: &[Case<'_>] = &[
-            ("one seed without a record removes nobody", &lost[..3], Some((5, Alive))),
-            ("two leave no quorum that could have one", &lost, None),
-            ("seeds that lost all may know an earlier incarnation", &replaced, Some((4, Alive))),
-        ];
-        check(table);
     }
 
     #[test]
@@ -658,94 +458,5 @@ mod tests {
         assert_eq!(views.verdict(&accepted, &peer), Verdict::Drop);
         assert!(add(&mut views, 4) && add(&mut views, 5), "now they have one");
         assert!(!add(&mut views, 1), "all agree");
-    }
-
-    #[test]
-    fn reports_of_fewer_seeds_count_at_once_where_fewer_are_a_quorum() {
-        let (mut view, mut members) = (QuorumView::new(2, 2), Registry::new());
-        let (peer, other) = (addr(6_000), addr(6_001));
-        let list = |peer| SeedReport::List(vec![[(peer, alive(1))].into()]);
-        view.apply(&mut members, addr(1), &list(peer));
-        view.apply(&mut members, addr(2), &list(other));
-        assert!(members.is_empty());
-        let changes = view.set_seeds(&mut members, &[addr(1)], 1);
-        assert_eq!(changes.members, [MemberChange::Accepted(peer, alive(1))]);
-        assert_eq!((members.len(), view.sum_of(&members, &addr(1))), (1, Some(members.sum())));
-    }
-
-    #[test]
-    fn changes_are_reported_once_and_counted() {
-        let (mut view, mut members) = (QuorumView::new(3, 2), Registry::new());
-        let peer = addr(6_000);
-        let one = || SeedReport::Records([(peer, alive(1))].into());
-        let changes = |members| Changes { members, ..Changes::default() };
-        let accepted = changes(vec![MemberChange::Accepted(peer, alive(1))]);
-        let dropped = changes(vec![MemberChange::Dropped(peer, alive(1))]);
-        let nothing = Changes::default();
-        let table = [
-            ("one seed alone", 1, one(), &nothing, 0),
-            ("the same one again", 1, one(), &nothing, 0),
-            ("a second one", 2, one(), &accepted, 1),
-            ("a third one", 3, one(), &nothing, 1),
-            ("one that has lost it", 1, SeedReport::Absent([peer].into()), &nothing, 1),
-            ("two that have lost it", 2, SeedReport::List(Vec::new()), &dropped, 2),
-            ("one that has what is left", 3, SeedReport::Same, &nothing, 2),
-        ];
-        for (what, seed, report, expected, version) in table {
-            assert_eq!(*view.apply(&mut members, addr(seed), &report), *expected, "{what}");
-            assert_eq!(view.version(), version, "{what}");
-        }
-    }
-
-    #[test]
-    fn any_seed_can_correct_a_time_of_joining() {
-        let (mut view, mut members) = (QuorumView::new(3, 2), Registry::new());
-        let peer = addr(6_000);
-        for seed in [1, 2] {
-            view.apply(&mut members, addr(seed), &SeedReport::Records([(peer, alive(9))].into()));
-        }
-        let better = [alive(3), alive(12)];
-        let better = better.into_iter().max_by(|one, other| one.precedence(other)).unwrap();
-        let detail = Changes { reordered: true, ..Changes::default() };
-        let report = SeedReport::Records([(peer, better.clone())].into());
-        assert_eq!(*view.apply(&mut members, addr(3), &report), detail);
-        assert_eq!((members.get(&peer), view.version()), (Some(&better), 1));
-    }
-
-    #[test]
-    fn equal_records_are_kept_once() {
-        let (mut view, mut members) = (QuorumView::new(3, 2), Registry::new());
-        let (peer, is_one) =
-            (addr(6_000), |one: &Record, other: &Record| std::ptr::eq(&**one, &**other));
-        let first = alive(1);
-        for seed in [1, 2, 3] {
-            let mut reported: Records = [(peer, alive(1)), (addr(6_001), alive(seed))].into();
-            view.reuse(&members, &mut reported);
-            assert_eq!(reported[..], [(peer, alive(1)), (addr(6_001), alive(seed))]);
-            if seed == 1 {
-                reported = [(peer, first.clone())].into();
-            }
-            assert!(is_one(&reported[0].1, &first), "seed {seed}");
-            view.apply(&mut members, addr(seed as u16), &SeedReport::List(vec![reported]));
-        }
-        assert!(is_one(members.get(&peer).unwrap(), &first));
-    }
-
-    #[test]
-    fn changes_come_in_the_order_of_addresses() {
-        let (mut view, mut members) = (QuorumView::new(3, 2), Registry::new());
-        let record = Record::plain(1, Status::Alive, 1, vec![0, 1]);
-        let all: Vec<(Addr, Record)> = (0..100).map(|at| (addr(at), record.clone())).collect();
-        let ascends =
-            |changes: &Changes| changes.members.windows(2).all(|two| two[0].peer() < two[1].peer());
-        let list = |records: &[(Addr, Record)]| SeedReport::List(vec![records.into()]);
-        assert!(view.apply(&mut members, addr(1), &list(&[])).is_empty());
-        assert!(view.apply(&mut members, addr(2), &list(&all)).is_empty());
-        let changes = view.apply(&mut members, addr(3), &list(&all));
-        assert!(changes.members.len() == 100 && ascends(&changes), "{changes:?}");
-        let absent: Vec<Addr> = (0..100).rev().chain([7]).map(addr).collect();
-        let changes = view.apply(&mut members, addr(2), &SeedReport::Absent(absent.into()));
-        assert!(changes.members.len() == 100 && ascends(&changes), "{changes:?}");
-        assert!(members.is_empty());
     }
 }

@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::connections::{Dial, Session};
-use super::context::{Context, PeerEvent, SeedQuorum, Timer, may_exceed, sample};
-use super::quorum_view::{QuorumView, SeedReport};
+use super::quorum_view::QuorumView;
+use super::seed_reports::SeedReport;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::machine::commands::MemberEvent;
@@ -22,6 +21,8 @@ use crate::proto::machine::{Conn, OpenError, OpenResult};
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::{Breach, Message, Purpose, Records, ToPeer, ToSeed};
+use crate::proto::peer::connections::{Dial, Session};
+use crate::proto::peer::context::{Context, PeerEvent, SeedQuorum, Timer, may_exceed, sample};
 
 /// Time after which another seed gets the same request. It is a few round trips across an ocean,
 /// and far less than the deadline of the request.
@@ -70,7 +71,7 @@ enum SeedRequest {
 
 /// A request that a seed has not fully answered.
 #[derive(Clone, Debug)]
-pub(super) struct OpenRequest {
+pub struct OpenRequest {
     seed: Addr,
     request: SeedRequest,
     started: Time,
@@ -122,7 +123,7 @@ struct KnownSeed {
 
 /// The client of the seeds.
 #[derive(Debug, Default)]
-pub(super) struct SeedClient {
+pub struct SeedClient {
     /// The reports of the seeds about members.
     pub view: QuorumView,
     seeds: BTreeMap<Addr, KnownSeed>,
@@ -672,7 +673,7 @@ impl SeedClient {
         true
     }
 
-    pub(super) fn open_request(&self, seed: &Addr, id: u64) -> Option<&OpenRequest> {
+    pub fn open_request(&self, seed: &Addr, id: u64) -> Option<&OpenRequest> {
         self.requests.get(&id).filter(|open| open.seed == *seed)
     }
 

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use super::connections::Dial;
-use super::context::{Context, Timer};
 use crate::proto::base::address::Addr;
 use crate::proto::message::Purpose;
+use crate::proto::peer::connections::Dial;
+use crate::proto::peer::context::{Context, Timer};
 
 /// Interval between two probes of a lost peer. Four fit into the time that an empty peer waits
 /// before it founds a network.

@@ -17,15 +17,17 @@
 //! A peer never suspects a member only because another peer does. And only the suspect itself can
 //! end a suspicion, over a connection that was opened to its own address.
 
+pub(super) mod probes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use rand::RngExt;
 
+use self::probes::{Finding, Outcome, Probe, Probes, Reason};
 use super::connections::{Dial, Session};
 use super::context::{Authority, Context, PeerEvent, SeedQuorum, Timer, sample, seniority};
-use super::probes::{Finding, Outcome, Probe, Probes, Reason};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::{Time, backoff};

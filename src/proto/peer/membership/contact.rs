@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use super::context::{Context, SeedQuorum, Timer};
 use super::seed_client::SeedClient;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::Severity;
 use crate::proto::message::Message;
+use crate::proto::peer::context::{Context, SeedQuorum, Timer};
 
 /// Silence of all neighbours, in ping intervals, after which the seeds are pinged instead.
 const QUIET_INTERVALS: f64 = 1.5;
@@ -21,7 +21,7 @@ const VOTE_PROBES: u32 = 5;
 
 /// The part of the network from which nothing arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Silent {
+pub enum Silent {
     Everything,
     /// The seeds answer, and have other members.
     Members,
@@ -42,7 +42,7 @@ impl Silent {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Contact {
+pub struct Contact {
     /// Time of the last message of a seed or a neighbour.
     heard: Time,
     /// Time of the last message of a neighbour, or the last time at which none could be expected.

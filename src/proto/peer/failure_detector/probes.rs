@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::connections::Dial;
-use super::context::{Authority, Context, Timer};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
 use crate::proto::membership::registry::Registry;
 use crate::proto::message::{Purpose, Welcome};
+use crate::proto::peer::connections::Dial;
+use crate::proto::peer::context::{Authority, Context, Timer};
 
 /// Maximum number of probes in flight. At the limit, suspect notices start no new probes.
 const MAX_PROBES: usize = 256;
@@ -37,7 +37,7 @@ const LAST_TURN: (Duration, Duration) = (Duration::from_millis(40), Duration::fr
 
 /// Why a member is probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reason {
+pub enum Reason {
     /// Its link broke without a `Parting` message.
     LinkLost,
     /// A link to it could not be opened.
@@ -52,7 +52,7 @@ pub(super) enum Reason {
 
 /// The result of a probe without an answer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Finding {
+pub struct Finding {
     /// Whether the probe failed outright, as with a refused connection, rather than timing out.
     pub hard: bool,
     /// Whether this peer probed only because another peer sent a notice.
@@ -64,7 +64,7 @@ pub(super) struct Finding {
 
 /// A probe that is under way.
 #[derive(Clone, Debug)]
-pub(super) struct Probe {
+pub struct Probe {
     pub peer: Addr,
     pub incarnation: Incarnation,
     pub reasons: BTreeSet<Reason>,
@@ -117,14 +117,14 @@ enum ProbeFailure {
 
 /// How a probe has ended.
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub enum Outcome {
     Alive(Probe, Welcome),
     NotFound(Probe, Finding),
 }
 
 /// The probes of a peer.
 #[derive(Debug, Default)]
-pub(super) struct Probes {
+pub struct Probes {
     under_way: BTreeMap<Conn, Probe>,
     /// Members whose link was lost and that this peer will probe after a delay, with the
     /// incarnation that was linked.
