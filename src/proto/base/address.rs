@@ -22,6 +22,13 @@ use sha2::{Digest, Sha256};
 /// node already has a higher incarnation on record.
 pub type Incarnation = u64;
 
+/// One incarnation of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct MemberId {
+    pub peer: Addr,
+    pub incarnation: Incarnation,
+}
+
 /// First 64 bits of the synthetic address of a host name.
 const OF_NAMES: [u8; 8] = [1, 0, 0, 0, 0, 0, 0, 0];
 

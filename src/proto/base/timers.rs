@@ -75,6 +75,47 @@ impl<T: Ord + Clone> Timers<T> {
     }
 }
 
+/// A single timer, for a part that needs no more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Alarm(Option<Time>);
+
+impl Alarm {
+    /// Sets the timer, replacing its previous deadline.
+    pub fn set(&mut self, at: Time) {
+        self.0 = Some(at);
+    }
+
+    pub fn set_if_unset(&mut self, at: Time) {
+        self.0.get_or_insert(at);
+    }
+
+    /// Sets the timer, unless it is set already to this time or an earlier one.
+    pub fn set_earlier(&mut self, at: Time) {
+        self.0 = Some(self.0.map_or(at, |old| old.min(at)));
+    }
+
+    /// Makes the timer due now, if its deadline is at or before `by`.
+    pub fn hurry(&mut self, now: Time, by: Time) {
+        if self.0.is_some_and(|at| at <= by) {
+            self.set(now);
+        }
+    }
+
+    pub fn cancel(&mut self) {
+        self.0 = None;
+    }
+
+    /// Time at which the timer is due.
+    pub fn next(self) -> Option<Time> {
+        self.0
+    }
+}
+
+/// The earliest of these deadlines.
+pub(crate) fn earliest<const N: usize>(times: [Option<Time>; N]) -> Option<Time> {
+    times.into_iter().flatten().min()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -99,6 +99,11 @@ pub struct ReplyTo {
     pub(crate) number: u64,
 }
 
+/// The number by which a host matches a reply to its command. The commands and replies above carry it
+/// as `token`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct CommandId(pub u64);
+
 /// A command to a seed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SeedCommand {

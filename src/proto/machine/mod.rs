@@ -29,6 +29,13 @@ use crate::proto::base::time::Time;
 /// The number of a connection.
 pub type Conn = u64;
 
+/// A connection, and the node at its other end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Remote {
+    pub conn: Conn,
+    pub addr: Addr,
+}
+
 /// An input of a machine. `C` is the type of its commands ([`Machine::Command`]).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input<C> {

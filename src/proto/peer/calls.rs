@@ -15,13 +15,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::connections::{Dial, Session};
-use super::context::{Context, Timer};
+use super::context::Context;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::commands::{PeerReply, ReplyTo};
-use crate::proto::machine::{Conn, OpenResult};
+use crate::proto::machine::commands::{CommandId, PeerReply, ReplyTo};
+use crate::proto::machine::{Conn, OpenResult, Remote};
 use crate::proto::message::{Breach, Calls, Purpose};
 
 /// Time that a caller waits for a reply by default. A connection is kept this long after its last
@@ -74,7 +75,7 @@ pub(crate) enum CallCommand {
     Refuse { requests: Vec<ReplyTo>, why: &'static str },
 }
 
-/// The part of a token or number that identifies a request.
+/// The part of a command's or request's number that identifies a request.
 fn id_of(number: u64) -> u64 {
     number & ((1 << ID_BITS) - 1)
 }
@@ -98,7 +99,7 @@ impl ReplyTo {
 /// A request that waits for its reply.
 #[derive(Clone, Copy, Debug)]
 struct PendingCall {
-    token: u64,
+    command: CommandId,
     to: Addr,
     /// None if it goes to this peer's own program.
     conn: Option<Conn>,
@@ -120,8 +121,8 @@ struct CallConnection {
 #[derive(Debug, Default)]
 pub(super) struct DirectCalls {
     /// Whether the program accepts requests.
-    pub is_serving: bool,
-    /// The requests that wait for a reply, by `id_of` their token.
+    is_serving: bool,
+    /// The requests that wait for a reply, by `id_of` their command.
     pending: BTreeMap<u64, PendingCall>,
     /// Their number for each member.
     pending_at: BTreeMap<Addr, usize>,
@@ -129,13 +130,23 @@ pub(super) struct DirectCalls {
     routes: BTreeMap<Addr, Conn>,
     opened: BTreeMap<Conn, CallConnection>,
     outbox: CallOutbox,
+    alarm: Alarm,
 }
 
 impl DirectCalls {
+    pub fn wake_at(&self) -> Option<Time> {
+        earliest([self.alarm.next(), self.outbox.alarm.next()])
+    }
+
+    /// Notes that the program takes requests from now on.
+    pub fn serve(&mut self) {
+        self.is_serving = true;
+    }
+
     pub fn command(&mut self, cx: &mut Context, command: CallCommand) {
         match command {
             CallCommand::Call { token, to, payload, limit } => {
-                self.call(cx, (token, to), payload, limit.min(MAX_REPLY_TIMEOUT));
+                self.call(cx, (CommandId(token), to), payload, limit.min(MAX_REPLY_TIMEOUT));
             }
             CallCommand::Cancel { token } => self.abandon(cx, id_of(token), "it was cancelled"),
             CallCommand::Refuse { requests, why } => {
@@ -156,7 +167,7 @@ impl DirectCalls {
     fn call(
         &mut self,
         cx: &mut Context,
-        (token, to): (u64, Addr),
+        (command, to): (CommandId, Addr),
         payload: Bytes,
         limit: Duration,
     ) {
@@ -169,18 +180,20 @@ impl DirectCalls {
             limit.is_zero().then(|| "the time limit is zero".to_owned())
         };
         if let Some(why) = refusal {
-            return cx.turn().reply(PeerReply::Replied { token, result: Err(why + NOT_DELIVERED) });
+            return cx
+                .turn()
+                .reply(PeerReply::Replied { token: command.0, result: Err(why + NOT_DELIVERED) });
         }
-        let (id, deadline) = (id_of(token), cx.now + limit);
-        cx.timers.set_earlier(Timer::Calls, deadline);
+        let (id, deadline) = (id_of(command.0), cx.now() + limit);
+        self.alarm.set_earlier(deadline);
         let conn = (to != cx.me()).then(|| self.route(cx, to));
-        self.pending.insert(id, PendingCall { token, to, conn, deadline });
+        self.pending.insert(id, PendingCall { command, to, conn, deadline });
         self.pending_at.insert(to, at_member + 1);
         let Some(conn) = conn else {
             return self.deliver(cx, ReplyTo { conn, number: with_limit(id, limit) }, to, payload);
         };
         if let Some(opened) = self.opened.get_mut(&conn) {
-            opened.until = opened.until.max(deadline).max(cx.now + REPLY_TIMEOUT);
+            opened.until = opened.until.max(deadline).max(cx.now() + REPLY_TIMEOUT);
         }
         self.send(cx, (conn, Calls::Request { number: id, payload }, deadline));
     }
@@ -188,7 +201,7 @@ impl DirectCalls {
     /// Returns the connection for a request to this member, and opens one if necessary.
     fn route(&mut self, cx: &mut Context, to: Addr) -> Conn {
         // After a suspension of this process, a request may come before the overdue timer.
-        let is_fresh = |conn: &&Conn| self.opened.get(conn).is_some_and(|it| cx.now < it.until);
+        let is_fresh = |conn: &&Conn| self.opened.get(conn).is_some_and(|it| cx.now() < it.until);
         if let Some(conn) = self.routes.get(&to).filter(is_fresh) {
             return *conn;
         }
@@ -201,7 +214,7 @@ impl DirectCalls {
         let conn = cx.dial(to, Purpose::Ask, Dial::Calls(to));
         self.outbox.blocked.insert(conn);
         self.routes.insert(to, conn);
-        let (since, until) = (cx.now, cx.now);
+        let (since, until) = (cx.now(), cx.now());
         self.opened.insert(conn, CallConnection { to, since, until, has_abandoned: false });
         conn
     }
@@ -238,7 +251,12 @@ impl DirectCalls {
     }
 
     /// Handles the result of dialling a member.
-    pub fn dial_ended(&mut self, cx: &mut Context, (conn, to): (Conn, Addr), result: OpenResult) {
+    pub fn dial_ended(
+        &mut self,
+        cx: &mut Context,
+        Remote { conn, addr: to }: Remote,
+        result: OpenResult,
+    ) {
         match result {
             Ok(_) => {
                 cx.connections.insert(conn, Session::CallsSent(to));
@@ -252,16 +270,16 @@ impl DirectCalls {
     pub fn request_received(
         &mut self,
         cx: &mut Context,
-        (conn, from): (Conn, Addr),
+        Remote { conn, addr: from }: Remote,
         message: Calls,
     ) -> Result<(), Breach> {
         let Calls::Request { number, payload } = within_limit(message)? else { return Err(Breach) };
         let reply_to = ReplyTo { conn: Some(conn), number };
-        let mut since = cx.now + reply_to.time_limit();
+        let mut since = cx.now() + reply_to.time_limit();
         if let Some(Session::CallsReceived { since: earlier, .. }) = cx.connections.get(conn) {
             since = since.max(earlier);
         }
-        cx.insert_short(conn, Session::CallsReceived { from, since });
+        cx.connections.insert_short(cx.now(), conn, Session::CallsReceived { from, since });
         self.deliver(cx, reply_to, from, payload);
         Ok(())
     }
@@ -279,7 +297,7 @@ impl DirectCalls {
     }
 
     fn deliver(&mut self, cx: &mut Context, reply_to: ReplyTo, from: Addr, payload: Bytes) {
-        if cx.leaving {
+        if cx.own.is_leaving() {
             self.reply(cx, reply_to, Err("that peer is leaving".to_owned()));
         } else if self.is_serving {
             cx.turn().reply(PeerReply::Called { reply_to, from, payload });
@@ -294,7 +312,7 @@ impl DirectCalls {
         match conn {
             None => self.complete(cx, None, number, result),
             Some(conn) if cx.connections.get(conn).is_some() => {
-                self.send(cx, (conn, Calls::Reply { number, result }, cx.now + to.time_limit()));
+                self.send(cx, (conn, Calls::Reply { number, result }, cx.now() + to.time_limit()));
             }
             Some(_) => {}
         }
@@ -316,15 +334,15 @@ impl DirectCalls {
 
     /// Ends a pending request, and passes its result to the program.
     fn end(&mut self, cx: &mut Context, id: u64, result: Result<Bytes, String>) {
-        let Some(PendingCall { token, to, conn, .. }) = self.pending.remove(&id) else { return };
+        let Some(PendingCall { command, to, conn, .. }) = self.pending.remove(&id) else { return };
         match self.pending_at.get_mut(&to) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.pending_at.remove(&to)),
         }
-        cx.turn().reply(PeerReply::Replied { token, result });
+        cx.turn().reply(PeerReply::Replied { token: command.0, result });
         // The connection may be ready to be closed now.
         if conn.and_then(|conn| self.opened.get(&conn)).is_some_and(|it| it.has_abandoned) {
-            cx.timers.set_earlier(Timer::Calls, cx.now + SOON);
+            self.alarm.set_earlier(cx.now() + SOON);
         }
     }
 
@@ -373,8 +391,8 @@ impl DirectCalls {
         let busy = if abandoned.is_empty() { BTreeSet::new() } else { self.busy() };
         for (conn, to, since) in abandoned {
             let to_member = || self.opened.values().filter(|other| other.to == to).count();
-            if cx.now < since + MIN_CONNECTION_AGE {
-                cx.timers.set_earlier(Timer::Calls, since + MIN_CONNECTION_AGE);
+            if cx.now() < since + MIN_CONNECTION_AGE {
+                self.alarm.set_earlier(since + MIN_CONNECTION_AGE);
             } else if !busy.contains(&conn) {
                 self.close(cx, conn);
             } else if self.routes.get(&to) == Some(&conn) && to_member() < MAX_CONNECTIONS_TO_MEMBER
@@ -386,7 +404,9 @@ impl DirectCalls {
 
     /// Times requests out, closes idle connections, and continues to send.
     pub fn wake(&mut self, cx: &mut Context) {
-        let now = cx.now;
+        let now = cx.now();
+        self.alarm.cancel();
+        self.outbox.alarm.cancel();
         self.abandon_all(cx, "no answer in time", |call| call.deadline <= now);
         while let Some((&idle, _)) = self.opened.iter().find(|(_, it)| it.until <= now) {
             self.close(cx, idle);
@@ -395,7 +415,7 @@ impl DirectCalls {
         self.outbox.retry(cx);
         let deadlines = self.pending.values().map(|call| call.deadline);
         if let Some(next) = deadlines.chain(self.opened.values().map(|it| it.until)).min() {
-            cx.timers.set_earlier(Timer::Calls, next);
+            self.alarm.set_earlier(next);
         }
     }
 }
@@ -403,6 +423,8 @@ impl DirectCalls {
 /// Sends requests and replies no faster than their connections take them.
 #[derive(Debug, Default)]
 struct CallOutbox {
+    /// When to send again, or to drop messages that have waited too long.
+    alarm: Alarm,
     /// Connections that are still being opened, or are congested.
     blocked: BTreeSet<Conn>,
     /// Unsent messages, oldest first, each with a time by which its caller will have given up.
@@ -430,7 +452,7 @@ impl CallOutbox {
     fn retry(&mut self, cx: &mut Context) {
         self.bytes = 0;
         for unsent @ (.., deadline) in std::mem::take(&mut self.unsent) {
-            if cx.now < deadline {
+            if cx.now() < deadline {
                 self.send_or_keep(cx, unsent);
             }
         }
@@ -441,17 +463,17 @@ impl CallOutbox {
         cx: &mut Context,
         (conn, mut message, deadline): (Conn, Calls, Time),
     ) {
-        let sent = if self.burst.0 == cx.now { self.burst.1 } else { 0 };
+        let sent = if self.burst.0 == cx.now() { self.burst.1 } else { 0 };
         if sent >= MAX_BURST {
-            cx.timers.set_earlier(Timer::Calls, cx.now + SOON);
+            self.alarm.set_earlier(cx.now() + SOON);
         } else if !self.blocked.contains(&conn) {
-            self.burst = (cx.now, sent + payload_size(&message));
+            self.burst = (cx.now(), sent + payload_size(&message));
             if let Calls::Request { number, .. } = &mut message {
-                *number = with_limit(*number, deadline.since(cx.now));
+                *number = with_limit(*number, deadline.since(cx.now()));
             }
             return cx.turn().send(conn, message);
         }
-        cx.timers.set_earlier(Timer::Calls, deadline);
+        self.alarm.set_earlier(deadline);
         self.bytes += counted_size(&message);
         self.unsent.push_back((conn, message, deadline));
     }

@@ -1,30 +1,22 @@
-//! The connections of a peer: the purpose of each open one, and those that are being opened. The
-//! links to neighbours have more data, such as measured round trips.
+//! The connections of a peer: the purpose of each open one, and those that are being opened.
 //!
 //! A connection serves one purpose at a time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::Alarm;
 use crate::proto::machine::Conn;
+use crate::proto::machine::commands::CommandId;
 use crate::proto::message::{Role, Welcome};
 
 /// Maximum duration of a one-off session, such as a suspect notice or an inspection. A suspect
 /// notice is answered only after a probe, which takes most of this time. For direct requests, it
 /// counts from the end of their time limits.
 pub(super) const MAX_SHORT_SESSION: Duration = Duration::from_secs(30);
-
-/// Penalty added to a path's latency for each hop. It accounts for forwarding and for noise in the
-/// measurement.
-const HOP: Duration = Duration::from_millis(10);
-/// Number of round-trip samples per window. The estimate is the minimum over the current and
-/// previous windows.
-const SAMPLES: u8 = 4;
-/// Round trip that is assumed until one is measured.
-const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(50);
 
 /// The purpose of an open connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +32,7 @@ pub(super) enum Session {
     /// One round of anti-entropy with a member that is not a neighbour.
     Sync { peer: Addr, since: Time, opened_here: bool },
     /// This peer has requested data from `to`.
-    QuestionSent { to: Addr, token: u64 },
+    QuestionSent { to: Addr, command: CommandId },
     /// Another peer opened the connection to request this peer's data.
     QuestionReceived { from: Addr, since: Time },
     /// This peer's program sends direct requests to that member.
@@ -93,7 +85,7 @@ pub(super) enum Dial {
     /// The connection will serve one round of anti-entropy.
     Sync(Addr),
     /// The connection will carry a request for the other peer's data.
-    Question { to: Addr, token: u64 },
+    Question { to: Addr, command: CommandId },
     /// The connection will carry direct requests.
     Calls(Addr),
     /// A probe of a host name, to learn the address of the peer that runs there.
@@ -136,6 +128,8 @@ pub(super) struct Connections {
     proven: BTreeMap<Conn, Identity>,
     dials: BTreeMap<Conn, Dial>,
     last_number: Conn,
+    /// When the oldest one-off session is overdue.
+    overdue: Alarm,
 }
 
 impl Connections {
@@ -164,6 +158,12 @@ impl Connections {
 
     pub fn insert(&mut self, conn: Conn, session: Session) {
         self.open.insert(conn, session);
+    }
+
+    /// Adds a session with a single purpose. It is overdue after [`MAX_SHORT_SESSION`].
+    pub fn insert_short(&mut self, now: Time, conn: Conn, session: Session) {
+        self.insert(conn, session);
+        self.overdue.set_if_unset(now + MAX_SHORT_SESSION);
     }
 
     /// Notes the identity that the other side has proven, if the connection is open.
@@ -203,13 +203,18 @@ impl Connections {
         self.open.iter().filter(|(_, session)| matches(**session)).map(|(conn, _)| *conn).collect()
     }
 
-    /// Returns the connections that have exceeded [`MAX_SHORT_SESSION`], and the next deadline.
-    pub fn overdue(&self, now: Time) -> (Vec<Conn>, Option<Time>) {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.overdue.next()
+    }
+
+    /// Returns the connections that have exceeded [`MAX_SHORT_SESSION`], which the caller closes.
+    pub fn wake(&mut self, now: Time) -> Vec<Conn> {
         let short = || self.open.iter().filter_map(|(c, session)| Some((*c, session.since()?)));
         let is_over = |since: Time| now.since(since) >= MAX_SHORT_SESSION;
         let rest = short().filter(|(_, since)| !is_over(*since));
-        let next = rest.map(|(_, since)| since + MAX_SHORT_SESSION).min();
-        (short().filter(|(_, since)| is_over(*since)).map(|(conn, _)| conn).collect(), next)
+        self.overdue.cancel();
+        rest.for_each(|(_, since)| self.overdue.set_earlier(since + MAX_SHORT_SESSION));
+        short().filter(|(_, since)| is_over(*since)).map(|(conn, _)| conn).collect()
     }
 
     /// Removes all open connections.
@@ -222,64 +227,6 @@ impl Connections {
     #[cfg(test)]
     pub fn dials(&self) -> BTreeMap<Conn, Dial> {
         self.dials.clone()
-    }
-}
-
-/// A neighbour.
-#[derive(Clone, Debug)]
-pub(super) struct Neighbour {
-    pub conn: Conn,
-    pub incarnation: Incarnation,
-    /// When the last message from it arrived.
-    pub heard: Time,
-    /// When the link came up, or when the neighbour ceased to be a member.
-    pub unregistered_since: Time,
-    /// Whether this peer opened the link.
-    pub opened_here: bool,
-    /// Whether this neighbour stalled while it was the tree parent, and has sent nothing since
-    /// `avoided_until`.
-    pub is_hanging: bool,
-    pub avoided_until: Time,
-    /// When it was last pinged because its message took long to arrive.
-    pub reassured: Time,
-    pub distance: RootDistance,
-}
-
-/// The path to the root through one neighbour.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RootDistance {
-    /// The neighbour's own distance, as it last announced it.
-    pub reported: Option<Duration>,
-    /// The shortest of the last four to eight round trips. Longer samples reflect queueing rather
-    /// than distance.
-    pub round_trip: Option<Duration>,
-    /// The shortest round trip of this window of `SAMPLES`.
-    latest: Option<Duration>,
-    before: Option<Duration>,
-    samples: u8,
-    /// This peer's distance, as it last announced it to the neighbour.
-    pub announced: Option<Duration>,
-}
-
-impl RootDistance {
-    /// Distance to the root through this neighbour.
-    pub fn total(&self) -> Option<Duration> {
-        let there = self.round_trip.unwrap_or(ASSUMED_ROUND_TRIP) / 2;
-        Some(self.reported?.saturating_add(there + HOP))
-    }
-
-    /// Adds a measured round trip. Returns whether the distance has changed by a millisecond.
-    pub fn add_round_trip(&mut self, sample: Duration) -> bool {
-        let old = self.round_trip;
-        let latest = self.latest.get_or_insert(sample);
-        *latest = sample.min(*latest);
-        let least = self.before.map_or(*latest, |before| before.min(*latest));
-        self.samples += 1;
-        if self.samples == SAMPLES {
-            (self.before, self.latest, self.samples) = (self.latest, None, 0);
-        }
-        self.round_trip = Some(least);
-        old.is_none_or(|old| old.as_millis() != least.as_millis())
     }
 }
 
@@ -301,8 +248,11 @@ mod tests {
         ];
         open.into_iter().for_each(|(conn, session)| connections.insert(conn, session));
         let next = |since: Time| Some(since + MAX_SHORT_SESSION);
-        assert_eq!(connections.overdue(start + MAX_SHORT_SESSION), (vec![1, 5], next(later)));
-        assert_eq!(connections.overdue(start), (vec![], next(start)));
+        assert_eq!(
+            (connections.wake(start + MAX_SHORT_SESSION), connections.wake_at()),
+            (vec![1, 5], next(later))
+        );
+        assert_eq!((connections.wake(start), connections.wake_at()), (vec![], next(start)));
         let is_sync = |session| matches!(session, Session::Sync { .. });
         assert_eq!(connections.matching(is_sync), [5, 6]);
     }
@@ -318,15 +268,5 @@ mod tests {
         assert_eq!(connections.end_dial(link), Some(Dial::Link(peer)));
         assert_eq!(connections.end_dial(link), None);
         assert!(!connections.is_dialling(Dial::Link(peer)));
-    }
-
-    #[test]
-    fn one_slow_round_trip_changes_nothing() {
-        let mut distance = RootDistance::default();
-        let mut add = |millis| distance.add_round_trip(Duration::from_millis(millis));
-        assert!(add(20) && add(4) && !add(4));
-        (0..5).for_each(|_| assert!(!add(1_000)));
-        assert!(add(1_000), "by now all are slow");
-        assert_eq!(distance.round_trip, Some(Duration::from_millis(1_000)));
     }
 }

@@ -1,61 +1,101 @@
 //! The flow of payloads over the links, which gossip and the store share (docs/design/slow-links.md).
 
-use std::time::Duration;
-
 use super::PeerMachine;
 use super::connections::Session;
-use super::failure_detector::FailureDetector;
-use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::uplink::Uplink;
 use crate::proto::kv::message::Exchange;
 use crate::proto::kv::replica::Paths;
-use crate::proto::machine::turn::PeerTurn;
-use crate::proto::machine::{Conn, Effect};
-use crate::proto::message::{Breach, Broadcast, Message, StoreSync};
+use crate::proto::machine::{Conn, Effect, Remote};
+use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip, Message, StoreSync};
 
 /// Approximate bytes of a gossip message without its payload and its signature.
 const GOSSIP_BYTES: usize = 40;
-/// Interval of the pings to a neighbour whose message takes long to arrive. Its own pings wait behind
-/// that message, so it gets no answers.
-const PING_WHILE_ARRIVING: Duration = Duration::from_secs(1);
 
 impl PeerMachine {
     /// The links over which writes can be pushed now, and all links.
     pub(super) fn paths(&self) -> Paths {
-        self.gossip.plumtree.paths(self.cx.now)
+        self.gossip.paths(self.cx.now())
     }
 
     /// Whether a payload of this length would be published now.
     pub(crate) fn can_publish(&self, now: Time, bytes: usize) -> bool {
-        !self.gossip.plumtree.is_over_rate(now) && self.can_keep(now, bytes)
+        !self.gossip.is_over_rate(now) && self.can_keep(now, bytes)
     }
 
     /// Whether an own payload of this length could be kept until it is passed on.
     pub(super) fn can_keep(&self, now: Time, bytes: usize) -> bool {
         let is_alone = self.cx.members.size() <= 1 && (!self.has_seeds() || self.has_member_list());
-        self.gossip.plumtree.can_keep(now, bytes, is_alone)
+        self.gossip.can_keep(now, bytes, is_alone)
     }
 
     /// Handles a message of gossip. The first signal shows that the neighbour understands offers.
     pub(super) fn broadcast_received(
         &mut self,
-        (conn, peer): (Conn, Addr),
+        Remote { conn, addr: peer }: Remote,
         message: Broadcast,
     ) -> Result<(), Breach> {
-        let uplink = &self.gossip.plumtree.uplink;
-        let may_be_first = matches!(message, Broadcast::Have(_)) && !uplink.has(conn);
-        let result = self.gossip.received(&mut self.cx, (conn, peer), message);
-        if may_be_first && self.gossip.plumtree.uplink.has(conn) {
-            self.replica.offer_to(&mut self.cx.turn(), conn);
+        let cx = &mut self.cx;
+        match message {
+            Broadcast::Gossip(gossip) => return self.gossip_received(conn, gossip),
+            Broadcast::Have(have) => {
+                let had_signals = self.gossip.uplink.has(conn);
+                let result = self.gossip.on_signal_or_have(&mut cx.turn(), conn, have);
+                if !had_signals && self.gossip.uplink.has(conn) {
+                    self.replica.offer_to(&mut cx.turn(), conn);
+                }
+                return result;
+            }
+            Broadcast::Want(want) => return self.gossip.on_want(&mut cx.turn(), conn, &want),
+            Broadcast::Prune => self.gossip.set_eager(cx.now(), conn, false),
+            Broadcast::Graft => self.gossip.set_eager(cx.now(), conn, true),
+            Broadcast::Distance(micros) => {
+                self.tree.distance_announced(cx, Remote { conn, addr: peer }, micros)
+            }
         }
-        result
+        Ok(())
+    }
+
+    /// Handles a published message.
+    pub(super) fn gossip_received(&mut self, conn: Conn, gossip: Gossip) -> Result<(), Breach> {
+        let cx = &mut self.cx;
+        let (origin, incarnation) = (gossip.origin, gossip.life);
+        let (mut turn, census) = cx.census();
+        self.gossip.on_gossip(&mut turn, conn, gossip, &census)?;
+        // Record only clocks that are ahead. A clock that seems behind may just be a delayed
+        // message. Handshakes detect slow clocks instead.
+        let ahead = self.gossip.list().ahead(&origin, incarnation);
+        if ahead > 0 && cx.members.alive(&origin).is_some() {
+            let ahead = ahead.saturating_sub(cx.ahead()) / 1_000;
+            let (mut turn, clocks) = cx.turn_with_clocks();
+            clocks.observe_message(&mut turn, origin, ahead);
+        }
+        Ok(())
+    }
+
+    /// Handles a message of a comparison.
+    pub(super) fn sync_received(&mut self, conn: Conn, message: AntiEntropy) -> Result<(), Breach> {
+        let cx = &mut self.cx;
+        match message {
+            AntiEntropy::Digest { round, count, digest, fresh } => {
+                let question = (round, count, digest);
+                let (mut turn, rng) = cx.turn_with_rng();
+                self.gossip.on_sync_digest(&mut turn, conn, rng, question, fresh)
+            }
+            AntiEntropy::Matched(to) => {
+                self.gossip.on_sync_matched(&mut cx.turn(), conn, to);
+                Ok(())
+            }
+            AntiEntropy::Ranges(ranges) => {
+                self.gossip.on_sync_ranges(&mut cx.turn(), conn, &ranges)
+            }
+        }
     }
 
     /// Handles a message of the store.
     pub(super) fn store_received(&mut self, conn: Conn, message: StoreSync) -> Result<(), Breach> {
         if let Some((Exchange::Decline, _)) = message.exchange() {
-            self.gossip.plumtree.uplink.end_offer(conn);
+            self.gossip.uplink.end_offer(conn);
         }
         let paths = self.paths();
         let result = self.replica.on_message(&mut self.cx.turn(), conn, message, &paths);
@@ -65,18 +105,18 @@ impl PeerMachine {
 
     /// Ends a turn whose effects begin at `first`: counts its payloads, and uses the room that is left.
     pub(super) fn control_flow(&mut self, first: usize) {
-        let (cx, plumtree) = (&mut self.cx, &mut self.gossip.plumtree);
-        for effect in cx.effects.iter().skip(first) {
+        let (is_leaving, plumtree) = (self.cx.own.is_leaving(), &mut self.gossip);
+        let turn = &mut self.cx.turn();
+        for effect in turn.effects.iter().skip(first) {
             let uplink = &mut plumtree.uplink;
             match effect {
-                Effect::Send { conn, message } => count(uplink, cx.now, &[*conn], message),
-                Effect::SendMany { conns, message } => count(uplink, cx.now, conns, message),
+                Effect::Send { conn, message } => count(uplink, turn.now, &[*conn], message),
+                Effect::SendMany { conns, message } => count(uplink, turn.now, conns, message),
                 _ => {}
             }
         }
-        let turn = &mut PeerTurn { now: cx.now, ahead: cx.ahead, effects: &mut cx.effects };
         plumtree.uplink.send_marks(turn);
-        if cx.leaving {
+        if is_leaving {
             return;
         }
         // Gossip and the store take turns, so that neither keeps the uplink to itself.
@@ -92,19 +132,14 @@ impl PeerMachine {
 
     /// Handles the arrival of a part of a message. It shows that the sender is alive.
     pub(super) fn part_arrived(&mut self, conn: Conn) {
-        let now = self.cx.now;
+        let now = self.cx.now();
         match self.cx.connections.get(conn) {
             Some(Session::Neighbour(peer)) => {
-                self.cx.heard(&peer);
+                self.overlay.mark_heard(&mut self.cx, &peer);
                 self.contact.reset(now);
-                self.gossip.plumtree.arriving(now, conn);
+                self.gossip.arriving(now, conn);
                 self.replica.arriving(now, conn);
-                if let Some(neighbour) = self.cx.neighbours.get_mut(&peer)
-                    && now.since(neighbour.reassured) >= PING_WHILE_ARRIVING
-                {
-                    neighbour.reassured = now;
-                    FailureDetector::ping(&mut self.cx, vec![conn]);
-                }
+                self.pings.part_arrived(&mut self.cx, conn);
             }
             Some(Session::Seed(seed)) => {
                 self.seeds.mark_answering(&seed);

@@ -8,9 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::context::{Authority, Context, PeerEvent, Timer};
+use super::context::{Authority, Context};
+use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::event::Severity;
@@ -42,13 +44,23 @@ pub(super) struct InitialSync {
     /// Number of missing writes, and when it last became smaller.
     missing: (u64, Time),
     complete: bool,
+    next_check: Alarm,
 }
 
 impl InitialSync {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.next_check.next()
+    }
+
+    /// Ends the timer. The caller then calls [`check`](Self::check).
+    pub fn wake(&mut self) {
+        self.next_check.cancel();
+    }
+
     /// Starts the initial sync. Called when the peer starts, and again after its registration.
-    pub fn begin(&mut self, cx: &mut Context) {
-        self.since = cx.now;
-        cx.timers.set(Timer::InitialSync, cx.now + ANSWER_TIMEOUT);
+    pub fn begin(&mut self, cx: &Context) {
+        self.since = cx.now();
+        self.next_check.set(cx.now() + ANSWER_TIMEOUT);
     }
 
     pub fn is_complete(&self) -> bool {
@@ -105,9 +117,9 @@ impl InitialSync {
         let is_untried = |peer: &Addr| *peer != cx.me() && !self.tried.contains(peer);
         let untried: Vec<Addr> = members.filter(is_untried).take(WANTED_ANSWERS).collect();
         for peer in untried {
-            if self.needs_more_answers(cx.now) {
-                let number = self.ask(cx.now, peer);
-                cx.report(PeerEvent::AskReplica { peer, number });
+            if self.needs_more_answers(cx.now()) {
+                let number = self.ask(cx.now(), peer);
+                cx.report(PeerEvent::ReplicaChosen { peer, number });
             }
         }
     }
@@ -128,38 +140,42 @@ impl InitialSync {
         if knows_others && has_seeds {
             self.ask_oldest_members(cx);
         }
-        let has_all = self.has_all(cx.now, store);
+        let has_all = self.track_progress(cx.now(), store);
         // The seeds have accepted this peer, and are about to send the members.
-        let is_list_due = has_seeds && cx.registered && !knows_others;
+        let is_list_due = has_seeds && cx.own.is_registered() && !knows_others;
         if !(knows_others && has_all && !self.is_asking()) {
-            if let Some(until) = self.next_check(cx.now, heard, !is_list_due) {
-                return cx.timers.set(Timer::InitialSync, until);
+            if let Some(until) = self.next_check(cx.now(), heard, !is_list_due) {
+                return self.next_check.set(until);
             }
-            if !cx.registered {
+            if !cx.own.is_registered() {
                 // Serve the store while unregistered, since the seeds may be unreachable.
                 // Registration restarts the initial sync, and requests then wait again.
-                return cx.report(PeerEvent::ServeStore);
+                return cx.report(PeerEvent::StoreWaitEnded);
             }
         }
         if !has_all {
             let advice = "other replicas hold writes that do not arrive; see their logs".to_owned();
             cx.turn().note(Severity::Warn, "store is behind", vec![("advice", advice)]);
         }
-        cx.timers.cancel(&Timer::InitialSync);
         self.complete();
-        cx.report(PeerEvent::ServeStore);
+        cx.report(PeerEvent::StoreWaitEnded);
     }
 
     /// Whether a replica has answered, and the store has all writes that were listed.
-    pub fn has_fetched(&mut self, now: Time, store: &StoreState) -> bool {
-        !self.targets.is_empty() && self.has_all(now, store)
+    pub fn has_fetched(&self, store: &StoreState) -> bool {
+        !self.targets.is_empty() && self.count_missing(store) == 0
     }
 
-    /// Whether the store has all writes that other replicas have listed so far.
-    fn has_all(&mut self, now: Time, store: &StoreState) -> bool {
+    /// Number of writes that other replicas have listed so far, and that the store lacks.
+    fn count_missing(&self, store: &StoreState) -> u64 {
         let named = self.targets.values().flat_map(VersionVector::iter);
         let missing = named.map(|(replica, count)| count.saturating_sub(store.count(replica)));
-        let missing = missing.fold(0, u64::saturating_add);
+        missing.fold(0, u64::saturating_add)
+    }
+
+    /// Notes when the number of missing writes last fell. Returns whether none is missing.
+    pub fn track_progress(&mut self, now: Time, store: &StoreState) -> bool {
+        let missing = self.count_missing(store);
         if missing < self.missing.0 || self.missing.0 == 0 {
             self.missing = (missing, now);
         }
@@ -197,7 +213,9 @@ mod tests {
         let mut sync = InitialSync { since: NOW, ..InitialSync::default() };
         sync.ask(NOW, one);
         sync.ask(NOW, other);
-        assert!(!sync.needs_more_answers(NOW) && sync.is_asking() && sync.has_all(NOW, &store));
+        assert!(
+            !sync.needs_more_answers(NOW) && sync.is_asking() && sync.track_progress(NOW, &store)
+        );
         assert_eq!(sync.next_check(NOW, NOW, true), Some(NOW + NEXT_AFTER));
         assert!(sync.needs_more_answers(NOW + NEXT_AFTER), "beside the silent ones");
         let end = Some(NOW + ANSWER_TIMEOUT);
@@ -206,19 +224,21 @@ mod tests {
 
         sync.answered(&other, None);
         sync.answered(&one, Some(VersionVector::from_iter([("127.0.0.1:9@1".into(), 2)])));
-        assert!(!sync.has_all(NOW, &store));
+        assert!(!sync.track_progress(NOW, &store));
         let later = NOW + FETCH_TIMEOUT / 2;
         store.put(NOW, "k", Value::new(&1.into()).unwrap(), None);
-        assert!(!sync.has_all(later, &store));
+        assert!(!sync.track_progress(later, &store));
         let end = later + FETCH_TIMEOUT;
         assert_eq!(sync.next_check(later, NOW, true), Some(end), "there was progress");
-        assert!(!sync.has_all(end, &store));
+        assert!(!sync.track_progress(end, &store));
         assert_eq!(sync.next_check(end, NOW, true), None, "nothing arrives any more");
 
         store.put(NOW, "k", Value::new(&2.into()).unwrap(), None);
-        assert!(sync.has_all(end, &store));
+        assert!(sync.track_progress(end, &store));
         sync.complete();
         sync.answered(&other, Some(VersionVector::from_iter([("127.0.0.1:8@1".into(), 1)])));
-        assert!(sync.is_complete() && sync.has_all(end, &store) && !sync.needs_more_answers(end));
+        assert!(
+            sync.is_complete() && sync.track_progress(end, &store) && !sync.needs_more_answers(end)
+        );
     }
 }

@@ -9,12 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::connections::{Dial, Session};
-use super::context::{Context, PeerEvent, Timer};
+use super::context::Context;
+use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
 use crate::proto::gossip::list::MessageList;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::write::Version;
+use crate::proto::machine::commands::CommandId;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorReply, Topic};
 use crate::proto::machine::{Conn, OpenResult};
 use crate::proto::message::id::MessageId;
@@ -31,7 +34,7 @@ const MAX_KEYS: usize = 1 << 20;
 const MAX_VERSIONS: usize = 4_096;
 /// Timeout for a request to another peer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// First token for the initial sync's requests. Operator tokens count from 1, so they do not
+/// First number of the initial sync's requests. Those of operators count from 1, so they do not
 /// collide.
 const OWN_QUESTIONS: u64 = 1 << 63;
 
@@ -96,26 +99,45 @@ impl Question {
     }
 }
 
-/// The open questions, by token.
+/// The open questions, by the command that waits for each.
 #[derive(Debug, Default)]
-pub(super) struct Inspector(BTreeMap<u64, Question>);
+pub(super) struct Inspector {
+    open: BTreeMap<CommandId, Question>,
+    deadlines: Timers<CommandId>,
+}
 
 impl Inspector {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.deadlines.next()
+    }
+
+    /// Ends the question whose deadline is first.
+    pub fn wake(&mut self, cx: &mut Context) {
+        if let Some((_, command)) = self.deadlines.due(cx.now()) {
+            self.failed(cx, command, "no answer in time");
+        }
+    }
+
     /// Sends an operator's question to another peer. Returns false if too many are open.
-    pub fn ask(&mut self, cx: &mut Context, token: u64, (to, topic): (Addr, Topic)) -> bool {
-        if self.0.len() >= MAX_QUESTIONS {
+    pub fn ask(
+        &mut self,
+        cx: &mut Context,
+        command: CommandId,
+        (to, topic): (Addr, Topic),
+    ) -> bool {
+        if self.open.len() >= MAX_QUESTIONS {
             return false;
         }
-        let conn = cx.dial(to, Purpose::Ask, Dial::Question { to, token });
+        let conn = cx.dial(to, Purpose::Ask, Dial::Question { to, command });
         let (keys, versions) = (Vec::new(), Vec::new());
-        self.0.insert(token, Question { conn, to, topic, keys, versions });
-        cx.timers.set(Timer::Question(token), cx.now + ANSWER_TIMEOUT);
+        self.open.insert(command, Question { conn, to, topic, keys, versions });
+        self.deadlines.set(command, cx.now() + ANSWER_TIMEOUT);
         true
     }
 
-    /// Requests a replica's context for the initial sync. `number` makes the token unique.
+    /// Requests a replica's context for the initial sync. `number` tells the requests apart.
     pub fn ask_replica(&mut self, cx: &mut Context, (to, number): (Addr, u64)) {
-        if !self.ask(cx, OWN_QUESTIONS + number, (to, Topic::Writes)) {
+        if !self.ask(cx, CommandId(OWN_QUESTIONS + number), (to, Topic::Writes)) {
             cx.report(PeerEvent::ReplicaAnswered { peer: to, context: None });
         }
     }
@@ -124,10 +146,10 @@ impl Inspector {
     pub fn dial_ended(
         &mut self,
         cx: &mut Context,
-        (conn, to, token): (Conn, Addr, u64),
+        (conn, to, command): (Conn, Addr, CommandId),
         result: OpenResult,
     ) {
-        match (result, self.0.get(&token)) {
+        match (result, self.open.get(&command)) {
             (Ok(_), Some(question)) => {
                 let message: Message = match &question.topic {
                     Topic::Keys => Inspection::Ask(None).into(),
@@ -135,11 +157,11 @@ impl Inspector {
                     Topic::Writes => Inspection::AskWrites.into(),
                     Topic::Message(id) => Inspection::AskArrival(id.0).into(),
                 };
-                cx.connections.insert(conn, Session::QuestionSent { to, token });
+                cx.connections.insert(conn, Session::QuestionSent { to, command });
                 cx.turn().send(conn, message);
             }
             (Ok(_), None) => cx.turn().close(conn),
-            (Err(error), _) => self.end(cx, token, Err(error.to_string())),
+            (Err(error), _) => self.end(cx, command, Err(error.to_string())),
         }
     }
 
@@ -147,29 +169,29 @@ impl Inspector {
     pub fn answer_received(
         &mut self,
         cx: &mut Context,
-        token: u64,
+        command: CommandId,
         message: Inspection,
     ) -> Result<(), Breach> {
-        let question = self.0.get_mut(&token).ok_or(Breach)?;
+        let question = self.open.get_mut(&command).ok_or(Breach)?;
         if let Some(answer) = question.add(message)? {
-            self.end(cx, token, answer);
+            self.end(cx, command, answer);
         }
         Ok(())
     }
 
     /// Ends a request that gets no answer.
-    pub fn failed(&mut self, cx: &mut Context, token: u64, why: &str) {
-        self.end(cx, token, Err(why.to_owned()));
+    pub fn failed(&mut self, cx: &mut Context, command: CommandId, why: &str) {
+        self.end(cx, command, Err(why.to_owned()));
     }
 
-    fn end(&mut self, cx: &mut Context, token: u64, answer: InspectionResult) {
-        cx.timers.cancel(&Timer::Question(token));
-        let Some(Question { conn, to, .. }) = self.0.remove(&token) else { return };
+    fn end(&mut self, cx: &mut Context, command: CommandId, answer: InspectionResult) {
+        self.deadlines.cancel(&command);
+        let Some(Question { conn, to, .. }) = self.open.remove(&command) else { return };
         cx.connections.remove(conn);
         cx.connections.end_dial(conn);
         cx.turn().close(conn);
-        if token < OWN_QUESTIONS {
-            cx.turn().operated(token, OperatorReply::Asked(answer));
+        if command.0 < OWN_QUESTIONS {
+            cx.turn().operated(command.0, OperatorReply::Asked(answer));
             return;
         }
         let context = match answer {
@@ -177,14 +199,13 @@ impl Inspector {
             _ => None,
         };
         cx.report(PeerEvent::ReplicaAnswered { peer: to, context });
-        cx.report(PeerEvent::CheckInitialSync);
     }
 }
 
 /// Returns why this peer refuses a request for its data.
 pub(super) fn objection(cx: &Context) -> Option<Refused> {
     let is_question = |session| matches!(session, Session::QuestionReceived { .. });
-    if cx.leaving {
+    if cx.own.is_leaving() {
         Some(Refused::Leaving)
     } else {
         let open = cx.connections.matching(is_question).len();
@@ -232,7 +253,7 @@ pub(super) fn question_received(
     if topic == Topic::Keys {
         replica.send_keys(&mut cx.turn(), conn);
     } else {
-        let holding = holding(cx.now, topic, replica, list);
+        let holding = holding(cx.now(), topic, replica, list);
         replica.send_holding(&mut cx.turn(), conn, holding);
     }
     Ok(())

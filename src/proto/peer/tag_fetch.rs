@@ -8,8 +8,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::{Context, Timer};
+use super::context::Context;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::Alarm;
 use crate::proto::machine::Conn;
 
 /// Time after which a responsive neighbour has sent its tags, even without an end mark. Earlier
@@ -34,9 +35,19 @@ pub(super) struct TagFetch {
     awaited: BTreeMap<Conn, AwaitedLink>,
     first_answer: Option<Time>,
     is_complete: bool,
+    next_check: Alarm,
 }
 
 impl TagFetch {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.next_check.next()
+    }
+
+    /// Ends the timer. Each turn ends with [`check`](Self::check).
+    pub fn wake(&mut self) {
+        self.next_check.cancel();
+    }
+
     pub fn is_complete(&self) -> bool {
         self.is_complete
     }
@@ -90,8 +101,8 @@ impl TagFetch {
 
     /// Checks whether the tags have arrived. Call it once the members are known. Returns the links
     /// over which the next part of a long table has to be requested.
-    pub fn check(&mut self, cx: &mut Context, own_sum: u64) -> Vec<Conn> {
-        let (now, me) = (cx.now, cx.me());
+    pub fn check(&mut self, cx: &Context, own_sum: u64) -> Vec<Conn> {
+        let (now, me) = (cx.now(), cx.me());
         self.awaited.retain(|conn, _| cx.connections.is_link(*conn));
         let mut unfinished = Vec::new();
         for neighbour in cx.neighbours.values() {
@@ -111,13 +122,12 @@ impl TagFetch {
         let is_waiting = !self.awaited.is_empty() || cx.connections.dialled_links() > 0;
         let end = self.first_answer.map(|first| first + TAGS_TIMEOUT);
         if is_alone || end.is_some_and(|end| !is_waiting || now >= end) {
-            cx.timers.cancel(&Timer::Tags);
             self.complete();
             return Vec::new();
         }
         let deadlines = self.awaited.values().map(|link| link.since + TAGS_TIMEOUT).chain(end);
         if let Some(next) = deadlines.filter(|at| *at > now).min() {
-            cx.timers.set(Timer::Tags, next);
+            self.next_check.set(next);
         }
         unfinished
     }

@@ -11,6 +11,7 @@ use super::context::Context;
 use super::tag_fetch::TagFetch;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::frames;
+use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::membership::registry::{Registry, Status};
@@ -39,10 +40,32 @@ pub(super) struct TagTable {
     last_sent: Option<Addr>,
     /// Whether this table is empty and has already requested that of a neighbour.
     is_fetching: bool,
-    pub fetch: TagFetch,
+    fetch: TagFetch,
 }
 
 impl TagTable {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.fetch.wake_at()
+    }
+
+    pub fn wake(&mut self) {
+        self.fetch.wake();
+    }
+
+    /// Whether this peer has received the tags of all members since its start.
+    pub fn is_fetched(&self) -> bool {
+        self.fetch.is_complete()
+    }
+
+    /// Stops waiting for the tags of other members.
+    pub fn skip_fetch(&mut self) {
+        self.fetch.complete();
+    }
+
+    pub fn pong_received(&mut self, now: Time, conn: Conn) {
+        self.fetch.pong_received(now, conn);
+    }
+
     /// The tags of a member's present run.
     pub fn of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
         let tagged = self.members.get(member).filter(|tagged| !is_outdated(members, tagged));
@@ -67,12 +90,12 @@ impl TagTable {
     pub fn set(&mut self, cx: &mut Context, links: Vec<Conn>, tags: TagMap) {
         let known = self.members.get(&cx.me());
         if known.map_or(tags.is_empty(), |known| {
-            known.tags == tags && known.incarnation == cx.incarnation
+            known.tags == tags && known.incarnation == cx.own.incarnation()
         }) {
             return;
         }
         let number = known.map_or(0, |known| known.number + 1).max(cx.wall().micros());
-        let own = TaggedMember { member: cx.me(), incarnation: cx.incarnation, number, tags };
+        let own = TaggedMember { member: cx.me(), incarnation: cx.own.incarnation(), number, tags };
         cx.turn().reply(PeerReply::Tagged(own.member, own.tags.clone()));
         let was_empty = self.members.is_empty();
         self.insert(own.clone());
@@ -96,7 +119,7 @@ impl TagTable {
 
     /// Compares the tags with a new neighbour. A peer that has rejoined first sends its own again.
     pub fn link_up(&mut self, cx: &mut Context, conn: Conn) {
-        self.fetch.link_up(cx.now, conn);
+        self.fetch.link_up(cx.now(), conn);
         self.renew(cx);
         self.compare(cx, vec![conn]);
     }
@@ -144,7 +167,7 @@ impl TagTable {
                     cx.turn().send(conn, Tags::Changed(Vec::new()));
                 }
             }
-            Tags::Changed(tagged) if tagged.is_empty() => self.fetch.table_received(cx.now, conn),
+            Tags::Changed(tagged) if tagged.is_empty() => self.fetch.table_received(cx.now(), conn),
             Tags::Changed(tagged) => {
                 if tagged.iter().any(|tagged| size_of(&tagged.tags) > MAX_TAGS) {
                     return Err(Breach);
@@ -155,7 +178,7 @@ impl TagTable {
                 let news: Vec<TaggedMember> =
                     tagged.into_iter().filter(|tagged| self.learn(cx, tagged)).collect();
                 if is_full && !news.is_empty() {
-                    self.fetch.part_received(cx.now, conn);
+                    self.fetch.part_received(cx.now(), conn);
                 }
                 let mut links = cx.links();
                 links.retain(|link| *link != conn);

@@ -2,11 +2,13 @@
 
 use bytes::Bytes;
 
+use super::connections::Dial;
 use super::*;
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::kv::value::Value;
 use crate::proto::machine::OpenError;
+use crate::proto::machine::event::Event;
 use crate::proto::machine::network::Network;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::message::{
@@ -87,7 +89,7 @@ impl Stage {
 
     /// Ends the wait for tags, so that only other reasons keep the peer from being ready.
     fn skip_tags(&mut self) {
-        self.peer.tags.fetch.complete();
+        self.peer.tags.skip_fetch();
     }
 
     fn give(&mut self, input: Input<PeerCommand>) {

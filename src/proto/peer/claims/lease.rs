@@ -85,7 +85,7 @@ impl Lease {
             valid_until: Time::default(),
             was_valid: false,
             round_trip: Duration::ZERO,
-            next: cx.now,
+            next: cx.now(),
             longest: Duration::ZERO,
         }
     }
@@ -139,7 +139,7 @@ impl Lease {
         need: Need,
         is_awaited: bool,
     ) -> Time {
-        let now = cx.now;
+        let now = cx.now();
         if self.is_outdated(cx) {
             // Votes under one seed list never count with the quorum of another.
             (self.requests, self.granted, self.refused, self.unconfirmed) = Default::default();
@@ -175,7 +175,7 @@ impl Lease {
     /// Counts the answer of a seed to the request that was sent at `sent`. Returns whether a quorum
     /// has granted a further request with it.
     pub fn count(&mut self, cx: &Context, seed: Addr, sent: Time, vote: ClaimVote) -> bool {
-        let now = cx.now;
+        let now = cx.now();
         let Some(&until) = self.requests.get(&sent) else { return false };
         if self.is_outdated(cx) || self.has_lapsed(now) || vote == ClaimVote::Unready {
             return false;

@@ -13,7 +13,7 @@ use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::claims::ClaimError;
-use crate::proto::machine::commands::PeerReply;
+use crate::proto::machine::commands::{CommandId, PeerReply};
 use crate::proto::message::claims::{
     ANSWER_TIMEOUT, NamedClaim, REPEAT, Report, ReportedVote, ToVoter,
 };
@@ -26,7 +26,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Lookup {
-    command: u64,
+    command: CommandId,
     /// None for all names.
     name: Option<Arc<str>>,
     watches: bool,
@@ -73,7 +73,7 @@ impl Lookup {
         cx: &Context,
         flaw: ClaimFlaw,
     ) -> Option<Result<Vec<NamedClaim>, ClaimError>> {
-        let (now, seeds) = (cx.now, cx.config.network.seeds());
+        let (now, seeds) = (cx.now(), cx.config.network.seeds());
         self.reports.retain(|seed, (at, _)| seeds.contains(seed) && now < *at + ANSWER_TIMEOUT);
         if self.reports.len() < cx.quorum() {
             self.open_since = None;
@@ -86,7 +86,7 @@ impl Lookup {
 
     fn request(&mut self, cx: &mut Context, number: u64) {
         let has_quorum = self.reports.len() >= cx.quorum();
-        self.next = cx.now + if has_quorum { WATCH_INTERVAL } else { REPEAT };
+        self.next = cx.now() + if has_quorum { WATCH_INTERVAL } else { REPEAT };
         for seed in cx.config.network.seeds().to_vec() {
             let request = match self.name.clone() {
                 _ if !self.watches && self.reports.contains_key(&seed) => continue,
@@ -110,7 +110,7 @@ impl Lookups {
     pub fn begin(
         &mut self,
         now: Time,
-        (number, command): (u64, u64),
+        (number, command): (u64, CommandId),
         name: Option<Arc<str>>,
         watches: bool,
     ) {
@@ -129,7 +129,7 @@ impl Lookups {
     }
 
     /// Ends the watch of this command.
-    pub fn cancel(&mut self, command: u64) {
+    pub fn cancel(&mut self, command: CommandId) {
         self.open.retain(|_, lookup| !lookup.watches || lookup.command != command);
     }
 
@@ -147,14 +147,14 @@ impl Lookups {
 
     /// Replies with the results that are known, and sends the requests that are due.
     pub fn wake(&mut self, cx: &mut Context, flaw: ClaimFlaw) {
-        let now = cx.now;
+        let now = cx.now();
         while let Some((_, number)) = self.timers.due(now) {
             let Some(lookup) = self.open.get_mut(&number) else { continue };
             if let Some(claims) = lookup.result(cx, flaw) {
                 let first = |claims: &Vec<NamedClaim>| claims.first().map(|it| it.token);
                 let news = Some(claims.as_ref().map(first).map_err(Clone::clone));
                 if std::mem::replace(&mut lookup.reported, news.clone()) != news {
-                    cx.turn().reply(PeerReply::Claims { token: lookup.command, claims });
+                    cx.turn().reply(PeerReply::Claims { token: lookup.command.0, claims });
                 }
                 if !lookup.watches {
                     self.open.remove(&number);

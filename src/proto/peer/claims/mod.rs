@@ -24,13 +24,13 @@ use std::time::Duration;
 
 use self::lookups::Lookups;
 use self::name_claims::{Common, NameClaims, reply};
-use super::context::{Authority, Context, Timer};
+use super::context::{Authority, Context};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::time::Time;
-use crate::proto::base::timers::Timers;
+use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::machine::claims::{ClaimCommand, ClaimError, ClaimRequest, ClaimTerm};
-use crate::proto::machine::commands::PeerReply;
+use crate::proto::machine::commands::{CommandId, PeerReply};
 use crate::proto::message::Breach;
 use crate::proto::message::claims::{Claims, LEASES, MAX_NAME, ToClaimant};
 
@@ -78,29 +78,31 @@ impl PeerClaims {
     pub fn command(&mut self, cx: &mut Context, command: ClaimCommand) {
         match command {
             ClaimCommand::Claim { command, request, term } => match objection(cx, &request, term) {
-                Some(error) => reply(cx, command, Err(error)),
+                Some(error) => reply(cx, CommandId(command), Err(error)),
                 None => {
                     let name = Arc::clone(&request.name);
                     let new = || NameClaims::new(Arc::clone(&name));
                     let claims = self.names.entry(Arc::clone(&name)).or_insert_with(new);
-                    claims.claim(cx, &self.common, command, (request, term));
+                    claims.claim(cx, &self.common, CommandId(command), (request, term));
                     self.change(cx, &name, |_, _, _| ());
                 }
             },
             ClaimCommand::Renew { command, ttl, .. } if !is_lease(ttl) => {
-                reply(cx, command, Err(ClaimError::Lease));
+                reply(cx, CommandId(command), Err(ClaimError::Lease));
             }
             ClaimCommand::Renew { command, name, token, ttl } => {
                 let claims = self.names.get_mut(&name);
-                if claims.is_some_and(|claims| claims.renew(cx.now, command, token, ttl)) {
+                if claims
+                    .is_some_and(|claims| claims.renew(cx.now(), CommandId(command), token, ttl))
+                {
                     self.change(cx, &name, |_, _, _| ());
                 } else {
-                    reply(cx, command, Err(ClaimError::Over));
+                    reply(cx, CommandId(command), Err(ClaimError::Over));
                 }
             }
             ClaimCommand::Revoke { name } => self.change(cx, &name, NameClaims::revoke),
             ClaimCommand::Look { command, name, watches } => {
-                self.look(cx, command, Some(name), watches)
+                self.look(cx, CommandId(command), Some(name), watches)
             }
         }
         self.wake(cx);
@@ -113,7 +115,7 @@ impl PeerClaims {
     }
 
     /// Ends the claim or the watch of this command.
-    pub fn cancel(&mut self, cx: &mut Context, command: u64) {
+    pub fn cancel(&mut self, cx: &mut Context, command: CommandId) {
         self.lookups.cancel(command);
         let cancel = |claims: &mut NameClaims, cx: &mut Context, common: &mut Common| {
             claims.cancel(cx, common, command);
@@ -127,13 +129,19 @@ impl PeerClaims {
     }
 
     /// Looks up the holder of a name, or of all names.
-    pub fn look(&mut self, cx: &mut Context, command: u64, name: Option<Arc<str>>, watches: bool) {
+    pub fn look(
+        &mut self,
+        cx: &mut Context,
+        command: CommandId,
+        name: Option<Arc<str>>,
+        watches: bool,
+    ) {
         if name.as_deref().is_some_and(|name| !is_name(name)) {
-            cx.turn().reply(PeerReply::Claims { token: command, claims: Err(ClaimError::Name) });
+            cx.turn().reply(PeerReply::Claims { token: command.0, claims: Err(ClaimError::Name) });
         } else if cx.authority() != Authority::Seeds {
-            cx.turn().reply(PeerReply::Claims { token: command, claims: Ok(Vec::new()) });
+            cx.turn().reply(PeerReply::Claims { token: command.0, claims: Ok(Vec::new()) });
         } else {
-            self.lookups.begin(cx.now, (self.common.next_request(), command), name, watches);
+            self.lookups.begin(cx.now(), (self.common.next_request(), command), name, watches);
             self.wake(cx);
         }
     }
@@ -142,7 +150,7 @@ impl PeerClaims {
 
     /// Repeats the requests for all names, because this peer has registered or has other seeds.
     pub fn ask_anew(&mut self, cx: &mut Context) {
-        self.change_all(cx, |_| true, |claims, cx, _| claims.ask_anew(cx.now));
+        self.change_all(cx, |_| true, |claims, cx, _| claims.ask_anew(cx.now()));
     }
 
     pub fn seed_connected(&mut self, cx: &mut Context, seed: Addr) {
@@ -156,7 +164,7 @@ impl PeerClaims {
         seed: Addr,
         message: Claims,
     ) -> Result<(), Breach> {
-        let (now, me) = (cx.now, cx.me());
+        let (now, me) = (cx.now(), cx.me());
         let message = ToClaimant::decode(message, |name| Some((me, self.token_of(name)?)))?;
         // A seed that was removed may still answer.
         match message.filter(|_| cx.config.network.seeds().contains(&seed)) {
@@ -223,9 +231,13 @@ impl PeerClaims {
         self.wake(cx);
     }
 
+    pub fn wake_at(&self) -> Option<Time> {
+        earliest([self.timers.next(), self.lookups.wake_at(), self.common.releases.wake_at()])
+    }
+
     /// Sends the requests that are due, and ends the claims whose time is over.
     pub fn wake(&mut self, cx: &mut Context) {
-        while let Some((_, name)) = self.timers.due(cx.now) {
+        while let Some((_, name)) = self.timers.due(cx.now()) {
             self.change(cx, &name, |_, _, _| ());
         }
         self.lookups.wake(cx, self.common.flaw);
@@ -233,11 +245,6 @@ impl PeerClaims {
             self.common.releases = Default::default();
         }
         self.common.releases.wake(cx);
-        let times = [self.timers.next(), self.lookups.wake_at(), self.common.releases.wake_at()];
-        match times.into_iter().flatten().min() {
-            Some(next) => cx.timers.set(Timer::Claims, next),
-            None => cx.timers.cancel(&Timer::Claims),
-        }
     }
 }
 
@@ -251,7 +258,7 @@ fn is_lease(time: Duration) -> bool {
 
 /// Why a claim is refused without a request to the seeds.
 fn objection(cx: &Context, request: &ClaimRequest, term: ClaimTerm) -> Option<ClaimError> {
-    if cx.leaving {
+    if cx.own.is_leaving() {
         Some(ClaimError::Leaving)
     } else if cx.authority() != Authority::Seeds {
         Some(ClaimError::NoSeeds)

@@ -17,7 +17,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::machine::claims::{ClaimError, ClaimRequest, ClaimTerm};
-use crate::proto::machine::commands::PeerReply;
+use crate::proto::machine::commands::{CommandId, PeerReply};
 use crate::proto::machine::event::Severity;
 use crate::proto::message::claims::{
     ANSWER_TIMEOUT, ClaimVote, LineState, REPEAT, Report, Ticket, ToVoter,
@@ -60,7 +60,7 @@ impl Common {
 /// A claim that is not granted yet.
 #[derive(Debug)]
 struct Waiter {
-    command: u64,
+    command: CommandId,
     lease: Duration,
     term: ClaimTerm,
     /// Time up to which the command waits for another holder to release the name.
@@ -92,7 +92,7 @@ struct Attempt {
 /// A command that waits until a new time to live is covered.
 #[derive(Debug)]
 struct Renewal {
-    command: u64,
+    command: CommandId,
     ttl: Duration,
     answer_by: Time,
 }
@@ -101,7 +101,7 @@ struct Renewal {
 #[derive(Debug)]
 struct Held {
     /// The command whose cancellation releases the name. None once a time to live was renewed.
-    command: Option<u64>,
+    command: Option<CommandId>,
     votes: Lease,
     lease: Duration,
     /// Whether the holder is another process, which cannot be stopped at once.
@@ -194,24 +194,24 @@ impl NameClaims {
         &mut self,
         cx: &Context,
         common: &Common,
-        command: u64,
+        command: CommandId,
         (ClaimRequest { lease, wait, .. }, term): (ClaimRequest, ClaimTerm),
     ) {
         self.waiting.push_back(Waiter {
             command,
             lease,
             term,
-            wait_until: cx.now + wait,
-            answer_by: cx.now + wait.max(ANSWER_TIMEOUT),
+            wait_until: cx.now() + wait,
+            answer_by: cx.now() + wait.max(ANSWER_TIMEOUT),
             began: cx.wall(),
             request: common.last_request + 1,
             ticket: None,
         });
-        self.next_request = cx.now;
+        self.next_request = cx.now();
     }
 
     /// Gives the claim with this token a new time to live. Returns false if it is over.
-    pub fn renew(&mut self, now: Time, command: u64, token: u64, ttl: Duration) -> bool {
+    pub fn renew(&mut self, now: Time, command: CommandId, token: u64, ttl: Duration) -> bool {
         let is_valid = self.held().is_some_and(|held| held.0 == token && now < held.1);
         let Some(held) = self.held.as_mut().filter(|_| is_valid) else { return false };
         held.renewals.push(Renewal {
@@ -231,13 +231,13 @@ impl NameClaims {
     }
 
     /// Whether this command holds the name or waits for it.
-    pub fn has_command(&self, command: u64) -> bool {
+    pub fn has_command(&self, command: CommandId) -> bool {
         self.held.as_ref().is_some_and(|held| held.command == Some(command))
             || self.waiting.iter().any(|waiter| waiter.command == command)
     }
 
     /// Ends the claim of this command.
-    pub fn cancel(&mut self, cx: &mut Context, common: &mut Common, command: u64) {
+    pub fn cancel(&mut self, cx: &mut Context, common: &mut Common, command: CommandId) {
         if self.held.as_ref().is_some_and(|held| held.command == Some(command)) {
             self.end_held(cx, common, RELEASED);
         }
@@ -316,7 +316,12 @@ impl NameClaims {
         // A vote for an attempt of this peer names no rival, and ends with the attempt's release.
         let is_own = matches!(state, LineState::Voted { by, token }
             if by == cx.me() && self.first_token.is_some_and(|first| first <= token));
-        self.place.answered(cx.now, seed, ticket, if is_own { LineState::Opening } else { state });
+        self.place.answered(
+            cx.now(),
+            seed,
+            ticket,
+            if is_own { LineState::Opening } else { state },
+        );
     }
 
     /// Repeats the requests at once, because the seeds may answer differently now.
@@ -338,7 +343,7 @@ impl NameClaims {
         if let Some(held) = self.held.as_mut().filter(|it| it.votes.token == token && !it.is_lost) {
             let before = held.valid_until();
             if held.votes.count(cx, seed, sent, vote) && !held.renewals.is_empty() {
-                held.votes.hurry(cx.now);
+                held.votes.hurry(cx.now());
             }
             if held.valid_until() != before {
                 common.renewals.insert(Arc::clone(&self.name), (token, held.valid_until()));
@@ -346,21 +351,21 @@ impl NameClaims {
             // Only seeds that have lost their votes can refuse a holder.
             if held.votes.counts().1 >= cx.quorum() && common.flaw != ClaimFlaw::IgnoresRefusals {
                 // Another claim may hold the name already, so a client has no time left.
-                let ends = cx.now + Duration::from_millis(1);
+                let ends = cx.now() + Duration::from_millis(1);
                 held.ends = Some(ends);
                 common.renewals.insert(Arc::clone(&self.name), (token, ends));
                 self.give_up(cx, common, LOST);
             }
         } else if let Some(attempt) = self.attempt.as_mut().filter(|it| it.lease.token == token) {
             if attempt.lease.count(cx, seed, sent, vote) {
-                attempt.lease.hurry(cx.now);
+                attempt.lease.hurry(cx.now());
             }
             let ((granted, refused), quorum) = (attempt.lease.counts(), cx.quorum());
             if refused + quorum > cx.config.network.seeds().len() {
-                attempt.ends = cx.now;
+                attempt.ends = cx.now();
             } else if granted < quorum && granted + refused >= quorum {
                 attempt.ends =
-                    attempt.ends.min(cx.now + backoff(ATTEMPT, self.failures) / SPLIT_SHARE);
+                    attempt.ends.min(cx.now() + backoff(ATTEMPT, self.failures) / SPLIT_SHARE);
             }
         }
     }
@@ -369,7 +374,7 @@ impl NameClaims {
 
     /// Takes all steps that are due. Returns the time of the next one, or None if no claim is left.
     pub fn advance(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
-        let now = cx.now;
+        let now = cx.now();
         if let Some(held) = self.held.as_ref().filter(|held| held.valid_until() <= now) {
             let what = if held.ends.is_some_and(|ends| ends <= now) { EXPIRED } else { LOST };
             self.end_held(cx, common, what);
@@ -391,7 +396,7 @@ impl NameClaims {
     }
 
     fn refuse_overdue(&mut self, cx: &mut Context, common: &mut Common) {
-        let now = cx.now;
+        let now = cx.now();
         let obstacle = match &self.held {
             Some(_) => Some(ClaimError::Held { by: cx.me() }),
             // The attempt may still succeed.
@@ -412,8 +417,8 @@ impl NameClaims {
         for (ahead, waiter) in waiting.filter(|(_, waiter)| waiter.ticket.is_none()) {
             let has_answered = |seed: &&Addr| self.answered.get(seed) >= Some(&waiter.request);
             if cx.config.network.seeds().iter().filter(has_answered).count() < cx.quorum() {
-                if self.next_request <= cx.now {
-                    self.next_request = cx.now + REPEAT;
+                if self.next_request <= cx.now() {
+                    self.next_request = cx.now() + REPEAT;
                     let (name, number) = (Arc::clone(&self.name), common.next_request());
                     send_to_all(cx, &ToVoter::Read { name, number, watches: false });
                 }
@@ -436,7 +441,7 @@ impl NameClaims {
 
     /// Grants the first waiter the name, or withdraws its attempt, if it is time for either.
     fn end_attempt(&mut self, cx: &mut Context, common: &mut Common) {
-        let now = cx.now;
+        let now = cx.now();
         let (Some(attempt), Some(first)) = (&self.attempt, self.waiting.front()) else { return };
         let is_hasty = common.flaw == ClaimFlaw::GrantsLate && now < attempt.lease.valid_until();
         if attempt.lease.covers(now, first.need()) || is_hasty {
@@ -457,13 +462,13 @@ impl NameClaims {
 
     fn grant(&mut self, cx: &mut Context, common: &mut Common, waiter: &Waiter, mut votes: Lease) {
         let (token, ttl) = (votes.token, waiter.need().ttl);
-        votes.granted(cx.now);
+        votes.granted(cx.now());
         let held = Held {
             command: Some(waiter.command),
             votes,
             lease: waiter.lease,
             is_remote: waiter.term != ClaimTerm::Program,
-            ends: (!ttl.is_zero()).then(|| cx.now + ttl),
+            ends: (!ttl.is_zero()).then(|| cx.now() + ttl),
             renewals: Vec::new(),
             is_lost: false,
         };
@@ -478,13 +483,13 @@ impl NameClaims {
         let first = self.waiting.front().filter(|_| self.held.is_none())?;
         if self.attempt.is_none() {
             let least = self.place.turn(cx, first.ticket?)?;
-            if cx.now < self.paused_until {
+            if cx.now() < self.paused_until {
                 return Some(self.paused_until);
             }
             let token = common.last_token.saturating_add(1).max(least).max(cx.wall().millis());
             common.last_token = token;
             self.first_token.get_or_insert(token);
-            let ends = cx.now + backoff(ATTEMPT, self.failures);
+            let ends = cx.now() + backoff(ATTEMPT, self.failures);
             self.attempt = Some(Attempt { lease: Lease::new(cx, token), ends });
         }
         let Attempt { lease, ends } = self.attempt.as_mut()?;
@@ -493,7 +498,7 @@ impl NameClaims {
 
     /// Answers the renewals of a time to live, and renews the votes.
     fn renew_held(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
-        let (now, held) = (cx.now, self.held.as_mut()?);
+        let (now, held) = (cx.now(), self.held.as_mut()?);
         if held.is_lost {
             return Some(held.valid_until());
         }
@@ -516,8 +521,8 @@ impl NameClaims {
     }
 }
 
-pub(super) fn reply(cx: &mut Context, command: u64, result: Result<u64, ClaimError>) {
-    cx.turn().reply(PeerReply::Claimed { token: command, result });
+pub(super) fn reply(cx: &mut Context, command: CommandId, result: Result<u64, ClaimError>) {
+    cx.turn().reply(PeerReply::Claimed { token: command.0, result });
 }
 
 fn log(cx: &mut Context, (severity, what): (Severity, &'static str), name: &str, token: u64) {

@@ -53,10 +53,10 @@ impl Releases {
             self.remove(&first);
         }
         if self.unconfirmed.is_empty() {
-            self.next = cx.now + REPEAT;
+            self.next = cx.now() + REPEAT;
         }
         // Seeds that are down count the lease anew when they start.
-        self.expiries.set(key.clone(), cx.now + lease.longest + LEASES.1);
+        self.expiries.set(key.clone(), cx.now() + lease.longest + LEASES.1);
         self.unconfirmed.insert(key.clone());
         let release = Release { held, lease: lease.longest, acknowledged: BTreeSet::new() };
         self.open.insert(key.clone(), release);
@@ -88,7 +88,7 @@ impl Releases {
         if count == seeds.len() {
             self.remove(&key);
         } else if count >= cx.quorum() && self.unconfirmed.remove(&key) {
-            self.expiries.set(key, cx.now + release.lease);
+            self.expiries.set(key, cx.now() + release.lease);
         }
     }
 
@@ -103,12 +103,12 @@ impl Releases {
     }
 
     pub fn wake(&mut self, cx: &mut Context) {
-        while let Some((_, key)) = self.expiries.due(cx.now) {
+        while let Some((_, key)) = self.expiries.due(cx.now()) {
             self.remove(&key);
         }
         // One release is enough to open a connection, or to find that one is dead.
-        if let Some(key) = self.unconfirmed.first().filter(|_| self.next <= cx.now) {
-            self.next = cx.now + REPEAT;
+        if let Some(key) = self.unconfirmed.first().filter(|_| self.next <= cx.now()) {
+            self.next = cx.now() + REPEAT;
             self.send(cx, key, None);
         }
     }

@@ -65,7 +65,7 @@ impl Place {
 
     fn reached(&self, cx: &Context) -> impl Iterator<Item = Addr> {
         let is_reached =
-            |seed: &Addr| self.heard.get(seed).is_some_and(|at| cx.now < *at + SEED_SILENCE);
+            |seed: &Addr| self.heard.get(seed).is_some_and(|at| cx.now() < *at + SEED_SILENCE);
         cx.config.network.seeds().iter().copied().filter(is_reached)
     }
 
@@ -126,7 +126,7 @@ impl Place {
             }
             return None;
         };
-        let (now, interval) = (cx.now, if is_hurried { HURRIED } else { REPEAT });
+        let (now, interval) = (cx.now(), if is_hurried { HURRIED } else { REPEAT });
         let is_free = |state| matches!(state, LineState::Turn { .. } | LineState::Behind { .. });
         let free: Vec<Addr> =
             self.states(cx).filter(|(_, it)| is_free(*it)).map(|it| it.0).collect();

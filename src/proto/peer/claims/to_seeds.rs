@@ -2,11 +2,12 @@
 
 use crate::proto::base::address::Addr;
 use crate::proto::message::claims::ToVoter;
-use crate::proto::peer::context::{Context, PeerEvent};
+use crate::proto::peer::context::Context;
+use crate::proto::peer::event::PeerEvent;
 
 pub(super) fn send(cx: &mut Context, seed: Addr, message: ToVoter) {
     let message = message.encode(cx.config.network.told_number());
-    cx.report(PeerEvent::ClaimMessage { seed, message });
+    cx.report(PeerEvent::ClaimMessageQueued { seed, message });
 }
 
 pub(super) fn send_to_all(cx: &mut Context, message: &ToVoter) {

@@ -17,7 +17,7 @@
 //! A peer never suspects a member only because another peer does. And only the suspect itself can
 //! end a suspicion, over a connection that was opened to its own address.
 
-pub(super) mod probes;
+mod probes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,16 +27,19 @@ use rand::RngExt;
 
 use self::probes::{Finding, Outcome, Probe, Probes, Reason};
 use super::connections::{Dial, Session};
-use super::context::{Authority, Context, PeerEvent, SeedQuorum, Timer, sample, seniority};
-use crate::proto::base::address::{Addr, Incarnation};
+use super::context::{Authority, Context, sample};
+use super::event::PeerEvent;
+use super::membership::own_state::SeedQuorum;
+use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::log_dedup::RateLimit;
-use crate::proto::machine::{Conn, OpenResult};
+use crate::proto::machine::{Conn, OpenResult, Remote};
 use crate::proto::membership::registry::{Record, Registry, Status};
-use crate::proto::message::{Detection, Message, Purpose};
+use crate::proto::message::{Detection, Purpose};
 
 /// Maximum number of open suspicions. A peer could not keep probing more suspects anyway.
 const MAX_SUSPICIONS: usize = 4_096;
@@ -72,12 +75,6 @@ const SEEDS_SEARCH: Duration = Duration::from_secs(10);
 /// Maximum number of remembered leaves of peers that are not members. A malicious peer could
 /// announce any number under fake addresses.
 const MAX_DEPARTURES: usize = 4_096;
-/// In a large network a peer pings all its neighbours once in this many rounds, to measure round
-/// trips.
-const ROUNDS_PER_MEASUREMENT: u32 = 16;
-/// In a large network the older of two neighbours pings only after a silence of this many ping
-/// intervals. With exactly one interval it would often ping just before the younger one does.
-const SILENT_INTERVALS: f64 = 1.1;
 /// In a large network with seeds a peer probes a random member once in this many rounds of pings.
 /// The seeds probe as well, and a probe costs as much as ten pings.
 const ROUNDS_PER_PROBE: u32 = 24;
@@ -133,21 +130,19 @@ impl Suspicion {
     }
 }
 
-/// The reaction of this peer when a member suspects it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Defence {
-    /// Only answer that this peer is alive.
-    Answer,
-    /// Refresh the member list from the seeds. A single accuser does not justify a new incarnation.
-    RequestNews,
-    /// Raise the incarnation, so that a death recorded for the present incarnation has no effect.
-    Refute,
+/// The timers of this part. Timers that are due at the same time fire in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// End of a silent neighbour's suspect timeout.
+    Silence(Addr),
+    /// Follow up a suspicion that is neither confirmed nor refuted.
+    Suspicion(Addr),
 }
 
 /// The failure detector of a peer.
 #[derive(Debug, Default)]
 pub(super) struct FailureDetector {
-    pub probes: Probes,
+    probes: Probes,
     suspicions: BTreeMap<Addr, Suspicion>,
     /// Members that only this peer does not reach: the number of rests so far, and the end of the last.
     rests: BTreeMap<Addr, (u32, Time)>,
@@ -158,20 +153,36 @@ pub(super) struct FailureDetector {
     /// Configured peers that have never been seen, and when the wait for each began. They get one
     /// suspect timeout to start up.
     expected: BTreeMap<Addr, Time>,
-    last_refutation: Option<Time>,
-    /// The last member that suspected this peer, and when.
-    last_accuser: Option<(Addr, Time)>,
     notice_lines: RateLimit,
+    timers: Timers<Timer>,
 }
 
 impl FailureDetector {
+    pub fn wake_at(&self) -> Option<Time> {
+        earliest([self.timers.next(), self.probes.wake_at()])
+    }
+
+    /// Handles the timer that is due first.
+    pub fn wake(&mut self, cx: &mut Context) {
+        match self.timers.due(cx.now()) {
+            Some((_, Timer::Silence(peer))) => self.check_silence(cx, peer),
+            Some((_, Timer::Suspicion(peer))) => self.follow_up(cx, peer),
+            None => self.probes.wake(cx),
+        }
+    }
+
+    /// Notes that this process has started or woken up. Earlier timeouts prove nothing.
+    pub fn mark_awake(&mut self, now: Time) {
+        self.probes.mark_awake(now);
+    }
+
     pub fn is_suspected(&self, peer: &Addr) -> bool {
         self.suspicions.contains_key(peer)
     }
 
     /// Whether a member is suspected in this incarnation.
-    pub fn is_suspected_in(&self, peer: &Addr, incarnation: Incarnation) -> bool {
-        self.suspicions.get(peer).is_some_and(|suspicion| suspicion.incarnation == incarnation)
+    pub fn is_suspected_in(&self, MemberId { peer, incarnation }: MemberId) -> bool {
+        self.suspicions.get(&peer).is_some_and(|suspicion| suspicion.incarnation == incarnation)
     }
 
     pub fn has_suspects(&self) -> bool {
@@ -184,76 +195,42 @@ impl FailureDetector {
         named.chain(&self.unregistered_dead).chain(self.probes.unanswered())
     }
 
-    // Pings.
-
-    /// Sends a ping over each connection. It carries the time of this peer's wall clock.
-    pub fn ping(cx: &mut Context, conns: Vec<Conn>) {
-        let number = cx.wall().micros();
-        cx.turn().send_many(conns, Message::Ping(number));
-    }
-
-    /// Pings the neighbours. One ping and its answer show both sides that the other is alive, and
-    /// pings are most of an idle peer's work. So in a large network only the younger of two
-    /// neighbours pings regularly. The older one pings now and then, to measure the round trip.
-    pub fn ping_neighbours(cx: &mut Context) {
-        let all = !cx.is_large() || cx.rng.random_ratio(1, ROUNDS_PER_MEASUREMENT);
-        let detection = &cx.config.detection;
-        let (interval, timeout) = (detection.ping_interval, detection.suspect_timeout);
-        // Cap the silence, so that after a skipped ping the next one still has a full interval to
-        // be answered before the suspect timeout.
-        let silent = interval.mul_f64(SILENT_INTERVALS).min(timeout.saturating_sub(interval * 2));
-        let (mine, now) = (seniority(&cx.members, &cx.me()), cx.now);
-        let due = cx.neighbours.iter().filter(|(peer, neighbour)| {
-            all || seniority(&cx.members, peer) < mine || now.since(neighbour.heard) >= silent
-        });
-        Self::ping(cx, due.map(|(_, neighbour)| neighbour.conn).collect());
-    }
-
-    /// Pings only neighbours that would become suspects after two more silent intervals. Hub and
-    /// full overlays use this to save messages. The older of two neighbours waits one interval
-    /// longer, because one ping shows both sides that the other is alive.
-    pub fn ping_silent_neighbours(cx: &mut Context) {
-        let detection = &cx.config.detection;
-        let (interval, timeout) = (detection.ping_interval, detection.suspect_timeout);
-        let (mine, now) = (seniority(&cx.members, &cx.me()), cx.now);
-        let due = cx.neighbours.iter().filter(|(peer, neighbour)| {
-            let is_older = mine < seniority(&cx.members, peer);
-            let left = if is_older { interval } else { interval * 2 };
-            now.since(neighbour.heard) >= timeout.saturating_sub(left)
-        });
-        Self::ping(cx, due.map(|(_, neighbour)| neighbour.conn).collect());
-    }
+    // Silence.
 
     /// Sets a timer for each neighbour whose suspect timeout may end before the next round of
     /// pings. Usually there is none. Timers for all neighbours would be the most frequent reason
     /// for an idle peer to wake up.
-    pub fn watch_silent_neighbours(cx: &mut Context) {
+    pub fn watch_silent_neighbours(&mut self, cx: &Context) {
         let detection = &cx.config.detection;
-        let next_round = cx.now + detection.ping_interval;
+        let next_round = cx.now() + detection.ping_interval;
         for (peer, neighbour) in cx.neighbours.iter() {
             let deadline = neighbour.heard + detection.suspect_timeout;
             if deadline <= next_round {
-                cx.timers.set(Timer::Silence(*peer), deadline);
+                self.timers.set(Timer::Silence(*peer), deadline);
             }
         }
     }
 
+    pub fn link_down(&mut self, peer: Addr) {
+        self.timers.cancel(&Timer::Silence(peer));
+    }
+
     /// Suspects a neighbour if it has been silent for the whole suspect timeout.
-    pub fn check_silence(&mut self, cx: &mut Context, peer: Addr) {
+    fn check_silence(&mut self, cx: &mut Context, peer: Addr) {
         let Some(neighbour) = cx.neighbours.get(&peer) else { return };
-        let silence = cx.now.since(neighbour.heard);
-        if silence < cx.config.detection.suspect_timeout || cx.leaving {
+        let silence = cx.now().since(neighbour.heard);
+        if silence < cx.config.detection.suspect_timeout || cx.own.is_leaving() {
             return;
         }
         let reason = "silent for the suspect timeout";
         let finding = Finding { hard: false, asked: false, own: true, reason };
-        if self.suspect(cx, (peer, neighbour.incarnation), finding) {
+        if self.suspect(cx, MemberId { peer, incarnation: neighbour.incarnation }, finding) {
             self.send_notices(cx, peer);
         }
         if !cx.is_scale_free() {
             // Hub and full overlays have no vote that removes the neighbour. Close the link, so
             // that messages take another path.
-            cx.report(PeerEvent::Unlink(peer));
+            cx.report(PeerEvent::Unreachable(peer));
         }
     }
 
@@ -264,7 +241,7 @@ impl FailureDetector {
     pub fn probe_random_member(&mut self, cx: &mut Context) {
         let seeds_probe = cx.authority() == Authority::Seeds && cx.is_large();
         let skips = seeds_probe && !cx.rng.random_ratio(1, ROUNDS_PER_PROBE);
-        if cx.leaving || skips {
+        if cx.own.is_leaving() || skips {
             return;
         }
         let fits = |cx: &Context, peer: &Addr| {
@@ -272,50 +249,49 @@ impl FailureDetector {
         };
         let Some(peer) = cx.draw_member(fits) else { return };
         if let Some(incarnation) = cx.members.alive(&peer).map(|record| record.incarnation) {
-            self.probes.start(cx, (peer, incarnation), Reason::Drawn);
+            self.probes.start(cx, MemberId { peer, incarnation }, Reason::Drawn);
         }
     }
 
     /// Probes one random suspect. Each suspicion also has its own follow-ups, but those back off.
     /// After a long network partition, the first suspect that answers reconnects the two sides.
     pub fn probe_random_suspect(&mut self, cx: &mut Context) {
-        if cx.leaving || self.suspicions.is_empty() {
+        if cx.own.is_leaving() || self.suspicions.is_empty() {
             return;
         }
-        let place = cx.rng.random_range(0..self.suspicions.len());
-        let suspect = self.suspicions.iter().nth(place);
-        if let Some((peer, suspicion)) = suspect.map(|(peer, s)| (*peer, s.incarnation)) {
-            self.probes.start(cx, (peer, suspicion), Reason::Suspected);
+        let index = cx.rng.random_range(0..self.suspicions.len());
+        if let Some((&peer, suspicion)) = self.suspicions.iter().nth(index) {
+            self.probes.start(
+                cx,
+                MemberId { peer, incarnation: suspicion.incarnation },
+                Reason::Suspected,
+            );
         }
     }
 
     /// Probes all suspects.
     pub fn probe_suspects(&mut self, cx: &mut Context) {
-        let suspects: Vec<(Addr, Incarnation)> =
-            self.suspicions.iter().map(|(peer, s)| (*peer, s.incarnation)).collect();
-        for suspect in suspects {
-            self.probes.start(cx, suspect, Reason::Suspected);
+        for (&peer, suspicion) in &self.suspicions {
+            self.probes.start(
+                cx,
+                MemberId { peer, incarnation: suspicion.incarnation },
+                Reason::Suspected,
+            );
         }
     }
 
     /// Probes a member whose link broke without a `Parting` message.
-    pub fn link_lost(&mut self, cx: &mut Context, (peer, incarnation): (Addr, Incarnation)) {
+    pub fn link_lost(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
         if cx.members.get(&peer).is_some() || self.probes.has_room_for_unknown(&cx.members) {
-            self.probes.link_lost(cx, (peer, incarnation));
+            self.probes.link_lost(cx, MemberId { peer, incarnation });
         } else {
             self.add_unregistered_dead(peer);
         }
     }
 
-    /// Runs the delayed probe for a lost link, unless the member is gone or has linked again.
-    pub fn probe_lost(&mut self, cx: &mut Context, peer: Addr) {
-        let Some(incarnation) = self.probes.take_lost(&peer) else { return };
-        let is_gone = cx.members.get(&peer).is_some_and(|record| {
-            record.status != Status::Alive && record.incarnation >= incarnation
-        });
-        if !is_gone && !cx.neighbours.contains_key(&peer) && !cx.leaving {
-            self.probes.start(cx, (peer, incarnation), Reason::LinkLost);
-        }
+    /// Probes a member that had left, because it may be back.
+    pub fn probe_past_member(&mut self, cx: &mut Context, member: MemberId) {
+        self.probes.start(cx, member, Reason::Drawn);
     }
 
     /// Handles the end of a probe.
@@ -327,15 +303,14 @@ impl FailureDetector {
                 if welcome.leaving {
                     self.departs(cx, peer, None);
                 }
-                cx.report(PeerEvent::Answered { peer, incarnation: welcome.incarnation });
+                cx.report(PeerEvent::Answered(MemberId { peer, incarnation: welcome.incarnation }));
                 if self.is_suspected(&peer) {
-                    self.refuted(cx, (peer, welcome.incarnation), peer);
+                    self.refuted(cx, MemberId { peer, incarnation: welcome.incarnation }, peer);
                 }
                 self.answer_notices_alive(cx, &probe, welcome.incarnation);
-                cx.report(PeerEvent::FillLinks);
             }
             Some(Outcome::NotFound(probe, finding)) => {
-                let suspect = (probe.peer, probe.incarnation);
+                let suspect = MemberId { peer: probe.peer, incarnation: probe.incarnation };
                 if self.suspect(cx, suspect, finding) && !finding.asked {
                     self.send_notices(cx, probe.peer);
                 }
@@ -355,7 +330,7 @@ impl FailureDetector {
                 if cx.connections.get(*conn).is_some() {
                     cx.turn().send(*conn, Detection::Refute { peer, incarnation });
                 }
-                notify_suspect(cx, (peer, incarnation));
+                notify_suspect(cx, MemberId { peer, incarnation });
             }
         }
     }
@@ -385,7 +360,7 @@ impl FailureDetector {
     fn suspect(
         &mut self,
         cx: &mut Context,
-        (peer, incarnation): (Addr, Incarnation),
+        MemberId { peer, incarnation }: MemberId,
         finding: Finding,
     ) -> bool {
         let Finding { hard, asked, own, reason } = finding;
@@ -393,7 +368,7 @@ impl FailureDetector {
             if suspicion.asked && own {
                 // This peer now has its own reason for the suspicion, so follow up sooner.
                 suspicion.asked = false;
-                cx.timers.set_earlier(Timer::Suspicion(peer), cx.now + FOLLOW_UP.0);
+                self.timers.set_earlier(Timer::Suspicion(peer), cx.now() + FOLLOW_UP.0);
             }
             return false;
         }
@@ -404,31 +379,32 @@ impl FailureDetector {
         if cx.members.moved_to(&peer).is_some() {
             // The member has come back at another address, and the seeds are about to retire the
             // old one.
-            cx.report(PeerEvent::Unlink(peer));
+            cx.report(PeerEvent::Unreachable(peer));
             return false;
         }
         let Some(record) = cx.members.alive(&peer) else {
             // There is no record to vote on. One may still arrive, if the peer has only just
             // registered.
             self.add_unregistered_dead(peer);
-            cx.report(PeerEvent::Unlink(peer));
+            cx.report(PeerEvent::Unreachable(peer));
             return false;
         };
         // A member may be out of descriptors, or behind a firewall that passes only open connections.
         let recently = cx.config.detection.suspect_timeout / 2;
-        let is_heard = cx.neighbours.get(&peer).is_some_and(|it| cx.now.since(it.heard) < recently);
-        let rests = self.rests.get(&peer).is_some_and(|(_, until)| cx.now < *until);
+        let is_heard =
+            cx.neighbours.get(&peer).is_some_and(|it| cx.now().since(it.heard) < recently);
+        let rests = self.rests.get(&peer).is_some_and(|(_, until)| cx.now() < *until);
         if self.is_departing(cx, &peer) || is_heard || rests && !asked {
             return false;
         }
         if let Some(until) = self.may_start_until(cx, &peer, record) {
-            cx.timers.set_if_unset(Timer::ProbeAgain(peer), until);
+            self.probes.repeat_at(peer, until);
             return false;
         }
         let present = record.incarnation;
         if present > incarnation && hard {
             // An earlier incarnation was found dead. The present one gets its own probe.
-            self.probes.start(cx, (peer, present), Reason::Drawn);
+            self.probes.start(cx, MemberId { peer, incarnation: present }, Reason::Drawn);
             return false;
         }
         let suspicion = Suspicion::new(present, hard, asked);
@@ -441,7 +417,7 @@ impl FailureDetector {
         let is_near = !asked || !cx.is_large();
         cx.turn().log(Event::Suspected { peer, reason }.aside_unless(is_near));
         cx.turn().member(MemberEvent::Suspected(peer));
-        cx.timers.set(Timer::Suspicion(peer), cx.now + pause);
+        self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
         // Suspects cannot be witnesses. If the new suspect was the last possible witness, other
         // suspicions can now be reported without one, so recheck them. Skip that while witnesses
         // certainly remain, or a mass failure would take quadratic time.
@@ -473,7 +449,7 @@ impl FailureDetector {
     /// period, or it is over.
     fn may_start_until(&self, cx: &Context, peer: &Addr, record: &Record) -> Option<Time> {
         let since = self.expected.get(peer).filter(|_| record.incarnation == 0)?;
-        Some(*since + cx.config.detection.suspect_timeout).filter(|until| cx.now < *until)
+        Some(*since + cx.config.detection.suspect_timeout).filter(|until| cx.now() < *until)
     }
 
     /// Sends suspect notices to neighbours, to the suspect, and to a few random members.
@@ -488,11 +464,11 @@ impl FailureDetector {
         let mut conns: Vec<Conn> = others.map(|(_, neighbour)| neighbour.conn).collect();
         if is_large {
             let some = sample(&mut cx.rng, conns.len(), NOTICED_NEIGHBOURS).into_iter();
-            conns = some.filter_map(|place| conns.get(place).copied()).collect();
+            conns = some.filter_map(|index| conns.get(index).copied()).collect();
         }
         cx.turn().send_many(conns, Detection::SuspectNotice { peer, incarnation });
         if !suspicion.hard {
-            notify_suspect(cx, (peer, incarnation));
+            notify_suspect(cx, MemberId { peer, incarnation });
         }
         let wanted = if is_large { NOTICED_MEMBERS.1 } else { NOTICED_MEMBERS.0 };
         let members = draw_members(cx).into_iter();
@@ -530,11 +506,19 @@ impl FailureDetector {
                     None if to == suspect => welcome.incarnation,
                     None => return cx.turn().close(conn),
                 };
-                let since = cx.now;
-                cx.insert_short(conn, Session::NoticeSent { to, suspect, since });
+                let since = cx.now();
+                cx.connections.insert_short(
+                    since,
+                    conn,
+                    Session::NoticeSent { to, suspect, since },
+                );
                 cx.turn().send(conn, Detection::SuspectNotice { peer: suspect, incarnation });
                 if to == suspect && self.is_suspected(&suspect) {
-                    self.refuted(cx, (suspect, welcome.incarnation), suspect);
+                    self.refuted(
+                        cx,
+                        MemberId { peer: suspect, incarnation: welcome.incarnation },
+                        suspect,
+                    );
                 }
             }
             Err(error) if to == suspect || error.proves_nothing() => {}
@@ -545,7 +529,7 @@ impl FailureDetector {
     /// Probes a member to which no connection could be opened.
     pub fn not_linked(&mut self, cx: &mut Context, peer: Addr) {
         if let Some(incarnation) = cx.members.alive(&peer).map(|record| record.incarnation) {
-            self.probes.start(cx, (peer, incarnation), Reason::NotLinked);
+            self.probes.start(cx, MemberId { peer, incarnation }, Reason::NotLinked);
         }
     }
 
@@ -553,29 +537,29 @@ impl FailureDetector {
     pub fn refuted(
         &mut self,
         cx: &mut Context,
-        (peer, incarnation): (Addr, Incarnation),
+        MemberId { peer, incarnation }: MemberId,
         by: Addr,
     ) {
         let asked = self.suspicions.get(&peer).is_some_and(|suspicion| suspicion.asked);
-        if self.forget(cx, &peer) {
+        if self.forget(&peer) {
             let is_near = !asked || !cx.is_large();
             cx.turn().log(Event::SuspicionRefuted { peer, by }.aside_unless(is_near));
             cx.turn().member(MemberEvent::Refuted(peer));
-            cx.report(PeerEvent::Refuted { peer, incarnation });
+            cx.report(PeerEvent::Refuted(MemberId { peer, incarnation }));
         }
     }
 
     /// Forgets a suspicion. Returns false if there was none. Connections over which notices were
     /// sent stay open until they are answered or closed.
-    fn forget(&mut self, cx: &mut Context, peer: &Addr) -> bool {
-        cx.timers.cancel(&Timer::Suspicion(*peer));
+    fn forget(&mut self, peer: &Addr) -> bool {
+        self.timers.cancel(&Timer::Suspicion(*peer));
         self.suspicions.remove(peer).is_some()
     }
 
     /// Forgets all suspicions.
-    pub fn forget_all(&mut self, cx: &mut Context) {
+    pub fn forget_all(&mut self) {
         for peer in self.suspicions.keys().copied().collect::<Vec<_>>() {
-            self.forget(cx, &peer);
+            self.forget(&peer);
         }
     }
 
@@ -610,15 +594,19 @@ impl FailureDetector {
         } else {
             cx.turn().log(Event::PeerLevelConsensus { peer, witnesses });
         }
-        let text = dead_node_text(cx.now, &peer, &cx.me());
+        let text = dead_node_text(cx.now(), &peer, &cx.me());
         cx.turn().log(Event::DeadNodeMessage { text: text.clone() });
         if let Some(suspicion) = self.suspicions.get_mut(&peer) {
             suspicion.reported = Some(text.clone());
         }
         match cx.authority() {
-            Authority::Seeds => cx.report(PeerEvent::ReportDeath { peer, incarnation, text }),
+            Authority::Seeds => cx
+                .report(PeerEvent::DeathWitnessed { member: MemberId { peer, incarnation }, text }),
             Authority::Peers => {
-                cx.report(PeerEvent::DeathAgreed { peer, incarnation, witnesses: votes });
+                cx.report(PeerEvent::DeathAgreed {
+                    member: MemberId { peer, incarnation },
+                    witnesses: votes,
+                });
             }
             Authority::Nobody => {}
         }
@@ -643,7 +631,7 @@ impl FailureDetector {
 
     /// Follows up a suspicion that is neither confirmed nor refuted: probes the suspect again, and
     /// sends the notices or the report again.
-    pub fn follow_up(&mut self, cx: &mut Context, peer: Addr) {
+    fn follow_up(&mut self, cx: &mut Context, peer: Addr) {
         let is_notice =
             |session| matches!(session, Session::NoticeSent { suspect, .. } if suspect == peer);
         for conn in cx.connections.matching(is_notice) {
@@ -658,11 +646,14 @@ impl FailureDetector {
         // notice's sender is already a witness, so the death can be reported if the next probe
         // fails.
         let sends_notices = suspicion.follow_ups > 1 || !is_followed_by_others(cx, suspicion);
-        cx.timers.set(Timer::Suspicion(peer), cx.now + pause);
-        self.probes.start(cx, (peer, incarnation), Reason::Suspected);
+        self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
+        self.probes.start(cx, MemberId { peer, incarnation }, Reason::Suspected);
         match reported {
             Some(text) if cx.authority() == Authority::Seeds => {
-                cx.report(PeerEvent::ReportDeath { peer, incarnation, text });
+                cx.report(PeerEvent::DeathWitnessed {
+                    member: MemberId { peer, incarnation },
+                    text,
+                });
             }
             Some(_) => {}
             None if sends_notices => self.send_notices(cx, peer),
@@ -673,10 +664,19 @@ impl FailureDetector {
     // Messages of other peers.
 
     /// Handles a message about a suspect.
-    pub fn received(&mut self, cx: &mut Context, (conn, from): (Conn, Addr), message: Detection) {
+    pub fn received(
+        &mut self,
+        cx: &mut Context,
+        Remote { conn, addr: from }: Remote,
+        message: Detection,
+    ) {
         match message {
             Detection::SuspectNotice { peer, incarnation } => {
-                self.notice_received(cx, (conn, from), (peer, incarnation));
+                self.notice_received(
+                    cx,
+                    Remote { conn, addr: from },
+                    MemberId { peer, incarnation },
+                );
                 return;
             }
             Detection::Witness { peer, incarnation } => {
@@ -697,12 +697,12 @@ impl FailureDetector {
                     Some(Session::NoticeSent { to, suspect, .. }) if to == peer && suspect == peer
                 );
                 if is_suspect_itself {
-                    self.refuted(cx, (peer, incarnation), from);
+                    self.refuted(cx, MemberId { peer, incarnation }, from);
                 } else if let Some(suspicion) = self.suspicions.get_mut(&peer) {
                     suspicion.is_contested = true;
                     // A third party's refutation only triggers a probe. So a lying peer can neither
                     // cause nor clear a suspicion.
-                    let suspect = (peer, suspicion.incarnation);
+                    let suspect = MemberId { peer, incarnation: suspicion.incarnation };
                     self.probes.start(cx, suspect, Reason::Suspected);
                 }
             }
@@ -718,11 +718,11 @@ impl FailureDetector {
     pub fn notice_received(
         &mut self,
         cx: &mut Context,
-        (conn, from): (Conn, Addr),
-        (peer, incarnation): (Addr, Incarnation),
+        Remote { conn, addr: from }: Remote,
+        MemberId { peer, incarnation }: MemberId,
     ) {
         let is_valid = from != peer && cx.has_peer(&from);
-        if is_valid && self.notice_lines.allows(cx.now, NOTICE_LINES_A_MINUTE) {
+        if is_valid && self.notice_lines.allows(cx.now(), NOTICE_LINES_A_MINUTE) {
             let is_near = peer == cx.me() || !cx.is_large();
             cx.turn().log(Event::SuspectNotice { peer, from }.aside_unless(is_near));
         }
@@ -739,7 +739,7 @@ impl FailureDetector {
             cx.turn().send(conn, Detection::Witness { peer, incarnation });
             return;
         }
-        if !is_valid || cx.members.alive(&peer).is_none() || cx.leaving {
+        if !is_valid || cx.members.alive(&peer).is_none() || cx.own.is_leaving() {
             return;
         }
         let present = known.map_or(0, |record| record.incarnation);
@@ -757,43 +757,19 @@ impl FailureDetector {
             // The suspect may run in a later incarnation than the one that this peer suspects.
             _ => {
                 let reason = Reason::Notice { conn, from, incarnation };
-                self.probes.start(cx, (peer, incarnation), reason);
+                self.probes.start(cx, MemberId { peer, incarnation }, reason);
             }
         }
     }
 
-    /// Decides how to react when a member suspects this peer. This peer raises its incarnation at
-    /// most once per suspect timeout. Otherwise false accusations could keep it registering
-    /// forever.
-    ///
-    /// With seeds, a higher incarnation makes all seeds probe this peer, and the new record goes to
-    /// all peers. That is costly, so this peer waits for a second accuser, as a death report does.
-    /// It also waits while no seed quorum is reachable. No death can be committed then, and a new
-    /// incarnation could not register.
-    pub fn accused(&mut self, cx: &Context, by: Addr) -> Defence {
-        let window = cx.config.detection.suspect_timeout;
-        let mut defence =
-            if cx.registered && !cx.leaving { Defence::Refute } else { Defence::Answer };
-        if defence == Defence::Refute && cx.authority() == Authority::Seeds {
-            let before = self.last_accuser.filter(|(_, at)| cx.now.since(*at) < window);
-            let is_repeated = before.is_some_and(|(other, _)| other == by);
-            if !is_repeated {
-                self.last_accuser = Some((by, cx.now));
-            }
-            defence = match before {
-                _ if is_repeated => Defence::Answer,
-                None => Defence::RequestNews,
-                Some(_) if cx.seed_quorum == SeedQuorum::Missing => Defence::Answer,
-                Some(_) => Defence::Refute,
-            };
+    /// Answers a suspect notice about this peer. A new incarnation goes to all neighbours.
+    pub fn refute(cx: &mut Context, conn: Conn, has_raised: bool) {
+        let refute = Detection::Refute { peer: cx.me(), incarnation: cx.own.incarnation() };
+        if has_raised {
+            let links = cx.links();
+            cx.turn().send_many(links, refute.clone());
         }
-        if defence == Defence::Refute {
-            if self.last_refutation.is_some_and(|at| cx.now.since(at) < window) {
-                return Defence::Answer;
-            }
-            self.last_refutation = Some(cx.now);
-        }
-        defence
+        cx.turn().send(conn, refute);
     }
 
     // News of members.
@@ -804,11 +780,11 @@ impl FailureDetector {
         let known = || cx.members.get(&peer).map_or(0, |record| record.incarnation);
         let incarnation = given.unwrap_or_else(known);
         if self.departing.len() >= MAX_DEPARTURES {
-            self.departing.retain(|_, (_, since)| cx.now.since(*since) < DEPARTURE_KEPT);
+            self.departing.retain(|_, (_, since)| cx.now().since(*since) < DEPARTURE_KEPT);
         }
         let is_member = cx.members.alive(&peer).is_some();
         if is_member || self.departing.len() < MAX_DEPARTURES {
-            self.departing.insert(peer, (incarnation, cx.now));
+            self.departing.insert(peer, (incarnation, cx.now()));
         }
     }
 
@@ -827,7 +803,7 @@ impl FailureDetector {
     pub fn is_departing(&self, cx: &Context, peer: &Addr) -> bool {
         let known = cx.members.get(peer).map_or(0, |record| record.incarnation);
         self.departing.get(peer).is_some_and(|(incarnation, since)| {
-            let is_recent = cx.now.since(*since) < DEPARTURE;
+            let is_recent = cx.now().since(*since) < DEPARTURE;
             *incarnation >= known && (is_recent || waits_for_quorum(cx, *since))
         })
     }
@@ -836,34 +812,34 @@ impl FailureDetector {
     /// was last connected.
     pub fn has_announced_leave(&self, cx: &Context, peer: &Addr) -> bool {
         self.departing.get(peer).is_some_and(|(_, since)| {
-            cx.now.since(*since) < DEPARTURE_KEPT || waits_for_quorum(cx, *since)
+            cx.now().since(*since) < DEPARTURE_KEPT || waits_for_quorum(cx, *since)
         })
     }
 
     /// Handles news that a member is dead or has left.
-    pub fn member_gone(&mut self, cx: &mut Context, peer: &Addr, incarnation: Incarnation) {
+    pub fn member_gone(&mut self, peer: &Addr, incarnation: Incarnation) {
         self.forget_departure(peer);
         self.end_rest(peer);
         self.probes.settle(peer);
         self.unregistered_dead.remove(peer);
         if self.suspicions.get(peer).is_some_and(|s| s.incarnation <= incarnation) {
-            self.forget(cx, peer);
+            self.forget(peer);
         }
     }
 
     /// Handles the removal of a member's record, once fewer than a quorum of seeds can still have
     /// it.
-    pub fn member_forgotten(&mut self, cx: &mut Context, peer: &Addr) {
-        self.forget(cx, peer);
+    pub fn member_forgotten(&mut self, peer: &Addr) {
+        self.forget(peer);
         self.probes.settle(peer);
         self.end_rest(peer);
         self.forget_departure(peer);
     }
 
     /// Handles a record that shows a member alive in this incarnation.
-    pub fn member_renewed(&mut self, cx: &mut Context, (peer, incarnation): (Addr, Incarnation)) {
+    pub fn member_renewed(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
         if self.unregistered_dead.remove(&peer) {
-            self.probes.start(cx, (peer, incarnation), Reason::LinkLost);
+            self.probes.start(cx, MemberId { peer, incarnation }, Reason::LinkLost);
         }
         if self.departing.get(&peer).is_some_and(|(departed, _)| *departed < incarnation) {
             self.departing.remove(&peer);
@@ -877,20 +853,20 @@ impl FailureDetector {
         if suspicion.is_contested && suspicion.witnesses.is_empty() {
             let (count, until) = self.rests.entry(peer).or_default();
             pause = backoff((cx.config.detection.suspect_timeout * 2, MAX_REST), *count);
-            (*count, *until) = (count.saturating_add(1), cx.now + pause);
+            (*count, *until) = (count.saturating_add(1), cx.now() + pause);
         }
         if cx.authority() != Authority::Peers {
             // A quorum of seeds has the member in a later incarnation than the suspected one.
-            self.refuted(cx, (peer, incarnation), peer);
+            self.refuted(cx, MemberId { peer, incarnation }, peer);
             return;
         }
         // A single peer reports the later incarnation, and may be wrong, so the suspicion stays
         // until the suspect itself answers. Witnesses of the earlier incarnation no longer count.
         let (hard, asked) = (suspicion.hard, suspicion.asked);
         *suspicion = Suspicion::new(incarnation, hard, asked);
-        suspicion.renewed = Some(cx.now);
-        cx.timers.set(Timer::Suspicion(peer), cx.now + pause);
-        self.probes.start(cx, (peer, incarnation), Reason::Suspected);
+        suspicion.renewed = Some(cx.now());
+        self.timers.set(Timer::Suspicion(peer), cx.now() + pause);
+        self.probes.start(cx, MemberId { peer, incarnation }, Reason::Suspected);
     }
 
     /// Whether the suspicion of `peer` was moved to a later incarnation within the last suspect
@@ -898,7 +874,7 @@ impl FailureDetector {
     /// liar could protect the suspect forever by reporting ever higher incarnations.
     pub fn was_renewed(&self, cx: &Context, peer: &Addr) -> bool {
         let renewed = self.suspicions.get(peer).and_then(|suspicion| suspicion.renewed);
-        renewed.is_some_and(|at| cx.now.since(at) < cx.config.detection.suspect_timeout)
+        renewed.is_some_and(|at| cx.now().since(at) < cx.config.detection.suspect_timeout)
     }
 
     /// Logs a death that the seeds have committed. Uses debug level unless this peer was the dead
@@ -923,15 +899,15 @@ fn is_followed_by_others(cx: &Context, suspicion: &Suspicion) -> bool {
 
 /// Whether a leave that was announced at this time may still wait for a quorum of seeds.
 fn waits_for_quorum(cx: &Context, announced: Time) -> bool {
-    match cx.seed_quorum {
+    match cx.own.seed_quorum() {
         SeedQuorum::Missing => true,
-        SeedQuorum::Since(back) => announced < back && cx.now.since(back) < SEEDS_SEARCH,
+        SeedQuorum::Since(back) => announced < back && cx.now().since(back) < SEEDS_SEARCH,
     }
 }
 
 /// Sends a suspect notice to the suspect itself: over the link, and over a new connection, because
 /// the link may be broken.
-fn notify_suspect(cx: &mut Context, (peer, incarnation): (Addr, Incarnation)) {
+fn notify_suspect(cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
     if let Some(conn) = cx.neighbours.get(&peer).map(|neighbour| neighbour.conn) {
         cx.turn().send(conn, Detection::SuspectNotice { peer, incarnation });
     }
@@ -951,7 +927,7 @@ fn draw_members(cx: &mut Context) -> Vec<Addr> {
     let is_small = cx.members.size() <= DRAWN_MEMBERS;
     let many = if is_small { cx.members.len() } else { DRAWN_MEMBERS };
     let drawn = sample(&mut cx.rng, cx.members.len(), many).into_iter();
-    let drawn = drawn.filter_map(|place| cx.members.nth(place));
+    let drawn = drawn.filter_map(|index| cx.members.nth(index));
     let alive = drawn.filter(|(_, record)| record.status == Status::Alive);
     alive.map(|(member, _)| *member).collect()
 }
@@ -982,7 +958,7 @@ mod tests {
         let network = Network::new("test", [addr(5_000)]);
         let config = PeerConfig::new(addr(9), network);
         let mut cx = Context::new(config, SmallRng::seed_from_u64(1));
-        cx.now = Time::from_millis(1);
+        cx.set_now(Time::from_millis(1));
         cx
     }
 
@@ -1001,7 +977,7 @@ mod tests {
         detector.departs(&cx, addr(60_000), None);
         assert!(detector.is_departing(&cx, &addr(60_000)), "a member has room");
         assert!(detector.has_announced_leave(&cx, &addr(1)));
-        cx.now = cx.now + DEPARTURE_KEPT;
+        cx.set_now(cx.now() + DEPARTURE_KEPT);
         assert!(!detector.has_announced_leave(&cx, &addr(1)));
         detector.departs(&cx, addr(u16::MAX), Some(7));
         assert_eq!(detector.departing.len(), 1, "old ones make room");
@@ -1023,27 +999,28 @@ mod tests {
     #[test]
     fn a_leave_counts_for_a_while_and_not_in_a_later_incarnation() {
         let (mut detector, mut cx, peer) = (FailureDetector::default(), context(), addr(1));
-        let now = cx.now;
+        let now = cx.now();
         detector.departs(&cx, peer, Some(7));
         assert!(detector.is_departing(&cx, &peer));
-        cx.now = now + DEPARTURE;
+        cx.set_now(now + DEPARTURE);
         assert!(!detector.is_departing(&cx, &peer));
-        cx.now = now;
+        cx.set_now(now);
         add_member(&mut cx, 1, 8);
         assert!(!detector.is_departing(&cx, &peer));
-        detector.member_renewed(&mut cx, (peer, 7));
+        detector.member_renewed(&mut cx, MemberId { peer, incarnation: 7 });
         assert!(detector.has_announced_leave(&cx, &peer));
-        detector.member_renewed(&mut cx, (peer, 8));
+        detector.member_renewed(&mut cx, MemberId { peer, incarnation: 8 });
         assert!(!detector.has_announced_leave(&cx, &peer));
     }
 
     #[test]
     fn a_leave_counts_until_a_quorum_of_seeds_has_had_time_for_it() {
         let (mut detector, mut cx, peer) = (FailureDetector::default(), context(), addr(1));
-        let now = cx.now;
+        let now = cx.now();
         detector.departs(&cx, peer, Some(7));
         let mut is_departing = |at, quorum| {
-            (cx.now, cx.seed_quorum) = (at, quorum);
+            cx.set_now(at);
+            cx.own.set_seed_quorum(quorum);
             (detector.is_departing(&cx, &peer), detector.has_announced_leave(&cx, &peer))
         };
         let (hour, back) = (now + DEPARTURE_KEPT * 60, now + DEPARTURE_KEPT * 61);
@@ -1059,23 +1036,5 @@ mod tests {
         let mut suspicion = Suspicion::new(1, true, false);
         let pauses: Vec<u64> = (0..6).map(|_| suspicion.follow_up().as_secs()).collect();
         assert_eq!(pauses, [4, 8, 16, 30, 30, 30]);
-    }
-
-    #[test]
-    fn a_peer_refutes_once_in_a_suspect_timeout_and_only_if_two_members_suspect_it() {
-        let (mut detector, mut cx) = (FailureDetector::default(), context());
-        let (now, window) = (cx.now, cx.config.detection.suspect_timeout);
-        assert_eq!(detector.accused(&cx, addr(1)), Defence::Answer, "it is not registered");
-        cx.registered = true;
-        assert_eq!(detector.accused(&cx, addr(1)), Defence::RequestNews);
-        assert_eq!(detector.accused(&cx, addr(1)), Defence::Answer, "it said so before");
-        assert_eq!(detector.accused(&cx, addr(2)), Defence::Refute);
-        assert_eq!(detector.accused(&cx, addr(1)), Defence::Answer, "once is enough");
-        cx.now = now + window;
-        detector.accused(&cx, addr(1));
-        cx.seed_quorum = SeedQuorum::Missing;
-        assert_eq!(detector.accused(&cx, addr(2)), Defence::Answer);
-        cx.seed_quorum = SeedQuorum::Since(now);
-        assert_eq!(detector.accused(&cx, addr(1)), Defence::Refute);
     }
 }

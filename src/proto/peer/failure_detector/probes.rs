@@ -12,14 +12,15 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::membership::registry::Registry;
+use crate::proto::membership::registry::{Registry, Status};
 use crate::proto::message::{Purpose, Welcome};
 use crate::proto::peer::connections::Dial;
-use crate::proto::peer::context::{Authority, Context, Timer};
+use crate::proto::peer::context::{Authority, Context};
 
 /// Maximum number of probes in flight. At the limit, suspect notices start no new probes.
 const MAX_PROBES: usize = 256;
@@ -37,7 +38,7 @@ const LAST_TURN: (Duration, Duration) = (Duration::from_millis(40), Duration::fr
 
 /// Why a member is probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub(super) enum Reason {
     /// Its link broke without a `Parting` message.
     LinkLost,
     /// A link to it could not be opened.
@@ -52,7 +53,7 @@ pub enum Reason {
 
 /// The result of a probe without an answer.
 #[derive(Clone, Copy, Debug)]
-pub struct Finding {
+pub(super) struct Finding {
     /// Whether the probe failed outright, as with a refused connection, rather than timing out.
     pub hard: bool,
     /// Whether this peer probed only because another peer sent a notice.
@@ -64,7 +65,7 @@ pub struct Finding {
 
 /// A probe that is under way.
 #[derive(Clone, Debug)]
-pub struct Probe {
+pub(super) struct Probe {
     pub peer: Addr,
     pub incarnation: Incarnation,
     pub reasons: BTreeSet<Reason>,
@@ -117,14 +118,23 @@ enum ProbeFailure {
 
 /// How a probe has ended.
 #[derive(Debug)]
-pub enum Outcome {
+pub(super) enum Outcome {
     Alive(Probe, Welcome),
     NotFound(Probe, Finding),
 }
 
+/// The timers of this part. Timers that are due at the same time fire in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// Retry an unanswered probe.
+    Again(Addr),
+    /// Probe a member whose link was lost.
+    Lost(Addr),
+}
+
 /// The probes of a peer.
 #[derive(Debug, Default)]
-pub struct Probes {
+pub(super) struct Probes {
     under_way: BTreeMap<Conn, Probe>,
     /// Members whose link was lost and that this peer will probe after a delay, with the
     /// incarnation that was linked.
@@ -133,11 +143,30 @@ pub struct Probes {
     unanswered: BTreeMap<Addr, Time>,
     /// Silence and failures that began before this time prove nothing, because this process slept.
     awake_since: Time,
+    timers: Timers<Timer>,
 }
 
 impl Probes {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.timers.next()
+    }
+
+    /// Handles the timer that is due first.
+    pub fn wake(&mut self, cx: &mut Context) {
+        match self.timers.due(cx.now()) {
+            Some((_, Timer::Again(peer))) => self.again(cx, peer),
+            Some((_, Timer::Lost(peer))) => self.probe_lost(cx, peer),
+            None => {}
+        }
+    }
+
+    /// Probes a member again at this time, unless a repetition is scheduled.
+    pub fn repeat_at(&mut self, peer: Addr, at: Time) {
+        self.timers.set_if_unset(Timer::Again(peer), at);
+    }
+
     /// Notes that this process has started or woken up.
-    pub fn awake(&mut self, now: Time) {
+    pub fn mark_awake(&mut self, now: Time) {
         self.awake_since = now;
     }
 
@@ -145,7 +174,7 @@ impl Probes {
     pub fn start(
         &mut self,
         cx: &mut Context,
-        (peer, incarnation): (Addr, Incarnation),
+        MemberId { peer, incarnation }: MemberId,
         reason: Reason,
     ) {
         if self.join(&peer, reason) {
@@ -155,7 +184,7 @@ impl Probes {
             cx.turn().over_limit(Limit::Notices, Some(peer));
             return;
         }
-        self.open(cx, (peer, incarnation), BTreeSet::from([reason]), false);
+        self.open(cx, MemberId { peer, incarnation }, BTreeSet::from([reason]), false);
     }
 
     /// Adds a reason to a probe that is under way. Returns false if there is none.
@@ -176,18 +205,18 @@ impl Probes {
     fn open(
         &mut self,
         cx: &mut Context,
-        (peer, incarnation): (Addr, Incarnation),
+        MemberId { peer, incarnation }: MemberId,
         reasons: BTreeSet<Reason>,
         second: bool,
     ) {
         let conn = cx.dial(peer, Purpose::Probe, Dial::Probe(peer));
-        let started = cx.now;
+        let started = cx.now();
         self.under_way.insert(conn, Probe { peer, incarnation, reasons, started, second });
     }
 
     /// Handles the end of a probe. Returns its result, if it has one.
     pub fn ended(&mut self, cx: &mut Context, conn: Conn, result: OpenResult) -> Option<Outcome> {
-        let probe = self.under_way.remove(&conn).filter(|_| !cx.leaving)?;
+        let probe = self.under_way.remove(&conn).filter(|_| !cx.own.is_leaving())?;
         let peer = probe.peer;
         let error = match result {
             Ok(welcome) => {
@@ -203,9 +232,14 @@ impl Probes {
         }
         let detection = &cx.config.detection;
         let times = (detection.ping_interval, detection.suspect_timeout);
-        match self.failed(cx.now, &probe, &error, times) {
-            ProbeFailure::Repeat => self.open(cx, (peer, probe.incarnation), probe.reasons, true),
-            ProbeFailure::Later(at) => cx.timers.set(Timer::ProbeAgain(peer), at),
+        match self.failed(cx.now(), &probe, &error, times) {
+            ProbeFailure::Repeat => self.open(
+                cx,
+                MemberId { peer, incarnation: probe.incarnation },
+                probe.reasons,
+                true,
+            ),
+            ProbeFailure::Later(at) => self.timers.set(Timer::Again(peer), at),
             ProbeFailure::NoRoom => cx.turn().over_limit(Limit::Doubts, Some(peer)),
             ProbeFailure::NotFound { hard } => {
                 let finding = probe.finding(hard);
@@ -257,9 +291,9 @@ impl Probes {
     }
 
     /// Repeats the probe of a member that did not answer, unless the member is gone by now.
-    pub fn again(&mut self, cx: &mut Context, peer: Addr) {
+    fn again(&mut self, cx: &mut Context, peer: Addr) {
         match cx.members.alive(&peer).map(|record| record.incarnation) {
-            Some(incarnation) => self.start(cx, (peer, incarnation), Reason::Drawn),
+            Some(incarnation) => self.start(cx, MemberId { peer, incarnation }, Reason::Drawn),
             None => self.settle(&peer),
         }
     }
@@ -274,9 +308,9 @@ impl Probes {
     }
 
     /// Probes a peer whose link was lost: at once, or after a random delay in a large network.
-    pub fn link_lost(&mut self, cx: &mut Context, (peer, incarnation): (Addr, Incarnation)) {
+    pub fn link_lost(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
         if cx.authority() == Authority::Peers || !cx.is_large() {
-            self.start(cx, (peer, incarnation), Reason::LinkLost);
+            self.start(cx, MemberId { peer, incarnation }, Reason::LinkLost);
             return;
         }
         let members = u32::try_from(cx.members.size()).unwrap_or(u32::MAX);
@@ -285,13 +319,18 @@ impl Probes {
         let many = u32::try_from(self.lost.len()).unwrap_or(u32::MAX);
         let last = last.saturating_mul(many).min(LAST_TURN.1);
         let pause = cx.rng.random_range(Duration::ZERO..last);
-        cx.timers.set(Timer::ProbeLost(peer), cx.now + pause);
+        self.timers.set(Timer::Lost(peer), cx.now() + pause);
     }
 
-    /// Removes a peer from those that wait for a delayed probe. Returns the incarnation that was
-    /// linked.
-    pub fn take_lost(&mut self, peer: &Addr) -> Option<Incarnation> {
-        self.lost.remove(peer)
+    /// Runs the delayed probe for a lost link, unless the member is gone or has linked again.
+    fn probe_lost(&mut self, cx: &mut Context, peer: Addr) {
+        let Some(incarnation) = self.lost.remove(&peer) else { return };
+        let is_gone = cx.members.get(&peer).is_some_and(|record| {
+            record.status != Status::Alive && record.incarnation >= incarnation
+        });
+        if !is_gone && !cx.neighbours.contains_key(&peer) && !cx.own.is_leaving() {
+            self.start(cx, MemberId { peer, incarnation }, Reason::LinkLost);
+        }
     }
 }
 
@@ -328,7 +367,7 @@ mod tests {
         ];
         for (reason, second, slept, error, expected) in table {
             let mut probes = Probes::default();
-            probes.awake(if slept { start + times.0 } else { Time::default() });
+            probes.mark_awake(if slept { start + times.0 } else { Time::default() });
             let probe = probe(peer, reason, start, second);
             assert_eq!(
                 probes.failed(start, &probe, &error, times),

@@ -4,12 +4,13 @@
 
 use std::time::Duration;
 
+use super::own_state::SeedQuorum;
 use super::seed_client::SeedClient;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
-use crate::proto::machine::event::Severity;
-use crate::proto::message::Message;
-use crate::proto::peer::context::{Context, SeedQuorum, Timer};
+use crate::proto::base::timers::Alarm;
+use crate::proto::peer::context::Context;
+use crate::proto::peer::event::PeerEvent;
 
 /// Silence of all neighbours, in ping intervals, after which the seeds are pinged instead.
 const QUIET_INTERVALS: f64 = 1.5;
@@ -48,9 +49,19 @@ pub struct Contact {
     /// Time of the last message of a neighbour, or the last time at which none could be expected.
     linked: Time,
     silent: Option<Silent>,
+    next_check: Alarm,
 }
 
 impl Contact {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.next_check.next()
+    }
+
+    pub fn wake(&mut self, cx: &mut Context, seeds: &SeedClient) {
+        self.next_check.cancel();
+        self.check(cx, seeds);
+    }
+
     pub fn silent(&self) -> Option<Silent> {
         self.silent
     }
@@ -66,16 +77,16 @@ impl Contact {
         (self.heard, self.linked, self.silent) = (now, now, None);
     }
 
-    /// Checks the silences, and pings the seeds if no neighbour sends anything.
-    pub fn check(&mut self, cx: &mut Context, seeds: &mut SeedClient) {
-        let (now, detection) = (cx.now, &cx.config.detection);
-        if !cx.config.network.has_seeds() || !seeds.is_member(cx) || cx.leaving {
+    /// Checks the silences, and reports if no neighbour sends anything.
+    pub fn check(&mut self, cx: &mut Context, seeds: &SeedClient) {
+        let (now, detection) = (cx.now(), &cx.config.detection);
+        if !cx.config.network.has_seeds() || !seeds.is_member(cx) || cx.own.is_leaving() {
             return self.reset(now);
         }
         let (quiet, timeout) =
             (detection.ping_interval.mul_f64(QUIET_INTERVALS), detection.suspect_timeout);
         let is_alone = cx.neighbours.values().all(|neighbour| neighbour.heard + quiet <= now);
-        if cx.members.size() <= 1 || cx.seed_quorum == SeedQuorum::Missing {
+        if cx.members.size() <= 1 || cx.own.seed_quorum() == SeedQuorum::Missing {
             self.linked = now;
         }
         let limits = [
@@ -87,13 +98,11 @@ impl Contact {
             warn(cx, silent);
         }
         if is_alone {
-            for seed in cx.config.network.seeds().to_vec() {
-                seeds.send_urgent(cx, seed, Message::Ping(cx.wall().micros()));
-            }
+            cx.report(PeerEvent::NeighboursSilent);
             let again =
                 (self.silent.is_none() && self.heard + quiet <= now).then(|| now + PING_AGAIN);
             let next = limits.iter().map(|(at, _)| *at).filter(|at| now < *at).chain(again).min();
-            next.into_iter().for_each(|next| cx.timers.set(Timer::Contact, next));
+            next.into_iter().for_each(|next| self.next_check.set(next));
         }
     }
 }
@@ -108,8 +117,6 @@ fn warn(cx: &mut Context, silent: Silent) {
         ),
         Silent::Members => ("cut off from the members", silent.words()),
     };
-    if cx.repeats.should_log(cx.now, what, cx.config.me, "") {
-        let seeds = Addr::join(cx.config.network.seeds());
-        cx.turn().note(Severity::Warn, what, vec![("seeds", seeds), ("advice", advice.to_owned())]);
-    }
+    let seeds = Addr::join(cx.config.network.seeds());
+    cx.warn_once(what, vec![("seeds", seeds), ("advice", advice.to_owned())]);
 }

@@ -1,7 +1,21 @@
-//! Membership.
+//! Membership at a peer: whether this peer belongs to the network, and which others do. Only this
+//! folder changes `OwnState`, `Settings` and `MemberList`.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `lifecycle` | this peer's start, its incarnation and its leave |
+//! | `seed_client` | registers with the seeds, polls for membership changes, requests the leave |
+//! | `quorum_view`, `seed_reports`, `shared_members` | the records on which a quorum of seeds agrees |
+//! | `contact` | whether anything still arrives from seeds and neighbours |
+//! | `seedless` | membership without seeds |
+//! | `host_names`, `search` | finds peers by name, and lost peers, in a network without seeds |
 
 pub(super) mod contact;
-pub(super) mod quorum_view;
+mod host_names;
+pub(super) mod lifecycle;
+pub(super) mod member_list;
+pub(super) mod own_state;
+mod quorum_view;
 mod search;
 pub(super) mod seed_client;
 pub(super) mod seed_reports;

@@ -9,11 +9,11 @@ use std::time::Duration;
 use crate::proto::base::address::Addr;
 use crate::proto::message::Purpose;
 use crate::proto::peer::connections::Dial;
-use crate::proto::peer::context::{Context, Timer};
+use crate::proto::peer::context::Context;
 
 /// Interval between two probes of a lost peer. Four fit into the time that an empty peer waits
 /// before it founds a network.
-const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of members that search for lost peers. They are the oldest ones. So the cost does
 /// not grow with the network.
 const MAX_SEARCHERS: usize = 3;
@@ -24,11 +24,6 @@ const MAX_SEARCHED: usize = 16;
 /// host.
 const MAX_SEARCH_WAIT: Duration = Duration::from_secs(1);
 
-/// Schedules the next round, unless one is scheduled.
-pub(super) fn schedule(cx: &mut Context) {
-    cx.timers.set_if_unset(Timer::Search, cx.now + SEARCH_INTERVAL);
-}
-
 /// Whether this peer is among the oldest running members.
 pub(super) fn is_searcher(cx: &Context) -> bool {
     let me = cx.me();
@@ -38,12 +33,10 @@ pub(super) fn is_searcher(cx: &Context) -> bool {
     older.take(MAX_SEARCHERS).count() < MAX_SEARCHERS
 }
 
-/// Probes the first of these peers, and schedules the next round if there is any. A host name is
-/// looked up once at a time.
+/// Probes the first of these peers. A host name is looked up once at a time.
 pub(super) fn probe(cx: &mut Context, lost: Vec<Addr>) {
     let within = cx.config.detection.probe_timeout.min(MAX_SEARCH_WAIT);
     for peer in lost.into_iter().take(MAX_SEARCHED) {
-        schedule(cx);
         if peer.is_of_name() {
             if !cx.connections.is_dialling(Dial::Name(peer)) {
                 cx.dial(peer, Purpose::Probe, Dial::Name(peer));

@@ -6,23 +6,28 @@
 //! `quorum_view` evaluates the seeds' reports about members.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 
 use super::quorum_view::QuorumView;
-use super::seed_reports::SeedReport;
-use crate::proto::base::address::{Addr, Incarnation};
+use super::seed_reports::{Changes, SeedReport};
+use super::shared_members::SharedMembers;
+use crate::proto::base::address::{Addr, Incarnation, MemberId};
+use crate::proto::base::signature::{Signer, Signing};
 use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::timers::Timers;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::network::{BEHIND_ADVICE, Network};
-use crate::proto::machine::{Conn, OpenError, OpenResult};
+use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::{Breach, Message, Purpose, Records, ToPeer, ToSeed};
 use crate::proto::peer::connections::{Dial, Session};
-use crate::proto::peer::context::{Context, PeerEvent, SeedQuorum, Timer, may_exceed, sample};
+use crate::proto::peer::context::{Context, may_exceed, sample};
+use crate::proto::peer::event::PeerEvent;
 
 /// Time after which another seed gets the same request. It is a few round trips across an ocean,
 /// and far less than the deadline of the request.
@@ -47,6 +52,9 @@ const REPORT_DELAY: Duration = Duration::from_millis(500);
 /// Time without a quorum of seeds after which this peer adopts the seed list of the seeds that
 /// still answer. An operator may have removed the others.
 const LOST_AFTER: Duration = Duration::from_secs(600);
+/// Time that a leaving peer waits for a seed to grant its leave. The whole leave may take 2 s
+/// (docs/CONTRACT.md).
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(1_300);
 /// Time that a peer keeps running after its leave was granted, so that the record can spread.
 /// Meanwhile it reports to every caller that it is leaving.
 const LEAVE_DELAY: Duration = Duration::from_millis(150);
@@ -93,7 +101,7 @@ impl OpenRequest {
     fn log_list(&self, cx: &mut Context) {
         let seed = self.seed;
         cx.turn().log(Event::PeerListReceived { seed, frames: self.frames.clone() });
-        let took = cx.now.since(self.started).as_secs_f64() * 1e3;
+        let took = cx.now().since(self.started).as_secs_f64() * 1e3;
         let keys = vec![("seed", seed.to_string()), ("took", format!("{took:.1}ms"))];
         cx.turn().note(Severity::Debug, "registration answered", keys);
     }
@@ -121,11 +129,28 @@ struct KnownSeed {
     news: Option<u64>,
 }
 
+/// The timers of this part. Timers that are due at the same time fire in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// Start another attempt to register.
+    Register,
+    /// The seed is slow to answer: send the same request to another one.
+    NextSeed,
+    /// The deadline of a request to a seed.
+    SeedRequest(u64),
+    /// Request membership updates from each seed.
+    Refresh,
+    /// Report the links to a seed.
+    ReportLinks,
+    /// The end of the wait for the seeds to grant this peer's leave, and for the record to spread.
+    Leave,
+}
+
 /// The client of the seeds.
 #[derive(Debug, Default)]
 pub struct SeedClient {
     /// The reports of the seeds about members.
-    pub view: QuorumView,
+    view: QuorumView,
     seeds: BTreeMap<Addr, KnownSeed>,
     requests: BTreeMap<u64, OpenRequest>,
     last_request: u64,
@@ -148,6 +173,9 @@ pub struct SeedClient {
     configured: Vec<Addr>,
     /// Whether CONFIG was read again and differs from the seeds in force.
     is_config_new: bool,
+    /// Checks the signatures of seed lists. None over plain links.
+    signing: Signing,
+    timers: Timers<Timer>,
 }
 
 impl SeedClient {
@@ -155,6 +183,32 @@ impl SeedClient {
         let configured = network.seeds().to_vec();
         let view = QuorumView::new(configured.len(), network.quorum());
         Self { configured, view, ..Self::default() }
+    }
+
+    pub fn sign_with(&mut self, signer: Arc<dyn Signer>) {
+        self.signing = Some(signer);
+    }
+
+    /// Shares memory and work with other peers of this process.
+    pub fn share(&mut self, with: SharedMembers) {
+        self.view.share(with);
+    }
+
+    pub fn wake_at(&self) -> Option<Time> {
+        self.timers.next()
+    }
+
+    /// Handles the timer that is due first.
+    pub fn wake(&mut self, cx: &mut Context) {
+        match self.timers.due(cx.now()) {
+            Some((_, Timer::Register)) => self.register(cx),
+            Some((_, Timer::NextSeed)) => self.ask_next_seed(cx),
+            Some((_, Timer::SeedRequest(id))) => self.request_timed_out(cx, id),
+            Some((_, Timer::Refresh)) => self.refresh(cx),
+            Some((_, Timer::ReportLinks)) => self.report_links(cx),
+            Some((_, Timer::Leave)) => cx.report(PeerEvent::LeaveEnded),
+            None => {}
+        }
     }
 
     /// Number of connected seeds.
@@ -167,7 +221,7 @@ impl SeedClient {
     }
 
     /// The first connected seed, by address.
-    pub fn first_connected(&self) -> Option<Addr> {
+    fn first_connected(&self) -> Option<Addr> {
         self.seeds.iter().find(|(_, seed)| seed.conn.is_some()).map(|(addr, _)| *addr)
     }
 
@@ -184,12 +238,7 @@ impl SeedClient {
     /// Whether this peer is registered. It also counts while it refutes a suspicion: the seeds have its
     /// earlier incarnation as alive until they have the new one.
     pub fn is_member(&self, cx: &Context) -> bool {
-        cx.registered || self.was_accepted && cx.members.alive(&cx.me()).is_some()
-    }
-
-    /// Whether any request was ever sent.
-    pub fn has_requested(&self) -> bool {
-        self.last_request > 0
+        cx.own.is_registered() || self.was_accepted && cx.members.alive(&cx.me()).is_some()
     }
 
     /// Number of the latest list of seeds that a seed has sent, if this peer has not adopted that
@@ -206,7 +255,7 @@ impl SeedClient {
         for seed in cx.config.network.seeds() {
             let refused = self.seeds.get(seed).and_then(|known| known.refusal.clone());
             let record = self.view.reported_by(&cx.members, seed, &me).flatten();
-            let present = record.filter(|record| record.incarnation >= cx.incarnation);
+            let present = record.filter(|record| record.incarnation >= cx.own.incarnation());
             let gone = present.and_then(|record| match record.status {
                 Status::Alive => None,
                 Status::Left => Some("it has this peer as left".to_owned()),
@@ -239,7 +288,7 @@ impl SeedClient {
 
     /// Sends a message that is repeated until it is answered. Replaces a connection that stays silent.
     pub fn send_urgent(&mut self, cx: &mut Context, seed: Addr, message: impl Into<Message>) {
-        let (now, known) = (cx.now, self.seeds.entry(seed).or_default());
+        let (now, known) = (cx.now(), self.seeds.entry(seed).or_default());
         match (known.conn, known.unanswered) {
             (None, _) => known.unanswered = None,
             (Some(_), None) => known.unanswered = Some((now, false)),
@@ -255,6 +304,13 @@ impl SeedClient {
             (Some(_), Some(_)) => {}
         }
         self.send(cx, seed, message);
+    }
+
+    /// Pings all seeds, because nothing else shows that this peer is still connected.
+    pub fn ping_all(&mut self, cx: &mut Context) {
+        for seed in cx.config.network.seeds().to_vec() {
+            self.send_urgent(cx, seed, Message::Ping(cx.wall().micros()));
+        }
     }
 
     /// Notes that a message of a seed has arrived.
@@ -278,11 +334,16 @@ impl SeedClient {
     }
 
     /// Handles the result of dialling a seed.
-    pub fn dial_ended(&mut self, cx: &mut Context, (conn, seed): (Conn, Addr), result: OpenResult) {
+    pub fn dial_ended(
+        &mut self,
+        cx: &mut Context,
+        Remote { conn, addr: seed }: Remote,
+        result: OpenResult,
+    ) {
         match result {
             Ok(welcome) => {
                 if let Some(identity) = welcome.identity {
-                    cx.config.network.meet(seed, identity);
+                    cx.config.network_mut().meet(seed, identity);
                 }
                 cx.connections.insert(conn, Session::Seed(seed));
                 if let Some(known) = self.seeds.get_mut(&seed) {
@@ -317,37 +378,29 @@ impl SeedClient {
     }
 
     /// Handles the loss of a connection to a seed.
-    pub fn connection_lost(&mut self, cx: &mut Context, (conn, seed): (Conn, Addr)) {
+    pub fn connection_lost(&mut self, cx: &mut Context, Remote { conn, addr: seed }: Remote) {
         let known = self.seeds.get_mut(&seed).filter(|known| known.conn == Some(conn));
         let Some(known) = known else { return };
         known.conn = None;
         self.connections_changed(cx);
         self.fail_requests_to(cx, seed);
-        if cx.registered && !cx.leaving {
+        if cx.own.is_registered() && !cx.own.is_leaving() {
             let soon = cx.jitter(REFRESH_SOON);
-            cx.timers.set_earlier(Timer::Refresh, cx.now + soon);
+            self.timers.set_earlier(Timer::Refresh, cx.now() + soon);
         }
     }
 
     fn connections_changed(&mut self, cx: &mut Context) {
         let has_quorum = self.connected() >= cx.quorum();
-        cx.seed_quorum = match cx.seed_quorum {
-            _ if !has_quorum => SeedQuorum::Missing,
-            SeedQuorum::Missing => SeedQuorum::Since(cx.now),
-            since @ SeedQuorum::Since(_) => since,
-        };
-        let since = self.without_quorum_since.or(Some(cx.now));
+        cx.own.update_seed_quorum(cx.now(), has_quorum);
+        let since = self.without_quorum_since.or(Some(cx.now()));
         self.without_quorum_since = since.filter(|_| !has_quorum);
     }
 
     /// Logs a warning once a minute while this member reaches no quorum of seeds.
     pub fn check_quorum(&self, cx: &mut Context) {
-        let is_long = |since: Time| cx.now.since(since) >= WITHOUT_QUORUM;
-        let what = "no quorum of seeds";
-        if self.without_quorum_since.is_some_and(is_long)
-            && self.is_member(cx)
-            && cx.repeats.should_log(cx.now, what, cx.config.me, "")
-        {
+        let is_long = |since: Time| cx.now().since(since) >= WITHOUT_QUORUM;
+        if self.without_quorum_since.is_some_and(is_long) && self.is_member(cx) {
             let mut missing = cx.config.network.seeds().to_vec();
             missing.retain(|seed| !self.is_connected(seed));
             let keys = vec![
@@ -355,7 +408,7 @@ impl SeedClient {
                 ("quorum", cx.quorum().to_string()),
                 ("missing", Addr::join(&missing)),
             ];
-            cx.turn().note(Severity::Warn, what, keys);
+            cx.warn_once("no quorum of seeds", keys);
         }
     }
 
@@ -380,12 +433,12 @@ impl SeedClient {
         let version = news.is_none().then(|| self.view.version());
         self.last_request += 1;
         let id = self.last_request;
-        let (started, extensions, frames) = (cx.now, 0, Vec::new());
+        let (started, extensions, frames) = (cx.now(), 0, Vec::new());
         let open = OpenRequest { seed, request, started, extensions, version, frames };
         self.requests.insert(id, open);
         let message = match request {
             SeedRequest::Register(incarnation) => ToSeed::Register { request: id, incarnation },
-            SeedRequest::Leave => ToSeed::Leave { request: id, incarnation: cx.incarnation },
+            SeedRequest::Leave => ToSeed::Leave { request: id, incarnation: cx.own.incarnation() },
             SeedRequest::Refresh => {
                 let list = cx.config.network.told_number();
                 match news {
@@ -397,17 +450,17 @@ impl SeedClient {
                 }
             }
         };
-        cx.timers.set(Timer::SeedRequest(id), cx.now + request_timeout(cx));
+        self.timers.set(Timer::SeedRequest(id), cx.now() + request_timeout(cx));
         self.send(cx, seed, message);
     }
 
     /// Handles the deadline of a request. A seed that still sends messages is only busy, so the
     /// deadline is extended. A retry would make that seed repeat its work, which is costly in a
     /// mass join. A silent seed is assumed to hang, and its connection is closed.
-    pub fn request_timed_out(&mut self, cx: &mut Context, id: u64) {
+    fn request_timed_out(&mut self, cx: &mut Context, id: u64) {
         let timeout = request_timeout(cx);
-        if self.extend(cx.now, id, timeout) {
-            cx.timers.set(Timer::SeedRequest(id), cx.now + timeout);
+        if self.extend(cx.now(), id, timeout) {
+            self.timers.set(Timer::SeedRequest(id), cx.now() + timeout);
             return;
         }
         if let Some(seed) = self.requests.get(&id).map(|open| open.seed) {
@@ -432,27 +485,27 @@ impl SeedClient {
     }
 
     fn request_failed(&mut self, cx: &mut Context, id: u64) {
-        let Some(open) = self.end(cx, id) else { return };
+        let Some(open) = self.end(id) else { return };
         match open.request {
-            SeedRequest::Register(incarnation) if incarnation == cx.incarnation => {
+            SeedRequest::Register(incarnation) if incarnation == cx.own.incarnation() => {
                 self.ask_next_seed(cx);
             }
             SeedRequest::Register(_) => {}
             SeedRequest::Leave => self.ask_next_to_leave(cx),
             SeedRequest::Refresh => {
                 self.follow_remaining(cx);
-                if self.connected() < cx.quorum() && !cx.leaving {
+                if self.connected() < cx.quorum() && !cx.own.is_leaving() {
                     let pause = backoff((REFRESH_SOON, Duration::MAX), self.failed_refreshes);
                     self.failed_refreshes += 1;
                     let soon = cx.jitter(pause.min(REFRESH));
-                    cx.timers.set_earlier(Timer::Refresh, cx.now + soon);
+                    self.timers.set_earlier(Timer::Refresh, cx.now() + soon);
                 }
             }
         }
     }
 
-    fn end(&mut self, cx: &mut Context, id: u64) -> Option<OpenRequest> {
-        cx.timers.cancel(&Timer::SeedRequest(id));
+    fn end(&mut self, id: u64) -> Option<OpenRequest> {
+        self.timers.cancel(&Timer::SeedRequest(id));
         self.requests.remove(&id)
     }
 
@@ -461,13 +514,13 @@ impl SeedClient {
     /// Starts an attempt to register, trying the seeds in random order. Skips seeds that have
     /// accepted this peer or still have its request open.
     pub fn register(&mut self, cx: &mut Context) {
-        if cx.leaving || cx.registered {
+        if cx.own.is_leaving() || cx.own.is_registered() {
             return;
         }
-        cx.timers.cancel(&Timer::Register);
-        let seeds = self.missing(cx.config.network.seeds(), cx.incarnation);
+        self.timers.cancel(&Timer::Register);
+        let seeds = self.missing(cx.config.network.seeds(), cx.own.incarnation());
         let order = sample(&mut cx.rng, seeds.len(), seeds.len()).into_iter();
-        self.next = order.filter_map(|place| seeds.get(place).copied()).collect();
+        self.next = order.filter_map(|index| seeds.get(index).copied()).collect();
         self.ask_next_seed(cx);
     }
 
@@ -482,24 +535,24 @@ impl SeedClient {
     /// Registers again after this peer has raised its incarnation.
     pub fn register_anew(&mut self, cx: &mut Context) {
         self.accepted.clear();
-        cx.registered = false;
+        cx.own.lose_registration();
         self.register(cx);
     }
 
     /// Sends the pending `Register` or `Leave` request to the next untried seed.
-    pub fn ask_next_seed(&mut self, cx: &mut Context) {
-        cx.timers.cancel(&Timer::NextSeed);
-        if cx.leaving {
+    fn ask_next_seed(&mut self, cx: &mut Context) {
+        self.timers.cancel(&Timer::NextSeed);
+        if cx.own.is_leaving() {
             self.ask_next_to_leave(cx);
             return;
         }
-        if cx.registered {
+        if cx.own.is_registered() {
             return;
         }
-        let request = SeedRequest::Register(cx.incarnation);
+        let request = SeedRequest::Register(cx.own.incarnation());
         if let Some(seed) = self.next.pop() {
             self.request(cx, (seed, request));
-            cx.timers.set(Timer::NextSeed, cx.now + NEXT_SEED_AFTER);
+            self.timers.set(Timer::NextSeed, cx.now() + NEXT_SEED_AFTER);
         } else if !self.is_requesting(request) {
             let jitter = cx.rng.random_range(0.5..1.0);
             let pause = backoff(RETRY, self.failed_attempts);
@@ -511,46 +564,47 @@ impl SeedClient {
                 cx.turn().note(Severity::Warn, "not registered yet", keys);
             }
             self.follow_remaining(cx);
-            cx.timers.set(Timer::Register, cx.now + pause.mul_f64(jitter));
+            self.timers.set(Timer::Register, cx.now() + pause.mul_f64(jitter));
             // Poll as well: a seed that already accepted this peer gets no more `Register`
             // requests, but may have a newer seed list.
-            cx.timers.set_earlier(Timer::Refresh, cx.now + REFRESH);
+            self.timers.set_earlier(Timer::Refresh, cx.now() + REFRESH);
         }
     }
 
     /// Completes the registration once a quorum of the seeds has accepted this peer.
     fn count_accepts(&mut self, cx: &mut Context) {
-        if self.accepted() < cx.quorum() || cx.registered || cx.leaving {
+        if self.accepted() < cx.quorum() || cx.own.is_registered() || cx.own.is_leaving() {
             return;
         }
-        (cx.registered, self.first_refresh, self.was_accepted) = (true, true, true);
+        cx.own.gain_registration();
+        (self.first_refresh, self.was_accepted) = (true, true);
         self.failed_attempts = 0;
         self.next.clear();
-        cx.timers.cancel(&Timer::NextSeed);
+        self.timers.cancel(&Timer::NextSeed);
         cx.turn().member(MemberEvent::Registered);
         cx.report(PeerEvent::Registered);
         let pause = cx.jitter(FIRST_REFRESH);
-        cx.timers.set(Timer::Refresh, cx.now + pause);
+        self.timers.set(Timer::Refresh, cx.now() + pause);
     }
 
     // Polls and link reports.
 
     /// Polls the seeds immediately, because updates may have been missed.
-    pub fn refresh_now(&mut self, cx: &mut Context) {
+    pub fn refresh_now(&mut self, cx: &Context) {
         self.failed_refreshes = 0;
-        cx.timers.set_earlier(Timer::Refresh, cx.now);
+        self.timers.set_earlier(Timer::Refresh, cx.now());
     }
 
     /// Coalesces the next poll with this ping round, if it is nearly due.
-    pub fn refresh_with_pings(cx: &mut Context) {
-        cx.fire_with_pings(&Timer::Refresh, REFRESH);
+    pub fn refresh_with_pings(&mut self, cx: &Context) {
+        self.timers.hurry(&Timer::Refresh, cx.now(), cx.early_deadline(REFRESH));
     }
 
     /// Polls each seed for membership updates.
-    pub fn refresh(&mut self, cx: &mut Context) {
+    fn refresh(&mut self, cx: &mut Context) {
         let pause = cx.pause(REFRESH);
-        cx.timers.set(Timer::Refresh, cx.now + pause);
-        if cx.leaving {
+        self.timers.set(Timer::Refresh, cx.now() + pause);
+        if cx.own.is_leaving() {
             return;
         }
         // In a large network, the first poll skips unconnected seeds if a quorum is connected.
@@ -568,18 +622,18 @@ impl SeedClient {
     }
 
     /// Reports the links to a connected seed soon. The seeds show the overlay to operators.
-    pub fn report_links_soon(cx: &mut Context) {
-        cx.timers.set_if_unset(Timer::ReportLinks, cx.now + REPORT_DELAY);
+    pub fn report_links_soon(&mut self, cx: &Context) {
+        self.timers.set_if_unset(Timer::ReportLinks, cx.now() + REPORT_DELAY);
     }
 
     /// Reports the links to a connected seed. If there is none, the next poll sends the report.
-    pub fn report_links(&mut self, cx: &mut Context) {
+    fn report_links(&mut self, cx: &mut Context) {
         if let Some(seed) = self.first_connected()
-            && cx.registered
-            && !cx.leaving
+            && cx.own.is_registered()
+            && !cx.own.is_leaving()
         {
             // The machine's time never goes back, so it orders the reports.
-            let number = cx.now.micros();
+            let number = cx.now().micros();
             let neighbours = cx.neighbours.keys().copied().collect();
             self.send(cx, seed, ToSeed::Links { number, neighbours });
         }
@@ -589,7 +643,7 @@ impl SeedClient {
     pub fn report_death(
         &mut self,
         cx: &mut Context,
-        (peer, incarnation): (Addr, Incarnation),
+        MemberId { peer, incarnation }: MemberId,
         text: &str,
     ) {
         for seed in cx.config.network.seeds().to_vec() {
@@ -602,6 +656,13 @@ impl SeedClient {
 
     /// Requests the seeds to commit this peer's leave, the connected ones first.
     pub fn leave(&mut self, cx: &mut Context) {
+        if self.last_request == 0 {
+            return cx.report(PeerEvent::LeaveEnded);
+        }
+        [Timer::Register, Timer::NextSeed, Timer::Refresh]
+            .iter()
+            .for_each(|it| self.timers.cancel(it));
+        self.timers.set(Timer::Leave, cx.now() + LEAVE_TIMEOUT);
         let mut seeds: Vec<Addr> = cx.config.network.seeds().to_vec();
         seeds.sort_by_key(|seed| self.is_connected(seed));
         self.next = seeds;
@@ -611,9 +672,9 @@ impl SeedClient {
     fn ask_next_to_leave(&mut self, cx: &mut Context) {
         if let Some(seed) = self.next.pop() {
             self.request(cx, (seed, SeedRequest::Leave));
-            cx.timers.set(Timer::NextSeed, cx.now + NEXT_SEED_AFTER);
+            self.timers.set(Timer::NextSeed, cx.now() + NEXT_SEED_AFTER);
         } else if !self.is_requesting(SeedRequest::Leave) {
-            cx.report(PeerEvent::Stop);
+            cx.report(PeerEvent::LeaveEnded);
         }
     }
 
@@ -627,7 +688,7 @@ impl SeedClient {
         message: ToPeer,
     ) -> Result<(), Breach> {
         if let Some(known) = self.seeds.get_mut(&seed) {
-            known.heard = cx.now;
+            known.heard = cx.now();
         }
         let report = |cx: &mut Context, report| cx.report(PeerEvent::SeedReported { seed, report });
         match message {
@@ -643,7 +704,7 @@ impl SeedClient {
             ToPeer::Update(records) => report(cx, SeedReport::Records(records)),
             ToPeer::SeedLists(lists) => self.seed_lists_received(cx, seed, lists),
             ToPeer::News { number, records, dropped } => {
-                if self.is_news(&seed, number) {
+                if self.count_news(&seed, number) {
                     report(cx, SeedReport::Records(records));
                     if !dropped.is_empty() {
                         report(cx, SeedReport::Absent(dropped));
@@ -662,7 +723,7 @@ impl SeedClient {
 
     /// Tracks the sequence number of a seed's batch of registry changes. Returns false for a
     /// duplicate.
-    fn is_news(&mut self, seed: &Addr, number: u64) -> bool {
+    fn count_news(&mut self, seed: &Addr, number: u64) -> bool {
         let Some(known) = self.seeds.get_mut(seed) else { return true };
         match known.news {
             Some(last) if number <= last => return false,
@@ -680,19 +741,23 @@ impl SeedClient {
     fn granted(&mut self, cx: &mut Context, seed: Addr, id: u64) {
         let Some(request) = self.open_request(&seed, id).map(|open| open.request) else { return };
         match request {
-            SeedRequest::Register(incarnation) if incarnation == cx.incarnation && !cx.leaving => {
+            SeedRequest::Register(incarnation)
+                if incarnation == cx.own.incarnation() && !cx.own.is_leaving() =>
+            {
                 if let Some(known) = self.seeds.get_mut(&seed) {
                     known.refusal = None;
                 }
-                if cx.registered || !self.accepted.insert(seed) {
+                if cx.own.is_registered() || !self.accepted.insert(seed) {
                     return;
                 }
                 let (count, quorum) = (self.accepted(), cx.quorum());
                 cx.turn().log(Event::Registered { seed, count, quorum });
                 self.count_accepts(cx);
-                cx.report(PeerEvent::CheckInitialSync);
+                cx.report(PeerEvent::SeedAccepted);
             }
-            SeedRequest::Leave if cx.leaving => cx.timers.set(Timer::Leave, cx.now + LEAVE_DELAY),
+            SeedRequest::Leave if cx.own.is_leaving() => {
+                self.timers.set(Timer::Leave, cx.now() + LEAVE_DELAY)
+            }
             _ => {}
         }
     }
@@ -718,10 +783,10 @@ impl SeedClient {
         cx.log_reason(severity, (what, "seed", seed), reason);
         // If the seed knows this incarnation or a later one, register again with a higher
         // incarnation.
-        let is_outdated = known >= cx.incarnation && may_exceed(known, cx.wall());
-        if request == SeedRequest::Register(cx.incarnation) && is_outdated {
-            self.end(cx, id);
-            cx.exceed(known);
+        let is_outdated = known >= cx.own.incarnation() && may_exceed(known, cx.wall());
+        if request == SeedRequest::Register(cx.own.incarnation()) && is_outdated {
+            self.end(id);
+            cx.own.exceed(known);
             self.register_anew(cx);
         } else {
             self.request_failed(cx, id);
@@ -735,17 +800,17 @@ impl SeedClient {
             return;
         }
         let version = open.version;
-        self.end(cx, id);
+        self.end(id);
         self.failed_refreshes = 0;
         // The seed confirmed the digest sent with the request. If this peer's member list has
         // changed since, ignore the confirmation. The next poll compares again.
         if version == Some(self.view.version()) {
             cx.report(PeerEvent::SeedReported { seed, report: SeedReport::Same });
-            self.has_sent_list(&seed, id);
+            self.mark_list_received(&seed, id);
         }
     }
 
-    fn has_sent_list(&mut self, seed: &Addr, id: u64) {
+    fn mark_list_received(&mut self, seed: &Addr, id: u64) {
         if let Some(known) = self.seeds.get_mut(seed) {
             known.timeouts = 0;
             known.list_answered = Some(id);
@@ -772,29 +837,32 @@ impl SeedClient {
         if more {
             return Ok(());
         }
-        let Some(open) = self.end(cx, id) else { return Ok(()) };
+        let Some(open) = self.end(id) else { return Ok(()) };
         if matches!(open.request, SeedRequest::Register(_)) {
             open.log_list(cx);
         }
         let is_missing = open.request == SeedRequest::Refresh && !open.names(&cx.me());
         self.failed_refreshes = 0;
-        self.has_sent_list(&seed, id);
+        self.mark_list_received(&seed, id);
         cx.report(PeerEvent::SeedReported { seed, report: SeedReport::List(open.frames) });
         cx.report(PeerEvent::ListReceived { seed, is_missing });
         Ok(())
+    }
+
+    /// Adds a seed's report, and updates the members to what a quorum reports now.
+    pub fn apply_report(&mut self, cx: &mut Context, seed: Addr, report: &SeedReport) {
+        let changes = self.view.apply(cx.members.edit(), seed, report);
+        report_changes(cx, seed, changes);
     }
 
     /// Continues after a seed's member list was evaluated. `is_missing` is set if that list lacks
     /// this peer. If this peer is registered, the seed must have lost data, so this peer registers
     /// there again.
     pub fn list_evaluated(&mut self, cx: &mut Context, (seed, is_missing): (Addr, bool)) {
-        if is_missing && cx.registered {
-            self.request(cx, (seed, SeedRequest::Register(cx.incarnation)));
+        if is_missing && cx.own.is_registered() {
+            self.request(cx, (seed, SeedRequest::Register(cx.own.incarnation())));
         }
-        if cx.registered {
-            cx.report(PeerEvent::FillLinks);
-            cx.report(PeerEvent::CheckInitialSync);
-        } else {
+        if !cx.own.is_registered() {
             self.ask_next_seed(cx);
         }
     }
@@ -809,7 +877,7 @@ impl SeedClient {
         if !network.seeds().contains(&seed) {
             return;
         }
-        let signer = cx.signing.as_ref();
+        let signer = self.signing.as_ref();
         let proven = signer.map_or(0, |signer| network.proven(&lists, signer.as_ref()));
         let accepted = if proven > 0 {
             lists.into_iter().take(proven).collect()
@@ -852,7 +920,7 @@ impl SeedClient {
     /// lie.
     fn follow_remaining(&mut self, cx: &mut Context) {
         if self.connected() < cx.quorum() {
-            if cx.signing.is_none() || self.are_seeds_lost(cx.now) {
+            if self.signing.is_none() || self.are_seeds_lost(cx.now()) {
                 let lists = self.lists_of_all_connected();
                 self.follow(cx, lists);
             }
@@ -869,7 +937,7 @@ impl SeedClient {
 
     fn follow(&mut self, cx: &mut Context, lists: Vec<SeedList>) {
         let before = cx.config.network.seeds().to_vec();
-        if !cx.config.network.follow(lists) {
+        if !cx.config.network_mut().follow(lists) {
             return;
         }
         self.compare_config(cx);
@@ -906,18 +974,18 @@ impl SeedClient {
     }
 
     fn fall_back_on_config(&mut self, cx: &mut Context) {
-        let is_served = self.connected() >= cx.quorum() && cx.registered;
+        let is_served = self.connected() >= cx.quorum() && cx.own.is_registered();
         if is_served || !self.is_config_new {
             return;
         }
         self.is_config_new = false;
         self.was_accepted = false;
-        cx.config.network.assume(self.configured.clone());
+        cx.config.network_mut().assume(self.configured.clone());
         cx.report(PeerEvent::SeedsReplaced);
     }
 
     /// Closes the connections to seeds that are no longer in force, and drops their reports.
-    pub fn drop_replaced(&mut self, cx: &mut Context) {
+    fn drop_replaced(&mut self, cx: &mut Context) {
         let seeds = cx.config.network.seeds();
         self.lists.clear();
         self.accepted.retain(|seed| seeds.contains(seed));
@@ -935,10 +1003,25 @@ impl SeedClient {
 
     /// Continues with the new seeds. If a quorum of them has accepted this peer, it is registered.
     pub fn seeds_replaced(&mut self, cx: &mut Context) {
+        self.drop_replaced(cx);
+        let (seeds, quorum) = (cx.config.network.seeds().to_vec(), cx.quorum());
+        let changes = self.view.set_seeds(cx.members.edit(), &seeds, quorum);
         self.connections_changed(cx);
         self.count_accepts(cx);
-        cx.timers.set_earlier(Timer::Refresh, cx.now);
+        self.timers.set_earlier(Timer::Refresh, cx.now());
         self.register(cx);
+        if let Some(seed) = self.first_connected().or(seeds.first().copied()) {
+            report_changes(cx, seed, Arc::new(changes));
+        }
+    }
+}
+
+fn report_changes(cx: &mut Context, seed: Addr, changes: Arc<Changes>) {
+    for previous in &changes.previous_identities {
+        cx.members.add_previous_identity(cx.now(), *previous);
+    }
+    if !changes.is_empty() {
+        cx.report(PeerEvent::ChangesAccepted { seed, changes });
     }
 }
 
@@ -985,7 +1068,7 @@ mod tests {
             let seeds = [seed(0), seed(1), seed(2)];
             let config = PeerConfig::new(([127, 0, 0, 1], 6000).into(), Network::new("t", seeds));
             let mut cx = Context::new(config, SmallRng::seed_from_u64(1));
-            cx.now = Time::from_millis(60_000);
+            cx.set_now(Time::from_millis(60_000));
             let client = SeedClient::new(&cx.config.network);
             let mut stage = Self { cx, client };
             stage.act(|client, cx| client.send(cx, seed(0), Message::Ping(0)));
@@ -997,7 +1080,7 @@ mod tests {
         }
 
         fn grant(&mut self, number: u16) -> usize {
-            let request = SeedRequest::Register(self.cx.incarnation);
+            let request = SeedRequest::Register(self.cx.own.incarnation());
             self.act(|client, cx| {
                 client.request(cx, (seed(number), request));
                 client.granted(cx, seed(number), client.last_request);
@@ -1016,11 +1099,11 @@ mod tests {
             let id = stage.client.last_request;
             let mut count = 0;
             for _ in 0..times {
-                stage.cx.now = stage.cx.now + timeout;
+                stage.cx.set_now(stage.cx.now() + timeout);
                 if sends {
-                    stage.client.seeds.get_mut(&seed(0)).unwrap().heard = stage.cx.now;
+                    stage.client.seeds.get_mut(&seed(0)).unwrap().heard = stage.cx.now();
                 }
-                count += usize::from(stage.client.extend(stage.cx.now, id, timeout));
+                count += usize::from(stage.client.extend(stage.cx.now(), id, timeout));
             }
             count
         };
@@ -1032,24 +1115,24 @@ mod tests {
     fn a_quorum_of_distinct_seeds_registers_a_peer() {
         let mut stage = Stage::new();
         stage.client.seeds.get_mut(&seed(0)).unwrap().refusal = Some("known".to_owned());
-        assert_eq!((stage.grant(0), stage.grant(0), stage.cx.registered), (1, 1, false));
+        assert_eq!((stage.grant(0), stage.grant(0), stage.cx.own.is_registered()), (1, 1, false));
         assert_eq!(stage.client.seeds[&seed(0)].refusal, None);
         assert_eq!(stage.client.missing(&[seed(0), seed(1)], 7), [seed(1)]);
-        assert_eq!((stage.grant(1), stage.cx.registered), (2, true));
+        assert_eq!((stage.grant(1), stage.cx.own.is_registered()), (2, true));
         assert_eq!(stage.grant(2), 2, "it is registered");
         stage.act(|client, cx| client.register_anew(cx));
-        assert_eq!((stage.cx.registered, stage.client.accepted()), (false, 0));
+        assert_eq!((stage.cx.own.is_registered(), stage.client.accepted()), (false, 0));
     }
 
     #[test]
     fn seeds_are_lost_if_they_never_accepted_this_peer_or_are_away_for_long() {
         let mut stage = Stage::new();
-        let now = stage.cx.now;
+        let now = stage.cx.now();
         assert!(stage.client.are_seeds_lost(now));
         stage.grant(0);
         stage.grant(1);
         let connections_changed = |stage: &mut Stage, at| {
-            stage.cx.now = at;
+            stage.cx.set_now(at);
             stage.client.connections_changed(&mut stage.cx);
         };
         connections_changed(&mut stage, now);
@@ -1068,7 +1151,7 @@ mod tests {
         let mut stage = Stage::new();
         let dialled = |stage: &Stage| stage.cx.connections.dials().len();
         stage.act(|client, cx| client.send(cx, seed(0), Message::Ping(1)));
-        assert_eq!((dialled(&stage), stage.cx.effects.len()), (1, 1), "one call is enough");
+        assert_eq!((dialled(&stage), stage.cx.turn().effects.len()), (1, 1), "one call is enough");
         let from = crate::proto::message::Role::Seed;
         let welcome = Welcome {
             role: from,
@@ -1079,10 +1162,10 @@ mod tests {
             identity: None,
         };
         stage.act(|client, cx| {
-            client.dial_ended(cx, (2, seed(0)), Ok(welcome));
+            client.dial_ended(cx, Remote { conn: 2, addr: seed(0) }, Ok(welcome));
             client.request(cx, (seed(0), SeedRequest::Refresh));
         });
-        assert_eq!(stage.cx.effects.len(), 4, "two messages that waited, and the request");
+        assert_eq!(stage.cx.turn().effects.len(), 4, "two messages that waited, and the request");
         let id = stage.client.last_request;
         let mut frame = |from, more| {
             let records: Records = Vec::new().into();

@@ -20,23 +20,24 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use super::host_names::HostNames;
 use super::search;
-use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::operator::OperatorReply;
-use crate::proto::machine::{Conn, OpenError, OpenResult};
+use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::{Merge, RETENTION, Record, Registry, Status};
 use crate::proto::message::{Breach, Members, Purpose, Refused, Welcome};
 use crate::proto::peer::connections::Dial;
-use crate::proto::peer::context::{
-    Authority, AwaitedReply, Context, PeerEvent, Timer, is_believable, may_exceed,
-};
+use crate::proto::peer::context::{Authority, Context, is_believable, may_exceed};
+use crate::proto::peer::event::{AwaitedReply, PeerEvent};
 use crate::proto::peer::failure_detector::FailureDetector;
 use crate::proto::peer::initial_sync::InitialSync;
 use crate::proto::peer::overlay::Overlay;
@@ -50,8 +51,6 @@ const MAX_LINES: usize = 16;
 /// Rate limit for sending the full member list to one neighbour, per minute. A round of
 /// anti-entropy requests it once, and a new link twice.
 const LISTS_A_MINUTE: u32 = 60;
-/// Initial and maximum backoff for retrying host names at which no member was found.
-const FIND_AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 /// Time for which an empty peer waits to be found before it founds a network. It is no longer than
 /// a request waits by default. A peer that is linked with one of its contacts waits half as long,
@@ -68,6 +67,17 @@ enum Progress {
     /// It has no data. Until this time a peer with data may still connect.
     LooksUntil(Time),
     CaughtUp,
+}
+
+/// The timers of this part. Timers that are due at the same time fire in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// A peer with no links and no data stops waiting for an existing network, and may found one.
+    First,
+    /// Look for peers that were given by host name.
+    FindNames,
+    /// Probe lost peers.
+    Search,
 }
 
 /// Membership without seeds.
@@ -96,9 +106,30 @@ pub struct Seedless {
     dropped: BTreeMap<Addr, (Incarnation, Time)>,
     /// By link: limits how often a neighbour gets the whole list.
     lists_sent: BTreeMap<Conn, RateLimit>,
+    /// The neighbours before a restart. They may have newer data than this peer's disk.
+    earlier_neighbours: Vec<Addr>,
+    timers: Timers<Timer>,
 }
 
 impl Seedless {
+    pub fn set_earlier_neighbours(&mut self, neighbours: Vec<Addr>) {
+        self.earlier_neighbours = neighbours;
+    }
+
+    pub fn wake_at(&self) -> Option<Time> {
+        self.timers.next()
+    }
+
+    /// Handles the timer that is due first.
+    pub fn wake(&mut self, cx: &mut Context) {
+        match self.timers.due(cx.now()) {
+            Some((_, Timer::First)) => cx.report(PeerEvent::WaitForPeersEnded),
+            Some((_, Timer::FindNames)) => self.find_names(cx),
+            Some((_, Timer::Search)) => self.search(cx),
+            None => {}
+        }
+    }
+
     pub fn is_removed(&self) -> bool {
         self.removed
     }
@@ -113,7 +144,7 @@ impl Seedless {
     }
 
     /// Notes that a process has probed this peer.
-    pub fn probed(&mut self) {
+    pub fn mark_probed(&mut self) {
         self.was_probed = true;
     }
 
@@ -124,33 +155,38 @@ impl Seedless {
 
     fn set_removed(&mut self, cx: &mut Context, removed: bool) {
         self.removed = removed;
-        cx.registered = !removed;
+        if removed {
+            cx.own.lose_registration();
+        } else {
+            cx.own.gain_registration();
+        }
     }
 
     /// Starts with the peers in the settings, and with the neighbours from before a restart.
-    pub fn start(
-        &mut self,
-        cx: &mut Context,
-        store: &StoreState,
-        (contacts, earlier_neighbours): (Vec<Addr>, Vec<Addr>),
-    ) {
+    pub fn start(&mut self, cx: &mut Context, store: &StoreState, contacts: Vec<Addr>) {
+        cx.own.gain_registration();
         let me = cx.me();
-        cx.members.merge(me, record_now(cx, cx.incarnation, Status::Alive));
+        let record = record_now(cx, cx.own.incarnation(), Status::Alive);
+        cx.members.edit().merge(me, record);
         let others = contacts.into_iter().filter(|peer| *peer != me);
         let (names, contacts): (Vec<Addr>, Vec<Addr>) = others.partition(Addr::is_of_name);
         for peer in &contacts {
             // Incarnation 0 marks a peer of which only the address is known. Its real incarnation
             // is higher.
-            cx.members.merge(*peer, record_now(cx, 0, Status::Alive));
+            let record = record_now(cx, 0, Status::Alive);
+            cx.members.edit().merge(*peer, record);
             cx.report(PeerEvent::Expected(*peer));
         }
-        self.begin(cx.now, store, contacts);
-        self.names.begin(cx.now + cx.config.detection.suspect_timeout, names);
+        self.begin(cx.now(), store, contacts);
+        self.names.begin(cx.now() + cx.config.detection.suspect_timeout, names);
         self.find_names(cx);
-        search::schedule(cx);
-        for peer in earlier_neighbours.into_iter().filter(|peer| *peer != me) {
+        self.schedule_search(cx);
+        for peer in
+            std::mem::take(&mut self.earlier_neighbours).into_iter().filter(|peer| *peer != me)
+        {
             cx.call(peer);
         }
+        cx.report(PeerEvent::MembersChanged);
     }
 
     fn begin(&mut self, now: Time, store: &StoreState, contacts: Vec<Addr>) {
@@ -178,7 +214,7 @@ impl Seedless {
         &mut self,
         cx: &mut Context,
         detector: &FailureDetector,
-        (conn, from): (Conn, Addr),
+        Remote { conn, addr: from }: Remote,
         message: Members,
     ) -> Result<(), Breach> {
         if cx.authority() != Authority::Peers {
@@ -191,15 +227,15 @@ impl Seedless {
             }
             Members::Changed(records) => (records, AwaitedReply::Nothing),
             Members::Digest(theirs) => {
-                if theirs != cx.members.status_digest() && self.may_send_list(cx.now, conn) {
+                if theirs != cx.members.status_digest() && self.allow_list(cx.now(), conn) {
                     let records = all_records(cx);
                     cx.turn().send(conn, Members::Handshake(records));
                 }
                 (Vec::new(), AwaitedReply::Nothing)
             }
         };
-        self.learn(cx, detector, (conn, from), records);
-        cx.report(PeerEvent::RecordsLearned { conn, from, reply });
+        self.learn(cx, detector, Remote { conn, addr: from }, records);
+        cx.report(PeerEvent::RecordsLearned { link: Remote { conn, addr: from }, reply });
         Ok(())
     }
 
@@ -208,14 +244,14 @@ impl Seedless {
         &mut self,
         cx: &mut Context,
         store: &StoreState,
-        (conn, from): (Conn, Addr),
+        Remote { conn, addr: from }: Remote,
         reply: AwaitedReply,
     ) {
         let is_link = cx.connections.is_link(conn);
         match reply {
             AwaitedReply::Nothing => {}
             AwaitedReply::SendList => {
-                if is_link && self.may_send_list(cx.now, conn) {
+                if is_link && self.allow_list(cx.now(), conn) {
                     let list = self.peers_message(store, all_records(cx));
                     cx.turn().send(conn, list);
                 }
@@ -228,22 +264,16 @@ impl Seedless {
                     && !self.caught_up
                 {
                     self.ahead.insert(conn, context);
-                    cx.report(PeerEvent::SyncStore(conn));
+                    cx.report(PeerEvent::NeighbourAhead(conn));
                 }
                 cx.report(PeerEvent::ReplicaAnswered { peer: from, context });
-                cx.report(PeerEvent::CheckCaughtUp);
             }
         }
-        if self.removed {
-            // This peer was removed. It accepted the link only to exchange records, so close the
-            // link now.
-            cx.report(PeerEvent::Unlink(from));
-        } else if cx.members.get(&from).is_some_and(|record| record.status == Status::Left) {
-            Overlay::expect_farewell(cx, from);
-        }
+        cx.report(PeerEvent::RecordsExchanged(from));
     }
 
-    fn may_send_list(&mut self, now: Time, conn: Conn) -> bool {
+    /// Counts a list for this link. Returns false if it has had too many.
+    fn allow_list(&mut self, now: Time, conn: Conn) -> bool {
         self.lists_sent.entry(conn).or_default().allows(now, LISTS_A_MINUTE)
     }
 
@@ -252,7 +282,7 @@ impl Seedless {
         &mut self,
         cx: &mut Context,
         detector: &FailureDetector,
-        (conn, from): (Conn, Addr),
+        Remote { conn, addr: from }: Remote,
         records: Vec<(Addr, Record)>,
     ) {
         let (mut news, mut history, mut deaths) = (Vec::new(), Vec::new(), Vec::new());
@@ -263,7 +293,7 @@ impl Seedless {
             if !self.is_acceptable(cx, detector, &peer, &record) {
                 continue;
             }
-            if !make_room(&mut cx.members, &peer, peer == from) {
+            if !make_room(cx.members.edit(), &peer, peer == from) {
                 cx.turn().over_limit(Limit::Records, Some(from));
                 continue;
             }
@@ -281,10 +311,10 @@ impl Seedless {
                 // peer's own probe.
                 let at = known.at;
                 record = record.with(|facts| (facts.status, facts.at) = (Status::Alive, at));
-                deaths.push((peer, record.incarnation));
+                deaths.push(MemberId { peer, incarnation: record.incarnation });
             }
             let is_change = record.status == Status::Alive || cx.members.alive(&peer).is_some();
-            match cx.members.merge(peer, record.clone()) {
+            match cx.members.edit().merge(peer, record.clone()) {
                 Merge::Nothing | Merge::Detail => {}
                 Merge::Transition if is_change => news.push((peer, record)),
                 // `peer` was not a live member here, so forward the record without an event.
@@ -293,8 +323,8 @@ impl Seedless {
         }
         send_changes(cx, history, Some(conn));
         self.spread(cx, news, Some(conn));
-        for (peer, incarnation) in deaths {
-            cx.report(PeerEvent::DeathReported { conn, from, peer, incarnation });
+        for member in deaths {
+            cx.report(PeerEvent::DeathReported { by: Remote { conn, addr: from }, member });
         }
     }
 
@@ -344,12 +374,12 @@ impl Seedless {
                 cx.turn().note(Severity::Info, what, keys);
             }
             cx.report(match record.status {
-                Status::Alive => PeerEvent::MemberRenewed { peer, incarnation },
-                Status::Left | Status::Dead => PeerEvent::MemberGone { peer, record },
+                Status::Alive => PeerEvent::MemberRenewed(MemberId { peer, incarnation }),
+                Status::Left | Status::Dead => PeerEvent::MemberGone { peer, record, seed: None },
             });
             cx.turn().member(event);
         }
-        search::schedule(cx);
+        self.schedule_search(cx);
         cx.report(PeerEvent::MembersChanged);
     }
 
@@ -357,8 +387,8 @@ impl Seedless {
     pub fn announce_self(&self, cx: &mut Context) {
         let me = cx.me();
         let at = cx.members.get(&me).map_or(cx.wall().millis(), |record| record.at);
-        let record = Record::plain(cx.incarnation, Status::Alive, at, Vec::new());
-        cx.members.merge(me, record.clone());
+        let record = Record::plain(cx.own.incarnation(), Status::Alive, at, Vec::new());
+        cx.members.edit().merge(me, record.clone());
         send_changes(cx, vec![(me, record)], None);
         cx.report(PeerEvent::MembersChanged);
     }
@@ -367,14 +397,14 @@ impl Seedless {
     /// peer, or admitted it again. Returns whether the caller should check it against this peer's
     /// incarnation.
     pub fn own_record(&mut self, cx: &mut Context, record: &Record) -> bool {
-        if record.status == Status::Left && record.incarnation >= cx.incarnation {
+        if record.status == Status::Left && record.incarnation >= cx.own.incarnation() {
             self.withdraw(cx, record.clone());
             return false;
         }
         if self.removed && record.status != Status::Alive {
             return false;
         }
-        let is_admitted = self.removed && record.incarnation > cx.incarnation;
+        let is_admitted = self.removed && record.incarnation > cx.own.incarnation();
         if is_admitted && may_exceed(record.incarnation, cx.wall()) {
             self.set_removed(cx, false);
         }
@@ -383,14 +413,14 @@ impl Seedless {
 
     /// Closes all links, because an operator has removed this peer.
     fn withdraw(&mut self, cx: &mut Context, record: Record) {
-        if self.removed || cx.leaving {
+        if self.removed || cx.own.is_leaving() {
             return;
         }
         let advice = "PUT /view with this address, at any replica, lets it in again".to_owned();
         cx.turn().note(Severity::Warn, "removed from the network", vec![("advice", advice)]);
-        cx.incarnation = cx.incarnation.max(record.incarnation);
+        cx.own.reach(record.incarnation);
         let me = cx.me();
-        cx.members.merge(me, record);
+        cx.members.edit().merge(me, record);
         self.set_removed(cx, true);
         cx.report(PeerEvent::Removed);
     }
@@ -399,11 +429,12 @@ impl Seedless {
     pub fn death_agreed(
         &mut self,
         cx: &mut Context,
-        (peer, incarnation, witnesses): (Addr, Incarnation, usize),
+        MemberId { peer, incarnation }: MemberId,
+        witnesses: usize,
     ) {
         let record = record_now(cx, incarnation, Status::Dead);
         let others = cx.members.size().saturating_sub(1);
-        if cx.members.merge(peer, record.clone()) == Merge::Transition {
+        if cx.members.edit().merge(peer, record.clone()) == Merge::Transition {
             let (votes, seed) = (witnesses + 1, None);
             cx.turn().log(Event::DeadNodeConfirmed { peer, seed, votes, of: others.max(votes) });
             self.spread(cx, vec![(peer, record)], None);
@@ -413,7 +444,7 @@ impl Seedless {
     /// Announces this peer's own leave. The record carries the incarnation, so a delayed copy
     /// cannot remove this peer after a restart.
     pub fn announce_leave(cx: &mut Context, links: Vec<Conn>) {
-        let record = record_now(cx, cx.incarnation, Status::Left);
+        let record = record_now(cx, cx.own.incarnation(), Status::Left);
         let me = cx.me();
         cx.turn().send_many(links, Members::Changed(vec![(me, record)]));
     }
@@ -422,22 +453,29 @@ impl Seedless {
 
     /// Probes the lost peers that are most likely to come back: contacts that do not run, and then
     /// the latest losses.
-    pub fn search(&mut self, cx: &mut Context) {
-        if cx.leaving || !search::is_searcher(cx) {
+    fn search(&mut self, cx: &mut Context) {
+        if cx.own.is_leaving() || !search::is_searcher(cx) {
             return;
         }
-        self.drop_long_gone(cx.now, &mut cx.members);
+        self.drop_long_gone(cx.now(), cx.members.edit());
         let is_lost = |peer: &&Addr| cx.members.alive(peer).is_none_or(|it| it.incarnation == 0);
         let mut lost: Vec<Addr> = self.contacts.iter().filter(is_lost).copied().collect();
         lost.extend(self.names.lost(&cx.members));
         let recent = self.gone.iter().filter(|(peer, since)| {
-            cx.now.since(**since) < SEARCH_TIME && !self.contacts.contains(peer)
+            cx.now().since(**since) < SEARCH_TIME && !self.contacts.contains(peer)
         });
         let mut recent: Vec<(u64, Addr)> =
             recent.filter_map(|(peer, _)| Some((cx.members.get(peer)?.at, *peer))).collect();
         recent.sort_unstable();
         lost.extend(recent.into_iter().rev().map(|(_, peer)| peer));
+        if !lost.is_empty() {
+            self.schedule_search(cx);
+        }
         search::probe(cx, lost);
+    }
+
+    fn schedule_search(&mut self, cx: &Context) {
+        self.timers.set_if_unset(Timer::Search, cx.now() + search::SEARCH_INTERVAL);
     }
 
     /// Handles the answer of a lost peer to the search.
@@ -445,7 +483,7 @@ impl Seedless {
         let has_left = |record: &Record| {
             record.status == Status::Left && record.incarnation >= welcome.incarnation
         };
-        let may_link = !(self.removed || cx.leaving || welcome.leaving);
+        let may_link = !(self.removed || cx.own.is_leaving() || welcome.leaving);
         if may_link && !cx.members.get(&welcome.from).is_some_and(has_left) {
             cx.call(welcome.from);
         }
@@ -453,7 +491,7 @@ impl Seedless {
 
     /// Dials one of the past members, or of the contacts that were never seen.
     pub fn call_lost(&mut self, cx: &mut Context) {
-        self.drop_long_gone(cx.now, &mut cx.members);
+        self.drop_long_gone(cx.now(), cx.members.edit());
         let members = &cx.members;
         let is_dead = |record: &Record| record.status == Status::Dead;
         let dead = members.iter().filter(|(_, record)| is_dead(record)).map(|(peer, _)| *peer);
@@ -462,12 +500,15 @@ impl Seedless {
         let contacts = self.contacts.iter().filter(is_absent).copied();
         let lost: Vec<Addr> =
             dead.chain(contacts).filter(|peer| !cx.neighbours.contains_key(peer)).collect();
-        let place = cx.rng.random_range(0..lost.len().max(1));
-        let Some(peer) = lost.get(place).copied() else { return };
+        let index = cx.rng.random_range(0..lost.len().max(1));
+        let Some(peer) = lost.get(index).copied() else { return };
         match cx.members.get(&peer) {
             // It left or was removed. A probe shows whether it has come back.
             Some(record) if record.status == Status::Left => {
-                cx.report(PeerEvent::Probe { peer, incarnation: record.incarnation });
+                cx.report(PeerEvent::PastMemberDrawn(MemberId {
+                    peer,
+                    incarnation: record.incarnation,
+                }));
             }
             _ => cx.call(peer),
         }
@@ -500,7 +541,7 @@ impl Seedless {
 
     /// Dials a peer that has answered a probe in a later incarnation than that of its record. It has
     /// restarted, and may know no other peer.
-    pub fn answered(&self, cx: &mut Context, (peer, incarnation): (Addr, Incarnation)) {
+    pub fn answered(&self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
         if cx.members.get(&peer).is_some_and(|record| record.incarnation < incarnation) {
             cx.call(peer);
         }
@@ -521,14 +562,13 @@ impl Seedless {
         if !may_have_data {
             self.untried.remove(&peer);
             cx.report(PeerEvent::ReplicaAnswered { peer, context: None });
-            cx.report(PeerEvent::CheckCaughtUp);
         }
     }
 
     /// Looks up each host name at which no member was found. A probe shows the address of the peer
     /// there.
-    pub fn find_names(&mut self, cx: &mut Context) {
-        if self.names.is_empty() || cx.leaving {
+    fn find_names(&mut self, cx: &mut Context) {
+        if self.names.is_empty() || cx.own.is_leaving() {
             return;
         }
         let missing = if self.removed { Vec::new() } else { self.names.missing(&cx.members) };
@@ -540,7 +580,7 @@ impl Seedless {
             }
         }
         let pause = cx.jitter(pause);
-        cx.timers.set(Timer::FindNames, cx.now + pause);
+        self.timers.set(Timer::FindNames, cx.now() + pause);
     }
 
     /// Handles the result of probing a host name.
@@ -550,7 +590,7 @@ impl Seedless {
             Ok(_) => {}
             Err(error) => self.name_not_found(cx, name, &error),
         }
-        cx.report(PeerEvent::CheckCaughtUp);
+        cx.report(PeerEvent::WaitForPeersEnded);
     }
 
     fn name_found(&mut self, cx: &mut Context, (name, welcome): (Addr, &Welcome)) {
@@ -567,7 +607,8 @@ impl Seedless {
             }
             Some(_) => {}
             None => {
-                cx.members.merge(peer, record_now(cx, 0, Status::Alive));
+                let record = record_now(cx, 0, Status::Alive);
+                cx.members.edit().merge(peer, record);
                 cx.report(PeerEvent::Expected(peer));
             }
         }
@@ -583,7 +624,7 @@ impl Seedless {
             }
             // A peer of another version runs there, and may have data.
             OpenError::Refused(refusal) if refusal.reason == Refused::Version => {
-                self.names.wait_longer(cx.now);
+                self.names.wait_longer(cx.now());
             }
             // A peer may run there.
             OpenError::TimedOut | OpenError::Local | OpenError::Unresolved => {}
@@ -604,7 +645,8 @@ impl Seedless {
     pub fn admit(&mut self, cx: &mut Context, peer: Addr) -> OperatorReply {
         if peer == cx.me() && self.removed {
             self.set_removed(cx, false);
-            cx.report(PeerEvent::Exceed(cx.incarnation));
+            cx.own.exceed(cx.own.incarnation());
+            cx.report(PeerEvent::IncarnationRaised);
             return OperatorReply::Admitted;
         }
         if cx.members.alive(&peer).is_some() {
@@ -613,7 +655,7 @@ impl Seedless {
         let known = cx.members.get(&peer).map(|record| record.incarnation);
         let incarnation = known.map_or(0, |known| known.saturating_add(1));
         let record = record_now(cx, incarnation, Status::Alive);
-        cx.members.merge(peer, record.clone());
+        cx.members.edit().merge(peer, record.clone());
         self.contacts.insert(peer);
         if incarnation == 0 {
             cx.report(PeerEvent::Expected(peer));
@@ -629,7 +671,7 @@ impl Seedless {
         let record = record_now(cx, known.incarnation, Status::Left);
         self.contacts.remove(&peer);
         self.names.removed(&peer);
-        cx.members.merge(peer, record.clone());
+        cx.members.edit().merge(peer, record.clone());
         if peer == cx.me() {
             send_changes(cx, vec![(peer, record.clone())], None);
             self.withdraw(cx, record);
@@ -658,11 +700,11 @@ impl Seedless {
         Some(self.started + time).filter(|until| self.was_empty && !self.caught_up && now < *until)
     }
 
-    /// Whether a replica that started empty has to keep its clients waiting, however long that takes.
-    /// It has to while it may still be found, and while it lacks the data of a running peer.
-    pub fn awaits_data(&self, cx: &mut Context, has_fetched: bool) -> bool {
-        if let Some(until) = self.looks_until(cx.now, !cx.neighbours.is_empty()) {
-            cx.timers.set(Timer::First, until);
+    /// Keeps the clients of a replica that started empty waiting, however long that takes. Returns
+    /// whether it does: while it may still be found, and while it lacks the data of a running peer.
+    pub fn keep_waiting(&mut self, cx: &Context, has_fetched: bool) -> bool {
+        if let Some(until) = self.looks_until(cx.now(), !cx.neighbours.is_empty()) {
+            self.timers.set(Timer::First, until);
             return true;
         }
         let runs = |(peer, record): (&Addr, &Record)| *peer != cx.me() && record.incarnation > 0;
@@ -683,22 +725,22 @@ impl Seedless {
         }
         let me = cx.me();
         let silent = self.contacts_to_call(me, &cx.members);
-        let progress = self.progress(cx.now, (me, &cx.members), store, cx.neighbours.is_empty());
+        let progress = self.progress(cx.now(), (me, &cx.members), store, cx.neighbours.is_empty());
         for peer in silent {
             // A contact whose dial just failed is retried only after its cooldown.
-            if !overlay.is_avoided(cx.now, &peer) {
+            if !overlay.is_avoided(cx.now(), &peer) {
                 cx.call(peer);
             }
         }
         match progress {
             Progress::Waits => return,
-            Progress::LooksUntil(then) => return cx.timers.set(Timer::First, then),
+            Progress::LooksUntil(then) => return self.timers.set(Timer::First, then),
             Progress::CaughtUp => {}
         }
         let keys = vec![("keys", store.keys().count().to_string())];
         cx.turn().note(Severity::Info, "caught up", keys);
         cx.turn().member(MemberEvent::Registered);
-        cx.report(PeerEvent::CheckInitialSync);
+        cx.report(PeerEvent::CaughtUp);
         // Other replicas may wait for a neighbour that has caught up.
         let mine = cx.members.get(&me).map(|record| (me, record.clone()));
         let links = cx.links();
@@ -775,92 +817,6 @@ fn make_room(members: &mut Registry, peer: &Addr, is_own: bool) -> bool {
     let gone = members.iter().filter(|(_, record)| record.status != Status::Alive);
     let oldest = gone.min_by_key(|(_, record)| record.at).map(|(peer, _)| *peer);
     is_own && oldest.is_some_and(|oldest| members.remove(&oldest).is_some())
-}
-
-/// Peers that the settings name by host, and the addresses at which they were found.
-///
-/// Peers are identified by IP address, and exchange only those. So a host name is not a member, but
-/// the peer that answers there may become one. A name is looked up again while there is no member
-/// at its address, because the host's IP may have changed.
-#[derive(Debug, Default)]
-struct HostNames {
-    /// The peer address last found for each host name.
-    found: BTreeMap<Addr, Option<Addr>>,
-    /// Host names without a conclusive probe yet. A replica there may have data that this one
-    /// lacks.
-    untried: BTreeSet<Addr>,
-    /// Deadline after which this replica stops waiting for an answer from the hosts in `untried`.
-    wait_until: Time,
-    /// Number of consecutive lookup rounds in which some host name led to no member.
-    failures: u32,
-}
-
-impl HostNames {
-    /// Starts with the given names. Until `wait_until` this replica waits for names that cannot be
-    /// resolved, and for hosts that do not answer.
-    fn begin(&mut self, wait_until: Time, names: impl IntoIterator<Item = Addr>) {
-        self.found = names.into_iter().map(|name| (name, None)).collect();
-        self.untried = self.found.keys().copied().collect();
-        self.wait_until = wait_until;
-    }
-
-    fn is_empty(&self) -> bool {
-        self.found.is_empty()
-    }
-
-    /// The host names that have not led to a current member.
-    fn missing(&self, members: &Registry) -> Vec<Addr> {
-        let is_there = |found: &Option<Addr>| found.is_some_and(|at| members.alive(&at).is_some());
-        self.found.iter().filter(|(_, found)| !is_there(found)).map(|(name, _)| *name).collect()
-    }
-
-    /// The host names that led to a member that is gone now.
-    fn lost(&self, members: &Registry) -> impl Iterator<Item = Addr> {
-        let is_gone = |found: &Option<Addr>| found.is_some_and(|at| members.alive(&at).is_none());
-        self.found.iter().filter(move |(_, found)| is_gone(found)).map(|(name, _)| *name)
-    }
-
-    /// Delay before the next lookup: `usual` if no name is `missing`, else exponential backoff.
-    fn pause(&mut self, missing: usize, usual: Duration) -> Duration {
-        if missing == 0 {
-            self.failures = 0;
-            return usual;
-        }
-        self.failures = self.failures.saturating_add(1);
-        backoff(FIND_AGAIN, self.failures - 1)
-    }
-
-    /// Records the peer address found for a host name. Returns whether this replica was still
-    /// waiting for that host.
-    fn found(&mut self, name: Addr, at: Addr) -> bool {
-        self.found.insert(name, Some(at));
-        self.untried.remove(&name)
-    }
-
-    /// Extends the wait for unanswered hosts at least until the next lookup round.
-    fn wait_longer(&mut self, now: Time) {
-        self.wait_until = self.wait_until.max(now + FIND_AGAIN.1 * 2);
-    }
-
-    /// Stops waiting for an answer from this host.
-    fn set_tried(&mut self, name: &Addr) {
-        self.untried.remove(name);
-    }
-
-    /// Removes a host name that turned out to lead to this peer itself.
-    fn remove(&mut self, name: &Addr) {
-        self.found.remove(name);
-        self.untried.remove(name);
-    }
-
-    /// Removes the host names that led to `peer`, which an operator has removed.
-    fn removed(&mut self, peer: &Addr) {
-        self.found.retain(|_, found| *found != Some(*peer));
-    }
-
-    fn are_tried(&self, now: Time) -> bool {
-        self.untried.is_empty() || now >= self.wait_until
-    }
 }
 
 #[cfg(test)]
@@ -951,31 +907,5 @@ mod tests {
         assert!(seedless.was_dropped(&addr(2), 5) && !seedless.was_dropped(&addr(2), 6));
         seedless.drop_long_gone(late + RETENTION, &mut all);
         assert!(!seedless.was_dropped(&addr(2), 5), "nobody else has the record by then");
-    }
-
-    #[test]
-    fn a_name_is_looked_up_while_no_member_is_known_under_it() {
-        let name = |name| Addr::named(name, 6000).unwrap();
-        let (one, other) = (name("one.test"), name("other.test"));
-        let at = Addr::from(([10, 0, 0, 1], 6000));
-        let (wait_until, usual) = (Time::from_millis(9_000), Duration::from_secs(7));
-        let (mut names, mut members) = (HostNames::default(), Registry::new());
-        assert!(names.is_empty() && names.are_tried(Time::default()));
-        names.begin(wait_until, [one, other]);
-        assert_eq!(names.missing(&members).len(), 2);
-        let pauses = (0..8).map(|_| names.pause(2, usual).as_millis()).collect::<Vec<_>>();
-        assert_eq!(pauses, [100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000]);
-        assert!(names.found(one, at) && !names.found(one, at));
-        members.merge(at, Record::plain(1, Status::Alive, 1, Vec::new()));
-        assert_eq!(names.missing(&members), [other]);
-        assert!(!names.are_tried(Time::default()) && names.are_tried(wait_until));
-        names.set_tried(&other);
-        assert!(names.are_tried(Time::default()));
-        names.remove(&other);
-        assert_eq!(names.pause(names.missing(&members).len(), usual), usual);
-        members.merge(at, Record::plain(1, Status::Dead, 1, Vec::new()));
-        assert_eq!(names.missing(&members), [one], "its host may have another address by now");
-        names.removed(&at);
-        assert!(names.is_empty());
     }
 }

@@ -7,6 +7,8 @@
 //! networks", PRL 87, 2001; docs/design/overlay.md). So no peer can attract links by lying about
 //! its degree.
 
+pub(super) mod neighbours;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -14,17 +16,20 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand_distr::{Distribution, Zipf};
 
-use super::connections::{Dial, Neighbour, RootDistance, Session};
-use super::context::{Authority, Context, PeerEvent, Timer, older, sample, seniority};
+use self::neighbours::Neighbour;
+use super::connections::{Dial, Session};
+use super::context::{Authority, Context, older, sample, seniority};
+use super::event::PeerEvent;
 use super::failure_detector::FailureDetector;
-use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::config::Overlay as Shape;
 use crate::proto::machine::event::{Event, Severity};
-use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::membership::registry::{MAX_RISE_MILLIS, Status};
+use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
+use crate::proto::membership::registry::{MAX_RISE_MILLIS, Record, Status};
 use crate::proto::message::{Hello, Parting, Purpose, Refused};
 
 /// Cooldown before a member is dialled again after a failed or broken link.
@@ -52,6 +57,15 @@ const FILL_AGAIN: Duration = Duration::from_secs(1);
 /// Maximum number of alternative peers suggested in a `Refused::Full` answer.
 const MAX_ALTERNATIVES: usize = 8;
 
+/// The timers of this part. Timers that are due at the same time fire in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// Open missing links.
+    FillLinks,
+    /// Close the link to a neighbour that has left.
+    Farewell(Addr),
+}
+
 /// The links of a peer.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
@@ -61,9 +75,23 @@ pub(super) struct Overlay {
     /// Members with flapping links: the number of consecutive early breaks, when that count
     /// expires, and the incarnation at the last break.
     brief: BTreeMap<Addr, (u32, Time, Incarnation)>,
+    timers: Timers<Timer>,
 }
 
 impl Overlay {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.timers.next()
+    }
+
+    /// Handles the timer that is due first.
+    pub fn wake(&mut self, cx: &mut Context, detector: &FailureDetector) {
+        match self.timers.due(cx.now()) {
+            Some((_, Timer::FillLinks)) => self.fill(cx, detector),
+            Some((_, Timer::Farewell(peer))) => self.farewell_over(cx, peer),
+            None => {}
+        }
+    }
+
     /// The members that are not dialled for a while.
     pub fn avoided(&self) -> impl Iterator<Item = &Addr> {
         self.avoided.keys()
@@ -75,7 +103,7 @@ impl Overlay {
     /// `max_links`, a calling member may evict a neighbour that is not a member.
     pub fn objection(&mut self, cx: &mut Context, hello: &Hello) -> Option<(Refused, Vec<Addr>)> {
         let plain = |reason| Some((reason, Vec::new()));
-        if cx.leaving {
+        if cx.own.is_leaving() {
             return plain(Refused::Leaving);
         }
         let is_gone = cx.members.get(&hello.from).is_some_and(|record| {
@@ -86,7 +114,7 @@ impl Overlay {
         if is_gone && cx.authority() != Authority::Peers {
             return plain(Refused::NotMember);
         }
-        if self.is_brief(cx.now, &hello.from, hello.incarnation) {
+        if self.is_brief(cx.now(), &hello.from, hello.incarnation) {
             cx.turn().over_limit(Limit::Brief, Some(hello.from));
             return plain(Refused::Full);
         }
@@ -97,7 +125,7 @@ impl Overlay {
         if let Some(neighbour) = cx.neighbours.get(&hello.from) {
             // A second link usually means that the caller lost the first. But the caller could be
             // an impostor, so keep a recently active link unless the incarnation is higher.
-            let is_fresh = cx.now.since(neighbour.heard) < cx.config.detection.ping_interval * 2;
+            let is_fresh = cx.now().since(neighbour.heard) < cx.config.detection.ping_interval * 2;
             if is_fresh && hello.incarnation <= neighbour.incarnation {
                 return plain(Refused::AlreadyLinked);
             }
@@ -108,7 +136,7 @@ impl Overlay {
             let others = sample(&mut cx.rng, all.len(), MAX_ALTERNATIVES).into_iter();
             return Some((
                 Refused::Full,
-                others.filter_map(|place| all.get(place).copied()).collect(),
+                others.filter_map(|index| all.get(index).copied()).collect(),
             ));
         }
         None
@@ -121,7 +149,7 @@ impl Overlay {
         let record = cx.members.alive(&hello.from);
         let is_present = record.is_some_and(|record| record.incarnation <= hello.incarnation);
         let unregistered = cx.neighbours.iter().filter(|(peer, neighbour)| {
-            cx.now.since(neighbour.unregistered_since) >= NEWCOMER_TIME
+            cx.now().since(neighbour.unregistered_since) >= NEWCOMER_TIME
                 && cx.members.get(peer).is_none()
         });
         let longest = unregistered.min_by_key(|(_, neighbour)| neighbour.unregistered_since);
@@ -136,44 +164,43 @@ impl Overlay {
     pub fn link_up(
         &mut self,
         cx: &mut Context,
-        (conn, peer, incarnation): (Conn, Addr, Incarnation),
+        conn: Conn,
+        MemberId { peer, incarnation }: MemberId,
         opened_here: bool,
     ) {
         // The other side has lost the old link, and this side has not noticed that yet.
         if let Some(old) = self.remove(cx, peer) {
             cx.connections.remove(old.conn);
             cx.turn().close(old.conn);
-            cx.report(PeerEvent::LinkReplaced { peer, conn: old.conn });
+            cx.report(PeerEvent::LinkReplaced(Remote { conn: old.conn, addr: peer }));
         }
         self.had_links = true;
-        cx.neighbours.insert(
+        let now = cx.now();
+        cx.neighbours.edit().insert(
             peer,
             Neighbour {
                 conn,
                 incarnation,
-                heard: cx.now,
-                unregistered_since: cx.now,
+                heard: now,
+                unregistered_since: now,
                 opened_here,
                 is_hanging: false,
                 avoided_until: Time::default(),
-                reassured: Time::default(),
-                distance: RootDistance::default(),
             },
         );
         cx.connections.insert(conn, Session::Neighbour(peer));
-        let (degree, is_logged) = (cx.neighbours.len(), cx.is_logged(&peer));
+        let (degree, is_logged) = (cx.neighbours.len(), cx.allow_line_about(&peer));
         cx.turn().log(Event::NeighbourUp { peer, degree }.aside_unless(is_logged));
         cx.turn().member(MemberEvent::NeighbourUp(peer));
-        cx.report(PeerEvent::LinkUp { peer, conn, opened_here });
+        cx.report(PeerEvent::LinkUp { link: Remote { conn, addr: peer }, opened_here });
     }
 
     /// Removes a link, because it was closed or is replaced. Each removal is reported as an event
     /// to the application.
     fn remove(&mut self, cx: &mut Context, peer: Addr) -> Option<Neighbour> {
-        let old = cx.neighbours.remove(&peer)?;
-        cx.timers.cancel(&Timer::Silence(peer));
-        cx.timers.cancel(&Timer::Farewell(peer));
-        let (degree, is_logged) = (cx.neighbours.len(), cx.is_logged(&peer));
+        let old = cx.neighbours.edit().remove(&peer)?;
+        self.timers.cancel(&Timer::Farewell(peer));
+        let (degree, is_logged) = (cx.neighbours.len(), cx.allow_line_about(&peer));
         cx.turn().log(Event::NeighbourDown { peer, degree }.aside_unless(is_logged));
         cx.turn().member(MemberEvent::NeighbourDown(peer));
         Some(old)
@@ -181,13 +208,19 @@ impl Overlay {
 
     /// Handles the end of a link. `unexpected` is set if the connection broke without a `Parting`
     /// message, and the peer has not announced its leave.
-    pub fn link_down(&mut self, cx: &mut Context, (conn, peer): (Conn, Addr), unexpected: bool) {
+    pub fn link_down(
+        &mut self,
+        cx: &mut Context,
+        Remote { conn, addr: peer }: Remote,
+        unexpected: bool,
+    ) {
         if cx.neighbours.get(&peer).is_none_or(|neighbour| neighbour.conn != conn) {
             return;
         }
         let Some(old) = self.remove(cx, peer) else { return };
         let (incarnation, since) = (old.incarnation, old.unregistered_since);
-        cx.report(PeerEvent::LinkDown { peer, conn, incarnation, since, unexpected });
+        let link = Remote { conn, addr: peer };
+        cx.report(PeerEvent::LinkDown { link, incarnation, since, unexpected });
     }
 
     /// Keeps a member from being dialled after its link broke, until the failure detector has
@@ -195,12 +228,12 @@ impl Overlay {
     pub fn link_lost(
         &mut self,
         cx: &Context,
-        (peer, incarnation): (Addr, Incarnation),
+        MemberId { peer, incarnation }: MemberId,
         since: Time,
     ) {
         if cx.members.alive(&peer).is_some() {
-            self.avoid(cx.now, peer);
-            self.count_broken(cx.now, (peer, incarnation), since);
+            self.avoid(cx.now(), peer);
+            self.count_broken(cx.now(), MemberId { peer, incarnation }, since);
         }
     }
 
@@ -211,7 +244,7 @@ impl Overlay {
             cx.turn().send(conn, Parting::Unlink);
             cx.turn().close(conn);
             cx.connections.remove(conn);
-            self.link_down(cx, (conn, peer), false);
+            self.link_down(cx, Remote { conn, addr: peer }, false);
         }
     }
 
@@ -226,7 +259,7 @@ impl Overlay {
     /// Otherwise processes that never register could use up all `max_links` slots.
     pub fn unlink_unregistered(&mut self, cx: &mut Context) {
         let is_unregistered = |(peer, neighbour): &(&Addr, &Neighbour)| {
-            cx.now.since(neighbour.unregistered_since) > REGISTRATION_TIME
+            cx.now().since(neighbour.unregistered_since) > REGISTRATION_TIME
                 && cx.members.alive(peer).is_none()
         };
         let unregistered: Vec<Addr> =
@@ -241,29 +274,44 @@ impl Overlay {
 
     /// Handles the record of a member's death or leave. After a leave, the link stays open for up
     /// to `FAREWELL`. Writes that the member acknowledged to its clients may still be in transit.
-    pub fn member_gone(
-        &mut self,
-        cx: &mut Context,
-        (peer, incarnation, status): (Addr, Incarnation, Status),
-    ) {
-        let Some(neighbour) = cx.neighbours.get_mut(&peer) else { return };
-        if neighbour.incarnation > incarnation {
+    pub fn member_gone(&mut self, cx: &mut Context, peer: Addr, record: &Record) {
+        let now = cx.now();
+        let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
+        if neighbour.incarnation > record.incarnation {
             // The neighbour claims a later incarnation, so give it a newcomer's time to register.
-            neighbour.unregistered_since = cx.now;
-        } else if status == Status::Left {
-            Self::expect_farewell(cx, peer);
+            neighbour.unregistered_since = now;
+        } else if record.status == Status::Left {
+            self.expect_farewell(cx, peer);
         } else {
             self.unlink(cx, peer);
         }
     }
 
+    /// Gives the link of a member whose record is gone a newcomer's grace period. The member may be
+    /// registering again.
+    pub fn member_forgotten(&mut self, cx: &mut Context, peer: &Addr) {
+        let now = cx.now();
+        if let Some(neighbour) = cx.neighbours.edit().get_mut(peer) {
+            neighbour.unregistered_since = now;
+        }
+    }
+
+    /// Ends a link that was accepted only to exchange records, because one side is no member.
+    pub fn records_exchanged(&mut self, cx: &mut Context, peer: Addr) {
+        if !cx.own.is_registered() {
+            self.unlink(cx, peer);
+        } else if cx.members.get(&peer).is_some_and(|record| record.status == Status::Left) {
+            self.expect_farewell(cx, peer);
+        }
+    }
+
     /// Gives a neighbour that has left a moment to close the link itself.
-    pub fn expect_farewell(cx: &mut Context, peer: Addr) {
-        cx.timers.set_if_unset(Timer::Farewell(peer), cx.now + FAREWELL);
+    fn expect_farewell(&mut self, cx: &Context, peer: Addr) {
+        self.timers.set_if_unset(Timer::Farewell(peer), cx.now() + FAREWELL);
     }
 
     /// Closes the link to a neighbour that has left and did not close it in time.
-    pub fn farewell_over(&mut self, cx: &mut Context, peer: Addr) {
+    fn farewell_over(&mut self, cx: &mut Context, peer: Addr) {
         let record = cx.members.get(&peer).filter(|record| record.status == Status::Left);
         let is_over = |neighbour: &Neighbour| {
             record.is_some_and(|record| neighbour.incarnation <= record.incarnation)
@@ -275,15 +323,46 @@ impl Overlay {
 
     /// Handles the refutation of a suspicion: the neighbour is alive in this incarnation. If its
     /// link was silent for the whole suspect timeout, the link is broken, and is closed.
-    pub fn refuted(&mut self, cx: &mut Context, peer: Addr, incarnation: Incarnation) {
-        let Some(neighbour) = cx.neighbours.get_mut(&peer) else { return };
+    pub fn refuted(&mut self, cx: &mut Context, MemberId { peer, incarnation }: MemberId) {
+        let now = cx.now();
+        let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
         // Ignore an implausibly large jump. Compare with the neighbour's previous incarnation, not
         // with this peer's clock, which may be wrong.
         if incarnation.saturating_sub(neighbour.incarnation) <= MAX_RISE_MILLIS {
             neighbour.incarnation = neighbour.incarnation.max(incarnation);
         }
-        if cx.now.since(neighbour.heard) >= cx.config.detection.suspect_timeout {
+        if now.since(neighbour.heard) >= cx.config.detection.suspect_timeout {
             self.unlink(cx, peer);
+        }
+    }
+
+    // Signs of life.
+
+    /// Notes that a message of a neighbour has arrived.
+    pub fn mark_heard(&mut self, cx: &mut Context, peer: &Addr) {
+        let now = cx.now();
+        if let Some(neighbour) = cx.neighbours.edit().get_mut(peer) {
+            neighbour.heard = now;
+            if neighbour.avoided_until <= now && std::mem::take(&mut neighbour.is_hanging) {
+                cx.report(PeerEvent::PathChanged);
+            }
+        }
+    }
+
+    /// Restarts the silence of all neighbours, because this process could not receive.
+    pub fn mark_all_heard(&mut self, cx: &mut Context) {
+        let now = cx.now();
+        cx.neighbours.edit().values_mut().for_each(|neighbour| neighbour.heard = now);
+    }
+
+    /// Notes that a neighbour has stalled. It is not chosen as the gossip parent until it sends a
+    /// message after the time `avoided`.
+    pub fn mark_hanging(&mut self, cx: &mut Context, conn: Conn, avoided: Duration) {
+        let until = cx.now() + avoided;
+        let of_link = cx.neighbours.edit().values_mut().find(|neighbour| neighbour.conn == conn);
+        if let Some(neighbour) = of_link {
+            (neighbour.is_hanging, neighbour.avoided_until) = (true, until);
+            cx.report(PeerEvent::NeighbourStalled);
         }
     }
 
@@ -295,7 +374,7 @@ impl Overlay {
     }
 
     /// Counts a broken link, if it had been up only for a short time.
-    fn count_broken(&mut self, now: Time, (peer, incarnation): (Addr, Incarnation), since: Time) {
+    fn count_broken(&mut self, now: Time, MemberId { peer, incarnation }: MemberId, since: Time) {
         if now.since(since) >= AVOID {
             self.brief.remove(&peer);
             return;
@@ -313,7 +392,7 @@ impl Overlay {
     }
 
     /// Allows a member to be dialled again, because it has answered.
-    pub fn is_reachable(&mut self, peer: &Addr) {
+    pub fn mark_reachable(&mut self, peer: &Addr) {
         self.avoided.remove(peer);
     }
 
@@ -334,7 +413,7 @@ impl Overlay {
             && !detector.is_suspected(peer)
             && !detector.is_departing(cx, peer)
             && !cx.connections.is_dialling(Dial::Link(*peer))
-            && !self.is_avoided(cx.now, peer)
+            && !self.is_avoided(cx.now(), peer)
     }
 
     /// Number of links to dial, in addition to those that are being opened. A peer opens `--links`
@@ -379,40 +458,40 @@ impl Overlay {
         let ranking = cx.members.ranking();
         let mine = ranking.rank(&seniority(&cx.members, &cx.me()));
         // A peer without an older neighbour links with an older member first, as a newcomer does.
-        let older = mine.filter(|place| *place > 0 && cx.oldest_neighbour().is_none());
+        let older = mine.filter(|rank| *rank > 0 && cx.oldest_neighbour().is_none());
         let choice = older.unwrap_or(ranking.len());
-        let mine = mine.filter(|place| *place < choice);
+        let mine = mine.filter(|rank| *rank < choice);
         let others = choice - usize::from(mine.is_some());
-        let other = |place: usize| {
-            let place = place + usize::from(mine.is_some_and(|mine| mine <= place));
-            ranking.get(place).map(|(_, peer)| peer)
+        let other = |rank: usize| {
+            let rank = rank + usize::from(mine.is_some_and(|mine| mine <= rank));
+            ranking.get(rank).map(|(_, peer)| peer)
         };
         let beta = 1.0 / (cx.config.topology.exponent - 1.0);
         let zipf = Zipf::new(others as f64, beta).ok()?;
         let mut tried = BTreeSet::new();
         for _ in 0..RANK_DRAWS {
             // Ranks count from 1. The cast saturates, so a rank that is too great does no harm.
-            let place = if uniform {
+            let rank = if uniform {
                 rng.random_range(0..others)
             } else {
                 (zipf.sample(rng) as usize).saturating_sub(1)
             };
-            let Some(peer) = other(place) else { continue };
+            let Some(peer) = other(rank) else { continue };
             if tried.insert(peer) && may_link(&peer) {
                 return Some(peer);
             }
         }
         let left: Vec<Addr> = (0..others).filter_map(other).filter(|peer| may_link(peer)).collect();
-        let place = rng.random_range(0..left.len().max(1));
-        left.get(place).copied()
+        let rank = rng.random_range(0..left.len().max(1));
+        left.get(rank).copied()
     }
 
     /// Dials one member for each missing link.
     pub fn fill(&mut self, cx: &mut Context, detector: &FailureDetector) {
-        if cx.leaving || !cx.registered {
+        if cx.own.is_leaving() || !cx.own.is_registered() {
             return;
         }
-        self.forget_avoided(cx.now);
+        self.forget_avoided(cx.now());
         if !cx.is_scale_free() {
             self.fill_in_order(cx, detector);
             return;
@@ -436,7 +515,7 @@ impl Overlay {
         }
         if self.wanted(cx) > 0 {
             let again = cx.jitter(FILL_AGAIN);
-            cx.timers.set_if_unset(Timer::FillLinks, cx.now + again);
+            self.timers.set_if_unset(Timer::FillLinks, cx.now() + again);
         }
     }
 
@@ -477,13 +556,18 @@ impl Overlay {
         }
         // An older member may come back, so the timer is set even while a link is up.
         let again = cx.jitter(FILL_AGAIN);
-        cx.timers.set_if_unset(Timer::FillLinks, cx.now + again);
+        self.timers.set_if_unset(Timer::FillLinks, cx.now() + again);
     }
 
     /// Handles the result of dialling a link.
-    pub fn dial_ended(&mut self, cx: &mut Context, (conn, peer): (Conn, Addr), result: OpenResult) {
+    pub fn dial_ended(
+        &mut self,
+        cx: &mut Context,
+        Remote { conn, addr: peer }: Remote,
+        result: OpenResult,
+    ) {
         match result {
-            Ok(welcome) if cx.leaving || welcome.leaving => {
+            Ok(welcome) if cx.own.is_leaving() || welcome.leaving => {
                 if welcome.leaving {
                     cx.report(PeerEvent::Departing(peer));
                 }
@@ -495,15 +579,17 @@ impl Overlay {
                 cx.turn().send(conn, Parting::Unlink);
                 cx.turn().close(conn);
             }
-            Ok(welcome) => self.link_up(cx, (conn, peer, welcome.incarnation), true),
+            Ok(welcome) => {
+                self.link_up(cx, conn, MemberId { peer, incarnation: welcome.incarnation }, true);
+            }
             Err(error) => {
                 if !cx.neighbours.contains_key(&peer) {
-                    self.avoid(cx.now, peer);
+                    self.avoid(cx.now(), peer);
                 }
                 cx.report(PeerEvent::LinkFailed { peer, error });
             }
         }
-        cx.report(PeerEvent::FillLinks);
+        cx.report(PeerEvent::LinkAttemptEnded);
     }
 
     /// Reacts to a failed attempt to link, depending on the error.
@@ -528,8 +614,8 @@ impl Overlay {
                 let others = refusal.others.into_iter().take(MAX_ALTERNATIVES);
                 let may_link = |other: &Addr| self.may_link(cx, detector, other);
                 let named: Vec<Addr> = others.filter(may_link).collect();
-                let place = cx.rng.random_range(0..named.len().max(1));
-                if let Some(other) = named.get(place)
+                let index = cx.rng.random_range(0..named.len().max(1));
+                if let Some(other) = named.get(index)
                     && self.wanted(cx) > 0
                 {
                     cx.dial(*other, Purpose::Link, Dial::Link(*other));
@@ -575,7 +661,7 @@ mod tests {
             cx.members.merge(addr(number), record);
         }
         for (number, opened_here) in neighbours {
-            let (time, distance) = (Time::default(), RootDistance::default());
+            let time = Time::default();
             let neighbour = Neighbour {
                 conn: u64::from(*number),
                 incarnation: 1,
@@ -584,10 +670,8 @@ mod tests {
                 opened_here: *opened_here,
                 is_hanging: false,
                 avoided_until: Time::default(),
-                reassured: Time::default(),
-                distance,
             };
-            cx.neighbours.insert(addr(*number), neighbour);
+            cx.neighbours.edit().insert(addr(*number), neighbour);
         }
         cx
     }
@@ -640,17 +724,17 @@ mod tests {
     fn a_member_whose_links_break_at_once_is_avoided_for_a_while() {
         let (mut overlay, peer, second) = (Overlay::default(), addr(1), Duration::from_secs(1));
         let start = Time::from_millis(1_000_000);
-        overlay.count_broken(start, (peer, 1), start);
+        overlay.count_broken(start, MemberId { peer, incarnation: 1 }, start);
         assert!(!overlay.is_avoided(start, &peer), "once can happen");
-        overlay.count_broken(start, (peer, 1), start);
-        overlay.is_reachable(&peer);
+        overlay.count_broken(start, MemberId { peer, incarnation: 1 }, start);
+        overlay.mark_reachable(&peer);
         assert!(overlay.is_avoided(start + second, &peer), "though it answers");
         assert!(!overlay.is_avoided(start + AVOID, &peer));
         overlay.forget_avoided(start + AVOID);
         assert!(overlay.brief.is_empty());
-        overlay.count_broken(start, (peer, 1), start);
-        overlay.count_broken(start + AVOID, (peer, 1), start);
-        overlay.count_broken(start + AVOID, (peer, 1), start + AVOID);
+        overlay.count_broken(start, MemberId { peer, incarnation: 1 }, start);
+        overlay.count_broken(start + AVOID, MemberId { peer, incarnation: 1 }, start);
+        overlay.count_broken(start + AVOID, MemberId { peer, incarnation: 1 }, start + AVOID);
         assert!(!overlay.is_brief(start + AVOID, &peer, 1), "there was a lasting link between");
     }
 
@@ -659,7 +743,7 @@ mod tests {
         let (mut overlay, peer, now) = (Overlay::default(), addr(1), Time::from_millis(1_000_000));
         for run in 1..=u64::from(MAX_BRIEF_RESTARTS) {
             assert!(!overlay.is_brief(now, &peer, run));
-            overlay.count_broken(now, (peer, run), now);
+            overlay.count_broken(now, MemberId { peer, incarnation: run }, now);
             assert_eq!(overlay.is_brief(now, &peer, run), run > 1);
         }
         assert!(overlay.is_brief(now, &peer, u64::MAX));

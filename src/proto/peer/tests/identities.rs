@@ -104,7 +104,7 @@ fn spread(stage: &Stage) -> (Vec<u64>, usize) {
 #[test]
 fn nobody_publishes_in_the_name_of_a_member() {
     let mut stage = Stage::new(4, 3);
-    stage.peer.gossip.plumtree.sign_with(Some(Arc::new(Toy(5))));
+    stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
     stage.peer.cx.members.replace(addr(0), alive(0).with(|facts| facts.identity = OWNER));
     let conns: Vec<Conn> = stage.peer.cx.links();
@@ -131,7 +131,7 @@ fn nobody_publishes_in_the_name_of_a_member() {
 #[test]
 fn what_a_member_said_before_it_lost_its_identity_ends_no_link() {
     let mut stage = Stage::new(4, 3);
-    stage.peer.gossip.plumtree.sign_with(Some(Arc::new(Toy(5))));
+    stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
     let now = alive(0).with(|facts| (facts.incarnation, facts.identity) = (2, OWNER));
     stage.peer.cx.members.replace(addr(0), now);
@@ -150,7 +150,7 @@ fn what_a_member_says_before_it_is_known_waits_for_the_news() {
     for number in 1..4 {
         stage.link(number);
     }
-    stage.peer.gossip.plumtree.sign_with(Some(Arc::new(Toy(5))));
+    stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
     stage.peer.cx.members.remove(&addr(0));
     let conns: Vec<Conn> = stage.peer.cx.links();

@@ -1,0 +1,137 @@
+//! The start of a peer, and the commands of its program.
+
+use super::calls::{CallCommand, REPLY_TIMEOUT};
+use super::context::Authority;
+use super::event::PeerEvent;
+use super::{PeerMachine, inspect};
+use crate::proto::kv::request::StoreError;
+use crate::proto::machine::claims::{ClaimCommand, ClaimTerm};
+use crate::proto::machine::commands::{CommandId, PeerCommand, PeerReply, PublishError};
+use crate::proto::machine::config::Membership;
+use crate::proto::machine::event::Event;
+use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
+
+impl PeerMachine {
+    pub(super) fn start(&mut self) {
+        let cx = &mut self.cx;
+        self.lifecycle.start(cx);
+        let (now, incarnation) = (cx.now(), cx.own.incarnation());
+        self.gossip.start(now, incarnation);
+        if cx.config.store.replicates {
+            let name = format!("{}@{incarnation}", cx.me());
+            self.replica.start(&mut cx.turn(), name.into());
+        } else {
+            self.initial_sync.complete();
+        }
+        self.detector.mark_awake(now);
+        self.contact.reset(now);
+        cx.turn().log(Event::PeerListening { incarnation });
+        self.tags.set(cx, Vec::new(), cx.config.tags.clone());
+        self.pings.start(cx);
+        self.sync_rounds.start(cx);
+        self.start_initial_sync();
+        let cx = &mut self.cx;
+        match cx.config.membership.clone() {
+            _ if cx.config.network.has_seeds() => self.seeds.register(cx),
+            Membership::Open(contacts) => self.seedless.start(cx, self.replica.store(), contacts),
+            Membership::Fixed(members) => {
+                // A fixed member may never start, so its tags are not waited for.
+                self.tags.skip_fetch();
+                self.lifecycle.join_fixed(cx, members);
+            }
+            // Without seeds, a vote on membership is impossible. Such settings are refused before
+            // the start.
+            Membership::Voted => self.lifecycle.join_fixed(cx, Vec::new()),
+        }
+    }
+
+    fn leave(&mut self) {
+        let cx = &mut self.cx;
+        if !cx.own.is_leaving() {
+            self.lifecycle.begin_leave(cx);
+            // The seeds get the releases of the claims before the request to leave.
+            self.claims.leave(cx);
+            cx.report(PeerEvent::LeaveBegan);
+        }
+    }
+
+    pub(super) fn command(&mut self, command: PeerCommand) {
+        match command {
+            // The links are being closed, so the write would not reach any other replica.
+            PeerCommand::Store { token, request, .. }
+                if self.cx.own.is_leaving() && request.writes() =>
+            {
+                self.cx.turn().stored(token, Err(StoreError::Stopped));
+            }
+            PeerCommand::Store { token, request, seen } => {
+                let paths = self.paths();
+                self.replica.on_request(&mut self.cx.turn(), token, request, seen, &paths);
+            }
+            PeerCommand::Publish { token, payload } => {
+                let result = if self.cx.own.is_leaving() {
+                    Err(PublishError::Leaving)
+                } else if !self.can_keep(self.cx.now(), payload.len()) {
+                    Err(PublishError::Busy)
+                } else {
+                    self.gossip.publish(&mut self.cx.turn(), payload)
+                };
+                self.cx.turn().reply(PeerReply::Published { token, result });
+            }
+            PeerCommand::Follow => self.replica.follow(),
+            PeerCommand::Claim { token, request } => {
+                let (command, term) = (token, ClaimTerm::Program);
+                self.claims.command(&mut self.cx, ClaimCommand::Claim { command, request, term });
+            }
+            PeerCommand::Release { name, token } => self.claims.release(&mut self.cx, &name, token),
+            PeerCommand::CancelClaim { token } => {
+                self.claims.cancel(&mut self.cx, CommandId(token))
+            }
+            PeerCommand::Claims { token } => {
+                self.claims.look(&mut self.cx, CommandId(token), None, false)
+            }
+            PeerCommand::Tag(tags) => {
+                let links = self.cx.links();
+                self.tags.set(&mut self.cx, links, tags);
+            }
+            PeerCommand::Call { token, to, payload } => {
+                let call = CallCommand::Call { token, to, payload, limit: REPLY_TIMEOUT };
+                self.calls.command(&mut self.cx, call);
+            }
+            PeerCommand::TakeCalls => self.calls.serve(),
+            PeerCommand::Reply { to, payload } => self.calls.reply(&mut self.cx, to, Ok(payload)),
+            PeerCommand::Operate { token, order } => self.operate(token, order),
+            PeerCommand::Leave => self.leave(),
+            PeerCommand::Configure(read) => self.seeds.configure(&mut self.cx, read.seeds),
+        }
+    }
+
+    /// Executes an operator's command.
+    fn operate(&mut self, token: u64, order: OperatorCommand) {
+        let has_peers_decide = self.cx.authority() == Authority::Peers;
+        let outcome = match order {
+            OperatorCommand::Ask { peer, topic } if peer == self.cx.me() => {
+                let list = self.gossip.list();
+                let holding = inspect::holding(self.cx.now(), topic, &self.replica, list);
+                self.replica.operated(
+                    &mut self.cx.turn(),
+                    token,
+                    OperatorReply::Asked(Ok(holding)),
+                );
+                return;
+            }
+            OperatorCommand::Ask { peer, topic } => {
+                if self.inspector.ask(&mut self.cx, CommandId(token), (peer, topic)) {
+                    return;
+                }
+                OperatorReply::Asked(Err("too many questions are under way".to_owned()))
+            }
+            OperatorCommand::Sync => OperatorReply::Synced(self.start_sync_round()),
+            OperatorCommand::Admit(_) | OperatorCommand::Remove(_) if !has_peers_decide => {
+                OperatorReply::NotOurs
+            }
+            OperatorCommand::Admit(peer) => self.seedless.admit(&mut self.cx, peer),
+            OperatorCommand::Remove(peer) => self.seedless.remove(&mut self.cx, peer),
+        };
+        self.cx.turn().operated(token, outcome);
+    }
+}

@@ -1,0 +1,140 @@
+//! The events that the parts of a peer report to each other. Each states a fact. `reactions.rs` decides
+//! which parts act on it.
+
+use std::sync::Arc;
+
+use super::membership::seed_reports::{Changes, SeedReport};
+use crate::proto::base::address::{Addr, Incarnation, MemberId};
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::machine::{Conn, OpenError, Remote};
+use crate::proto::membership::registry::Record;
+use crate::proto::message::claims::Claims;
+
+/// A fact that a part reports.
+#[derive(Clone, Debug)]
+pub(super) enum PeerEvent {
+    // Links.
+    /// A link has been opened, by this peer or by the other side.
+    LinkUp { link: Remote, opened_here: bool },
+    /// A new link to the same peer has replaced this one.
+    LinkReplaced(Remote),
+    /// A link has closed. `unexpected` is set if it broke without a `Parting` message. `since` is
+    /// when the link came up, or when the neighbour ceased to be a member.
+    LinkDown { link: Remote, incarnation: Incarnation, since: Time, unexpected: bool },
+    /// A link could not be opened.
+    LinkFailed { peer: Addr, error: OpenError },
+    /// An attempt to link has ended, with or without a link.
+    LinkAttemptEnded,
+    /// A peer gave no answer to an attempt to link.
+    NotLinked(Addr),
+    /// The path to the root of the gossip tree through an older neighbour has changed.
+    PathChanged,
+    /// The gossip parent has stopped sending.
+    NeighbourStalled,
+    /// No neighbour has sent anything for longer than a ping interval.
+    NeighboursSilent,
+
+    // Failure detection.
+    /// A member has answered a probe.
+    Answered(MemberId),
+    /// A member that is no neighbour has accepted a comparison of messages.
+    SyncPartnerAnswered(MemberId),
+    /// A suspicion has ended, because the suspect has answered.
+    Refuted(MemberId),
+    /// A peer does not answer, and no vote will remove it.
+    Unreachable(Addr),
+    /// This peer and a witness have found a member dead, and the seeds have not decided yet. `text` is
+    /// the `Dead Node:` line.
+    DeathWitnessed { member: MemberId, text: String },
+    /// This peer and its witnesses have found a member dead, and there are no seeds.
+    DeathAgreed { member: MemberId, witnesses: usize },
+    /// A neighbour lists a member as dead, while this peer lists it as alive.
+    DeathReported { by: Remote, member: MemberId },
+    /// A peer has answered that it is leaving.
+    Departing(Addr),
+    /// The settings name a peer that has never been seen.
+    Expected(Addr),
+    /// A member that had left was drawn at random, to find out whether it is back.
+    PastMemberDrawn(MemberId),
+
+    // This peer itself.
+    /// This peer got a suspect notice about itself. `by` is the sender, if that is a member.
+    Accused { conn: Conn, by: Option<Addr>, incarnation: Incarnation },
+    /// This peer has reacted to that notice. `has_raised` is set if it has a new incarnation now.
+    Defended { conn: Conn, has_raised: bool },
+    /// A single member suspects this peer, which may have missed news of the seeds.
+    FirstAccusation,
+    /// `by` refused a connection, because it lists this peer as dead or removed.
+    TakenForDead { by: Addr },
+    /// A record of this peer itself has arrived.
+    OwnRecord(Record),
+    /// This peer has a higher incarnation, which no other node knows yet.
+    IncarnationRaised,
+    /// An operator has removed this peer.
+    Removed,
+    /// This peer has begun to leave, and has given up its claims.
+    LeaveBegan,
+    /// The seeds have granted the leave, or cannot.
+    LeaveEnded,
+
+    // Members.
+    /// A record shows this member alive in this incarnation.
+    MemberRenewed(MemberId),
+    /// A record shows that this member has left or is dead. `seed` has completed the quorum for it.
+    MemberGone { peer: Addr, record: Record, seed: Option<Addr> },
+    /// The seeds have lost this record, or dropped it because it was old.
+    MemberForgotten { peer: Addr, record: Record },
+    /// The list of members has changed.
+    MembersChanged,
+
+    // Seeds.
+    /// A seed has sent records, or compared its list with that of this peer.
+    SeedReported { seed: Addr, report: SeedReport },
+    /// The report of `seed` has completed a quorum for these changes.
+    ChangesAccepted { seed: Addr, changes: Arc<Changes> },
+    /// All parts know of these changes.
+    ChangesDelivered(Arc<Changes>),
+    /// Follows the `SeedReported` for a seed's full list. `is_missing` is set if the list lacks
+    /// this peer.
+    ListReceived { seed: Addr, is_missing: bool },
+    /// The set of seeds has changed.
+    SeedsReplaced,
+    /// A message about a claim waits to be sent to this seed.
+    ClaimMessageQueued { seed: Addr, message: Claims },
+    /// One more seed has accepted this peer.
+    SeedAccepted,
+    /// A quorum of seeds has accepted this peer.
+    Registered,
+
+    // Without seeds.
+    /// The records that a neighbour sent are merged. The neighbour may wait for a reply.
+    RecordsLearned { link: Remote, reply: AwaitedReply },
+    /// A neighbour that has sent its records has its reply.
+    RecordsExchanged(Addr),
+    /// A wait for other peers has ended: a host name was probed, or the time to be found is over.
+    WaitForPeersEnded,
+    /// This replica has all data that an existing one had.
+    CaughtUp,
+
+    // The store.
+    /// The initial sync waits for the context of the replica at `peer`. It is request `number`.
+    ReplicaChosen { peer: Addr, number: u64 },
+    /// A replica has sent its context, or has failed to answer (`None`).
+    ReplicaAnswered { peer: Addr, context: Option<VersionVector> },
+    /// A neighbour has data that this replica lacks.
+    NeighbourAhead(Conn),
+    /// Requests to the store need not wait any longer.
+    StoreWaitEnded,
+}
+
+/// The reply to a neighbour that has sent its records.
+#[derive(Clone, Debug)]
+pub(super) enum AwaitedReply {
+    /// No reply is needed.
+    Nothing,
+    /// Reply with the full member list.
+    SendList,
+    /// The neighbour sent the context of its store, which may have data to fetch.
+    Fetch { context: VersionVector, caught_up: bool },
+}

@@ -1,0 +1,366 @@
+//! Passes each input of a peer to its part: connections that open and close, and their messages.
+
+use super::connections::{Dial, Session};
+use super::sync_rounds::SyncRounds;
+use super::{PeerMachine, inspect, sync_rounds};
+use crate::proto::base::address::{Addr, MemberId};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::limits::Limit;
+use crate::proto::machine::commands::PeerCommand;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::{Conn, Input, OpenError, OpenResult, Remote};
+use crate::proto::message::{
+    Breach, Broadcast, Hello, Message, Parting, Purpose, Refused, Role, Welcome,
+};
+
+impl PeerMachine {
+    pub(super) fn input(&mut self, input: Input<PeerCommand>) {
+        match input {
+            Input::Start => self.start(),
+            Input::Incoming { conn, hello } => self.incoming(conn, &hello),
+            Input::Opened { conn, welcome } => self.dial_ended(conn, Ok(welcome)),
+            Input::OpenFailed { conn, error } => self.dial_ended(conn, Err(error)),
+            Input::Received { conn, message } => self.received(conn, message),
+            Input::Closed { conn } => self.connection_lost(conn, true),
+            Input::Congested { conn } if self.cx.connections.carries_calls(conn) => {
+                self.calls.congested(conn)
+            }
+            Input::Relieved { conn } if self.cx.connections.carries_calls(conn) => {
+                self.calls.relieved(&mut self.cx, conn)
+            }
+            Input::Congested { conn } => {
+                self.gossip.set_congested(conn, true);
+                self.replica.set_congested(conn, true);
+            }
+            Input::Relieved { conn } => {
+                self.gossip.set_congested(conn, false);
+                self.replica.set_congested(conn, false);
+                self.gossip.begin_sync(&mut self.cx.turn(), conn, true);
+                // Only links carry messages of the store.
+                if self.cx.connections.is_link(conn) {
+                    self.replica.begin_sync(&mut self.cx.turn(), conn);
+                }
+            }
+            Input::Tick => {}
+            Input::Persisted { batch } => {
+                let paths = self.paths();
+                self.replica.persisted(&mut self.cx.turn(), batch, &paths);
+            }
+            Input::Command(command) => self.command(command),
+        }
+    }
+
+    fn incoming(&mut self, conn: Conn, hello: &Hello) {
+        let refused = self.objection(hello);
+        if let Some((reason, others)) = refused {
+            self.log_refusal(hello, reason);
+            self.cx.turn().refuse(conn, reason, others);
+            return;
+        }
+        // Ignore the clock in a probe, because the sender's address is not verified.
+        if hello.purpose != Purpose::Probe {
+            let (mut turn, clocks) = self.cx.turn_with_clocks();
+            clocks.observe(&mut turn, hello.from, hello.clock);
+        }
+        let welcome = Welcome {
+            role: Role::Peer,
+            from: self.cx.me(),
+            incarnation: self.cx.own.incarnation(),
+            leaving: self.cx.own.is_leaving(),
+            clock: 0,
+            identity: None,
+        };
+        self.cx.turn().welcome(conn, welcome);
+        let (from, since) = (hello.from, self.cx.now());
+        match hello.purpose {
+            Purpose::Link => {
+                let member = MemberId { peer: from, incarnation: hello.incarnation };
+                self.overlay.link_up(&mut self.cx, conn, member, false);
+            }
+            Purpose::Errand => {
+                self.cx.connections.insert_short(
+                    since,
+                    conn,
+                    Session::NoticeReceived { from, since },
+                );
+            }
+            Purpose::Sync => {
+                SyncRounds::visit(
+                    &mut self.cx,
+                    &mut self.gossip,
+                    Remote { conn, addr: from },
+                    false,
+                );
+            }
+            Purpose::Ask => {
+                self.cx.connections.insert_short(
+                    since,
+                    conn,
+                    Session::QuestionReceived { from, since },
+                );
+            }
+            _ => {
+                self.seedless.mark_probed();
+                self.cx.turn().close(conn);
+            }
+        }
+        self.cx.connections.set_proven(conn, hello.identity);
+    }
+
+    /// Returns why this peer refuses a connection, and which other peers it suggests.
+    fn objection(&mut self, hello: &Hello) -> Option<(Refused, Vec<Addr>)> {
+        let plain = |reason| (reason, Vec::new());
+        match (hello.purpose, hello.role) {
+            _ if hello.from == self.cx.me() => Some(plain(Refused::Myself)),
+            _ if self.network().objection(hello).is_some() => Some(plain(Refused::SeedList)),
+            (Purpose::Probe, _) => None,
+            (_, Role::Peer) if !self.can_be(&hello.from, hello.identity) => {
+                Some(plain(Refused::WrongIdentity))
+            }
+            (Purpose::Errand, Role::Peer) => None,
+            (Purpose::Link, Role::Peer) => self.overlay.objection(&mut self.cx, hello),
+            (Purpose::Sync, Role::Peer) => sync_rounds::objection(&self.cx, hello).map(plain),
+            (Purpose::Ask, Role::Peer) => inspect::objection(&self.cx).map(plain),
+            _ => Some(plain(Refused::WrongRole)),
+        }
+    }
+
+    fn log_refusal(&mut self, hello: &Hello, reason: Refused) {
+        use Refused::{Myself, SeedList, WrongIdentity, WrongRole};
+        // A peer whose settings include its own host name probes itself.
+        let is_own_probe = reason == Myself && hello.purpose == Purpose::Probe;
+        if matches!(reason, Myself | SeedList | WrongRole | WrongIdentity) && !is_own_probe {
+            let keys =
+                vec![("from", hello.from.to_string()), ("reason", reason.words().to_owned())];
+            let is_logged = self.cx.allow_line_about(&hello.from);
+            let severity = if is_logged { Severity::Warn } else { Severity::Debug };
+            self.cx.turn().note(severity, "link refused", keys);
+        }
+        match (reason, hello.purpose) {
+            (Refused::Full, Purpose::Sync) => {
+                self.cx.turn().over_limit(Limit::Guests, Some(hello.from))
+            }
+            (Refused::Full, Purpose::Ask) => {
+                self.cx.turn().over_limit(Limit::Inquirers, Some(hello.from))
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether a process with this authenticated `identity` may act as `member`. The seeds have
+    /// bound the address to the identity that registered it. For a neighbour without a record, the
+    /// identity of its link counts.
+    fn can_be(&self, member: &Addr, identity: Option<Identity>) -> bool {
+        let neighbour = self.cx.neighbours.get(member);
+        let linked = neighbour.and_then(|neighbour| self.cx.connections.proven(neighbour.conn));
+        linked.is_none_or(|linked| Some(linked) == identity)
+            && self.cx.members.alive(member).is_none_or(|record| record.can_be(identity))
+    }
+
+    /// Handles the result of a dial.
+    fn dial_ended(&mut self, conn: Conn, result: OpenResult) {
+        let Some(dial) = self.cx.connections.end_dial(conn) else {
+            if result.is_ok() {
+                self.cx.turn().close(conn);
+            }
+            return;
+        };
+        let (to, _) = dial.to();
+        let identity = result.as_ref().ok().and_then(|welcome| welcome.identity);
+        let result = match result {
+            Ok(welcome) if dial.is_answered_by(&welcome) && self.can_be(&to, welcome.identity) => {
+                let (mut turn, clocks) = self.cx.turn_with_clocks();
+                clocks.observe(&mut turn, to, welcome.clock);
+                Ok(welcome)
+            }
+            Ok(_) => {
+                self.cx.turn().close(conn);
+                Err(OpenError::Garbage)
+            }
+            Err(error) => Err(error),
+        };
+        if matches!(dial, Dial::Probe(_) | Dial::Name(_) | Dial::Search(_)) && result.is_ok() {
+            self.cx.turn().close(conn);
+        }
+        let cx = &mut self.cx;
+        match dial {
+            Dial::Seed(seed) => {
+                self.seeds.dial_ended(cx, Remote { conn, addr: seed }, result);
+                if self.seeds.is_connected(&seed) {
+                    self.claims.seed_connected(cx, seed);
+                }
+            }
+            Dial::Link(peer) => self.overlay.dial_ended(cx, Remote { conn, addr: peer }, result),
+            Dial::Probe(_) => self.detector.probe_ended(cx, (conn, result)),
+            Dial::Notice { to, suspect } => {
+                self.detector.notice_dial_ended(cx, (conn, to, suspect), result);
+            }
+            Dial::Sync(peer) => self.sync_rounds.dial_ended(
+                cx,
+                &mut self.gossip,
+                Remote { conn, addr: peer },
+                result,
+            ),
+            Dial::Question { to, command } => {
+                self.inspector.dial_ended(cx, (conn, to, command), result);
+            }
+            Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),
+            Dial::Name(name) => self.seedless.name_answered(cx, (name, result)),
+            Dial::Search(_) => result.iter().for_each(|welcome| self.seedless.found(cx, welcome)),
+        }
+        self.cx.connections.set_proven(conn, identity);
+    }
+
+    /// Handles a message. If it does not belong on its connection, only that connection is closed.
+    fn received(&mut self, conn: Conn, message: Message) {
+        let Some(session) = self.cx.connections.get(conn) else { return };
+        let cx = &mut self.cx;
+        if let Session::Seed(seed) = session {
+            self.seeds.mark_answering(&seed);
+            self.contact.seed_answered(cx.now());
+        }
+        let result = match (session, message) {
+            (Session::Neighbour(peer), message) => {
+                self.link_received(Remote { conn, addr: peer }, message)
+            }
+            (Session::Seed(seed), Message::ToPeer(message)) => {
+                self.seeds.received(cx, seed, message)
+            }
+            (Session::Seed(seed), Message::Claims(message)) => {
+                self.claims.received(cx, seed, message)
+            }
+            (Session::Seed(seed), Message::Ping(number)) => {
+                let (mut turn, clocks) = cx.turn_with_clocks();
+                clocks.observe_ping(&mut turn, seed, number);
+                self.seeds.send(cx, seed, Message::Pong(number));
+                Ok(())
+            }
+            // The ping followed a correction of this peer's clock, or a silence of the seed.
+            (Session::Seed(_), Message::Pong(_)) => Ok(()),
+            (
+                Session::NoticeSent { to: from, .. } | Session::NoticeReceived { from, .. },
+                Message::Detection(message),
+            ) => {
+                self.detector.received(cx, Remote { conn, addr: from }, message);
+                Ok(())
+            }
+            (Session::Sync { .. }, Message::Broadcast(Broadcast::Gossip(gossip))) => {
+                self.gossip_received(conn, gossip)
+            }
+            (Session::Sync { .. }, Message::AntiEntropy(message)) => {
+                self.sync_received(conn, message)
+            }
+            (Session::QuestionSent { command, .. }, Message::Inspection(message)) => {
+                self.inspector.answer_received(cx, command, message)
+            }
+            (Session::CallsSent(_), Message::Calls(message)) => {
+                self.calls.reply_received(cx, conn, message)
+            }
+            (
+                Session::QuestionReceived { from, .. } | Session::CallsReceived { from, .. },
+                Message::Calls(message),
+            ) => self.calls.request_received(cx, Remote { conn, addr: from }, message),
+            (Session::QuestionReceived { .. }, Message::Inspection(message)) => {
+                let data = (&mut self.replica, self.gossip.list());
+                inspect::question_received(cx, data, (conn, message))
+            }
+            _ => Err(Breach),
+        };
+        if result.is_err() {
+            self.cx.turn().close_for_breach(conn, session.peer());
+            self.connection_lost(conn, false);
+        }
+    }
+
+    /// Handles a message that arrived over a link.
+    fn link_received(
+        &mut self,
+        Remote { conn, addr: peer }: Remote,
+        message: Message,
+    ) -> Result<(), Breach> {
+        let cx = &mut self.cx;
+        self.overlay.mark_heard(cx, &peer);
+        self.contact.reset(cx.now());
+        match message {
+            Message::Broadcast(message) => {
+                return self.broadcast_received(Remote { conn, addr: peer }, message);
+            }
+            Message::AntiEntropy(message) => {
+                return self.sync_received(conn, message);
+            }
+            Message::Tags(message) => {
+                return self.tags.received(cx, conn, message);
+            }
+            Message::StoreSync(message) => return self.store_received(conn, message),
+            Message::Members(message) => {
+                return self.seedless.received(
+                    cx,
+                    &self.detector,
+                    Remote { conn, addr: peer },
+                    message,
+                );
+            }
+            Message::Detection(message) => {
+                self.detector.received(cx, Remote { conn, addr: peer }, message)
+            }
+            Message::Parting(message) => {
+                match message {
+                    Parting::Leaving => {
+                        let neighbour = cx.neighbours.get(&peer);
+                        let incarnation = neighbour.map(|neighbour| neighbour.incarnation);
+                        self.detector.departs(cx, peer, incarnation);
+                    }
+                    Parting::Unlink => {}
+                }
+                self.cx.turn().close(conn);
+                self.connection_lost(conn, false);
+            }
+            Message::Ping(number) => {
+                let (mut turn, clocks) = cx.turn_with_clocks();
+                clocks.observe_ping(&mut turn, peer, number);
+                cx.turn().send(conn, Message::Pong(number));
+            }
+            Message::Pong(number) => {
+                self.tags.pong_received(cx.now(), conn);
+                if let Some(sample) = self.pings.round_trip(cx, number) {
+                    self.gossip.round_trip(cx.now(), conn, sample);
+                    self.tree.add_round_trip(cx, Remote { conn, addr: peer }, sample);
+                }
+            }
+            Message::ToSeed(_)
+            | Message::ToPeer(_)
+            | Message::Council(_)
+            | Message::Reconfiguration(_)
+            | Message::Claims(_)
+            | Message::Calls(_)
+            | Message::Inspection(_) => return Err(Breach),
+        }
+        Ok(())
+    }
+
+    /// Handles the end of a connection. `unexpected` if neither side closed it on purpose.
+    pub(super) fn connection_lost(&mut self, conn: Conn, unexpected: bool) {
+        let cx = &mut self.cx;
+        match cx.connections.remove(conn) {
+            Some(Session::Neighbour(peer)) => {
+                self.overlay.link_down(cx, Remote { conn, addr: peer }, unexpected)
+            }
+            Some(Session::Seed(seed)) => {
+                self.seeds.connection_lost(cx, Remote { conn, addr: seed })
+            }
+            Some(Session::Sync { .. }) => self.gossip.link_down(conn),
+            Some(Session::QuestionSent { command, .. }) => {
+                self.inspector.failed(cx, command, "it hung up without an answer");
+            }
+            Some(Session::CallsSent(_) | Session::CallsReceived { .. }) => {
+                self.calls.connection_lost(cx, conn, "it hung up without an answer");
+            }
+            Some(
+                Session::NoticeSent { .. }
+                | Session::NoticeReceived { .. }
+                | Session::QuestionReceived { .. },
+            )
+            | None => {}
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Peers that the settings name by host, and the addresses at which they were found.
+//!
+//! Peers are identified by IP address, and exchange only those. So a host name is not a member, but
+//! the peer that answers there may become one. A name is looked up again while there is no member
+//! at its address, because the host's IP may have changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::membership::registry::Registry;
+
+/// Initial and maximum backoff for retrying host names at which no member was found.
+const FIND_AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+
+/// The host names in the settings.
+#[derive(Debug, Default)]
+pub(super) struct HostNames {
+    /// The peer address last found for each host name.
+    found: BTreeMap<Addr, Option<Addr>>,
+    /// Host names without a conclusive probe yet. A replica there may have data that this one
+    /// lacks.
+    untried: BTreeSet<Addr>,
+    /// Deadline after which this replica stops waiting for an answer from the hosts in `untried`.
+    wait_until: Time,
+    /// Number of consecutive lookup rounds in which some host name led to no member.
+    failures: u32,
+}
+
+impl HostNames {
+    /// Starts with the given names. Until `wait_until` this replica waits for names that cannot be
+    /// resolved, and for hosts that do not answer.
+    pub fn begin(&mut self, wait_until: Time, names: impl IntoIterator<Item = Addr>) {
+        self.found = names.into_iter().map(|name| (name, None)).collect();
+        self.untried = self.found.keys().copied().collect();
+        self.wait_until = wait_until;
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.found.is_empty()
+    }
+
+    /// The host names that have not led to a current member.
+    pub fn missing(&self, members: &Registry) -> Vec<Addr> {
+        let is_there = |found: &Option<Addr>| found.is_some_and(|at| members.alive(&at).is_some());
+        self.found.iter().filter(|(_, found)| !is_there(found)).map(|(name, _)| *name).collect()
+    }
+
+    /// The host names that led to a member that is gone now.
+    pub fn lost(&self, members: &Registry) -> impl Iterator<Item = Addr> {
+        let is_gone = |found: &Option<Addr>| found.is_some_and(|at| members.alive(&at).is_none());
+        self.found.iter().filter(move |(_, found)| is_gone(found)).map(|(name, _)| *name)
+    }
+
+    /// Delay before the next lookup: `usual` if no name is `missing`, else exponential backoff.
+    pub fn pause(&mut self, missing: usize, usual: Duration) -> Duration {
+        if missing == 0 {
+            self.failures = 0;
+            return usual;
+        }
+        self.failures = self.failures.saturating_add(1);
+        backoff(FIND_AGAIN, self.failures - 1)
+    }
+
+    /// Records the peer address found for a host name. Returns whether this replica was still
+    /// waiting for that host.
+    pub fn found(&mut self, name: Addr, at: Addr) -> bool {
+        self.found.insert(name, Some(at));
+        self.untried.remove(&name)
+    }
+
+    /// Extends the wait for unanswered hosts at least until the next lookup round.
+    pub fn wait_longer(&mut self, now: Time) {
+        self.wait_until = self.wait_until.max(now + FIND_AGAIN.1 * 2);
+    }
+
+    /// Stops waiting for an answer from this host.
+    pub fn set_tried(&mut self, name: &Addr) {
+        self.untried.remove(name);
+    }
+
+    /// Removes a host name that turned out to lead to this peer itself.
+    pub fn remove(&mut self, name: &Addr) {
+        self.found.remove(name);
+        self.untried.remove(name);
+    }
+
+    /// Removes the host names that led to `peer`, which an operator has removed.
+    pub fn removed(&mut self, peer: &Addr) {
+        self.found.retain(|_, found| *found != Some(*peer));
+    }
+
+    pub fn are_tried(&self, now: Time) -> bool {
+        self.untried.is_empty() || now >= self.wait_until
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::membership::registry::{Record, Status};
+
+    #[test]
+    fn a_name_is_looked_up_while_no_member_is_known_under_it() {
+        let name = |name| Addr::named(name, 6000).unwrap();
+        let (one, other) = (name("one.test"), name("other.test"));
+        let at = Addr::from(([10, 0, 0, 1], 6000));
+        let (wait_until, usual) = (Time::from_millis(9_000), Duration::from_secs(7));
+        let (mut names, mut members) = (HostNames::default(), Registry::new());
+        assert!(names.is_empty() && names.are_tried(Time::default()));
+        names.begin(wait_until, [one, other]);
+        assert_eq!(names.missing(&members).len(), 2);
+        let pauses = (0..8).map(|_| names.pause(2, usual).as_millis()).collect::<Vec<_>>();
+        assert_eq!(pauses, [100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000]);
+        assert!(names.found(one, at) && !names.found(one, at));
+        members.merge(at, Record::plain(1, Status::Alive, 1, Vec::new()));
+        assert_eq!(names.missing(&members), [other]);
+        assert!(!names.are_tried(Time::default()) && names.are_tried(wait_until));
+        names.set_tried(&other);
+        assert!(names.are_tried(Time::default()));
+        names.remove(&other);
+        assert_eq!(names.pause(names.missing(&members).len(), usual), usual);
+        members.merge(at, Record::plain(1, Status::Dead, 1, Vec::new()));
+        assert_eq!(names.missing(&members), [one], "its host may have another address by now");
+        names.removed(&at);
+        assert!(names.is_empty());
+    }
+}

@@ -1,0 +1,164 @@
+//! This peer's own membership: its start, the incarnations with which it answers suspicions and
+//! records of its death, and the beginning of its leave.
+
+use super::own_state::SeedQuorum;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::time::Time;
+use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::event::Severity;
+use crate::proto::membership::registry::{Record, Status};
+use crate::proto::peer::context::{Authority, Context, may_exceed};
+use crate::proto::peer::event::PeerEvent;
+
+/// The reaction of this peer when a member suspects it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Defence {
+    /// Only answer that this peer is alive.
+    Answer,
+    /// Refresh the member list from the seeds. A single accuser does not justify a new incarnation.
+    RequestNews,
+    /// Raise the incarnation, so that a death recorded for the present incarnation has no effect.
+    Refute,
+}
+
+/// This peer's own membership.
+#[derive(Debug, Default)]
+pub struct Lifecycle {
+    last_refutation: Option<Time>,
+    /// The last member that suspected this peer, and when.
+    last_accuser: Option<(Addr, Time)>,
+}
+
+impl Lifecycle {
+    /// Takes the time of the wall clock as the first incarnation.
+    pub fn start(&mut self, cx: &mut Context) {
+        let incarnation = cx.wall().millis();
+        cx.own.reach(incarnation);
+    }
+
+    /// Joins a network whose members never change.
+    pub fn join_fixed(&mut self, cx: &mut Context, members: Vec<Addr>) {
+        cx.own.gain_registration();
+        for (at, peer) in (0..).zip(members) {
+            cx.members.edit().merge(peer, Record::plain(0, Status::Alive, at, Vec::new()));
+        }
+        cx.turn().member(MemberEvent::Registered);
+        cx.report(PeerEvent::MembersChanged);
+    }
+
+    pub fn begin_leave(&mut self, cx: &mut Context) {
+        cx.own.begin_leave();
+        cx.turn().note(Severity::Info, "leaving", Vec::new());
+    }
+
+    /// Raises the incarnation if a record has this peer as dead or left, or in a later incarnation.
+    pub fn own_record(&mut self, cx: &mut Context, record: &Record) {
+        let is_over = match record.status {
+            Status::Alive => record.incarnation > cx.own.incarnation(),
+            Status::Left | Status::Dead => record.incarnation >= cx.own.incarnation(),
+        };
+        if is_over && !cx.own.is_leaving() && may_exceed(record.incarnation, cx.wall()) {
+            rejoin(cx, format!("{:?}", record.status).to_lowercase(), record.incarnation);
+        }
+    }
+
+    /// Raises the incarnation, because the seeds do not readmit one whose record they have dropped.
+    pub fn own_record_dropped(&mut self, cx: &mut Context) {
+        if !cx.own.is_leaving() {
+            rejoin(cx, "absent".to_owned(), cx.own.incarnation());
+        }
+    }
+
+    /// Reacts to a member that suspects this peer. Returns whether the incarnation was raised.
+    pub fn defend(&mut self, cx: &mut Context, by: Addr) -> bool {
+        let defence = self.accused(cx, by);
+        match defence {
+            Defence::Answer => {}
+            Defence::RequestNews => cx.report(PeerEvent::FirstAccusation),
+            Defence::Refute => {
+                cx.own.exceed(cx.own.incarnation());
+                let keys = vec![("incarnation", cx.own.incarnation().to_string())];
+                cx.turn().note(Severity::Warn, "refuting suspicion", keys);
+                cx.report(PeerEvent::IncarnationRaised);
+            }
+        }
+        defence == Defence::Refute
+    }
+
+    /// Decides how to react when a member suspects this peer. This peer raises its incarnation at
+    /// most once per suspect timeout. Otherwise false accusations could keep it registering
+    /// forever.
+    ///
+    /// With seeds, a higher incarnation makes all seeds probe this peer, and the new record goes to
+    /// all peers. That is costly, so this peer waits for a second accuser, as a death report does.
+    /// It also waits while no seed quorum is reachable. No death can be committed then, and a new
+    /// incarnation could not register.
+    fn accused(&mut self, cx: &Context, by: Addr) -> Defence {
+        let window = cx.config.detection.suspect_timeout;
+        let mut defence = if cx.own.is_registered() && !cx.own.is_leaving() {
+            Defence::Refute
+        } else {
+            Defence::Answer
+        };
+        if defence == Defence::Refute && cx.authority() == Authority::Seeds {
+            let before = self.last_accuser.filter(|(_, at)| cx.now().since(*at) < window);
+            let is_repeated = before.is_some_and(|(other, _)| other == by);
+            if !is_repeated {
+                self.last_accuser = Some((by, cx.now()));
+            }
+            defence = match before {
+                _ if is_repeated => Defence::Answer,
+                None => Defence::RequestNews,
+                Some(_) if cx.own.seed_quorum() == SeedQuorum::Missing => Defence::Answer,
+                Some(_) => Defence::Refute,
+            };
+        }
+        if defence == Defence::Refute {
+            if self.last_refutation.is_some_and(|at| cx.now().since(at) < window) {
+                return Defence::Answer;
+            }
+            self.last_refutation = Some(cx.now());
+        }
+        defence
+    }
+}
+
+fn rejoin(cx: &mut Context, registry: String, known: Incarnation) {
+    cx.turn().note(Severity::Warn, "rejoining", vec![("registry", registry)]);
+    cx.own.exceed(known);
+    cx.report(PeerEvent::IncarnationRaised);
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+    use rand::rngs::SmallRng;
+
+    use super::*;
+    use crate::proto::machine::config::PeerConfig;
+    use crate::proto::machine::network::Network;
+
+    fn addr(port: u16) -> Addr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    #[test]
+    fn a_peer_refutes_once_in_a_suspect_timeout_and_only_if_two_members_suspect_it() {
+        let config = PeerConfig::new(addr(9), Network::new("test", [addr(5_000)]));
+        let (mut own, mut cx) =
+            (Lifecycle::default(), Context::new(config, SmallRng::seed_from_u64(1)));
+        let (now, window) = (cx.now(), cx.config.detection.suspect_timeout);
+        assert_eq!(own.accused(&cx, addr(1)), Defence::Answer, "it is not registered");
+        cx.own.gain_registration();
+        assert_eq!(own.accused(&cx, addr(1)), Defence::RequestNews);
+        assert_eq!(own.accused(&cx, addr(1)), Defence::Answer, "it said so before");
+        assert_eq!(own.accused(&cx, addr(2)), Defence::Refute);
+        assert_eq!(own.accused(&cx, addr(1)), Defence::Answer, "once is enough");
+        cx.set_now(now + window);
+        own.accused(&cx, addr(1));
+        cx.own.set_seed_quorum(SeedQuorum::Missing);
+        assert_eq!(own.accused(&cx, addr(2)), Defence::Answer);
+        cx.own.set_seed_quorum(SeedQuorum::Since(now));
+        assert_eq!(own.accused(&cx, addr(1)), Defence::Refute);
+    }
+}

@@ -1,0 +1,143 @@
+//! This peer's list of members. Every part reads it, and only `membership` changes it.
+
+use std::collections::VecDeque;
+use std::ops::Deref;
+
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
+use crate::proto::base::time::Time;
+use crate::proto::gossip::MAX_AGE;
+use crate::proto::gossip::authenticity::KnownMembers;
+use crate::proto::membership::registry::{Record, Registry};
+
+/// Maximum number of previous identities kept. Each stands for a member that lost its disk in the
+/// last hour, so a normal network stays below this.
+const MAX_PREVIOUS_IDENTITIES: usize = 1_024;
+
+/// The records of all members, and the identities that they had before.
+#[derive(Debug, Default)]
+pub struct MemberList {
+    records: Registry,
+    previous: PreviousIdentities,
+}
+
+impl MemberList {
+    pub(super) fn edit(&mut self) -> &mut Registry {
+        &mut self.records
+    }
+
+    /// Adds the identity that a member had up to an incarnation.
+    pub(super) fn add_previous_identity(
+        &mut self,
+        now: Time,
+        previous: (Addr, Incarnation, Identity),
+    ) {
+        self.previous.add(now, previous);
+    }
+
+    /// The data about members that gossip needs. Without seeds there is no record of earlier
+    /// incarnations, so `any_incarnation` is accepted.
+    pub fn census(&self, any_incarnation: bool) -> MemberCensus<'_> {
+        MemberCensus { members: &self.records, previous: &self.previous, any_incarnation }
+    }
+}
+
+impl Deref for MemberList {
+    type Target = Registry;
+
+    fn deref(&self) -> &Registry {
+        &self.records
+    }
+}
+
+#[cfg(test)]
+impl std::ops::DerefMut for MemberList {
+    fn deref_mut(&mut self) -> &mut Registry {
+        self.edit()
+    }
+}
+
+/// Earlier identities of members. A peer that loses its disk comes back at its address with a new
+/// identity, while messages with the old signature are still on their way.
+#[derive(Debug, Default)]
+struct PreviousIdentities(VecDeque<(Time, Addr, Incarnation, Identity)>);
+
+impl PreviousIdentities {
+    /// Adds the identity that a member had up to an incarnation. It is kept for as long as a
+    /// message can be on its way.
+    pub fn add(&mut self, now: Time, (peer, last, identity): (Addr, Incarnation, Identity)) {
+        self.0.push_back((now, peer, last, identity));
+        let is_over = |(at, ..): &(Time, Addr, Incarnation, Identity)| now.since(*at) > MAX_AGE;
+        while self.0.len() > MAX_PREVIOUS_IDENTITIES || self.0.front().is_some_and(is_over) {
+            self.0.pop_front();
+        }
+    }
+
+    /// Returns the identities that a member may have had in that incarnation, latest first.
+    pub fn of(&self, peer: &Addr, incarnation: Incarnation) -> impl Iterator<Item = Identity> {
+        let had = move |(_, of, last, identity): &(Time, Addr, Incarnation, Identity)| {
+            (of == peer && incarnation <= *last).then_some(*identity)
+        };
+        self.0.iter().rev().filter_map(had)
+    }
+}
+
+/// The incarnations and identities of members, for the checks of gossip.
+pub struct MemberCensus<'a> {
+    members: &'a Registry,
+    previous: &'a PreviousIdentities,
+    any_incarnation: bool,
+}
+
+impl MemberCensus<'_> {
+    fn record(&self, peer: &Addr) -> Option<&Record> {
+        self.members.get(peer)
+    }
+}
+
+impl KnownMembers for MemberCensus<'_> {
+    fn is_member(&self, peer: &Addr, incarnation: Incarnation) -> bool {
+        let is_known = |record: &Record| self.any_incarnation || incarnation <= record.incarnation;
+        self.record(peer).is_some_and(is_known)
+    }
+
+    fn identities(&self, peer: &Addr, incarnation: Incarnation) -> Vec<Identity> {
+        // Include the recorded identity for any incarnation, since the member may have restarted
+        // after its record was made.
+        let known = self.record(peer).and_then(|record| record.identity);
+        known.into_iter().chain(self.previous.of(peer, incarnation)).collect()
+    }
+
+    fn may_be_new_life(&self, peer: &Addr, incarnation: Incarnation) -> bool {
+        self.record(peer).is_none_or(|record| incarnation > record.incarnation)
+    }
+
+    fn is_former_life(&self, peer: &Addr, incarnation: Incarnation) -> bool {
+        self.record(peer).is_some_and(|record| incarnation < record.incarnation)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_previous_identity_is_known_for_earlier_incarnations_and_for_an_hour() {
+        let addr = |port| Addr::from(([127, 0, 0, 1], port));
+        let (start, id) = (Time::from_millis(1), |byte| Identity([byte; 32]));
+        let mut previous = PreviousIdentities::default();
+        previous.add(start, (addr(1), 5, id(1)));
+        previous.add(start, (addr(1), 9, id(2)));
+        previous.add(start, (addr(2), 7, id(3)));
+        let of = |all: &PreviousIdentities, port, incarnation| {
+            all.of(&addr(port), incarnation).collect::<Vec<_>>()
+        };
+        assert_eq!(of(&previous, 1, 5), [id(2), id(1)]);
+        assert_eq!(of(&previous, 1, 6), [id(2)]);
+        assert!(of(&previous, 1, 10).is_empty() && of(&previous, 3, 1).is_empty());
+        previous.add(start + MAX_AGE * 2, (addr(3), 1, id(4)));
+        assert!(of(&previous, 1, 5).is_empty());
+        (0..2_000).for_each(|life| previous.add(start + MAX_AGE * 2, (addr(4), life, id(5))));
+        assert_eq!(previous.0.len(), MAX_PREVIOUS_IDENTITIES);
+    }
+}

@@ -1,0 +1,116 @@
+//! This peer's settings, and its own state in the network. Every part reads them, and only
+//! `membership` changes them.
+
+use std::ops::Deref;
+
+use crate::proto::base::address::Incarnation;
+use crate::proto::base::time::Time;
+use crate::proto::machine::config::PeerConfig;
+use crate::proto::machine::network::Network;
+
+/// Whether a quorum of seeds is connected. Without one no leave can be committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeedQuorum {
+    Missing,
+    /// Connected since this time.
+    Since(Time),
+}
+
+/// This peer's own state in the network.
+#[derive(Debug)]
+pub struct OwnState {
+    incarnation: Incarnation,
+    is_leaving: bool,
+    is_registered: bool,
+    seed_quorum: SeedQuorum,
+}
+
+impl Default for OwnState {
+    fn default() -> Self {
+        let seed_quorum = SeedQuorum::Since(Time::default());
+        Self { incarnation: 0, is_leaving: false, is_registered: false, seed_quorum }
+    }
+}
+
+impl OwnState {
+    /// The present incarnation. It is 0 before the start.
+    pub fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    pub fn has_started(&self) -> bool {
+        self.incarnation > 0
+    }
+
+    pub fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    /// Whether a quorum of seeds has accepted this incarnation. Without seeds: whether this peer
+    /// belongs to its network.
+    pub fn is_registered(&self) -> bool {
+        self.is_registered
+    }
+
+    pub fn seed_quorum(&self) -> SeedQuorum {
+        self.seed_quorum
+    }
+
+    /// Raises the incarnation to at least this one.
+    pub(super) fn reach(&mut self, incarnation: Incarnation) {
+        self.incarnation = self.incarnation.max(incarnation);
+    }
+
+    /// Raises the incarnation above `known`.
+    pub(super) fn exceed(&mut self, known: Incarnation) {
+        self.reach(known.saturating_add(1));
+    }
+
+    pub(super) fn begin_leave(&mut self) {
+        self.is_leaving = true;
+    }
+
+    pub(super) fn gain_registration(&mut self) {
+        self.is_registered = true;
+    }
+
+    pub(super) fn lose_registration(&mut self) {
+        self.is_registered = false;
+    }
+
+    /// Notes whether a quorum of seeds is connected now.
+    pub(super) fn update_seed_quorum(&mut self, now: Time, has_quorum: bool) {
+        self.seed_quorum = match self.seed_quorum {
+            _ if !has_quorum => SeedQuorum::Missing,
+            SeedQuorum::Missing => SeedQuorum::Since(now),
+            since @ SeedQuorum::Since(_) => since,
+        };
+    }
+
+    #[cfg(test)]
+    pub fn set_seed_quorum(&mut self, seed_quorum: SeedQuorum) {
+        self.seed_quorum = seed_quorum;
+    }
+}
+
+/// The settings of this peer. Only the list of seeds in them changes while it runs.
+#[derive(Debug)]
+pub struct Settings(PeerConfig);
+
+impl Settings {
+    pub fn new(config: PeerConfig) -> Self {
+        Self(config)
+    }
+
+    pub(super) fn network_mut(&mut self) -> &mut Network {
+        &mut self.0.network
+    }
+}
+
+impl Deref for Settings {
+    type Target = PeerConfig;
+
+    fn deref(&self) -> &PeerConfig {
+        &self.0
+    }
+}

@@ -1,0 +1,124 @@
+//! Pings: they show that a neighbour is alive, and measure the round trip to it.
+//!
+//! All work that is due once in a ping interval runs with the round of pings, so that an idle peer
+//! rarely wakes up.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rand::RngExt;
+
+use super::context::{Context, seniority};
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Alarm;
+use crate::proto::machine::Conn;
+use crate::proto::message::Message;
+
+/// In a large network a peer pings all its neighbours once in this many rounds, to measure round
+/// trips.
+const ROUNDS_PER_MEASUREMENT: u32 = 16;
+/// In a large network the older of two neighbours pings only after a silence of this many ping
+/// intervals. With exactly one interval it would often ping just before the younger one does.
+const SILENT_INTERVALS: f64 = 1.1;
+/// Interval of the pings to a neighbour whose message takes long to arrive. Its own pings wait behind
+/// that message, so it gets no answers.
+const PING_WHILE_ARRIVING: Duration = Duration::from_secs(1);
+
+/// The rounds of pings.
+#[derive(Debug, Default)]
+pub(super) struct Pings {
+    next_round: Alarm,
+    /// When each link was last pinged because a message took long to arrive.
+    reassured: BTreeMap<Conn, Time>,
+    /// When the wall clock was last set. Pings carry its time, so earlier ones measure nothing.
+    clock_set: Time,
+}
+
+impl Pings {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.next_round.next()
+    }
+
+    /// Sets the first round to a random time in the first interval. So the work of each round is
+    /// spread over the interval even if thousands of peers have started together.
+    pub fn start(&mut self, cx: &mut Context) {
+        let interval = cx.config.detection.ping_interval;
+        let first = if cx.is_scale_free() {
+            interval.mul_f64(cx.rng.random())
+        } else {
+            cx.jitter(interval)
+        };
+        self.next_round.set(cx.now() + first);
+    }
+
+    /// Pings the neighbours that are due, and schedules the next round.
+    pub fn wake(&mut self, cx: &mut Context) {
+        self.next_round.set(cx.now() + cx.config.detection.ping_interval);
+        if cx.is_scale_free() {
+            ping_neighbours(cx);
+        } else {
+            ping_silent_neighbours(cx);
+        }
+    }
+
+    /// Pings a neighbour now and then while parts of its message arrive.
+    pub fn part_arrived(&mut self, cx: &mut Context, conn: Conn) {
+        let last = self.reassured.entry(conn).or_default();
+        if cx.now().since(*last) >= PING_WHILE_ARRIVING {
+            *last = cx.now();
+            ping(cx, vec![conn]);
+        }
+    }
+
+    pub fn link_down(&mut self, conn: Conn) {
+        self.reassured.remove(&conn);
+    }
+
+    pub fn mark_clock_set(&mut self, now: Time) {
+        self.clock_set = now;
+    }
+
+    /// The round trip that a pong with this number shows.
+    pub fn round_trip(&self, cx: &Context, number: u64) -> Option<Duration> {
+        let sent = Time::from_micros(number).shifted(cx.ahead().saturating_neg());
+        (self.clock_set..=cx.now()).contains(&sent).then(|| cx.now().since(sent))
+    }
+}
+
+/// Sends a ping over each connection. It carries the time of this peer's wall clock.
+pub(super) fn ping(cx: &mut Context, conns: Vec<Conn>) {
+    let number = cx.wall().micros();
+    cx.turn().send_many(conns, Message::Ping(number));
+}
+
+/// Pings the neighbours. One ping and its answer show both sides that the other is alive, and
+/// pings are most of an idle peer's work. So in a large network only the younger of two
+/// neighbours pings regularly. The older one pings now and then, to measure the round trip.
+fn ping_neighbours(cx: &mut Context) {
+    let all = !cx.is_large() || cx.rng.random_ratio(1, ROUNDS_PER_MEASUREMENT);
+    let detection = &cx.config.detection;
+    let (interval, timeout) = (detection.ping_interval, detection.suspect_timeout);
+    // Cap the silence, so that after a skipped ping the next one still has a full interval to
+    // be answered before the suspect timeout.
+    let silent = interval.mul_f64(SILENT_INTERVALS).min(timeout.saturating_sub(interval * 2));
+    let (mine, now) = (seniority(&cx.members, &cx.me()), cx.now());
+    let due = cx.neighbours.iter().filter(|(peer, neighbour)| {
+        all || seniority(&cx.members, peer) < mine || now.since(neighbour.heard) >= silent
+    });
+    ping(cx, due.map(|(_, neighbour)| neighbour.conn).collect());
+}
+
+/// Pings only neighbours that would become suspects after two more silent intervals. Hub and
+/// full overlays use this to save messages. The older of two neighbours waits one interval
+/// longer, because one ping shows both sides that the other is alive.
+fn ping_silent_neighbours(cx: &mut Context) {
+    let detection = &cx.config.detection;
+    let (interval, timeout) = (detection.ping_interval, detection.suspect_timeout);
+    let (mine, now) = (seniority(&cx.members, &cx.me()), cx.now());
+    let due = cx.neighbours.iter().filter(|(peer, neighbour)| {
+        let is_older = mine < seniority(&cx.members, peer);
+        let left = if is_older { interval } else { interval * 2 };
+        now.since(neighbour.heard) >= timeout.saturating_sub(left)
+    });
+    ping(cx, due.map(|(_, neighbour)| neighbour.conn).collect());
+}

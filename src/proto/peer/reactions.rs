@@ -1,0 +1,393 @@
+//! Which parts of a peer act on each event.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::PeerMachine;
+use super::context::Authority;
+use super::event::PeerEvent;
+use super::failure_detector::FailureDetector;
+use super::membership::seed_reports::{Changes, MemberChange};
+use super::membership::seedless::Seedless;
+use super::pings::ping;
+use crate::proto::base::address::{Addr, MemberId};
+use crate::proto::machine::Remote;
+use crate::proto::machine::commands::PeerReply;
+use crate::proto::machine::event::Severity;
+use crate::proto::membership::registry::{Record, Status};
+use crate::proto::message::Parting;
+use crate::proto::message::signal::Signal;
+
+/// Up to this many member changes are all applied one by one. In a larger batch, only members that
+/// some part tracks are handled (see `relevant`).
+const FEW_CHANGES: usize = 64;
+
+impl PeerMachine {
+    pub(super) fn react(&mut self, event: PeerEvent) {
+        let cx = &mut self.cx;
+        match event {
+            // Links.
+            PeerEvent::LinkUp { link, opened_here } => self.link_up(link, opened_here),
+            PeerEvent::LinkReplaced(link) => self.forget_link(link),
+            PeerEvent::LinkDown { link, incarnation, since, unexpected } => {
+                self.forget_link(link);
+                self.seeds.report_links_soon(&self.cx);
+                self.choose_parent();
+                let (cx, member) = (&mut self.cx, MemberId { peer: link.addr, incarnation });
+                if unexpected
+                    && !cx.own.is_leaving()
+                    && !self.detector.is_departing(cx, &member.peer)
+                {
+                    self.overlay.link_lost(cx, member, since);
+                    self.detector.link_lost(cx, member);
+                }
+                self.fill_links();
+            }
+            PeerEvent::LinkFailed { peer, error } => {
+                if cx.authority() == Authority::Peers {
+                    self.seedless.contact_failed(cx, peer, &error);
+                }
+                self.overlay.dial_failed(cx, &self.detector, peer, error);
+            }
+            PeerEvent::LinkAttemptEnded => self.fill_links(),
+            PeerEvent::NotLinked(peer) => self.detector.not_linked(cx, peer),
+            PeerEvent::PathChanged => self.choose_parent(),
+            PeerEvent::NeighbourStalled => {
+                self.choose_parent();
+                self.fill_links();
+            }
+            PeerEvent::NeighboursSilent => self.seeds.ping_all(cx),
+
+            // Failure detection.
+            PeerEvent::Answered(member) => {
+                self.overlay.mark_reachable(&member.peer);
+                if cx.authority() == Authority::Peers {
+                    self.seedless.answered(cx, member);
+                }
+                self.fill_links();
+            }
+            PeerEvent::SyncPartnerAnswered(member) => {
+                self.detector.refuted(cx, member, member.peer);
+                self.fill_links();
+            }
+            PeerEvent::Refuted(member) => {
+                self.overlay.refuted(cx, member);
+                if !cx.is_scale_free() {
+                    // If one suspect answers, a network partition has probably healed. So the other
+                    // suspects may answer too, and may have data that this peer lacks.
+                    self.detector.probe_suspects(cx);
+                    self.fill_links();
+                }
+            }
+            PeerEvent::Unreachable(peer) => self.overlay.unlink(cx, peer),
+            PeerEvent::DeathWitnessed { member, text } => {
+                self.seeds.report_death(cx, member, &text)
+            }
+            PeerEvent::DeathAgreed { member, witnesses } => {
+                // The suspicion may have ended in the meantime.
+                if self.detector.is_suspected_in(member) {
+                    self.seedless.death_agreed(cx, member, witnesses);
+                }
+            }
+            PeerEvent::DeathReported { by, member } => {
+                self.detector.notice_received(cx, by, member)
+            }
+            PeerEvent::Departing(peer) => self.detector.departs(cx, peer, None),
+            PeerEvent::Expected(peer) => self.detector.expect_start(cx.now(), peer),
+            PeerEvent::PastMemberDrawn(member) => self.detector.probe_past_member(cx, member),
+
+            // This peer itself.
+            PeerEvent::Accused { conn, by, incarnation } => {
+                let by = by.filter(|_| incarnation == cx.own.incarnation());
+                let has_raised = by.is_some_and(|by| self.lifecycle.defend(cx, by));
+                cx.report(PeerEvent::Defended { conn, has_raised });
+            }
+            PeerEvent::Defended { conn, has_raised } => {
+                FailureDetector::refute(cx, conn, has_raised);
+            }
+            PeerEvent::FirstAccusation => self.seeds.refresh_now(cx),
+            PeerEvent::TakenForDead { by } => self.taken_for_dead(by),
+            PeerEvent::OwnRecord(record) => {
+                if cx.authority() != Authority::Peers || self.seedless.own_record(cx, &record) {
+                    self.lifecycle.own_record(cx, &record);
+                }
+            }
+            PeerEvent::IncarnationRaised => {
+                self.tags.renew(cx);
+                match cx.authority() {
+                    Authority::Seeds => self.seeds.register_anew(cx),
+                    Authority::Peers => self.seedless.announce_self(cx),
+                    Authority::Nobody => {}
+                }
+            }
+            PeerEvent::Removed => {
+                self.detector.forget_all();
+                self.overlay.unlink_all(cx);
+            }
+            PeerEvent::LeaveBegan => self.hand_over(),
+            PeerEvent::LeaveEnded => self.stop(),
+
+            // Members.
+            PeerEvent::MemberRenewed(member) => {
+                self.overlay.mark_reachable(&member.peer);
+                self.detector.member_renewed(cx, member);
+            }
+            PeerEvent::MemberGone { peer, record, seed } => {
+                if let Some(seed) = seed.filter(|_| record.status == Status::Dead) {
+                    self.detector.log_death(cx, (seed, peer, &record));
+                }
+                self.detector.member_gone(&peer, record.incarnation);
+                self.initial_sync.answered(&peer, None);
+                self.tags.member_gone(cx, &peer);
+                self.overlay.member_gone(cx, peer, &record);
+            }
+            PeerEvent::MemberForgotten { peer, record } => self.member_forgotten(peer, &record),
+            PeerEvent::MembersChanged => {
+                self.choose_parent();
+                self.members_changed();
+            }
+
+            // Seeds.
+            PeerEvent::SeedReported { seed, report } => self.seeds.apply_report(cx, seed, &report),
+            PeerEvent::ChangesAccepted { seed, changes } => self.changes_accepted(seed, changes),
+            PeerEvent::ChangesDelivered(changes) => {
+                if !changes.members.is_empty() {
+                    let but = cx.me();
+                    cx.turn().reply(PeerReply::Members { events: changes.events(), but });
+                }
+                let peers = changes.members.iter().map(MemberChange::peer);
+                if changes.reordered || !self.tree.keeps_parent(cx, peers) {
+                    self.choose_parent();
+                }
+                self.members_changed();
+            }
+            PeerEvent::ListReceived { seed, is_missing } => {
+                self.seeds.list_evaluated(cx, (seed, is_missing));
+                if cx.own.is_registered() {
+                    self.fill_links();
+                    self.check_caught_up();
+                }
+            }
+            PeerEvent::SeedsReplaced => {
+                self.seeds.seeds_replaced(cx);
+                self.claims.ask_anew(cx);
+            }
+            PeerEvent::ClaimMessageQueued { seed, message } => {
+                self.seeds.send_urgent(cx, seed, message);
+            }
+            PeerEvent::SeedAccepted => self.check_caught_up(),
+            PeerEvent::Registered => {
+                self.claims.ask_anew(cx);
+                self.start_initial_sync();
+            }
+
+            // Without seeds.
+            PeerEvent::RecordsLearned { link, reply } => {
+                self.seedless.reply(cx, self.replica.store(), link, reply);
+            }
+            PeerEvent::RecordsExchanged(peer) => self.overlay.records_exchanged(cx, peer),
+            PeerEvent::WaitForPeersEnded | PeerEvent::CaughtUp => self.check_caught_up(),
+
+            // The store.
+            PeerEvent::ReplicaChosen { peer, number } => {
+                self.inspector.ask_replica(cx, (peer, number));
+            }
+            PeerEvent::ReplicaAnswered { peer, context } => {
+                self.initial_sync.answered(&peer, context);
+                self.check_caught_up();
+            }
+            PeerEvent::NeighbourAhead(conn) => self.replica.begin_sync(&mut cx.turn(), conn),
+            PeerEvent::StoreWaitEnded => self.replica.release_requests(&mut cx.turn()),
+        }
+    }
+
+    // Links.
+
+    fn link_up(&mut self, Remote { conn, addr: peer }: Remote, opened_here: bool) {
+        let cx = &mut self.cx;
+        self.detector.forget_departure(&peer);
+        self.detector.end_rest(&peer);
+        self.gossip.link_up(cx.now(), conn, peer, false);
+        cx.turn().send(conn, Signal::Hello);
+        self.seeds.report_links_soon(cx);
+        self.tree.choose_parent(cx, &mut self.gossip);
+        ping(cx, vec![conn]);
+        if cx.authority() == Authority::Peers {
+            // The neighbour answers with the writes that its replica has.
+            self.initial_sync.ask(cx.now(), peer);
+            self.seedless.greet(cx, conn, opened_here);
+        }
+        if opened_here {
+            // This fetches messages that were published before the link was up.
+            self.gossip.begin_sync(&mut cx.turn(), conn, true);
+        }
+        let is_behind = cx.authority() == Authority::Peers && !self.seedless.has_caught_up();
+        if opened_here || is_behind {
+            self.replica.begin_sync(&mut cx.turn(), conn);
+        }
+        self.tags.link_up(cx, conn);
+        self.own_messages.link_up(cx, &mut self.gossip);
+    }
+
+    fn forget_link(&mut self, Remote { conn, addr: peer }: Remote) {
+        self.gossip.link_down(conn);
+        self.replica.link_down(conn);
+        self.tree.link_down(conn);
+        self.pings.link_down(conn);
+        self.detector.link_down(peer);
+        if self.cx.authority() == Authority::Peers {
+            self.initial_sync.answered(&peer, None);
+            self.check_initial_sync();
+            if self.seedless.link_down(conn) {
+                self.check_caught_up();
+            }
+        }
+    }
+
+    fn choose_parent(&mut self) {
+        self.tree.choose_parent(&mut self.cx, &mut self.gossip);
+    }
+
+    fn fill_links(&mut self) {
+        self.overlay.fill(&mut self.cx, &self.detector);
+    }
+
+    // Members.
+
+    /// Updates what depends on the list of members after a change.
+    fn members_changed(&mut self) {
+        self.detector.check_all(&mut self.cx);
+        self.fill_links();
+        self.check_caught_up();
+        let (mut turn, census) = self.cx.census();
+        self.gossip.members_changed(&mut turn, &census);
+    }
+
+    /// Turns the changes of the accepted list into an event for each member.
+    fn changes_accepted(&mut self, seed: Addr, changes: Arc<Changes>) {
+        let me = self.cx.me();
+        for change in &changes.members {
+            let is_alive = matches!(change, MemberChange::Accepted(_, record) if record.status == Status::Alive);
+            if !is_alive && change.peer() != me {
+                self.tags.member_gone(&self.cx, &change.peer());
+            }
+        }
+        let event = |change: &MemberChange| match change.clone() {
+            MemberChange::Accepted(peer, record) if peer == me => PeerEvent::OwnRecord(record),
+            MemberChange::Accepted(peer, record) if record.status == Status::Alive => {
+                PeerEvent::MemberRenewed(MemberId { peer, incarnation: record.incarnation })
+            }
+            MemberChange::Accepted(peer, record) => {
+                PeerEvent::MemberGone { peer, record, seed: Some(seed) }
+            }
+            MemberChange::Dropped(peer, record) => PeerEvent::MemberForgotten { peer, record },
+        };
+        if changes.members.len() <= FEW_CHANGES {
+            changes.members.iter().for_each(|change| self.cx.report(event(change)));
+        } else {
+            for change in self.relevant(&changes.members) {
+                self.cx.report(event(change));
+            }
+            let count = changes.members.len().to_string();
+            let keys = vec![("seed", seed.to_string()), ("changes", count)];
+            self.cx.turn().note(Severity::Debug, "many members changed", keys);
+        }
+        self.cx.report(PeerEvent::ChangesDelivered(changes));
+    }
+
+    /// Selects the changes about this peer, or about members that some part tracks. These are few,
+    /// even when ten thousand members vanish.
+    fn relevant<'a>(&self, changes: &'a [MemberChange]) -> Vec<&'a MemberChange> {
+        let mut known: BTreeSet<Addr> = self.detector.known_peers().copied().collect();
+        known.extend(self.overlay.avoided().chain(self.cx.neighbours.keys()));
+        known.insert(self.cx.me());
+        let index = |peer: &Addr| changes.binary_search_by_key(peer, MemberChange::peer).ok();
+        known.iter().filter_map(|peer| changes.get(index(peer)?)).collect()
+    }
+
+    fn member_forgotten(&mut self, peer: Addr, record: &Record) {
+        let cx = &mut self.cx;
+        if peer == cx.me() {
+            return self.lifecycle.own_record_dropped(cx);
+        }
+        self.detector.member_forgotten(&peer);
+        self.overlay.member_forgotten(cx, &peer);
+        if record.status == Status::Alive {
+            let reason = "no quorum of seeds knows it".to_owned();
+            let keys = vec![("peer", peer.to_string()), ("reason", reason)];
+            cx.turn().note(Severity::Info, "member forgotten", keys);
+        }
+    }
+
+    // This peer itself.
+
+    fn taken_for_dead(&mut self, by: Addr) {
+        let cx = &mut self.cx;
+        if cx.authority() != Authority::Peers {
+            self.lifecycle.defend(cx, by);
+        } else if !self.seedless.is_removed() && !self.overlay.is_avoided(cx.now(), &by) {
+            // Dial `by` to learn whether it lists this peer as dead or as removed. Do not dial if
+            // `by` has just refused a link, since it would refuse again.
+            cx.call(by);
+        }
+    }
+
+    /// Passes on the messages and writes that only this peer may have, and announces the leave.
+    fn hand_over(&mut self) {
+        let (paths, cx) = (self.paths(), &mut self.cx);
+        self.replica.refuse_blocked_writes(&mut cx.turn());
+        self.gossip.hand_over(&mut cx.turn());
+        self.replica.hand_over(&mut cx.turn(), &paths);
+        let links = cx.links();
+        if cx.authority() == Authority::Peers {
+            Seedless::announce_leave(cx, links.clone());
+        }
+        cx.turn().send_many(links, Parting::Leaving);
+        self.seeds.leave(cx);
+    }
+
+    fn stop(&mut self) {
+        self.calls.stop(&mut self.cx);
+        for conn in self.cx.connections.take_all() {
+            self.cx.turn().close(conn);
+        }
+        self.cx.turn().stopped();
+    }
+
+    // The store.
+
+    /// Makes requests to the store wait until this replica has the data of others.
+    pub(super) fn start_initial_sync(&mut self) {
+        if !self.initial_sync.is_complete() {
+            self.initial_sync.begin(&self.cx);
+            self.replica.hold_requests();
+        }
+    }
+
+    fn check_initial_sync(&mut self) {
+        let (cx, store) = (&self.cx, self.replica.store());
+        if cx.authority() == Authority::Peers && self.initial_sync.is_under_way() {
+            self.initial_sync.track_progress(cx.now(), store);
+            if self.seedless.keep_waiting(cx, self.initial_sync.has_fetched(store)) {
+                return;
+            }
+        }
+        let knows_others = match cx.authority() {
+            Authority::Seeds => self.has_member_list(),
+            Authority::Peers => {
+                self.seedless.are_names_tried(cx.now()) && cx.connections.dialled_links() == 0
+            }
+            Authority::Nobody => true,
+        };
+        self.initial_sync.check(&mut self.cx, (store, self.replica.last_part()), knows_others);
+    }
+
+    /// Checks whether this replica has the data of the others.
+    pub(super) fn check_caught_up(&mut self) {
+        self.check_initial_sync();
+        if self.cx.authority() == Authority::Peers {
+            let parts = (&self.overlay, self.replica.store(), &self.initial_sync);
+            self.seedless.check_caught_up(&mut self.cx, parts);
+        }
+    }
+}

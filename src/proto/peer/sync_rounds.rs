@@ -1,0 +1,193 @@
+//! The rounds of anti-entropy: when this peer compares its messages, and with which peers.
+//!
+//! Each round of anti-entropy goes to neighbours, and in some rounds also to a random member over a
+//! short session. Otherwise two halves of a network that have lost all links between them would
+//! never compare (docs/design/gossip.md).
+
+use std::time::Duration;
+
+use rand::RngExt;
+
+use super::connections::{Dial, Session};
+use super::context::{Context, sample};
+use super::event::PeerEvent;
+use super::failure_detector::FailureDetector;
+use crate::proto::base::address::MemberId;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Alarm;
+use crate::proto::gossip::plumtree::Plumtree;
+use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
+use crate::proto::membership::registry::Status;
+use crate::proto::message::{Hello, Purpose, Refused};
+
+/// Probability that an anti-entropy round includes a random member, in a small and in a large
+/// network. At the default interval, that is once every 40 s or 80 s.
+const RANDOM_PARTNER: (f64, f64) = (0.25, 0.125);
+/// Retry delay after a peer without links fails to reach an anti-entropy partner.
+const AGAIN: Duration = Duration::from_secs(1);
+/// Maximum number of connections that other peers may open for a comparison. A refused peer chooses
+/// another partner in the next round.
+const MAX_VISITORS: usize = 16;
+/// Maximum number of times that the anti-entropy interval doubles while idle. It is low, because a
+/// lost message stays missing until the next round.
+const MAX_DOUBLINGS: u32 = 1;
+
+/// The schedule of anti-entropy.
+#[derive(Debug, Default)]
+pub(super) struct SyncRounds {
+    next_round: Alarm,
+    /// Number of messages ever added to the message list, as of the start of the last round.
+    messages_seen: u64,
+    /// Number of consecutive idle rounds, up to `MAX_DOUBLINGS`.
+    idle_rounds: u32,
+}
+
+impl SyncRounds {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.next_round.next()
+    }
+
+    pub fn start(&mut self, cx: &mut Context) {
+        let pause = cx.jitter(cx.config.sync.sync_interval);
+        self.next_round.set(cx.now() + pause);
+    }
+
+    /// Coalesces the next round with this round of pings, if it is nearly due.
+    pub fn run_with_pings(&mut self, cx: &Context) {
+        self.next_round.hurry(cx.now(), cx.early_deadline(cx.config.sync.sync_interval));
+    }
+
+    /// Starts a round. Returns the chosen links, and the number of partners including any random member.
+    pub fn start_round(
+        &mut self,
+        cx: &mut Context,
+        detector: &FailureDetector,
+        gossip: &mut Plumtree,
+    ) -> (Vec<Conn>, usize) {
+        let is_idle = self.is_idle(cx, detector, gossip);
+        self.messages_seen = gossip.list().next_place();
+        self.idle_rounds = if is_idle { (self.idle_rounds + 1).min(MAX_DOUBLINGS) } else { 0 };
+        let pause = cx.pause(cx.config.sync.sync_interval * (1 << self.idle_rounds));
+        self.next_round.set(cx.now() + pause);
+        Self::close_visits(cx, gossip);
+        if cx.own.is_leaving() {
+            return (Vec::new(), 0);
+        }
+        let links: Vec<Conn> = cx.links();
+        let mut wanted = cx.config.sync.fanout;
+        // In a hub or full overlay, a random partner helps only while there are suspects.
+        let is_useful = cx.is_scale_free() || detector.has_suspects();
+        let share = if cx.is_large() { RANDOM_PARTNER.1 } else { RANDOM_PARTNER.0 };
+        let calls = links.is_empty() || (is_useful && cx.rng.random_bool(share));
+        // A random member makes no offers, so it would send messages that are on their way.
+        let has_called = calls && !gossip.is_fetching(cx.now()) && call_random_member(cx, detector);
+        if has_called {
+            wanted = wanted.saturating_sub(1);
+        }
+        let drawn = sample(&mut cx.rng, links.len(), wanted).into_iter();
+        let partners: Vec<Conn> = drawn.filter_map(|index| links.get(index).copied()).collect();
+        for conn in &partners {
+            gossip.begin_sync(&mut cx.turn(), *conn, false);
+        }
+        let count = partners.len() + usize::from(has_called);
+        (partners, count)
+    }
+
+    /// Whether another round would find nothing: no message has arrived since the last one, there
+    /// are no suspects, and all requests were answered. Always false in a scale-free overlay: only
+    /// hub and full overlays back off to save messages.
+    fn is_idle(&self, cx: &Context, detector: &FailureDetector, gossip: &Plumtree) -> bool {
+        let is_same = self.messages_seen == gossip.list().next_place();
+        let is_answered = cx.neighbours.iter().all(|(_, n)| !gossip.is_sync_pending(n.conn));
+        is_same && is_answered && !cx.is_scale_free() && !detector.has_suspects()
+    }
+
+    /// Handles the result of dialling a random member for anti-entropy.
+    pub fn dial_ended(
+        &mut self,
+        cx: &mut Context,
+        gossip: &mut Plumtree,
+        Remote { conn, addr: peer }: Remote,
+        result: OpenResult,
+    ) {
+        match result {
+            Ok(welcome) if cx.own.is_leaving() || welcome.leaving => cx.turn().close(conn),
+            Ok(welcome) => {
+                cx.report(PeerEvent::SyncPartnerAnswered(MemberId {
+                    peer,
+                    incarnation: welcome.incarnation,
+                }));
+                Self::visit(cx, gossip, Remote { conn, addr: peer }, true);
+                gossip.begin_sync(&mut cx.turn(), conn, true);
+            }
+            Err(error) => {
+                if let OpenError::Refused(refusal) = error
+                    && refusal.reason == Refused::NotMember
+                {
+                    // The member lists this peer's incarnation as dead.
+                    cx.report(PeerEvent::TakenForDead { by: peer });
+                }
+                if cx.neighbours.is_empty() {
+                    // This round had no other partner, so retry soon.
+                    let soon = cx.jitter(AGAIN);
+                    self.next_round.set(cx.now() + soon);
+                }
+            }
+        }
+    }
+
+    /// Adds a connection that serves one comparison.
+    pub fn visit(
+        cx: &mut Context,
+        gossip: &mut Plumtree,
+        Remote { conn, addr: peer }: Remote,
+        opened_here: bool,
+    ) {
+        cx.connections.insert_short(
+            cx.now(),
+            conn,
+            Session::Sync { peer, since: cx.now(), opened_here },
+        );
+        gossip.link_up(cx.now(), conn, peer, true);
+    }
+
+    /// Closes the connections that this peer opened for the last round.
+    fn close_visits(cx: &mut Context, gossip: &mut Plumtree) {
+        let is_own = |session| matches!(session, Session::Sync { opened_here: true, .. });
+        for conn in cx.connections.matching(is_own) {
+            cx.turn().close(conn);
+            cx.connections.remove(conn);
+            gossip.link_down(conn);
+        }
+    }
+}
+
+/// Connects to a random member that is not a neighbour. Returns false if there is none. Suspects
+/// are included, so that a member that was cut off can be found again.
+fn call_random_member(cx: &mut Context, detector: &FailureDetector) -> bool {
+    let drawn = cx.draw_member(|cx, peer| {
+        !cx.neighbours.contains_key(peer)
+            && !detector.has_announced_leave(cx, peer)
+            && !cx.connections.is_dialling(Dial::Sync(*peer))
+    });
+    let Some(peer) = drawn else { return false };
+    cx.dial(peer, Purpose::Sync, Dial::Sync(peer));
+    true
+}
+
+/// Returns why this peer refuses a comparison with another one.
+pub(super) fn objection(cx: &Context, hello: &Hello) -> Option<Refused> {
+    let is_visitor = |session| matches!(session, Session::Sync { opened_here: false, .. });
+    let record = cx.members.get(&hello.from);
+    if cx.own.is_leaving() {
+        Some(Refused::Leaving)
+    } else if record.is_none_or(|record| {
+        record.status != Status::Alive && record.incarnation >= hello.incarnation
+    }) {
+        Some(Refused::NotMember)
+    } else if cx.neighbours.contains_key(&hello.from) {
+        Some(Refused::AlreadyLinked)
+    } else {
+        (cx.connections.matching(is_visitor).len() >= MAX_VISITORS).then_some(Refused::Full)
+    }
+}

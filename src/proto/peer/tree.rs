@@ -1,0 +1,372 @@
+//! This peer's parent in the tree of gossip.
+//!
+//! Each peer announces its latency to the root to its younger neighbours, which are those that
+//! joined later. Its parent is the older neighbour with the shortest path. These are distance
+//! vectors, as in RIP (RFC 2453, section 3.4). On a local network the path with the fewest links
+//! wins. Around the world it is the one that crosses the fewest oceans.
+//!
+//! A parent is always older than its child. So parents never form a cycle, even if announced
+//! distances are wrong or late. All paths end at the oldest member, the root, and a newcomer
+//! changes no other peer's path.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::context::{Context, older, seniority};
+use super::event::PeerEvent;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::timers::Alarm;
+use crate::proto::gossip::plumtree::Plumtree;
+use crate::proto::machine::config::Overlay as Shape;
+use crate::proto::machine::log_dedup::RateLimit;
+use crate::proto::machine::{Conn, Remote};
+use crate::proto::membership::registry::Registry;
+use crate::proto::message::Broadcast;
+
+/// Penalty added to a path's latency for each hop. It accounts for forwarding and for noise in the
+/// measurement.
+const HOP: Duration = Duration::from_millis(10);
+/// Number of round-trip samples per window. The estimate is the minimum over the current and
+/// previous windows.
+const SAMPLES: u8 = 4;
+/// Round trip that is assumed until one is measured.
+const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(50);
+
+/// Minimum latency improvement that justifies switching parents. Each change causes a few
+/// duplicates.
+const MIN_GAIN: Duration = Duration::from_millis(5);
+/// Relative threshold: the path latency divided by this is added to `MIN_GAIN` and `MIN_CHANGE`.
+const MIN_PART: u32 = 8;
+/// Maximum number of changes of the parent in one minute. Otherwise a neighbour with a flapping
+/// distance would cause duplicates all the time.
+const PARENT_CHANGES_A_MINUTE: u32 = 12;
+/// Initial and maximum backoff before a changed distance is announced. Changes within the delay
+/// share one announcement.
+const ANNOUNCE_DELAY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
+/// Time without an announcement after which the backoff resets.
+const ANNOUNCE_RESET: Duration = Duration::from_secs(120);
+/// Distance that a peer announces if it has no older neighbour and is not the oldest member.
+const NO_PARENT: Duration = Duration::from_secs(1);
+/// Minimum change of the distance that is announced.
+const MIN_CHANGE: Duration = Duration::from_micros(2_500);
+
+/// This peer's position in the tree, and its paths to the root.
+#[derive(Debug, Default)]
+pub(super) struct Tree {
+    choice: ParentChoice,
+    /// The path through each link about which anything is known.
+    paths: BTreeMap<Conn, RootDistance>,
+    /// When a changed distance is announced.
+    announcement: Alarm,
+}
+
+impl Tree {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.announcement.next()
+    }
+
+    /// Announces the distances that have changed.
+    pub fn wake(&mut self, cx: &mut Context, gossip: &mut Plumtree) {
+        self.announcement.cancel();
+        self.update(cx, gossip, true);
+    }
+
+    /// Chooses this peer's parent, and announces the distance to the root.
+    pub fn choose_parent(&mut self, cx: &mut Context, gossip: &mut Plumtree) {
+        self.update(cx, gossip, false);
+    }
+
+    pub fn link_down(&mut self, conn: Conn) {
+        self.paths.remove(&conn);
+    }
+
+    /// With `all`, changed distances are announced now instead of after a delay.
+    fn update(&mut self, cx: &mut Context, gossip: &mut Plumtree, all: bool) {
+        let position = match cx.config.topology.overlay {
+            // There is no tree: each peer sends its own messages to all others.
+            Shape::Full => Position::default(),
+            // All peers are linked with the oldest reachable member.
+            Shape::Hub => {
+                let parent = cx.oldest_neighbour().map(|(_, conn)| conn);
+                let is_root = parent.is_none() && older(&cx.members, &cx.me(), 1) == 0;
+                Position { parent, is_root, distance: None }
+            }
+            Shape::ScaleFree => {
+                let all = cx.neighbours.iter().filter(|(_, neighbour)| !neighbour.is_hanging);
+                let unknown = RootDistance::default();
+                let path = |conn| self.paths.get(&conn).unwrap_or(&unknown);
+                let all =
+                    all.map(|(peer, neighbour)| (*peer, neighbour.conn, path(neighbour.conn)));
+                self.choice.choose((cx.me(), cx.now()), (&cx.members, cx.older_hanging()), all)
+            }
+        };
+        gossip.set_parent(&mut cx.turn(), position.parent, position.is_root);
+        self.announce_distance(cx, position.distance, all);
+    }
+
+    /// Whether the parent choice can be skipped after these members changed. It can if this peer
+    /// has a parent, and neither this peer nor any neighbour changed.
+    pub fn keeps_parent(&self, cx: &Context, mut changed: impl Iterator<Item = Addr>) -> bool {
+        self.choice.parent.is_some()
+            && changed.all(|peer| peer != cx.me() && !cx.neighbours.contains_key(&peer))
+    }
+
+    /// Announces the distance to the root to younger neighbours. A neighbour's first announcement
+    /// is sent immediately. Later changes are batched until the timer fires and passes `all`.
+    fn announce_distance(&mut self, cx: &mut Context, distance: Option<Duration>, all: bool) {
+        let (members, mine) = (&cx.members, seniority(&cx.members, &cx.me()));
+        let (mut conns, mut is_later) = (Vec::new(), false);
+        for (peer, neighbour) in cx.neighbours.iter() {
+            let path = self.paths.entry(neighbour.conn).or_default();
+            let announced = path.announced;
+            if !is_worth_announcing(announced, distance) || seniority(members, peer) < mine {
+                continue;
+            }
+            if all || announced.is_none() {
+                path.announced = distance;
+                conns.push(neighbour.conn);
+            } else {
+                is_later = true;
+            }
+        }
+        let micros = distance.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+        cx.turn().send_many(conns, Broadcast::Distance(micros));
+        if all {
+            self.choice.count_announcement(cx.now());
+        } else if is_later {
+            let delay = self.choice.announce_delay(cx.now());
+            self.announcement.set_if_unset(cx.now() + delay);
+        }
+    }
+
+    /// Handles a neighbour's announcement of its distance to the root, in microseconds.
+    pub fn distance_announced(&mut self, cx: &mut Context, link: Remote, micros: Option<u64>) {
+        let reported = micros.map(Duration::from_micros);
+        let path = self.paths.entry(link.conn).or_default();
+        if std::mem::replace(&mut path.reported, reported) != reported {
+            path_changed(cx, &link.addr);
+        }
+    }
+
+    /// Adds a measured round trip to a neighbour.
+    pub fn add_round_trip(&mut self, cx: &mut Context, link: Remote, sample: Duration) {
+        if self.paths.entry(link.conn).or_default().add_round_trip(sample) {
+            path_changed(cx, &link.addr);
+        }
+    }
+}
+
+/// Reports that the path through a neighbour has changed. Younger neighbours are skipped: they
+/// cannot be the parent, and choosing a parent may scan all members.
+fn path_changed(cx: &mut Context, peer: &Addr) {
+    if seniority(&cx.members, peer) < seniority(&cx.members, &cx.me()) {
+        cx.report(PeerEvent::PathChanged);
+    }
+}
+
+/// The path to the root through one neighbour.
+#[derive(Clone, Copy, Debug, Default)]
+struct RootDistance {
+    /// The neighbour's own distance, as it last announced it.
+    reported: Option<Duration>,
+    /// The shortest of the last four to eight round trips. Longer samples reflect queueing rather
+    /// than distance.
+    round_trip: Option<Duration>,
+    /// The shortest round trip of this window of `SAMPLES`.
+    latest: Option<Duration>,
+    before: Option<Duration>,
+    samples: u8,
+    /// This peer's distance, as it last announced it to the neighbour.
+    announced: Option<Duration>,
+}
+
+impl RootDistance {
+    /// Distance to the root through this neighbour.
+    fn total(&self) -> Option<Duration> {
+        let there = self.round_trip.unwrap_or(ASSUMED_ROUND_TRIP) / 2;
+        Some(self.reported?.saturating_add(there + HOP))
+    }
+
+    /// Adds a measured round trip. Returns whether the distance has changed by a millisecond.
+    fn add_round_trip(&mut self, sample: Duration) -> bool {
+        let old = self.round_trip;
+        let latest = self.latest.get_or_insert(sample);
+        *latest = sample.min(*latest);
+        let least = self.before.map_or(*latest, |before| before.min(*latest));
+        self.samples += 1;
+        if self.samples == SAMPLES {
+            (self.before, self.latest, self.samples) = (self.latest, None, 0);
+        }
+        self.round_trip = Some(least);
+        old.is_none_or(|old| old.as_millis() != least.as_millis())
+    }
+}
+
+/// This peer's parent in the gossip tree, and its distance to the root.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Position {
+    /// The link to the parent.
+    parent: Option<Conn>,
+    /// Whether this peer is the root, which is the oldest member.
+    is_root: bool,
+    distance: Option<Duration>,
+}
+
+/// The choice of the parent, and when a changed distance was announced.
+#[derive(Debug, Default)]
+struct ParentChoice {
+    parent: Option<Addr>,
+    changes: RateLimit,
+    /// Number of consecutive announcements, and the time of the last one.
+    announced: (u32, Time),
+}
+
+impl ParentChoice {
+    /// Chooses the older neighbour with the shortest path to the root, or the oldest neighbour if
+    /// no path is known. The present parent stays unless another one is clearly better. `hanging`
+    /// is the number of older neighbours left out of `neighbours` because they have stalled.
+    fn choose<'a>(
+        &mut self,
+        (me, now): (Addr, Time),
+        (members, hanging): (&Registry, usize),
+        neighbours: impl Iterator<Item = (Addr, Conn, &'a RootDistance)>,
+    ) -> Position {
+        let mine = seniority(members, &me);
+        let (mut best, mut kept) = (None, None);
+        for (peer, conn, distance) in neighbours {
+            let age = seniority(members, &peer);
+            if age >= mine {
+                continue;
+            }
+            let total = distance.total();
+            let way = (total.unwrap_or(Duration::MAX), age, conn);
+            best = Some(best.map_or(way, |best| way.min(best)));
+            if self.parent == Some(peer) && total.is_some() {
+                kept = Some(way);
+            }
+        }
+        let is_better = best.zip(kept).is_some_and(|(best, kept)| {
+            best.0.saturating_add(MIN_GAIN + best.0 / MIN_PART) < kept.0
+        });
+        let changes = is_better && self.changes.allows(now, PARENT_CHANGES_A_MINUTE);
+        let chosen = if changes { best } else { kept.or(best) };
+        self.parent = chosen.map(|(_, (_, peer), _)| peer);
+        match chosen {
+            Some((distance, _, conn)) => {
+                let distance = Some(distance).filter(|distance| *distance < Duration::MAX);
+                Position { parent: Some(conn), is_root: false, distance }
+            }
+            None if older(members, &me, hanging + 1) <= hanging => {
+                Position { parent: None, is_root: true, distance: Some(Duration::ZERO) }
+            }
+            // Announce a large distance, so that younger neighbours prefer another parent.
+            None => Position { parent: None, is_root: false, distance: Some(NO_PARENT) },
+        }
+    }
+
+    /// Delay before a changed distance is announced. One announcement can trigger another at every
+    /// descendant. Under load, round trips and thus distances change constantly. To limit that
+    /// traffic, consecutive announcements back off exponentially.
+    fn announce_delay(&self, now: Time) -> Duration {
+        backoff(ANNOUNCE_DELAY, self.times_announced(now))
+    }
+
+    /// Counts an announcement.
+    fn count_announcement(&mut self, now: Time) {
+        self.announced = (self.times_announced(now).saturating_add(1), now);
+    }
+
+    fn times_announced(&self, now: Time) -> u32 {
+        let (times, last) = self.announced;
+        if now.since(last) > ANNOUNCE_RESET { 0 } else { times }
+    }
+}
+
+/// Whether a changed distance is worth an announcement to a neighbour that has the old one.
+fn is_worth_announcing(old: Option<Duration>, new: Option<Duration>) -> bool {
+    match (old, new) {
+        (Some(old), Some(new)) => old.abs_diff(new) > MIN_CHANGE + old / MIN_PART,
+        (old, new) => old != new,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::membership::registry::{Record, Status};
+
+    fn addr(number: u16) -> Addr {
+        ([127, 0, 0, 1], 6000 + number).into()
+    }
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    /// Neighbours by number, with the distance that each announced and its round trip.
+    type Distances<'a> = &'a [(u16, Option<u64>, Option<u64>)];
+
+    /// Chooses the parent of peer 5 of ten.
+    fn choose(tree: &mut ParentChoice, neighbours: Distances<'_>) -> Position {
+        let mut members = Registry::new();
+        for number in 0..10 {
+            let record = Record::plain(1, Status::Alive, number.into(), vec![0]);
+            members.merge(addr(number), record);
+        }
+        let distance = |(number, reported, round_trip): &(u16, Option<u64>, Option<u64>)| {
+            let mut distance = RootDistance::default();
+            (distance.reported, distance.round_trip) = (reported.map(ms), round_trip.map(ms));
+            (*number, distance)
+        };
+        let all: Vec<(u16, RootDistance)> = neighbours.iter().map(distance).collect();
+        let all =
+            all.iter().map(|(number, distance)| (addr(*number), u64::from(*number), distance));
+        tree.choose((addr(5), Time::default()), (&members, 0), all)
+    }
+
+    #[test]
+    fn the_parent_is_the_older_neighbour_with_the_shortest_way_to_the_root() {
+        type Row<'a> = (&'a str, Distances<'a>, Option<u16>, Option<u64>);
+        let unknown: Distances<'_> = &[(3, None, Some(2)), (1, None, None)];
+        let one_known: Distances<'_> = &[(1, None, Some(2)), (3, Some(40), Some(2))];
+        let younger: Distances<'_> = &[(4, Some(900), Some(8)), (6, Some(0), Some(0))];
+        let table: &[Row<'_>] = &[
+            ("the oldest, while no way is known", unknown, Some(1), None),
+            ("the one with a known way", one_known, Some(3), Some(51)),
+            ("fewest links", &[(1, Some(22), Some(2)), (3, Some(11), Some(2))], Some(3), Some(22)),
+            ("no ocean", &[(0, Some(0), Some(200)), (3, Some(11), Some(2))], Some(3), Some(22)),
+            ("never a younger one", younger, Some(4), Some(914)),
+            ("none", &[(6, Some(0), Some(0))], None, Some(1_000)),
+        ];
+        for (what, neighbours, expected, distance) in table {
+            let mut tree = ParentChoice::default();
+            let position = choose(&mut tree, neighbours);
+            let parent = (expected.map(u64::from), expected.map(addr));
+            assert_eq!((position.parent, tree.parent), parent, "{what}");
+            assert_eq!((position.distance, position.is_root), (distance.map(ms), false), "{what}");
+        }
+    }
+
+    #[test]
+    fn a_parent_stays_until_another_one_is_clearly_better() {
+        let mut tree = ParentChoice::default();
+        let mut parent = |reported| {
+            choose(&mut tree, &[(1, Some(20), Some(2)), (3, Some(reported), Some(2))]);
+            tree.parent
+        };
+        assert_eq!([22, 13, 12, 24].map(&mut parent), [1, 1, 3, 3].map(|n| Some(addr(n))));
+        choose(&mut tree, &[(1, Some(20), Some(2))]);
+        assert_eq!(tree.parent, Some(addr(1)));
+    }
+
+    #[test]
+    fn one_slow_round_trip_changes_nothing() {
+        let mut distance = RootDistance::default();
+        let mut add = |millis| distance.add_round_trip(Duration::from_millis(millis));
+        assert!(add(20) && add(4) && !add(4));
+        (0..5).for_each(|_| assert!(!add(1_000)));
+        assert!(add(1_000), "by now all are slow");
+        assert_eq!(distance.round_trip, Some(Duration::from_millis(1_000)));
+    }
+}
