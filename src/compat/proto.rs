@@ -4,6 +4,9 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::time::Time;
 use crate::proto::gossip::list::MessageList;
 use crate::proto::machine::event::Event;
+use crate::proto::membership::change::BootstrapStage;
+use crate::proto::membership::seed_list::SeedList;
+use crate::proto::seed::SeedMachine;
 
 /// The modules that were directly in `proto`.
 pub mod modules {
@@ -11,9 +14,17 @@ pub mod modules {
     pub use crate::proto::base::planted;
     pub use crate::proto::base::{address, hex, identity, limits, signature, time, timers};
     pub use crate::proto::machine::{clock_skew as clocks, event, network};
-    pub use crate::proto::membership::{change, registry, seed_list};
+    pub use crate::proto::membership::seed_list;
 
     pub use self::{commands as roles, operator as order};
+
+    pub mod change {
+        pub use crate::proto::membership::change::{BootstrapStage as Standing, *};
+    }
+
+    pub mod registry {
+        pub use crate::proto::membership::registry::{SeedIndices as Places, *};
+    }
 
     pub mod claims {
         pub use crate::proto::machine::claims::*;
@@ -51,7 +62,7 @@ pub mod message {
     pub use crate::proto::base::address::{Addr, BadAddr, Incarnation};
     pub use crate::proto::base::identity::Identity;
     pub use crate::proto::membership::change::{
-        CastVote, Change, ChangeKind, Decision, Fingerprint, LinkReport, Standing,
+        BootstrapStage as Standing, CastVote, Change, ChangeKind, Decision, Fingerprint, LinkReport,
     };
 }
 
@@ -121,7 +132,33 @@ impl Event {
 }
 
 #[doc(hidden)]
+impl SeedList {
+    pub fn place(&self, seed: &Addr) -> Option<u16> {
+        self.index_of(seed)
+    }
+}
+
+#[doc(hidden)]
+impl SeedMachine {
+    pub fn standing(&self) -> BootstrapStage {
+        self.stage()
+    }
+}
+
+#[doc(hidden)]
 impl MessageList {
+    pub fn first_place(&self) -> u64 {
+        self.first_position()
+    }
+
+    pub fn next_place(&self) -> u64 {
+        self.next_position()
+    }
+
+    pub fn places_in(&self, index: usize, first: u64, many: u64) -> impl Iterator<Item = u64> {
+        self.positions_in(index, first, many)
+    }
+
     pub fn has_said_enough(&self, now: Time, me: &(Addr, Incarnation)) -> bool {
         self.is_over_publish_rate(now, me)
     }

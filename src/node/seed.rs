@@ -15,7 +15,7 @@ use super::log::HostLog;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::{ConfiguredSeeds, SeedCommand};
 use crate::proto::machine::config::{InvalidConfig, SeedConfig};
-use crate::proto::membership::change::{Decision, Standing};
+use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::topology::Topology;
 use crate::proto::message::Role;
@@ -35,7 +35,7 @@ pub struct SeedStatus {
     /// Whether it is connected to a quorum of seeds, itself included.
     pub has_quorum: bool,
     /// How far its registry can be relied on to have every confirmed change.
-    pub standing: Standing,
+    pub standing: BootstrapStage,
     /// Whether it votes.
     pub voting: bool,
     /// Number of members.
@@ -125,7 +125,7 @@ impl Seed {
         self.handle()
             .look(|machine| SeedStatus {
                 has_quorum: machine.has_quorum(),
-                standing: machine.standing(),
+                standing: machine.stage(),
                 voting: machine.is_voting(),
                 members: machine.registry().size(),
                 records: machine.registry().len(),

@@ -1,4 +1,4 @@
-//! A seed's registry on disk: member records, seed lists, claims and bootstrap state (`Standing`
+//! A seed's registry on disk: member records, seed lists, claims and bootstrap state (`BootstrapStage`
 //! and founder marks).
 //!
 //! Records have the same order of precedence on disk as in memory. Batches may have several records
@@ -17,7 +17,7 @@ use crate::proto::base::signature::{SIGNATURE, Signature};
 use crate::proto::machine::Batch;
 use crate::proto::machine::claims::{StoredClaim, forgotten_claims};
 use crate::proto::machine::commands::{KeptLists, SeedChange};
-use crate::proto::membership::change::Standing;
+use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::{Facts, Record, Status};
 
 /// Name of the file in the data directory.
@@ -60,7 +60,7 @@ pub type RegistryStore = Writer<SeedChange>;
 pub struct OpenStore {
     database: OpenDatabase,
     file: PathBuf,
-    standing: Standing,
+    standing: BootstrapStage,
     founders: Vec<u64>,
     records: Vec<(Addr, Record)>,
     lists: KeptLists,
@@ -81,7 +81,7 @@ impl OpenStore {
     }
 
     /// The bootstrap stage that the seed has stored last.
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> BootstrapStage {
         self.standing
     }
 
@@ -274,7 +274,7 @@ fn copy(database: &Database, file: &Path) -> Result<(), redb::Error> {
     Ok(())
 }
 
-type StoredRegistry = (Standing, Vec<u64>, Vec<(Addr, Record)>, KeptLists, Vec<StoredClaim>);
+type StoredRegistry = (BootstrapStage, Vec<u64>, Vec<(Addr, Record)>, KeptLists, Vec<StoredClaim>);
 
 /// Serialises a seed list, acceptor state or claim as JSON. This cannot fail for those types.
 fn json(kept: &impl Serialize) -> Vec<u8> {
@@ -329,8 +329,8 @@ fn read_all(database: &Database, file: &Path) -> Result<StoredRegistry, StorageE
             decode_standing(kept).ok_or_else(|| damaged(format!("unreadable standing {kept}")))?
         }
         // A seed that holds records has voted, even if it has never stored its bootstrap stage.
-        None if !records.is_empty() => Standing::Voting,
-        None => Standing::Fresh,
+        None if !records.is_empty() => BootstrapStage::Voting,
+        None => BootstrapStage::Fresh,
     };
     let config = meta.get(CONFIG_KEY).map_err(|e| damaged(e.to_string()))?;
     let lists = read_lists(&transaction, config.map(|kept| kept.value())).map_err(damaged)?;
@@ -343,16 +343,16 @@ fn read_all(database: &Database, file: &Path) -> Result<StoredRegistry, StorageE
     Ok((standing, founders, records, lists, claims))
 }
 
-fn encode_standing(standing: Standing) -> u64 {
+fn encode_standing(standing: BootstrapStage) -> u64 {
     match standing {
-        Standing::Fresh => 0,
-        Standing::Founding => 1,
-        Standing::Voting => 2,
+        BootstrapStage::Fresh => 0,
+        BootstrapStage::Founding => 1,
+        BootstrapStage::Voting => 2,
     }
 }
 
-fn decode_standing(kept: u64) -> Option<Standing> {
-    [Standing::Fresh, Standing::Founding, Standing::Voting]
+fn decode_standing(kept: u64) -> Option<BootstrapStage> {
+    [BootstrapStage::Fresh, BootstrapStage::Founding, BootstrapStage::Voting]
         .into_iter()
         .find(|standing| encode_standing(*standing) == kept)
 }
@@ -494,11 +494,11 @@ mod tests {
         }
         store.submit(101, keep(6001, 1, Status::Dead));
         store.submit(102, keep(6001, 1, Status::Alive));
-        store.submit(103, vec![SeedChange::Standing(Standing::Founding)]);
+        store.submit(103, vec![SeedChange::Standing(BootstrapStage::Founding)]);
         while durable.recv().unwrap() < 103 {}
         drop(store);
         let again = OpenStore::open(dir.path()).unwrap();
-        assert_eq!(again.standing(), Standing::Founding);
+        assert_eq!(again.standing(), BootstrapStage::Founding);
         assert_eq!(again.records().len(), 100);
         assert_eq!(again.records()[0], (addr(6001), record(1, Status::Dead)));
         assert_eq!(again.records()[99], (addr(6100), record(100, Status::Alive)));
@@ -508,7 +508,7 @@ mod tests {
     fn only_what_is_gone_in_that_life_is_forgotten() {
         let dir = tempfile::tempdir().unwrap();
         let open = OpenStore::open(dir.path()).unwrap();
-        assert_eq!(open.standing(), Standing::Fresh);
+        assert_eq!(open.standing(), BootstrapStage::Fresh);
         let (store, _durable) = start(open);
         store.submit(1, keep(6001, 1, Status::Dead));
         store.submit(2, keep(6002, 2, Status::Dead));
@@ -519,7 +519,7 @@ mod tests {
         let again = OpenStore::open(dir.path()).unwrap();
         let left: Vec<u16> = again.records().iter().map(|(addr, _)| addr.port()).collect();
         assert_eq!(left, [6002, 6003]);
-        assert_eq!(again.standing(), Standing::Voting, "whoever has records has voted");
+        assert_eq!(again.standing(), BootstrapStage::Voting, "whoever has records has voted");
     }
 
     #[test]
@@ -529,7 +529,7 @@ mod tests {
         store.submit(1, keep(6001, 1, Status::Alive));
         store.submit(
             2,
-            vec![SeedChange::Standing(Standing::Voting), SeedChange::Founders(vec![7, 9])],
+            vec![SeedChange::Standing(BootstrapStage::Voting), SeedChange::Founders(vec![7, 9])],
         );
         store.submit(3, vec![SeedChange::Claim(forgotten_claims(42))]);
         store.submit(4, vec![SeedChange::SetAside(5)]);
@@ -541,7 +541,7 @@ mod tests {
         fs::copy(dir.path().join("registry-5.redb"), other.path().join(FILE)).unwrap();
         let aside = OpenStore::open(other.path()).unwrap();
         assert_eq!((aside.records().len(), aside.founders()), (1, &[7, 9][..]));
-        assert_eq!(aside.standing(), Standing::Voting);
+        assert_eq!(aside.standing(), BootstrapStage::Voting);
         assert_eq!(aside.claims(), [forgotten_claims(42)]);
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct CowMap<K, V> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cursor {
     chunk: usize,
-    place: usize,
+    index: usize,
 }
 
 impl<K, V> Default for CowMap<K, V> {
@@ -56,8 +56,8 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         K: Borrow<Q>,
     {
         let chunk = self.chunks.get(self.chunk_of(key))?;
-        let place = chunk.binary_search_by(|(other, _)| other.borrow().cmp(key)).ok()?;
-        chunk.get(place).map(|(_, value)| value)
+        let index = chunk.binary_search_by(|(other, _)| other.borrow().cmp(key)).ok()?;
+        chunk.get(index).map(|(_, value)| value)
     }
 
     /// The position of the first key for which `is_before` is false.
@@ -65,23 +65,23 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         let chunk = self.firsts.partition_point(&is_before).saturating_sub(1);
         let entries = self.chunks.get(chunk).map_or(&[][..], |entries| entries);
         match entries.partition_point(|(key, _)| is_before(key)) {
-            place if place < entries.len() => Cursor { chunk, place },
-            _ => Cursor { chunk: chunk + 1, place: 0 },
+            index if index < entries.len() => Cursor { chunk, index },
+            _ => Cursor { chunk: chunk + 1, index: 0 },
         }
     }
 
     /// The entry at a position. None at the end.
     pub fn at(&self, cursor: Cursor) -> Option<(&K, &V)> {
-        self.chunks.get(cursor.chunk)?.get(cursor.place).map(|(key, value)| (key, value))
+        self.chunks.get(cursor.chunk)?.get(cursor.index).map(|(key, value)| (key, value))
     }
 
     /// Returns the entry at a position, and moves the position to the next one.
     pub fn advance(&self, cursor: &mut Cursor) -> Option<(&K, &V)> {
         let entries = self.chunks.get(cursor.chunk)?;
-        let (key, value) = entries.get(cursor.place)?;
-        cursor.place += 1;
-        if cursor.place == entries.len() {
-            *cursor = Cursor { chunk: cursor.chunk + 1, place: 0 };
+        let (key, value) = entries.get(cursor.index)?;
+        cursor.index += 1;
+        if cursor.index == entries.len() {
+            *cursor = Cursor { chunk: cursor.chunk + 1, index: 0 };
         }
         Some((key, value))
     }
@@ -109,23 +109,23 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
             self.len = 1;
             return None;
         };
-        let place = match place_in(shared, &key) {
-            Ok(place) => {
-                let entry = Arc::make_mut(shared).get_mut(place)?;
+        let index = match index_in(shared, &key) {
+            Ok(index) => {
+                let entry = Arc::make_mut(shared).get_mut(index)?;
                 return Some(std::mem::replace(&mut entry.1, value));
             }
-            Err(place) => place,
+            Err(index) => index,
         };
         self.len += 1;
         if shared.len() >= CHUNK {
             // When appending, start a new chunk instead of halving, so sorted inserts fill chunks.
-            let middle = if is_last && place == CHUNK { CHUNK } else { CHUNK / 2 };
+            let middle = if is_last && index == CHUNK { CHUNK } else { CHUNK / 2 };
             let mut upper = Arc::make_mut(shared).split_off(middle);
             Arc::make_mut(shared).shrink_to_fit();
-            if place < middle {
-                put(Arc::make_mut(shared), place, (key, value));
+            if index < middle {
+                put(Arc::make_mut(shared), index, (key, value));
             } else {
-                put(&mut upper, place - middle, (key, value));
+                put(&mut upper, index - middle, (key, value));
             }
             self.firsts.extend(upper.first().map(|(first, _)| first.clone()));
             self.chunks.push(Arc::new(upper));
@@ -136,9 +136,9 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
                 chunks.rotate_right(1);
             }
         } else {
-            put(Arc::make_mut(shared), place, (key, value));
+            put(Arc::make_mut(shared), index, (key, value));
         }
-        if place == 0 {
+        if index == 0 {
             self.note_first(at);
         }
         None
@@ -147,9 +147,9 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let at = self.chunk_of(key);
         let shared = self.chunks.get_mut(at)?;
-        let place = place_in(shared, key).ok()?;
+        let index = index_in(shared, key).ok()?;
         let chunk = Arc::make_mut(shared);
-        let (_, value) = chunk.remove(place);
+        let (_, value) = chunk.remove(index);
         self.len -= 1;
         if chunk.is_empty() {
             self.chunks.remove(at);
@@ -159,7 +159,7 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         if chunk.capacity() > 2 * chunk.len() + GROWTH {
             chunk.shrink_to_fit();
         }
-        if place == 0 {
+        if index == 0 {
             self.note_first(at);
         }
         Some(value)
@@ -168,8 +168,8 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
     fn note_first(&mut self, at: usize) {
         let first =
             self.chunks.get(at).and_then(|chunk| chunk.first()).map(|(first, _)| first.clone());
-        if let (Some(place), Some(first)) = (self.firsts.get_mut(at), first) {
-            *place = first;
+        if let (Some(index), Some(first)) = (self.firsts.get_mut(at), first) {
+            *index = first;
         }
     }
 
@@ -190,11 +190,11 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         self.chunks.iter().scan(0, end).collect()
     }
 
-    /// The entry at index `place` in key order. `ends` must come from `self.ends()`.
-    pub fn nth(&self, ends: &[usize], place: usize) -> Option<(&K, &V)> {
-        let at = ends.partition_point(|end| *end <= place);
+    /// The entry at `index` in key order. `ends` must come from `self.ends()`.
+    pub fn nth(&self, ends: &[usize], index: usize) -> Option<(&K, &V)> {
+        let at = ends.partition_point(|end| *end <= index);
         let before = at.checked_sub(1).and_then(|before| ends.get(before)).copied().unwrap_or(0);
-        self.chunks.get(at)?.get(place - before).map(|(key, value)| (key, value))
+        self.chunks.get(at)?.get(index - before).map(|(key, value)| (key, value))
     }
 
     pub fn len(&self) -> usize {
@@ -204,7 +204,7 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
 
 /// Finds the index of `key` in a chunk, or its insertion point. The end is checked first, as in
 /// [`CowMap::chunk_of`].
-fn place_in<K: Ord, V>(chunk: &[(K, V)], key: &K) -> Result<usize, usize> {
+fn index_in<K: Ord, V>(chunk: &[(K, V)], key: &K) -> Result<usize, usize> {
     match chunk.last().map(|(last, _)| last.cmp(key)) {
         None | Some(Ordering::Less) => Err(chunk.len()),
         Some(Ordering::Equal) => Ok(chunk.len() - 1),
@@ -212,11 +212,11 @@ fn place_in<K: Ord, V>(chunk: &[(K, V)], key: &K) -> Result<usize, usize> {
     }
 }
 
-fn put<T>(chunk: &mut Vec<T>, place: usize, entry: T) {
+fn put<T>(chunk: &mut Vec<T>, index: usize, entry: T) {
     if chunk.len() == chunk.capacity() {
         chunk.reserve_exact(GROWTH);
     }
-    chunk.insert(place, entry);
+    chunk.insert(index, entry);
 }
 
 impl<K: Clone + Ord, V: Clone + Eq> PartialEq for CowMap<K, V> {
@@ -276,9 +276,9 @@ mod tests {
                 prop_assert!(sorted.iter().eq(map.iter()));
                 prop_assert_eq!(sorted.len(), map.len());
                 let ends = sorted.ends();
-                for (place, (key, value)) in map.iter().enumerate() {
+                for (index, (key, value)) in map.iter().enumerate() {
                     prop_assert_eq!(sorted.get(key), Some(value));
-                    prop_assert_eq!(sorted.nth(&ends, place), Some((key, value)));
+                    prop_assert_eq!(sorted.nth(&ends, index), Some((key, value)));
                 }
                 prop_assert_eq!(sorted.nth(&ends, map.len()), None);
                 for from in (0..400).step_by(37) {

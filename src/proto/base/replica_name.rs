@@ -28,16 +28,16 @@ enum WireName {
 
 /// Parses `IP:PORT@MILLISECONDS`. None unless the name is exactly as `format_name` would write it.
 pub(crate) fn parse(name: &str) -> Option<(SocketAddr, u64)> {
-    let (addr, life) = name.rsplit_once('@')?;
+    let (addr, incarnation) = name.rsplit_once('@')?;
     let (_, port) = addr.rsplit_once(':')?;
-    if !is_plain(port) || !is_plain(life) {
+    if !is_plain(port) || !is_plain(incarnation) {
         return None;
     }
-    let (addr, life) = (addr.parse().ok()?, life.parse().ok()?);
+    let (addr, incarnation) = (addr.parse().ok()?, incarnation.parse().ok()?);
     // An IPv4 address has only one spelling, so the check is skipped for it. That saves time,
     // because names are parsed with each write.
-    let is_same = || format_name(addr, life) == name;
-    (matches!(addr, SocketAddr::V4(_)) || is_same()).then_some((addr, life))
+    let is_same = || format_name(addr, incarnation) == name;
+    (matches!(addr, SocketAddr::V4(_)) || is_same()).then_some((addr, incarnation))
 }
 
 /// Whether `number` has only digits and no leading zeros.
@@ -55,8 +55,8 @@ pub fn is_seal_name(name: &str) -> bool {
     name.strip_suffix(SEAL_SIGN).is_some_and(is_usual)
 }
 
-pub(crate) fn format_name(addr: SocketAddr, life: u64) -> String {
-    format!("{addr}@{life}")
+pub(crate) fn format_name(addr: SocketAddr, incarnation: u64) -> String {
+    format!("{addr}@{incarnation}")
 }
 
 pub fn serialize<S: Serializer>(name: &Replica, to: S) -> Result<S::Ok, S::Error> {
@@ -65,8 +65,8 @@ pub fn serialize<S: Serializer>(name: &Replica, to: S) -> Result<S::Ok, S::Error
     }
     let (replica, seals) = name.strip_suffix(SEAL_SIGN).map_or((&**name, false), |of| (of, true));
     match (parse(replica), seals) {
-        (Some((addr, life)), false) => WireName::Usual(addr, life).serialize(to),
-        (Some((addr, life)), true) => WireName::Sealer(addr, life).serialize(to),
+        (Some((addr, incarnation)), false) => WireName::Usual(addr, incarnation).serialize(to),
+        (Some((addr, incarnation)), true) => WireName::Sealer(addr, incarnation).serialize(to),
         (None, _) => WireName::Text(name.clone()).serialize(to),
     }
 }
@@ -76,9 +76,9 @@ pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Replica, D::Err
         return Replica::deserialize(from);
     }
     Ok(match WireName::deserialize(from)? {
-        WireName::Usual(addr, life) => format_name(addr, life).into(),
+        WireName::Usual(addr, incarnation) => format_name(addr, incarnation).into(),
         WireName::Text(name) => name,
-        WireName::Sealer(addr, life) => format!("{addr}@{life}{SEAL_SIGN}").into(),
+        WireName::Sealer(addr, incarnation) => format!("{addr}@{incarnation}{SEAL_SIGN}").into(),
     })
 }
 
@@ -93,8 +93,8 @@ mod tests {
     #[test]
     fn a_name_is_taken_apart_only_if_it_is_the_same_when_put_together() {
         for usual in ["127.0.0.1:6000@7", "[::1]:6000@1795533702858"] {
-            let (addr, life) = parse(usual).unwrap();
-            assert_eq!(format_name(addr, life), usual);
+            let (addr, incarnation) = parse(usual).unwrap();
+            assert_eq!(format_name(addr, incarnation), usual);
         }
         for other in [
             "",

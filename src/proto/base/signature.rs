@@ -132,14 +132,14 @@ mod tests {
             say("vot", "eone", "yes"),
             say("vote", "oney", "es"),
         ];
-        for (place, one) in all.iter().enumerate() {
-            assert!(all.iter().skip(place + 1).all(|other| one != other), "{place}");
+        for (index, one) in all.iter().enumerate() {
+            assert!(all.iter().skip(index + 1).all(|other| one != other), "{index}");
         }
     }
 
     #[test]
     fn a_signature_is_the_bytes_it_was_made_of() {
-        let bytes: [u8; SIGNATURE] = std::array::from_fn(|place| u8::try_from(place).unwrap());
+        let bytes: [u8; SIGNATURE] = std::array::from_fn(|index| u8::try_from(index).unwrap());
         let signature = Signature::from_bytes(&bytes);
         assert_eq!(signature.to_bytes(), bytes);
         assert!(signature.to_string().starts_with("000102") && signature.to_string().len() == 128);

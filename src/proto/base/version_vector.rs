@@ -48,10 +48,10 @@ impl VersionVector {
     }
 
     pub fn get(&self, replica: &str) -> u64 {
-        self.place(replica).map_or(0, |place| self.0[place].1)
+        self.index_of(replica).map_or(0, |index| self.0[index].1)
     }
 
-    fn place(&self, replica: &str) -> Result<usize, usize> {
+    fn index_of(&self, replica: &str) -> Result<usize, usize> {
         self.0.binary_search_by(|(name, _)| name.as_ref().cmp(replica))
     }
 
@@ -64,13 +64,13 @@ impl VersionVector {
         if count == 0 {
             return;
         }
-        match self.place(replica) {
-            Ok(place) => self.0[place].1 = self.0[place].1.max(count),
-            Err(place) => {
+        match self.index_of(replica) {
+            Ok(index) => self.0[index].1 = self.0[index].1.max(count),
+            Err(index) => {
                 // Grow by exactly one entry. Every version holds a version vector, and doubling
                 // would waste up to half of that memory.
                 self.0.reserve_exact(1);
-                self.0.insert(place, (replica.clone(), count));
+                self.0.insert(index, (replica.clone(), count));
             }
         }
     }
@@ -87,8 +87,8 @@ impl VersionVector {
     /// Interns `replica`: reuses this vector's allocation of the same name, if any. Every write
     /// carries replica names, and separate copies would take more memory than the values.
     pub(crate) fn intern(&self, replica: &mut Replica) {
-        if let Ok(place) = self.place(replica) {
-            *replica = self.0[place].0.clone();
+        if let Ok(index) = self.index_of(replica) {
+            *replica = self.0[index].0.clone();
         }
     }
 

@@ -92,9 +92,9 @@ impl Plumtree {
         if !fits_offer(runs) {
             return Err(Breach);
         }
-        let (now, places) = (turn.now, self.places_of(tag, runs));
+        let (now, positions) = (turn.now, self.positions_of(tag, runs));
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
-        places.into_iter().for_each(|place| link.known.set(place));
+        positions.into_iter().for_each(|position| link.known.set(position));
         if !link.is_fetching(now) {
             link.inflow.fetches.clear();
         }

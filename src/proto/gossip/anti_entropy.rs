@@ -81,7 +81,7 @@ impl Plumtree {
 
     fn send_digest(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, all: bool) {
         self.list.settle(turn.now, all);
-        let start = self.list.first_place();
+        let start = self.list.first_position();
         let Some(link) = self.links.get_mut(&conn) else { return };
         let round = link.comparison.ask(turn.now, start);
         link.comparison.bytes += DIGEST_BYTES;
@@ -140,7 +140,7 @@ impl Plumtree {
     /// Sends a reconciliation step. If the step needs an answer, tracks it and sets the follow-up
     /// timer.
     fn send_step(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, mut ranges: Ranges) {
-        let start = self.list.first_place();
+        let start = self.list.first_position();
         let Some(link) = self.links.get_mut(&conn) else { return };
         if ranges.parts.is_question() {
             ranges.round = link.comparison.ask(turn.now, start);
@@ -180,8 +180,8 @@ impl Plumtree {
         link.comparison.compared += compared as u64;
         self.counters.sync.compared += compared as u64;
         // Skip the IDs that are indexed without a stored message (placeholders).
-        let held = common.into_iter().filter(|place| self.list.entry(*place).is_some());
-        held.for_each(|place| link.known.set(place));
+        let held = common.into_iter().filter(|position| self.list.entry(*position).is_some());
+        held.for_each(|position| link.known.set(position));
         let oldest = (ranges.floor > 0).then(|| Duration::from_millis(ranges.floor));
         let lacking = self.sendable(turn.now, conn, lacking, &question, oldest);
         let is_over = !reply.is_question();
@@ -189,9 +189,10 @@ impl Plumtree {
             let (to, salt) = (ranges.round, ranges.salt);
             self.send_step(turn, conn, Ranges { to, round: 0, salt, floor: 0, parts: reply });
         }
-        let bytes = lacking.iter().filter_map(|place| self.list.entry(*place)).map(|it| it.bytes());
+        let bytes =
+            lacking.iter().filter_map(|position| self.list.entry(*position)).map(|it| it.bytes());
         let was_sent =
-            |place: &u64| self.links.get(&conn).is_some_and(|link| link.sent.get(*place));
+            |position: &u64| self.links.get(&conn).is_some_and(|link| link.sent.get(*position));
         // Other neighbours may find the same messages missing, and the receiver may have dropped those
         // that it got before.
         let is_offered = self.uplink.has(conn)
@@ -237,8 +238,8 @@ impl Plumtree {
     ) -> Vec<u64> {
         let Some(link) = self.links.get(&conn) else { return Vec::new() };
         let mut resent = 0;
-        lacking.retain(|place| {
-            let Some(entry) = self.list.entry(*place) else { return false };
+        lacking.retain(|position| {
+            let Some(entry) = self.list.entry(*position) else { return false };
             let (received, published) = (entry.received(), entry.published_here());
             let settled = |at: Time| at.since(received.max(published)) > SETTLE_TIME;
             let is_old = oldest.is_some_and(|oldest| now.since(published) >= oldest);
@@ -247,16 +248,16 @@ impl Plumtree {
             let has_to_wait = is_unoffered && !self.creditors.is_empty();
             if is_old
                 || has_to_wait
-                || link.declined.get(*place)
+                || link.declined.get(*position)
                 || MessageList::is_near_age_limit(now, &entry)
             {
                 false
-            } else if link.sent.get(*place) {
+            } else if link.sent.get(*position) {
                 // The message was sent before, and may be lost. Use its age when this peer sent the
                 // question, since the answer may have been queued for long.
                 // A guest cannot decline a large message that it has dropped since.
                 let lost =
-                    settled(question.asked) && question.accounts_for(*place) && !is_unoffered;
+                    settled(question.asked) && question.accounts_for(*position) && !is_unoffered;
                 resent += u64::from(lost);
                 lost
             } else {

@@ -18,7 +18,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signing;
 use crate::proto::base::time::Time;
-use crate::proto::machine::Conn;
+use crate::proto::machine::Remote;
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::network::Network;
 use crate::proto::message::id::{MessageId, message_id, statement, tag};
@@ -27,34 +27,34 @@ use crate::proto::message::{Gossip, Tag};
 /// The members in this peer's list, and their identities.
 pub(crate) trait KnownMembers {
     /// Whether the peer is or was a member in this incarnation or a later one.
-    fn is_member(&self, peer: &Addr, life: Incarnation) -> bool;
+    fn is_member(&self, peer: &Addr, incarnation: Incarnation) -> bool;
 
-    /// Returns the identities that may have owned this address in incarnation `life`: the latest
-    /// owner, and any previous owner from `life` onwards.
-    fn identities(&self, peer: &Addr, life: Incarnation) -> Vec<Identity>;
+    /// Returns the identities that may have owned this address in `incarnation`: the latest
+    /// owner, and any previous owner from `incarnation` onwards.
+    fn identities(&self, peer: &Addr, incarnation: Incarnation) -> Vec<Identity>;
 
     /// Whether this incarnation may be so new that no seed has reported it to this peer yet.
-    fn may_be_new_life(&self, peer: &Addr, life: Incarnation) -> bool;
+    fn may_be_new_incarnation(&self, peer: &Addr, incarnation: Incarnation) -> bool;
 
     /// Whether the peer has begun a later incarnation.
-    fn is_former_life(&self, peer: &Addr, life: Incarnation) -> bool;
+    fn is_former_incarnation(&self, peer: &Addr, incarnation: Incarnation) -> bool;
 }
 
 /// Without identities, a function that returns whether a peer is a member is enough.
 impl<F: Fn(&Addr, Incarnation) -> bool> KnownMembers for F {
-    fn is_member(&self, peer: &Addr, life: Incarnation) -> bool {
-        self(peer, life)
+    fn is_member(&self, peer: &Addr, incarnation: Incarnation) -> bool {
+        self(peer, incarnation)
     }
 
     fn identities(&self, _: &Addr, _: Incarnation) -> Vec<Identity> {
         Vec::new()
     }
 
-    fn may_be_new_life(&self, _: &Addr, _: Incarnation) -> bool {
+    fn may_be_new_incarnation(&self, _: &Addr, _: Incarnation) -> bool {
         true
     }
 
-    fn is_former_life(&self, _: &Addr, _: Incarnation) -> bool {
+    fn is_former_incarnation(&self, _: &Addr, _: Incarnation) -> bool {
         false
     }
 }
@@ -63,11 +63,11 @@ impl<F: Fn(&Addr, Incarnation) -> bool> KnownMembers for F {
 #[derive(Debug)]
 pub(super) struct Author {
     me: Addr,
-    life: Incarnation,
+    incarnation: Incarnation,
     tag: Tag,
     last_number: u64,
     /// Positions of this peer's own messages in the message log, oldest first.
-    pub places: VecDeque<u64>,
+    pub positions: VecDeque<u64>,
     network: Network,
     /// Whether messages are signed where that is possible.
     signed: bool,
@@ -82,10 +82,10 @@ impl Author {
         let network = config.network.clone();
         Self {
             me: config.me,
-            life: 0,
+            incarnation: 0,
             tag: tag(&config.me, 0),
             last_number: 0,
-            places: VecDeque::new(),
+            positions: VecDeque::new(),
             network,
             signed,
             signing: None,
@@ -97,17 +97,17 @@ impl Author {
         self.signing = signing.filter(|_| self.signed);
     }
 
-    pub fn start_life(&mut self, life: Incarnation) {
-        (self.life, self.tag) = (life, tag(&self.me, life));
+    pub fn start_incarnation(&mut self, incarnation: Incarnation) {
+        (self.incarnation, self.tag) = (incarnation, tag(&self.me, incarnation));
     }
 
     /// Whether a message claims to be from this peer in its present incarnation.
     pub fn is_origin_of(&self, gossip: &Gossip) -> bool {
-        gossip.origin == self.me && gossip.life == self.life
+        gossip.origin == self.me && gossip.life == self.incarnation
     }
 
-    pub fn address_and_life(&self) -> (Addr, Incarnation) {
-        (self.me, self.life)
+    pub fn address_and_incarnation(&self) -> (Addr, Incarnation) {
+        (self.me, self.incarnation)
     }
 
     /// Short name of this peer in announcements.
@@ -125,9 +125,9 @@ impl Author {
         let millis = |millis| i64::try_from(millis).unwrap_or(i64::MAX);
         let mut gossip = Gossip {
             origin: self.me,
-            life: self.life,
+            life: self.incarnation,
             number: self.last_number + 1,
-            offset: millis(now.millis()).saturating_sub(millis(self.life)),
+            offset: millis(now.millis()).saturating_sub(millis(self.incarnation)),
             age: 0,
             payload,
             signature: None,
@@ -139,10 +139,10 @@ impl Author {
         gossip
     }
 
-    /// Counts the next message as published. `place` is its position in the message log.
-    pub fn record_published(&mut self, place: u64) {
+    /// Counts the next message as published, at this position of the message log.
+    pub fn record_published(&mut self, position: u64) {
         self.last_number += 1;
-        self.places.push_back(place);
+        self.positions.push_back(position);
     }
 
     /// Checks that the origin of a message has signed it. `origin` is the signer's identity, if
@@ -159,17 +159,20 @@ impl Author {
             return Ok(None);
         };
         let Some(signature) = gossip.signature.as_deref() else { return Err(Rejection::Forged) };
-        let (peer, life) = (&gossip.origin, gossip.life);
+        let (peer, incarnation) = (&gossip.origin, gossip.life);
         let statement = statement(&self.network.name, id);
-        let mut can_be = origin.map_or_else(|| census.identities(peer, life), |known| vec![known]);
+        let mut can_be =
+            origin.map_or_else(|| census.identities(peer, incarnation), |known| vec![known]);
         can_be.retain(|who| signer.has_signed(who, &statement, signature));
         match can_be.first() {
             Some(who) => Ok(Some(*who)),
-            None if origin.is_none() && census.may_be_new_life(peer, life) => {
+            None if origin.is_none() && census.may_be_new_incarnation(peer, incarnation) => {
                 Err(Rejection::Unknown)
             }
             // Possibly genuine: this peer may have joined too late to learn the old identity.
-            None if origin.is_none() && census.is_former_life(peer, life) => Err(Rejection::Former),
+            None if origin.is_none() && census.is_former_incarnation(peer, incarnation) => {
+                Err(Rejection::Former)
+            }
             None => Err(Rejection::Forged),
         }
     }
@@ -196,7 +199,7 @@ const REFUSAL_BURST: Duration = Duration::from_secs(17);
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Arrival time, message ID, the link and neighbour it came from, and the message.
-type UnverifiedMessage = (Time, MessageId, (Conn, Addr), Gossip);
+type UnverifiedMessage = (Time, MessageId, Remote, Gossip);
 
 /// Messages whose origin cannot be verified, in order of arrival.
 ///
@@ -224,7 +227,7 @@ impl UnverifiedMessages {
 
     /// Stores a message, unless the same one already waits. A copy with another signature counts as
     /// another message, because this peer cannot check yet which of them is genuine.
-    pub fn push(&mut self, now: Time, id: MessageId, from: (Conn, Addr), gossip: Gossip) {
+    pub fn push(&mut self, now: Time, id: MessageId, from: Remote, gossip: Gossip) {
         let is_same = |(_, waiting, _, other): &UnverifiedMessage| {
             *waiting == id && other.signature == gossip.signature
         };
@@ -278,9 +281,7 @@ impl UnverifiedMessages {
     }
 
     /// Removes and returns all waiting messages.
-    pub fn take_waiting(
-        &mut self,
-    ) -> impl Iterator<Item = (MessageId, (Conn, Addr), Gossip)> + use<> {
+    pub fn take_waiting(&mut self) -> impl Iterator<Item = (MessageId, Remote, Gossip)> + use<> {
         self.bytes = 0;
         let waiting = std::mem::take(&mut self.waiting).into_iter();
         waiting.map(|(_, id, from, gossip)| (id, from, gossip))
@@ -315,12 +316,12 @@ mod tests {
             self.can_be.iter().map(|number| Toy(*number).identity()).collect()
         }
 
-        fn may_be_new_life(&self, _: &Addr, _: Incarnation) -> bool {
+        fn may_be_new_incarnation(&self, _: &Addr, _: Incarnation) -> bool {
             self.news
         }
 
-        fn is_former_life(&self, _: &Addr, life: Incarnation) -> bool {
-            life < self.present
+        fn is_former_incarnation(&self, _: &Addr, incarnation: Incarnation) -> bool {
+            incarnation < self.present
         }
     }
 
@@ -329,7 +330,7 @@ mod tests {
         let network = Network::new("test", (0..seeds).map(|seed| addr(5000 + seed)));
         let mut author = Author::new(&PeerConfig::new(addr(6000 + u16::from(number)), network));
         author.sign_with(Some(Arc::new(Toy(number))));
-        author.start_life(1_000);
+        author.start_incarnation(1_000);
         author
     }
 
@@ -395,7 +396,7 @@ mod tests {
         let mut early = UnverifiedMessages::default();
         let mut push = |at, number, length| {
             let gossip = gossip(number, length);
-            early.push(at, message_id(&gossip), (1, gossip.origin), gossip);
+            early.push(at, message_id(&gossip), Remote { conn: 1, addr: gossip.origin }, gossip);
             early.drop_surplus(at).len()
         };
         let dropped: usize = (0..1_000).map(|number| push(start, number, 1)).sum();
@@ -444,7 +445,7 @@ mod tests {
         };
         for byte in [1, 2, 1] {
             let gossip = signed(byte);
-            early.push(start, message_id(&gossip), (1, gossip.origin), gossip);
+            early.push(start, message_id(&gossip), Remote { conn: 1, addr: gossip.origin }, gossip);
         }
         let waited: Vec<_> = early.take_waiting().map(|(_, _, gossip)| gossip).collect();
         assert_eq!(waited, [signed(1), signed(2)]);

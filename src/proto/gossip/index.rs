@@ -45,8 +45,8 @@ struct IdSlab {
 impl IdSlab {
     fn insert(&mut self, item: Item) -> IdSlot {
         if let Some(key) = self.free.pop() {
-            if let Some(place) = self.items.get_mut(key.0 as usize) {
-                *place = item;
+            if let Some(index) = self.items.get_mut(key.0 as usize) {
+                *index = item;
             }
             return key;
         }
@@ -195,8 +195,8 @@ impl IdIndex {
             RangeContent::Part(items) => {
                 let nibble = |key: &IdSlot| nibble(&kept.get(*key).0, prefix.depth());
                 for alike in items.chunk_by(|one, other| nibble(one) == nibble(other)) {
-                    let place = alike.first().map_or(0, nibble);
-                    if let Some(print) = prints.get_mut(place) {
+                    let index = alike.first().map_or(0, nibble);
+                    if let Some(print) = prints.get_mut(index) {
                         *print = range_print(salt, leaf_hash(kept, alike));
                     }
                 }
@@ -260,13 +260,13 @@ impl TrieNode {
         let id = &kept.get(key).0;
         match &mut self.body {
             TrieBody::Leaf(items) => {
-                let Err(place) = items.binary_search_by(|key| kept.get(*key).0.cmp(id)) else {
+                let Err(index) = items.binary_search_by(|key| kept.get(*key).0.cmp(id)) else {
                     return false;
                 };
                 if items.len() == items.capacity() {
                     items.reserve_exact(GROWTH);
                 }
-                items.insert(place, key);
+                items.insert(index, key);
                 if items.len() > MAX_LEAF && depth < Prefix::DEEPEST {
                     let items = std::mem::take(items);
                     self.split(kept, depth, items);
@@ -299,7 +299,7 @@ impl TrieNode {
         let (removed, shrunk) = match &mut self.body {
             TrieBody::Leaf(items) => {
                 let found = items.binary_search_by(|key| kept.get(*key).0.cmp(id));
-                (found.ok().map(|place| items.remove(place)), false)
+                (found.ok().map(|index| items.remove(index)), false)
             }
             TrieBody::Inner(count, parts) => {
                 let below = parts.get_mut(nibble(id, depth));

@@ -78,8 +78,10 @@ impl Plumtree {
                 let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
                 let origin = index.and_then(|index| self.list.origin(index));
                 if let Some(index) = index {
-                    for place in self.list.places_in(index, first, many).take(MAX_MARKED - noted) {
-                        link.known.set(place);
+                    for position in
+                        self.list.positions_in(index, first, many).take(MAX_MARKED - noted)
+                    {
+                        link.known.set(position);
                         noted += 1;
                     }
                 }
@@ -102,13 +104,13 @@ impl Plumtree {
     fn add_missing(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, name: (Tag, u64)) -> bool {
         let Some(link) = self.links.get_mut(&conn) else { return false };
         let is_full = self.missing.len() >= MAX_MISSING || link.missing >= MAX_MISSING_OF_LINK;
-        if let Entry::Vacant(place) = self.missing.entry(name) {
+        if let Entry::Vacant(position) = self.missing.entry(name) {
             if is_full {
                 turn.over_limit(Limit::Announced, Some(link.peer));
                 return false;
             }
             link.missing += 1;
-            place.insert(MissingMessage { first_announcer: conn, ..MissingMessage::default() });
+            position.insert(MissingMessage { first_announcer: conn, ..MissingMessage::default() });
         }
         self.add_announcer(conn, name);
         true
@@ -262,7 +264,7 @@ impl Plumtree {
         if !within_bounds(want) {
             return Err(Breach);
         }
-        let mut places = Vec::new();
+        let mut positions = Vec::new();
         let mine = self.author.tag();
         let peer = self.links.get(&conn).map(|link| link.peer);
         for (tag, runs) in want {
@@ -271,14 +273,14 @@ impl Plumtree {
             }
             let Some(index) = self.list.by_tag(tag) else { continue };
             for (first, many) in runs {
-                let room = MAX_SCANNED - places.len();
-                places.extend(self.list.places_in(index, *first, *many).take(room));
+                let room = MAX_SCANNED - positions.len();
+                positions.extend(self.list.positions_in(index, *first, *many).take(room));
             }
         }
         if self.uplink.is_backed_up(turn.now, conn) {
-            self.owe(conn, &places);
+            self.owe(conn, &positions);
         } else {
-            self.send_messages(turn, conn, &places, false);
+            self.send_messages(turn, conn, &positions, false);
         }
         Ok(())
     }
@@ -289,7 +291,7 @@ impl Plumtree {
         let gone = |(first, many): &(u64, u64)| {
             let end = first.saturating_add(*many).min(self.author.last_number().saturating_add(1));
             let many = end.saturating_sub(*first);
-            let held = index.map_or(0, |index| self.list.places_in(index, *first, many).count());
+            let held = index.map_or(0, |index| self.list.positions_in(index, *first, many).count());
             many.saturating_sub(held as u64)
         };
         runs.iter().map(gone).sum()
@@ -302,23 +304,23 @@ impl Plumtree {
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
-        places: &[u64],
+        positions: &[u64],
         lost: bool,
     ) -> usize {
         let Some(link) = self.links.get_mut(&conn) else { return 0 };
         let (mut sent, mut bytes) = (0, 0);
-        for place in places {
+        for position in positions {
             if link.backpressure.congested
                 || sent >= MAX_ANSWER_MESSAGES
                 || bytes >= MAX_ANSWER_BYTES
             {
                 break;
             }
-            let Some(entry) = self.list.entry(*place) else { continue };
-            if link.sent.get(*place) && !lost {
+            let Some(entry) = self.list.entry(*position) else { continue };
+            if link.sent.get(*position) && !lost {
                 continue;
             }
-            link.mark_sent(*place);
+            link.mark_sent(*position);
             sent += 1;
             bytes += entry.bytes();
             turn.send(conn, Broadcast::Gossip(entry.outgoing(turn.now)));
@@ -345,7 +347,7 @@ impl Plumtree {
             if let Some(first) = link.announce.iter().map(|early| early.in_transit_until).min() {
                 self.timers.set_earlier(PlumtreeTimer::Announce, first);
             }
-            announce.retain(|announcement| !link.known.get(announcement.place));
+            announce.retain(|announcement| !link.known.get(announcement.position));
             announce.sort_unstable();
             let mut have = Vec::new();
             for of_origin in announce.chunk_by(|one, other| one.origin == other.origin) {

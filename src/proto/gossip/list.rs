@@ -6,7 +6,7 @@
 //! the sum of the times that peers have held it. The list also estimates each origin's clock
 //! offset.
 //!
-//! Messages are kept in a log, in order of arrival. A message's log position (`place` in the code)
+//! Messages are kept in a log, in order of arrival. A message's position
 //! is its sequence number in that order. Each link tracks the messages that crossed it in a bitmap
 //! indexed by log position. This takes one bit for each message instead of an entry in a hash set.
 //!
@@ -46,7 +46,7 @@ pub(super) const MAX_BYTES_OF_PEER: usize = MAX_BYTES / 4;
 const OVERHEAD: usize = 512;
 /// Maximum distance between the log positions of the oldest and the newest message. Each dropped
 /// message within that span still costs a little memory here and a few bits per link.
-const MAX_PLACES: u64 = 4 * MAX_MESSAGES as u64;
+const MAX_POSITIONS: u64 = 4 * MAX_MESSAGES as u64;
 /// Age up to which a message is not compared, because gossip is still spreading it. Comparing it
 /// would find a difference in every busy network. All peers round the cutoff down to a whole
 /// second. Two peers that compare at the same time then mostly compare the same messages.
@@ -233,10 +233,10 @@ impl MessageList {
         id: MessageId,
     ) -> u64 {
         self.remove_placeholder(&id);
-        let key = self.index.hold(id, self.log.next_place());
+        let key = self.index.hold(id, self.log.next_position());
         // Always fits: `MAX_ORIGINS` is far below `u16::MAX`.
         let of = u16::try_from(index).unwrap_or(u16::MAX);
-        let place = self.log.push(Header::new(gossip, now, of, key), gossip);
+        let position = self.log.push(Header::new(gossip, now, of, key), gossip);
         if let Some(origin) = self.origins.get_mut(index) {
             origin.identity = origin.identity.or(identity);
             origin.seen.insert(gossip.number);
@@ -250,14 +250,14 @@ impl MessageList {
                 origin.in_order = start..number + 1;
                 origin.held.len()
             };
-            origin.held.insert(at, MessageLog::short_place(place));
+            origin.held.insert(at, MessageLog::short_position(position));
             origin.observe_clock(now, gossip);
         }
         self.origins.count_held(now, gossip, index, cost_of(gossip.payload.len()));
         self.held += 1;
         self.bytes += gossip.payload.len();
         self.evict(now, index);
-        place
+        position
     }
 
     /// Evicts messages until all limits hold. If the new message's publisher is over its quota, its
@@ -273,14 +273,15 @@ impl MessageList {
             && is_over(self.origins.held_of_peer(index))
         {
             let Some(oldest) = self.origins.oldest_of_peer(index) else { break };
-            let oldest = self.log.full_place(oldest);
+            let oldest = self.log.full_position(oldest);
             let published = self.entry(oldest).map(|entry| entry.published_here().min(now));
             self.quota_floor = self.quota_floor.max(published);
             self.dropped += 1;
             self.drop(oldest);
         }
-        let places = |list: &Self| list.next_place() - list.first_place();
-        while self.held > MAX_MESSAGES || self.bytes > MAX_BYTES || places(self) > MAX_PLACES {
+        let positions = |list: &Self| list.next_position() - list.first_position();
+        while self.held > MAX_MESSAGES || self.bytes > MAX_BYTES || positions(self) > MAX_POSITIONS
+        {
             self.evict_oldest(now);
         }
     }
@@ -289,20 +290,20 @@ impl MessageList {
     /// message, or a number that would add too many gaps. None if the message may be new.
     fn check_number(&self, index: usize, gossip: &Gossip) -> Option<Offer> {
         let origin = self.origin(index)?;
-        let mut places = self.places_in(index, gossip.number, 1);
-        match (places.next(), places.next()) {
+        let mut positions = self.positions_in(index, gossip.number, 1);
+        match (positions.next(), positions.next()) {
             // Comparing the bytes is cheaper than hashing each duplicate.
-            (Some(place), None) => {
-                let arrival = self.log.get(place)?;
+            (Some(position), None) => {
+                let arrival = self.log.get(position)?;
                 let same =
                     arrival.header.offset == gossip.offset && arrival.has_payload(&gossip.payload);
-                same.then_some(Offer::Known(place))
+                same.then_some(Offer::Known(position))
             }
             (Some(_), Some(_)) => {
                 let id = message_id(gossip);
                 let order = order_by_number(&self.log, &self.index, (gossip.number, &id));
                 let at = origin.held.binary_search_by(order).ok()?;
-                origin.held.get(at).map(|held| Offer::Known(self.log.full_place(*held)))
+                origin.held.get(at).map(|held| Offer::Known(self.log.full_position(*held)))
             }
             (None, _) if origin.seen.contains(gossip.number) => {
                 Some(Offer::Refused(Rejection::Dropped))
@@ -331,7 +332,7 @@ impl MessageList {
     }
 
     fn evict_oldest(&mut self, now: Time) {
-        let first = self.first_place();
+        let first = self.first_position();
         let Some(entry) = self.entry(first) else { return };
         let published = entry.published_here().min(now);
         self.floor = self.floor.max(Some(published));
@@ -339,9 +340,9 @@ impl MessageList {
         self.drop(first);
     }
 
-    fn drop(&mut self, place: u64) {
+    fn drop(&mut self, position: u64) {
         let Some(Header { number, id, length, origin, .. }) =
-            self.log.get(place).map(|arrival| *arrival.header)
+            self.log.get(position).map(|arrival| *arrival.header)
         else {
             return;
         };
@@ -357,7 +358,7 @@ impl MessageList {
         }
         self.origins.count_dropped(origin.into(), cost_of(length));
         self.index.release(id);
-        self.log.remove(place);
+        self.log.remove(position);
     }
 
     /// Drops messages that are too old. Then forgets the origins whose messages would all be
@@ -376,13 +377,13 @@ impl MessageList {
             };
             here > MAX_AGE || (here + told > MAX_AGE && is_old_by_its_clock())
         };
-        let old: Vec<u64> = self.log.iter().filter(old).map(|(place, _)| place).collect();
-        old.into_iter().for_each(|place| self.drop(place));
+        let old: Vec<u64> = self.log.iter().filter(old).map(|(position, _)| position).collect();
+        old.into_iter().for_each(|position| self.drop(position));
         self.origins.remove_old(now)
     }
 
-    pub fn entry(&self, place: u64) -> Option<HeldMessage<'_>> {
-        self.entry_of(self.log.get(place)?)
+    pub fn entry(&self, position: u64) -> Option<HeldMessage<'_>> {
+        self.entry_of(self.log.get(position)?)
     }
 
     fn entry_of<'a>(&'a self, arrival: LoggedMessage<'a>) -> Option<HeldMessage<'a>> {
@@ -398,22 +399,23 @@ impl MessageList {
 
     /// The messages in order of arrival, with their log positions.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, HeldMessage<'_>)> {
-        self.log.iter().filter_map(|(place, arrival)| Some((place, self.entry_of(arrival)?)))
+        self.log.iter().filter_map(|(position, arrival)| Some((position, self.entry_of(arrival)?)))
     }
 
     /// Log positions of an origin's stored messages with numbers in `first..first + many`.
-    pub fn places_in(&self, index: usize, first: u64, many: u64) -> impl Iterator<Item = u64> {
+    pub fn positions_in(&self, index: usize, first: u64, many: u64) -> impl Iterator<Item = u64> {
         let held = self.origin(index).into_iter().flat_map(move |origin| {
             let end = first.saturating_add(many);
             origin.held.range(self.held_below(origin, first)..self.held_below(origin, end))
         });
-        held.map(|held| self.log.full_place(*held))
+        held.map(|held| self.log.full_position(*held))
     }
 
     /// The number below which no message of an origin is held any more.
     pub(super) fn floor_of(&self, index: usize) -> u64 {
         let Some(origin) = self.origin(index) else { return 0 };
-        let lowest = self.places_in(index, 0, u64::MAX).next().and_then(|place| self.entry(place));
+        let lowest =
+            self.positions_in(index, 0, u64::MAX).next().and_then(|position| self.entry(position));
         let lowest = lowest.map(|entry| entry.number());
         match lowest.or(origin.seen.last().map(|last| last + 1)) {
             // Without a dropped message, lower numbers may still arrive.
@@ -442,11 +444,11 @@ impl MessageList {
         // The messages of earlier incarnations are dropped first.
         let held = self.origin(index).map_or((0, 0), |origin| (origin.held.len(), origin.bytes));
         let (mut count, mut bytes) = (held.0 + count, held.1 + bytes);
-        self.places_in(index, 0, u64::MAX).map_while(move |place| {
+        self.positions_in(index, 0, u64::MAX).map_while(move |position| {
             let is_over = count > MAX_MESSAGES_OF_PEER || bytes > MAX_BYTES_OF_PEER;
-            let entry = self.entry(place).filter(|_| is_over)?;
+            let entry = self.entry(position).filter(|_| is_over)?;
             (count, bytes) = (count - 1, bytes - entry.cost());
-            Some((place, entry.number()))
+            Some((position, entry.number()))
         })
     }
 
@@ -457,17 +459,17 @@ impl MessageList {
             return origin.held.len().saturating_sub(later.unwrap_or(usize::MAX));
         }
         origin.held.partition_point(|held| {
-            self.log.get(self.log.full_place(*held)).is_none_or(|it| it.header.number < number)
+            self.log.get(self.log.full_position(*held)).is_none_or(|it| it.header.number < number)
         })
     }
 
     /// Log position of the oldest held message, or of the next message if none is held.
-    pub fn first_place(&self) -> u64 {
-        self.log.first_place()
+    pub fn first_position(&self) -> u64 {
+        self.log.first_position()
     }
 
-    pub fn next_place(&self) -> u64 {
-        self.log.next_place()
+    pub fn next_position(&self) -> u64 {
+        self.log.next_position()
     }
 
     pub fn origin(&self, index: usize) -> Option<&OriginState> {
@@ -476,8 +478,8 @@ impl MessageList {
 
     /// By how much the clock of an origin is ahead of this peer's, in microseconds. 0 if no
     /// difference is known.
-    pub fn ahead(&self, origin: &Addr, life: Incarnation) -> i64 {
-        let index = self.origins.by_name((*origin, life));
+    pub fn ahead(&self, origin: &Addr, incarnation: Incarnation) -> i64 {
+        let index = self.origins.by_name((*origin, incarnation));
         index.and_then(|index| self.origin(index)).map_or(0, OriginState::ahead)
     }
 
@@ -498,12 +500,12 @@ impl MessageList {
     /// gossip is still spreading.
     pub fn settle(&mut self, now: Time, all: bool) {
         self.exclude_old(now);
-        let end = self.next_place();
+        let end = self.next_position();
         let mut fresh = Vec::new();
-        let places = std::mem::take(&mut self.fresh);
-        for place in places.into_iter().chain(self.indexed.max(self.first_place())..end) {
+        let positions = std::mem::take(&mut self.fresh);
+        for position in positions.into_iter().chain(self.indexed.max(self.first_position())..end) {
             let Some(Header { offset, received, id, origin, .. }) =
-                self.log.get(place).map(|arrival| *arrival.header)
+                self.log.get(position).map(|arrival| *arrival.header)
             else {
                 continue;
             };
@@ -514,7 +516,7 @@ impl MessageList {
             let step = step_before(clock, FRESH_AGE, FRESH_AGE);
             let is_fresh = published >= step && now.since(received) < MAX_FRESH_HERE;
             if is_fresh && !all {
-                fresh.push(place);
+                fresh.push(position);
             } else if published >= origin.compared_from {
                 self.index.include(id);
             }
@@ -539,7 +541,7 @@ impl MessageList {
         }
         if returned {
             // All messages are indexed again.
-            self.indexed = self.first_place();
+            self.indexed = self.first_position();
             self.fresh.clear();
         }
         if !advanced {
@@ -628,7 +630,7 @@ fn order_by_number<'a>(
     (number, id): (u64, &'a MessageId),
 ) -> impl Fn(&u32) -> Ordering {
     move |held| {
-        let header = arrivals.get(arrivals.full_place(*held)).map(|arrival| arrival.header);
+        let header = arrivals.get(arrivals.full_position(*held)).map(|arrival| arrival.header);
         header.map_or(Ordering::Less, |header| {
             header.number.cmp(&number).then_with(|| index.id(header.id).cmp(id))
         })

@@ -4,7 +4,7 @@
 //! most payloads are shorter than that. So sixty-four consecutive messages share a segment, with
 //! one block of headers and one block of payloads.
 //!
-//! A message is found by its log position (`place` in the code): its number in the order of
+//! A message is found by its position: its number in the order of
 //! arrival. A position stays valid until its message is dropped, even if earlier messages are
 //! dropped first.
 
@@ -40,7 +40,7 @@ pub(super) struct Header {
     /// Index of its origin.
     pub origin: u16,
     /// Offset within the segment: the log position modulo `SEGMENT`.
-    place: u8,
+    position: u8,
     signed: bool,
 }
 
@@ -54,7 +54,7 @@ impl Header {
             id,
             length: u32::try_from(gossip.payload.len()).unwrap_or(u32::MAX),
             origin,
-            place: 0,
+            position: 0,
             signed: gossip.signature.is_some(),
         }
     }
@@ -93,14 +93,14 @@ impl Segment {
         self.headers.push(header);
     }
 
-    /// Returns the index in `headers` of the message at offset `place` of this segment. Index and
+    /// Returns the index in `headers` of the message at offset `position` of this segment. Index and
     /// offset differ once earlier messages were dropped.
-    fn find(&self, place: u8) -> Option<usize> {
-        let at = usize::from(place);
-        if self.headers.get(at).is_some_and(|header| header.place == place) {
+    fn find(&self, position: u8) -> Option<usize> {
+        let at = usize::from(position);
+        if self.headers.get(at).is_some_and(|header| header.position == position) {
             return Some(at);
         }
-        self.headers.binary_search_by_key(&place, |header| header.place).ok()
+        self.headers.binary_search_by_key(&position, |header| header.position).ok()
     }
 
     /// Returns where a payload starts in `shared`, and its index in `long`.
@@ -189,35 +189,35 @@ pub(super) struct MessageLog {
 impl MessageLog {
     /// Appends a message and returns its log position.
     pub fn push(&mut self, header: Header, gossip: &Gossip) -> u64 {
-        let place = self.next;
+        let position = self.next;
         if self.segments.is_empty() {
-            self.start = place - place % SEGMENT;
+            self.start = position - position % SEGMENT;
         }
-        if self.segments.is_empty() || place.is_multiple_of(SEGMENT) {
+        if self.segments.is_empty() || position.is_multiple_of(SEGMENT) {
             let next = self.segments.back_mut().map(Segment::close);
             self.segments.push_back(next.unwrap_or_default());
         }
         if let Some(segment) = self.segments.back_mut() {
-            segment.push(Header { place: place_in_segment(place), ..header }, gossip);
+            segment.push(Header { position: position_in_segment(position), ..header }, gossip);
         }
         self.next += 1;
-        place
+        position
     }
 
-    fn segment_of(&self, place: u64) -> Option<usize> {
-        usize::try_from(place.checked_sub(self.start)? / SEGMENT).ok()
+    fn segment_of(&self, position: u64) -> Option<usize> {
+        usize::try_from(position.checked_sub(self.start)? / SEGMENT).ok()
     }
 
-    pub fn get(&self, place: u64) -> Option<LoggedMessage<'_>> {
-        let segment = self.segments.get(self.segment_of(place)?)?;
-        let at = segment.find(place_in_segment(place))?;
+    pub fn get(&self, position: u64) -> Option<LoggedMessage<'_>> {
+        let segment = self.segments.get(self.segment_of(position)?)?;
+        let at = segment.find(position_in_segment(position))?;
         Some(LoggedMessage { header: segment.headers.get(at)?, segment, at })
     }
 
-    pub fn remove(&mut self, place: u64) {
-        let segment = self.segment_of(place).and_then(|segment| self.segments.get_mut(segment));
+    pub fn remove(&mut self, position: u64) {
+        let segment = self.segment_of(position).and_then(|segment| self.segments.get_mut(segment));
         if let Some(segment) = segment
-            && let Some(at) = segment.find(place_in_segment(place))
+            && let Some(at) = segment.find(position_in_segment(position))
         {
             segment.remove(at);
         }
@@ -228,11 +228,11 @@ impl MessageLog {
     }
 
     /// Log position of the oldest stored message, or of the next message if the log is empty.
-    pub fn first_place(&self) -> u64 {
-        self.iter().next().map_or(self.next, |(place, _)| place)
+    pub fn first_position(&self) -> u64 {
+        self.iter().next().map_or(self.next, |(position, _)| position)
     }
 
-    pub fn next_place(&self) -> u64 {
+    pub fn next_position(&self) -> u64 {
         self.next
     }
 
@@ -243,24 +243,24 @@ impl MessageLog {
             let start = self.start + nth as u64 * SEGMENT;
             let headers = segment.headers.iter().enumerate();
             headers.map(move |(at, header)| {
-                (start + u64::from(header.place), LoggedMessage { header, segment, at })
+                (start + u64::from(header.position), LoggedMessage { header, segment, at })
             })
         })
     }
 
     /// The low 32 bits of a log position, which are unique among the stored messages.
-    pub fn short_place(place: u64) -> u32 {
-        u32::try_from(place & u64::from(u32::MAX)).unwrap_or(0)
+    pub fn short_position(position: u64) -> u32 {
+        u32::try_from(position & u64::from(u32::MAX)).unwrap_or(0)
     }
 
     /// Restores a log position from its low 32 bits.
-    pub fn full_place(&self, short: u32) -> u64 {
-        self.start + u64::from(short.wrapping_sub(Self::short_place(self.start)))
+    pub fn full_position(&self, short: u32) -> u64 {
+        self.start + u64::from(short.wrapping_sub(Self::short_position(self.start)))
     }
 }
 
-fn place_in_segment(place: u64) -> u8 {
-    u8::try_from(place % SEGMENT).unwrap_or(0)
+fn position_in_segment(position: u64) -> u8 {
+    u8::try_from(position % SEGMENT).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -311,17 +311,17 @@ mod tests {
             let held: Vec<_> =
                 expected.iter().enumerate().filter(|(number, _)| !messages[*number].2).collect();
             prop_assert_eq!(arrivals.iter().count(), held.len());
-            prop_assert_eq!(arrivals.next_place(), start + messages.len() as u64);
-            for ((place, arrival), (_, (expected, gossip))) in arrivals.iter().zip(&held) {
-                prop_assert_eq!(place, *expected);
-                prop_assert_eq!(arrivals.full_place(MessageLog::short_place(place)), place);
-                prop_assert_eq!(arrivals.get(place).unwrap().header.number, gossip.number);
+            prop_assert_eq!(arrivals.next_position(), start + messages.len() as u64);
+            for ((position, arrival), (_, (expected, gossip))) in arrivals.iter().zip(&held) {
+                prop_assert_eq!(position, *expected);
+                prop_assert_eq!(arrivals.full_position(MessageLog::short_position(position)), position);
+                prop_assert_eq!(arrivals.get(position).unwrap().header.number, gossip.number);
                 prop_assert!(arrival.has_payload(&gossip.payload) && !arrival.has_payload(b"else"));
                 prop_assert_eq!(arrival.payload(), gossip.payload.clone());
                 prop_assert_eq!(arrival.signature(), gossip.signature.clone());
             }
-            let first = held.first().map_or(arrivals.next_place(), |(_, (place, _))| *place);
-            prop_assert_eq!(arrivals.first_place(), first);
+            let first = held.first().map_or(arrivals.next_position(), |(_, (position, _))| *position);
+            prop_assert_eq!(arrivals.first_position(), first);
         }
     }
 }

@@ -62,22 +62,22 @@ impl Plumtree {
     }
 
     /// Owes messages, unless the other side is known to have them.
-    pub(super) fn owe(&mut self, conn: Conn, places: &[u64]) {
+    pub(super) fn owe(&mut self, conn: Conn, positions: &[u64]) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        for place in places {
-            let Some(entry) = self.list.entry(*place) else { continue };
-            link.owed.add((entry.origin.tag, entry.number()), *place);
+        for position in positions {
+            let Some(entry) = self.list.entry(*position) else { continue };
+            link.owed.add((entry.origin.tag, entry.number()), *position);
             self.creditors.insert(conn);
         }
     }
 
     /// Owes messages that the other side lacks according to a comparison. `has_more` if the comparison
     /// was cut short.
-    pub(super) fn owe_lacking(&mut self, conn: Conn, places: &[u64], has_more: bool) {
+    pub(super) fn owe_lacking(&mut self, conn: Conn, positions: &[u64], has_more: bool) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        places.iter().for_each(|place| link.known.clear(*place));
+        positions.iter().for_each(|position| link.known.clear(*position));
         link.owed.resumes_sync |= has_more;
-        self.owe(conn, places);
+        self.owe(conn, positions);
     }
 
     /// Handles the answer to an offer. Returns a breach if it is malformed.
@@ -92,40 +92,42 @@ impl Plumtree {
             return Err(Breach);
         }
         self.uplink.set_intake(turn.now, conn, *intake);
-        let (mut wanted_places, declined_places) =
-            (self.places_of(tag, wanted), self.places_of(tag, declined));
+        let (mut wanted_positions, declined_positions) =
+            (self.positions_of(tag, wanted), self.positions_of(tag, declined));
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
-        for place in declined_places {
-            link.known.set(place);
-            link.declined.set(place);
+        for position in declined_positions {
+            link.known.set(position);
+            link.declined.set(position);
         }
         link.owed.answered(turn.now, answer);
         // An owed message was sent before only if a comparison has shown that it was lost.
-        wanted_places.retain(|place| link.owes(*place) || !link.sent.get(*place));
+        wanted_positions.retain(|position| link.owes(*position) || !link.sent.get(*position));
         if wanted.is_empty() {
             self.uplink.end_offer(conn);
         } else {
-            self.send_messages(turn, conn, &wanted_places, true);
+            self.send_messages(turn, conn, &wanted_positions, true);
             self.uplink.serve_offer(conn, Some(*serial));
         }
         Ok(())
     }
 
     /// Log positions of the held messages with these numbers.
-    pub(super) fn places_of(&self, tag: &Tag, runs: &Runs) -> Vec<u64> {
+    pub(super) fn positions_of(&self, tag: &Tag, runs: &Runs) -> Vec<u64> {
         let Some(index) = self.list.by_tag(tag) else { return Vec::new() };
-        let places =
-            runs.iter().flat_map(|(first, many)| self.list.places_in(index, *first, *many));
-        places.take(2 * MAX_OFFERED).collect()
+        let positions =
+            runs.iter().flat_map(|(first, many)| self.list.positions_in(index, *first, *many));
+        positions.take(2 * MAX_OFFERED).collect()
     }
 
     /// Handles a neighbour's report that it has requested a message elsewhere. The message is then only
     /// announced to it, in case that source fails.
     pub(super) fn on_fetching(&mut self, now: Time, conn: Conn, (tag, number): (Tag, u64)) {
-        let place = self.places_of(&tag, &vec![(number, 1)]).first().copied();
+        let position = self.positions_of(&tag, &vec![(number, 1)]).first().copied();
         let Some(link) = self.links.get_mut(&conn) else { return };
-        match place {
-            Some(place) if link.owed.remove(place) => self.announce_later(now, conn, place),
+        match position {
+            Some(position) if link.owed.remove(position) => {
+                self.announce_later(now, conn, position)
+            }
             Some(_) => {}
             None => link.owed.add_fetched_elsewhere((tag, number)),
         }
@@ -169,7 +171,9 @@ impl Plumtree {
         }
         let drops_owed = |size, links: &[&Link]| {
             let mut dropped = self.list.dropped_for(&tag, size);
-            dropped.any(|(place, lower)| lower < number && links.iter().any(|it| it.is_due(place)))
+            dropped.any(|(position, lower)| {
+                lower < number && links.iter().any(|it| it.is_due(position))
+            })
         };
         let moving: Vec<&Link> =
             links.iter().copied().filter(|it| it.owed.has_moved(&tag)).collect();
@@ -190,15 +194,15 @@ impl Plumtree {
     /// there is no other member.
     pub(crate) fn can_keep(&self, now: Time, bytes: usize, is_alone: bool) -> bool {
         let (tag, size) = (self.author.tag(), (1, cost_of(bytes)));
-        let is_only_copy = |(place, _)| !is_alone && self.may_be_only_copy(now, place);
+        let is_only_copy = |(position, _)| !is_alone && self.may_be_only_copy(now, position);
         bytes > MAX_PAYLOAD
             || self.has_room(now, (tag, u64::MAX), size)
                 && !self.list.dropped_for(&tag, size).any(is_only_copy)
     }
 
     /// Whether no neighbour may be able to pass on an own message yet.
-    fn may_be_only_copy(&self, now: Time, place: u64) -> bool {
-        let Some(published) = self.list.entry(place).map(|entry| entry.received()) else {
+    fn may_be_only_copy(&self, now: Time, position: u64) -> bool {
+        let Some(published) = self.list.entry(position).map(|entry| entry.received()) else {
             return false;
         };
         let mut links = self.links.values().filter(|link| !link.guest);
@@ -206,13 +210,13 @@ impl Plumtree {
             return true;
         }
         // Neighbours may seem slow only because this peer's own uplink is.
-        let owes = |conn: &Conn| self.links.get(conn).is_some_and(|link| link.owes(place));
+        let owes = |conn: &Conn| self.links.get(conn).is_some_and(|link| link.owes(position));
         self.creditors.iter().any(owes) && {
             let pace = self.uplink.pace(now);
             // A guest may be gone before the message has arrived.
             let mut fast =
                 self.links.iter().filter(|(conn, it)| !it.guest && !pace.is_slow(**conn));
-            !fast.any(|(_, link)| link.known.get(place))
+            !fast.any(|(_, link)| link.known.get(position))
         }
     }
 
@@ -230,10 +234,10 @@ impl Plumtree {
         let pace = self.uplink.pace(turn.now);
         let links = self.creditors.iter().filter(|conn| !pace.is_slow(**conn));
         let mut loads: Vec<(usize, Conn)> = links.map(|conn| (0, *conn)).collect();
-        let is_known = |place: &u64| self.links.values().any(|link| link.known.get(*place));
-        let own = self.author.places.iter().copied().filter(|place| !is_known(place));
+        let is_known = |position: &u64| self.links.values().any(|link| link.known.get(*position));
+        let own = self.author.positions.iter().copied().filter(|position| !is_known(position));
         let (mut count, mut bytes) = (0, 0);
-        for entry in own.filter_map(|place| self.list.entry(place)) {
+        for entry in own.filter_map(|position| self.list.entry(position)) {
             let Some((load, conn)) = loads.iter_mut().min() else { return };
             (count, bytes) = (count + 1, bytes + entry.cost());
             *load += entry.cost();

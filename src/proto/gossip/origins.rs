@@ -89,7 +89,7 @@ pub struct OriginState {
     newest: Time,
     clock: ClockEstimate,
     /// Whether the peer had [`MAX_LIVES`] other incarnations when this one was added.
-    is_excess_life: bool,
+    is_excess_incarnation: bool,
     /// Anti-entropy skips messages published before this time, by the origin's clock.
     pub(super) compared_from: Time,
 }
@@ -155,24 +155,24 @@ pub(super) fn clock_ahead(now: Time, gossip: &Gossip) -> i64 {
 #[derive(Clone, Debug, Default)]
 struct PeerUsage {
     /// Indexes of its incarnations.
-    lives: Vec<usize>,
+    origin_indices: Vec<usize>,
     /// Number of messages held, and their bytes.
     held: (usize, usize),
-    latest_life: Incarnation,
+    latest_incarnation: Incarnation,
     paid_until: [PaidUntil; 2],
 }
 
 impl PeerUsage {
-    /// The rate limit buckets for incarnation `life`. The latest incarnation has its own, so that
+    /// The rate limit buckets of an incarnation. The latest incarnation has its own, so that
     /// old messages or a previous owner of the address cannot exhaust them.
-    fn paid_until(&self, life: Incarnation) -> PaidUntil {
+    fn paid_until(&self, incarnation: Incarnation) -> PaidUntil {
         let [last, former] = self.paid_until;
-        if life >= self.latest_life { last } else { former }
+        if incarnation >= self.latest_incarnation { last } else { former }
     }
 
-    fn paid_until_mut(&mut self, life: Incarnation) -> &mut PaidUntil {
+    fn paid_until_mut(&mut self, incarnation: Incarnation) -> &mut PaidUntil {
         let [last, former] = &mut self.paid_until;
-        if life >= self.latest_life { last } else { former }
+        if incarnation >= self.latest_incarnation { last } else { former }
     }
 }
 
@@ -231,8 +231,8 @@ impl OriginTable {
                 self.by_name.remove(&(origin.addr, origin.life));
                 self.by_tag.remove(&origin.tag);
                 if let Some(peer) = self.peers.get_mut(&origin.addr) {
-                    peer.lives.retain(|life| *life != index);
-                    if peer.lives.is_empty() {
+                    peer.origin_indices.retain(|other| *other != index);
+                    if peer.origin_indices.is_empty() {
                         self.peers.remove(&origin.addr);
                     }
                 }
@@ -244,20 +244,20 @@ impl OriginTable {
         retired
     }
 
-    /// Whether a message arrived long after it was published. `life` is the index of its origin, if
+    /// Whether a message arrived long after it was published. `origin_index` is the index of its origin, if
     /// that is known.
-    fn is_late(&self, now: Time, gossip: &Gossip, life: Option<usize>) -> bool {
-        match life.and_then(|life| self.get(life)) {
+    fn is_late(&self, now: Time, gossip: &Gossip, origin_index: Option<usize>) -> bool {
+        match origin_index.and_then(|origin_index| self.get(origin_index)) {
             Some(origin) => now.since(origin.published_here(gossip.offset)) > LATE_AGE,
             None => Duration::from_millis(gossip.age) > LATE_AGE,
         }
     }
 
     /// Whether the peer is over its rate limit, so that this message is refused.
-    pub fn is_over_rate(&self, now: Time, gossip: &Gossip, life: Option<usize>) -> bool {
+    pub fn is_over_rate(&self, now: Time, gossip: &Gossip, origin_index: Option<usize>) -> bool {
         let Some(peer) = self.peers.get(&gossip.origin) else { return false };
         let paid = peer.paid_until(gossip.life);
-        if self.is_late(now, gossip, life) {
+        if self.is_late(now, gossip, origin_index) {
             paid.late.since(now) > LATE_BURST
         } else {
             paid.prompt.since(now) > BURST
@@ -265,14 +265,16 @@ impl OriginTable {
     }
 
     /// Whether this peer has reached its own publish rate limit (`OWN_BURST`).
-    pub fn is_over_publish_rate(&self, now: Time, (me, life): &(Addr, Incarnation)) -> bool {
-        self.peers.get(me).is_some_and(|peer| peer.paid_until(*life).prompt.since(now) > OWN_BURST)
+    pub fn is_over_publish_rate(&self, now: Time, (me, incarnation): &(Addr, Incarnation)) -> bool {
+        self.peers
+            .get(me)
+            .is_some_and(|peer| peer.paid_until(*incarnation).prompt.since(now) > OWN_BURST)
     }
 
     /// Counts a message of this size that is accepted at `now`.
-    pub fn count_held(&mut self, now: Time, gossip: &Gossip, life: usize, bytes: usize) {
-        let is_late = self.is_late(now, gossip, Some(life));
-        self.get_mut(life).into_iter().for_each(|origin| origin.bytes += bytes);
+    pub fn count_held(&mut self, now: Time, gossip: &Gossip, origin_index: usize, bytes: usize) {
+        let is_late = self.is_late(now, gossip, Some(origin_index));
+        self.get_mut(origin_index).into_iter().for_each(|origin| origin.bytes += bytes);
         let Some(peer) = self.peers.get_mut(&gossip.origin) else { return };
         peer.held.0 += 1;
         peer.held.1 += bytes;
@@ -283,28 +285,28 @@ impl OriginTable {
     }
 
     /// Counts a message of this size that is dropped.
-    pub fn count_dropped(&mut self, life: usize, bytes: usize) {
-        self.get_mut(life).into_iter().for_each(|origin| origin.bytes -= bytes);
-        let addr = self.get(life).map(|origin| origin.addr);
+    pub fn count_dropped(&mut self, origin_index: usize, bytes: usize) {
+        self.get_mut(origin_index).into_iter().for_each(|origin| origin.bytes -= bytes);
+        let addr = self.get(origin_index).map(|origin| origin.addr);
         if let Some(peer) = addr.and_then(|addr| self.peers.get_mut(&addr)) {
             peer.held.0 -= 1;
             peer.held.1 -= bytes;
         }
     }
 
-    /// Count and bytes of a publisher's stored messages, over all its incarnations. `life` is the
+    /// Count and bytes of a publisher's stored messages, over all its incarnations. `origin_index` is the
     /// origin index of any of them.
-    pub fn held_of_peer(&self, life: usize) -> (usize, usize) {
-        let peer = self.get(life).and_then(|origin| self.peers.get(&origin.addr));
+    pub fn held_of_peer(&self, origin_index: usize) -> (usize, usize) {
+        let peer = self.get(origin_index).and_then(|origin| self.peers.get(&origin.addr));
         peer.map_or((0, 0), |peer| peer.held)
     }
 
     /// Log position (low 32 bits) of a publisher's oldest stored message, by incarnation and then
-    /// number. `life` is the origin index of any of the publisher's incarnations.
-    pub fn oldest_of_peer(&self, life: usize) -> Option<u32> {
-        let peer = self.peers.get(&self.get(life)?.addr)?;
-        let lives = peer.lives.iter().filter_map(|life| self.get(*life));
-        let first = lives.filter(|life| !life.held.is_empty()).min_by_key(|life| life.life)?;
+    /// number. `origin_index` is the origin index of any of the publisher's incarnations.
+    pub fn oldest_of_peer(&self, origin_index: usize) -> Option<u32> {
+        let peer = self.peers.get(&self.get(origin_index)?.addr)?;
+        let origins = peer.origin_indices.iter().filter_map(|origin_index| self.get(*origin_index));
+        let first = origins.filter(|it| !it.held.is_empty()).min_by_key(|it| it.life)?;
         first.held.front().copied()
     }
 
@@ -330,13 +332,14 @@ impl OriginTable {
         ahead: i64,
         is_member: impl Fn(&Addr, Incarnation) -> bool,
     ) -> Option<usize> {
-        let surplus = self.peers.get(&name.0).is_some_and(|peer| peer.lives.len() >= MAX_LIVES);
+        let surplus =
+            self.peers.get(&name.0).is_some_and(|peer| peer.origin_indices.len() >= MAX_LIVES);
         let stranger = surplus || !is_member(&name.0, name.1);
         if stranger && self.non_members.len() >= MAX_NON_MEMBERS {
             let origins = &self.slots;
             self.non_members.retain(|index| {
                 let origin = origins.get(*index).and_then(Option::as_ref);
-                origin.is_some_and(|of| of.is_excess_life || !is_member(&of.addr, of.life))
+                origin.is_some_and(|of| of.is_excess_incarnation || !is_member(&of.addr, of.life))
             });
             if self.non_members.len() >= MAX_NON_MEMBERS {
                 return None;
@@ -357,13 +360,13 @@ impl OriginTable {
             in_order: 0..0,
             newest: Time::default(),
             clock: ClockEstimate { ahead, outliers: 0 },
-            is_excess_life: surplus,
+            is_excess_incarnation: surplus,
             compared_from: Time::default(),
         };
         let index = self.insert(origin);
         let peer = self.peers.entry(name.0).or_default();
-        peer.lives.push(index);
-        peer.latest_life = peer.latest_life.max(name.1);
+        peer.origin_indices.push(index);
+        peer.latest_incarnation = peer.latest_incarnation.max(name.1);
         self.by_name.insert(name, index);
         self.by_tag.insert(tag, index);
         if stranger {

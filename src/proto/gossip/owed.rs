@@ -51,7 +51,7 @@ struct Declined {
 #[derive(Debug)]
 pub(super) struct Owed {
     /// Log positions of the messages. Those that the neighbour is known to have no longer count.
-    places: BitWindow,
+    positions: BitWindow,
     origins: BTreeMap<Tag, OwedRange>,
     /// The origin of the last offer. Origins take turns.
     last_origin: Tag,
@@ -70,10 +70,10 @@ pub(super) struct Owed {
 impl Owed {
     pub fn new(list: &MessageList) -> Self {
         Self {
-            places: BitWindow::starting(list.first_place()),
+            positions: BitWindow::starting(list.first_position()),
             origins: BTreeMap::new(),
             last_origin: Tag::default(),
-            first_due: list.next_place(),
+            first_due: list.next_position(),
             put_off: None,
             paused_until: Time::default(),
             declined: Declined::default(),
@@ -82,30 +82,30 @@ impl Owed {
         }
     }
 
-    pub fn add(&mut self, (tag, number): (Tag, u64), place: u64) {
+    pub fn add(&mut self, (tag, number): (Tag, u64), position: u64) {
         let range = self.origins.entry(tag).or_insert(OwedRange {
             next: number,
             is_due: false,
             has_moved: false,
         });
         range.next = range.next.min(number);
-        range.is_due |= place >= self.first_due;
-        self.places.set(place);
+        range.is_due |= position >= self.first_due;
+        self.positions.set(position);
     }
 
     /// Returns false if the message was not owed.
-    pub fn remove(&mut self, place: u64) -> bool {
-        let was_owed = self.places.get(place);
-        self.places.clear(place);
+    pub fn remove(&mut self, position: u64) -> bool {
+        let was_owed = self.positions.get(position);
+        self.positions.clear(position);
         was_owed
     }
 
-    pub fn contains(&self, place: u64) -> bool {
-        self.places.get(place)
+    pub fn contains(&self, position: u64) -> bool {
+        self.positions.get(position)
     }
 
-    pub fn is_due(&self, place: u64) -> bool {
-        place >= self.first_due && self.places.get(place)
+    pub fn is_due(&self, position: u64) -> bool {
+        position >= self.first_due && self.positions.get(position)
     }
 
     /// Whether messages of an origin that are no longer owed may still be on their way to the neighbour.
@@ -127,8 +127,8 @@ impl Owed {
         self.fetched_elsewhere.contains(&name)
     }
 
-    pub fn forget_before(&mut self, place: u64) {
-        self.places.forget_before(place);
+    pub fn forget_before(&mut self, position: u64) {
+        self.positions.forget_before(position);
     }
 
     /// The time since which the neighbour has put off every offer.
@@ -160,9 +160,10 @@ impl Owed {
             self.last_origin = tag;
             let index = list.by_tag(&tag).unwrap_or(usize::MAX);
             let (mut numbers, mut bytes) = (Vec::new(), 0);
-            let held = list.places_in(index, range.next, u64::MAX);
-            let owed = held.filter(|place| self.places.get(*place) && !known.get(*place));
-            for entry in owed.filter_map(|place| list.entry(place)) {
+            let held = list.positions_in(index, range.next, u64::MAX);
+            let owed =
+                held.filter(|position| self.positions.get(*position) && !known.get(*position));
+            for entry in owed.filter_map(|position| list.entry(position)) {
                 if bytes > 0 && bytes + entry.cost() > most || numbers.len() >= MAX_OFFERED {
                     // The rest does not wait for the next lazy offer.
                     self.declined.at = Time::default();

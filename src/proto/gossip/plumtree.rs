@@ -44,11 +44,11 @@ use crate::proto::base::signature::Signing;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::kv::replica::Paths;
-use crate::proto::machine::Conn;
 use crate::proto::machine::commands::{Delivery, PeerReply, PublishError};
 use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::turn::PeerTurn;
+use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::id::{MessageId, message_id};
 use crate::proto::message::{Breach, Broadcast, Gossip, Tag};
 
@@ -150,10 +150,10 @@ pub(super) struct Backpressure {
 
 impl Link {
     /// Records that a message is sent over this link.
-    pub fn mark_sent(&mut self, place: u64) {
-        self.sent.set(place);
-        self.known.set(place);
-        self.comparison.record_sent(place);
+    pub fn mark_sent(&mut self, position: u64) {
+        self.sent.set(position);
+        self.known.set(position);
+        self.comparison.record_sent(position);
     }
 
     /// Whether a message has to be announced and not pushed, because the other side reads slowly.
@@ -167,13 +167,13 @@ impl Link {
     }
 
     /// Whether the other side lacks an owed message.
-    pub fn owes(&self, place: u64) -> bool {
-        self.owed.contains(place) && !self.known.get(place)
+    pub fn owes(&self, position: u64) -> bool {
+        self.owed.contains(position) && !self.known.get(position)
     }
 
     /// Whether the other side lacks an owed message that arrived while the link was up.
-    pub fn is_due(&self, place: u64) -> bool {
-        self.owed.is_due(place) && !self.known.get(place)
+    pub fn is_due(&self, position: u64) -> bool {
+        self.owed.is_due(position) && !self.known.get(position)
     }
 
     /// Whether offered messages are on their way over this link.
@@ -182,9 +182,9 @@ impl Link {
     }
 
     /// Whether a message was not pushed, and the other side may still lack it.
-    fn has_not_fetched(&self, place: u64) -> bool {
-        let is_withheld = self.backpressure.withheld.get(place) && !self.known.get(place);
-        (is_withheld || self.is_due(place)) && place >= self.backpressure.synced_before
+    fn has_not_fetched(&self, position: u64) -> bool {
+        let is_withheld = self.backpressure.withheld.get(position) && !self.known.get(position);
+        (is_withheld || self.is_due(position)) && position >= self.backpressure.synced_before
     }
 }
 
@@ -221,7 +221,7 @@ pub(super) struct TreePosition {
 pub(super) struct Announcement {
     pub origin: usize,
     pub number: u64,
-    pub place: u64,
+    pub position: u64,
     /// Time until which a long message may still be on its way to the other side.
     pub in_transit_until: Time,
 }
@@ -305,8 +305,8 @@ impl Plumtree {
     }
 
     /// Starts gossip in this incarnation.
-    pub fn start(&mut self, now: Time, life: Incarnation) {
-        self.author.start_life(life);
+    pub fn start(&mut self, now: Time, incarnation: Incarnation) {
+        self.author.start_incarnation(incarnation);
         self.timers.set(PlumtreeTimer::Expire, now + EXPIRE_INTERVAL);
     }
 
@@ -349,7 +349,7 @@ impl Plumtree {
     /// Adds a link, which starts eager. A guest link is open for one comparison only, and nothing
     /// is pushed over it.
     pub(crate) fn link_up(&mut self, now: Time, conn: Conn, peer: Addr, guest: bool) {
-        let start = self.list.first_place();
+        let start = self.list.first_position();
         self.links.insert(
             conn,
             Link {
@@ -507,11 +507,11 @@ impl Plumtree {
     /// Reports own messages that the list has dropped before a slow neighbour could request them.
     /// That neighbour may have no other source for them.
     pub(super) fn report_unfetched(&mut self, turn: &mut PeerTurn<'_>) {
-        while let Some(place) = self.author.places.front().copied()
-            && self.list.entry(place).is_none()
+        while let Some(position) = self.author.positions.front().copied()
+            && self.list.entry(position).is_none()
         {
-            self.author.places.pop_front();
-            if let Some(link) = self.links.values().find(|link| link.has_not_fetched(place)) {
+            self.author.positions.pop_front();
+            if let Some(link) = self.links.values().find(|link| link.has_not_fetched(position)) {
                 turn.over_limit(Limit::Unfetched, Some(link.peer));
             }
         }
@@ -549,7 +549,7 @@ fn count_refused(turn: &mut PeerTurn<'_>, refusal: Rejection, origin: Option<Add
 impl Plumtree {
     /// Whether this peer has published as fast as other peers allow.
     pub(crate) fn is_over_rate(&self, now: Time) -> bool {
-        self.list.is_over_publish_rate(now, &self.author.address_and_life())
+        self.list.is_over_publish_rate(now, &self.author.address_and_incarnation())
     }
 
     /// Publishes a message of this peer.
@@ -567,9 +567,9 @@ impl Plumtree {
         }
         let gossip = self.author.next_message(turn.now, payload);
         match self.list.offer(turn.now, &gossip, |_, _| true) {
-            Offer::New(place) => {
-                self.author.record_published(place);
-                Ok(self.spread(turn, None, gossip, place))
+            Offer::New(position) => {
+                self.author.record_published(position);
+                Ok(self.spread(turn, None, gossip, position))
             }
             // A new message of this peer has a new number and no age, so it can only be refused
             // because the list of origins is full.
@@ -585,19 +585,19 @@ impl Plumtree {
     fn spread(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        from: Option<(Conn, Addr)>,
+        from: Option<Remote>,
         gossip: Gossip,
-        place: u64,
+        position: u64,
     ) -> MessageId {
-        let (id, origin, tag) = match self.list.entry(place) {
+        let (id, origin, tag) = match self.list.entry(position) {
             Some(entry) => (*entry.id, entry.origin_index(), entry.origin.tag),
             None => (crate::proto::message::id::message_id(&gossip), usize::MAX, Tag::default()),
         };
         let bytes = u32::try_from(gossip.payload.len()).unwrap_or(u32::MAX);
         let under_way = turn.now + PUSH_TIME_PER_BYTE.saturating_mul(bytes);
         let announcement =
-            Announcement { origin, number: gossip.number, place, in_transit_until: under_way };
-        let (from, peer) = from.unzip();
+            Announcement { origin, number: gossip.number, position, in_transit_until: under_way };
+        let (from, peer) = from.map(|from| (from.conn, from.addr)).unzip();
         turn.over_limit_times(Limit::Messages, None, self.list.take_dropped());
         self.report_unfetched(turn);
         let push = self.choose_links(turn, from, (tag, announcement), gossip.payload.len());
@@ -625,12 +625,12 @@ impl Plumtree {
         bytes: usize,
     ) -> Vec<Conn> {
         let (now, is_own) = (turn.now, from.is_none());
-        let place = announcement.place;
+        let position = announcement.position;
         let (mut push, links) = (Vec::new(), self.links.len());
         let (mut announced, mut backed_up_parent) = (false, false);
         let is_said = self.is_full_mesh && from.is_some();
         for (conn, link) in self.links.iter_mut().filter(|_| !is_said) {
-            if Some(*conn) == from || link.known.get(place) || link.guest {
+            if Some(*conn) == from || link.known.get(position) || link.guest {
                 continue;
             }
             let eager = link.edge.eager || self.tree.parent == Some(*conn);
@@ -638,7 +638,7 @@ impl Plumtree {
             let is_offered = is_backed_up || bytes >= LARGE && self.uplink.has(*conn);
             let withheld = eager && !is_offered && link.must_withhold(is_own, bytes);
             if withheld {
-                link.backpressure.withheld.set(place);
+                link.backpressure.withheld.set(position);
             }
             if withheld || is_backed_up {
                 let limit = if is_own { Limit::Own } else { Limit::Forwarded };
@@ -647,7 +647,7 @@ impl Plumtree {
             }
             let name = (tag, announcement.number);
             if is_offered && !link.owed.is_fetched_elsewhere(name) {
-                link.owed.add(name, place);
+                link.owed.add(name, position);
                 self.creditors.insert(*conn);
             } else if !eager || withheld || is_offered {
                 link.announce.push(announcement);
@@ -656,10 +656,10 @@ impl Plumtree {
                     self.timers.set(PlumtreeTimer::Announce, now);
                 }
             } else if !self.gather.is_zero() && self.tree.parent != Some(*conn) {
-                link.gathered.push(place);
+                link.gathered.push(position);
                 self.timers.set_if_unset(PlumtreeTimer::Push, now + self.gather);
             } else {
-                link.mark_sent(place);
+                link.mark_sent(position);
                 // Allocate only when needed: most peers are leaves and push to no link.
                 push.reserve_exact(links - push.len());
                 push.push(*conn);
@@ -678,10 +678,10 @@ impl Plumtree {
     }
 
     /// Queues the announcement of a held message.
-    pub(super) fn announce_later(&mut self, now: Time, conn: Conn, place: u64) {
-        if let (Some(link), Some(entry)) = (self.links.get_mut(&conn), self.list.entry(place)) {
+    pub(super) fn announce_later(&mut self, now: Time, conn: Conn, position: u64) {
+        if let (Some(link), Some(entry)) = (self.links.get_mut(&conn), self.list.entry(position)) {
             let (origin, number) = (entry.origin_index(), entry.number());
-            link.announce.push(Announcement { origin, number, place, in_transit_until: now });
+            link.announce.push(Announcement { origin, number, position, in_transit_until: now });
             self.timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
         }
     }
@@ -701,7 +701,7 @@ impl Plumtree {
     ) -> Result<(), Breach> {
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         link.edge.last_push = turn.now;
-        let from = (conn, link.peer);
+        let from = Remote { conn, addr: link.peer };
         if self.watches_parent
             && gossip.payload.len() < LARGE
             && self.tree.parent == Some(conn)
@@ -723,15 +723,16 @@ impl Plumtree {
     fn receive(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        (conn, peer): (Conn, Addr),
+        Remote { conn, addr: peer }: Remote,
         gossip: Gossip,
         census: &impl KnownMembers,
     ) -> Result<(), Breach> {
         let (author, early) = (&self.author, &self.unverified);
         let former = self.links.get(&conn).map_or(0, |link| link.former);
-        let is_member = |peer: &Addr, life| census.is_member(peer, life);
+        let is_member = |peer: &Addr, incarnation| census.is_member(peer, incarnation);
         let offer = self.list.offer_checked(turn.now, &gossip, is_member, |id, origin| {
-            let is_former = origin.is_none() && census.is_former_life(&gossip.origin, gossip.life);
+            let is_former =
+                origin.is_none() && census.is_former_incarnation(&gossip.origin, gossip.life);
             // Rate-limit only links that sent many unverifiable old messages. The budget is shared,
             // so one neighbour could otherwise get all the others throttled.
             match is_former && former > MAX_FORGED && early.is_over_budget(turn.now) {
@@ -739,28 +740,30 @@ impl Plumtree {
                 false => author.check(&gossip, id, origin, census),
             }
         });
-        if let (Offer::New(place) | Offer::Known(place), Some(link)) =
+        if let (Offer::New(position) | Offer::Known(position), Some(link)) =
             (offer, self.links.get_mut(&conn))
         {
-            link.known.set(place);
+            link.known.set(position);
         }
         match offer {
-            Offer::New(place) => {
-                self.clear_missing(&gossip, place);
+            Offer::New(position) => {
+                self.clear_missing(&gossip, position);
                 self.counters.received += 1;
-                self.spread(turn, Some((conn, peer)), gossip, place);
+                self.spread(turn, Some(Remote { conn, addr: peer }), gossip, position);
             }
             Offer::Known(_) => self.counters.duplicates += 1,
-            Offer::Refused(Rejection::Unknown) => self.hold_unverified(turn, (conn, peer), gossip),
+            Offer::Refused(Rejection::Unknown) => {
+                self.hold_unverified(turn, Remote { conn, addr: peer }, gossip)
+            }
             Offer::Refused(refusal) => return self.on_refused(turn, conn, &gossip, refusal),
         }
         Ok(())
     }
 
     /// Forgets that a message was missing, now that it has arrived.
-    fn clear_missing(&mut self, gossip: &Gossip, place: u64) {
+    fn clear_missing(&mut self, gossip: &Gossip, position: u64) {
         if !self.missing.is_empty()
-            && let Some(entry) = self.list.entry(place)
+            && let Some(entry) = self.list.entry(position)
         {
             let name = (entry.origin.tag, gossip.number);
             if self.forget_missing(&name) {
@@ -816,7 +819,7 @@ impl Plumtree {
 
     /// Keeps a message until its origin is known. Comparisons count it as held, so that no
     /// neighbour sends it again.
-    fn hold_unverified(&mut self, turn: &mut PeerTurn<'_>, from: (Conn, Addr), gossip: Gossip) {
+    fn hold_unverified(&mut self, turn: &mut PeerTurn<'_>, from: Remote, gossip: Gossip) {
         let id = message_id(&gossip);
         self.list.add_placeholder(id);
         self.unverified.push(turn.now, id, from, gossip);
@@ -845,13 +848,14 @@ impl Plumtree {
 
     fn push_gathered(&mut self, turn: &mut PeerTurn<'_>) {
         for (conn, link) in &mut self.links {
-            for place in std::mem::take(&mut link.gathered) {
+            for position in std::mem::take(&mut link.gathered) {
                 // Skip messages that were dropped meanwhile, and those that the other side has
                 // received by now.
-                let Some(entry) = self.list.entry(place).filter(|_| !link.known.get(place)) else {
+                let Some(entry) = self.list.entry(position).filter(|_| !link.known.get(position))
+                else {
                     continue;
                 };
-                link.mark_sent(place);
+                link.mark_sent(position);
                 self.counters.payloads_sent += 1;
                 turn.send(*conn, Broadcast::Gossip(entry.outgoing(turn.now)));
             }
@@ -865,7 +869,7 @@ impl Plumtree {
         }
         self.drop_unverified(turn);
         self.report_unfetched(turn);
-        let first = self.list.first_place();
+        let first = self.list.first_position();
         for link in self.links.values_mut() {
             link.sent.forget_before(first);
             link.known.forget_before(first);

@@ -195,8 +195,8 @@ pub(super) struct PendingQuestion {
 
 impl PendingQuestion {
     /// Whether the message was last sent before the question, so that the answer accounts for it.
-    pub fn accounts_for(&self, place: u64) -> bool {
-        !self.sent.get(place)
+    pub fn accounts_for(&self, position: u64) -> bool {
+        !self.sent.get(position)
     }
 }
 
@@ -236,8 +236,8 @@ impl Comparison {
     }
 
     /// Records a message that is sent to the other side.
-    pub fn record_sent(&mut self, place: u64) {
-        self.open.iter_mut().for_each(|question| question.sent.set(place));
+    pub fn record_sent(&mut self, position: u64) {
+        self.open.iter_mut().for_each(|question| question.sent.set(position));
     }
 
     /// Forgets the log positions before `first`, whose messages are no longer held.
@@ -251,8 +251,8 @@ impl Comparison {
 
     /// Closes question `to` and returns it. None if it was not open.
     pub fn take_answered(&mut self, to: u64) -> Option<PendingQuestion> {
-        let place = self.open.iter().position(|question| question.round == to)?;
-        Some(self.open.remove(place))
+        let position = self.open.iter().position(|question| question.round == to)?;
+        Some(self.open.remove(position))
     }
 }
 

@@ -146,26 +146,26 @@ impl BitWindow {
         Self { base: start & !63, words: VecDeque::new() }
     }
 
-    fn word(&self, place: u64) -> Option<usize> {
-        usize::try_from(place.checked_sub(self.base)? / 64).ok()
+    fn word(&self, position: u64) -> Option<usize> {
+        usize::try_from(position.checked_sub(self.base)? / 64).ok()
     }
 
-    pub fn get(&self, place: u64) -> bool {
-        let word = self.word(place).and_then(|word| self.words.get(word));
-        word.is_some_and(|word| word & (1 << (place % 64)) != 0)
+    pub fn get(&self, position: u64) -> bool {
+        let word = self.word(position).and_then(|word| self.words.get(word));
+        word.is_some_and(|word| word & (1 << (position % 64)) != 0)
     }
 
-    pub fn set(&mut self, place: u64) {
-        let Some(word) = self.word(place) else { return };
+    pub fn set(&mut self, position: u64) {
+        let Some(word) = self.word(position) else { return };
         if word >= self.words.len() {
             self.words.resize(word + 1, 0);
         }
-        self.words[word] |= 1 << (place % 64);
+        self.words[word] |= 1 << (position % 64);
     }
 
-    pub fn clear(&mut self, place: u64) {
-        if let Some(word) = self.word(place).and_then(|word| self.words.get_mut(word)) {
-            *word &= !(1 << (place % 64));
+    pub fn clear(&mut self, position: u64) {
+        if let Some(word) = self.word(position).and_then(|word| self.words.get_mut(word)) {
+            *word &= !(1 << (position % 64));
         }
     }
 
@@ -256,8 +256,8 @@ mod tests {
     #[test]
     fn bits_stay_until_they_are_forgotten() {
         let mut window = BitWindow::starting(70);
-        for place in [70, 128, 1_000] {
-            window.set(place);
+        for position in [70, 128, 1_000] {
+            window.set(position);
         }
         assert!(window.get(70) && window.get(128) && window.get(1_000));
         assert!(!window.get(71) && !window.get(5) && !window.get(100_000));

@@ -103,23 +103,27 @@ impl StoreState {
     /// qualifies if its address has a later incarnation, or no longer belongs to a member.
     pub(super) fn ended_lives(&self, is_member: impl Fn(SocketAddr) -> bool) -> VersionVector {
         let usual = self.context.iter().filter_map(|(replica, count)| {
-            replica_name::parse(replica).map(|(addr, life)| (addr, life, replica, count))
+            replica_name::parse(replica)
+                .map(|(addr, incarnation)| (addr, incarnation, replica, count))
         });
         let usual: Vec<(SocketAddr, u64, &Replica, u64)> = usual.collect();
         let mut newest: BTreeMap<SocketAddr, u64> = BTreeMap::new();
-        for &(addr, life, ..) in &usual {
-            newest.entry(addr).and_modify(|of| *of = life.max(*of)).or_insert(life);
+        for &(addr, incarnation, ..) in &usual {
+            newest.entry(addr).and_modify(|of| *of = incarnation.max(*of)).or_insert(incarnation);
         }
-        let is_over = |addr: SocketAddr, life: u64, replica: &Replica| {
-            *replica != self.me && (newest.get(&addr) != Some(&life) || !is_member(addr))
+        let is_over = |addr: SocketAddr, incarnation: u64, replica: &Replica| {
+            *replica != self.me && (newest.get(&addr) != Some(&incarnation) || !is_member(addr))
         };
-        let over = usual.iter().filter(|(addr, life, replica, _)| is_over(*addr, *life, replica));
+        let over = usual
+            .iter()
+            .filter(|(addr, incarnation, replica, _)| is_over(*addr, *incarnation, replica));
         over.map(|(_, _, replica, count)| ((*replica).clone(), *count)).collect()
     }
 
     /// Replicas in the context that have existed longer than this one, each once.
     pub(super) fn older_replicas(&self) -> impl Iterator<Item = &str> {
-        let age = |name: &str| replica_name::parse(name).map(|(addr, life)| (life, addr));
+        let age =
+            |name: &str| replica_name::parse(name).map(|(addr, incarnation)| (incarnation, addr));
         let mine = age(&self.me);
         // A replica may have two entries, `NAME` for writes and `NAME!` for seals. Count it once.
         let names = self.context.iter().filter_map(|(name, _)| {

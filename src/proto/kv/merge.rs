@@ -229,7 +229,7 @@ fn unseen(store: &StoreState, snapshot: &Snapshot) -> u64 {
 fn is_standing(standing: &BTreeMap<Replica, Runs>, dot: &Dot) -> bool {
     standing.get(&dot.replica).is_some_and(|of| {
         let after = of.partition_point(|(first, _)| *first <= dot.count);
-        let before = after.checked_sub(1).and_then(|place| of.get(place));
+        let before = after.checked_sub(1).and_then(|index| of.get(index));
         before.is_some_and(|(first, many)| dot.count - first < *many)
     })
 }

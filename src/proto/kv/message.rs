@@ -137,9 +137,9 @@ impl StoreSync {
             }
             Self::Context { .. } | Self::SnapshotOffer | Self::SnapshotAsk { .. } => Vec::new(),
         };
-        let values = (0..).zip(values).filter_map(|(place, value)| Some((place, value?)));
-        let times = |(place, value): (u32, &Value)| {
-            [value.ttl(), value.time_left()].into_iter().flatten().map(move |time| (place, time))
+        let values = (0..).zip(values).filter_map(|(index, value)| Some((index, value?)));
+        let times = |(index, value): (u32, &Value)| {
+            [value.ttl(), value.time_left()].into_iter().flatten().map(move |time| (index, time))
         };
         values.flat_map(times).collect()
     }
@@ -156,8 +156,8 @@ impl StoreSync {
             }
             Self::Context { .. } | Self::SnapshotOffer | Self::SnapshotAsk { .. } => Vec::new(),
         };
-        ttls.into_iter().all(|(place, ttl)| {
-            let value = usize::try_from(place).ok().and_then(|place| values.get_mut(place));
+        ttls.into_iter().all(|(index, ttl)| {
+            let value = usize::try_from(index).ok().and_then(|index| values.get_mut(index));
             let value = value.and_then(|value| value.as_deref_mut());
             let Some(value) = value else { return false };
             match value.ttl() {

@@ -25,7 +25,7 @@ use super::message::FRAME;
 use super::neighbour_limits::{AnnouncedContext, Limits, NeighbourLimits};
 pub use super::request::{KeyChange, Request, StoreChange, StoreCounters, StoreError};
 use super::seal;
-use super::snapshot::{FETCH_PATIENCE, PartOutcome, Snapshot, SnapshotTransfers};
+use super::snapshot::{FETCH_TIMEOUT, PartOutcome, Snapshot, SnapshotTransfers};
 use super::store::{ReceiveResult, StoreState, WriteError};
 use super::value::Value;
 use super::view::View;
@@ -811,7 +811,7 @@ impl Replication {
         // No need to wait until the context is durable: the request does not change the other
         // side's store.
         if let Some(question) = self.transfers.begin_fetch(turn.now, conn, self.store.context()) {
-            self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_PATIENCE);
+            self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
             turn.send(conn, question);
         }
     }
@@ -863,7 +863,7 @@ impl Replication {
             PartOutcome::Ended => self.timers.cancel(&ReplicaTimer::FetchTimeout),
             PartOutcome::Invalid(reason) => return self.refuse_snapshot(turn, reason),
             PartOutcome::More(question) => {
-                self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_PATIENCE);
+                self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
                 turn.send(conn, question);
             }
             PartOutcome::Complete(snapshot) => {

@@ -52,8 +52,8 @@ struct SealRecord {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct EndedLife {
-    life: u64,
+struct EndedIncarnation {
+    incarnation: u64,
     count: u64,
     seal: u32,
 }
@@ -65,7 +65,7 @@ pub struct Seals {
     by_sealer: BTreeMap<Replica, Vec<u32>>,
     /// The ended incarnations of each address, in ascending order. This map never shrinks. To save
     /// memory, it holds incarnation numbers instead of full replica names.
-    ended: BTreeMap<SocketAddr, Vec<EndedLife>>,
+    ended: BTreeMap<SocketAddr, Vec<EndedIncarnation>>,
 }
 
 /// A view of a version vector that also includes the writes covered by its seals.
@@ -169,12 +169,13 @@ impl Seals {
     fn counts_of(&self, replica: &str) -> impl Iterator<Item = (u64, u32)> + '_ {
         let seals = self.by_sealer.get(replica).into_iter().flatten();
         let itself = seals.zip(1_u64..).map(|(seal, count)| (count, *seal));
-        let life =
+        let incarnation =
             if replica_name::is_seal_name(replica) { None } else { replica_name::parse(replica) };
-        let ended = life.and_then(|(addr, life)| Some((self.ended.get(&addr)?, life)));
-        let ended = ended.into_iter().flat_map(|(of, life)| {
-            let from = of.partition_point(|ended| ended.life < life);
-            of[from..].iter().take_while(move |ended| ended.life == life)
+        let ended =
+            incarnation.and_then(|(addr, incarnation)| Some((self.ended.get(&addr)?, incarnation)));
+        let ended = ended.into_iter().flat_map(|(of, incarnation)| {
+            let from = of.partition_point(|ended| ended.incarnation < incarnation);
+            of[from..].iter().take_while(move |ended| ended.incarnation == incarnation)
         });
         itself.chain(ended.map(|ended| (ended.count, ended.seal)))
     }
@@ -246,9 +247,9 @@ impl Seals {
             not_covered: beside,
         });
         for last in replaces {
-            if let Some((addr, life)) = replica_name::parse(&last.replica) {
+            if let Some((addr, incarnation)) = replica_name::parse(&last.replica) {
                 let of = self.ended.entry(addr).or_default();
-                let ended = EndedLife { life, count: last.count, seal: number };
+                let ended = EndedIncarnation { incarnation, count: last.count, seal: number };
                 of.insert(of.partition_point(|other| *other < ended), ended);
             }
         }
@@ -278,9 +279,9 @@ impl Seals {
             return Vec::new();
         }
         for (addr, of) in &self.ended {
-            for EndedLife { life, count, seal } in of {
+            for EndedIncarnation { incarnation, count, seal } in of {
                 if let Some(replaces) = ends.get_mut(seal) {
-                    let replica = replica_name::format_name(*addr, *life).into();
+                    let replica = replica_name::format_name(*addr, *incarnation).into();
                     replaces.push(Dot { replica, count: *count });
                 }
             }

@@ -109,7 +109,7 @@ impl StoreState {
 /// Approximate bytes of a run of numbers in a frame.
 const RUN_BYTES: usize = 8;
 /// Idle timeout of a snapshot transfer, on both sides.
-pub(super) const FETCH_PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum time between the beginnings of two snapshots over one link, because making one visits
 /// all keys.
 const MIN_SERVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -253,8 +253,8 @@ impl SnapshotTransfers {
 
     /// Whether a new snapshot may be served over this link. Timed-out transfers do not count
     /// towards `MAX_SERVED`. Each link may start one snapshot per `MIN_SERVE_INTERVAL`.
-    fn may_serve(&mut self, now: Time, conn: Conn) -> bool {
-        self.end_serving(|_, serving| now.since(serving.asked) >= FETCH_PATIENCE);
+    fn allow_snapshot(&mut self, now: Time, conn: Conn) -> bool {
+        self.end_serving(|_, serving| now.since(serving.asked) >= FETCH_TIMEOUT);
         self.begun.retain(|_, at| now.since(*at) < MIN_SERVE_INTERVAL);
         if self.serving.len() >= MAX_SERVED {
             self.end_serving(|_, serving| serving.is_slow(now));
@@ -324,7 +324,7 @@ impl SnapshotTransfers {
         seen: Option<VersionVector>,
     ) -> Option<StoreSync> {
         if let Some(seen) = seen {
-            if !self.may_serve(now, conn) {
+            if !self.allow_snapshot(now, conn) {
                 return None;
             }
             self.end_serving(|of, _| of == conn);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::proto::base::address::Addr;
-use crate::proto::message::claims::{MAX_NAME, MAX_NAMES};
+use crate::proto::message::claims::{FencingToken, MAX_NAME, MAX_NAMES};
 
 /// The lease of a claim that names none.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ pub enum ClaimCommand {
     /// Claim a name. Answered with `PeerReply::Claimed`.
     Claim { command: u64, request: ClaimRequest, term: ClaimTerm },
     /// Let the claim with this token end after `ttl` from now. Answered with `PeerReply::Claimed`.
-    Renew { command: u64, name: Arc<str>, token: u64, ttl: Duration },
+    Renew { command: u64, name: Arc<str>, token: FencingToken, ttl: Duration },
     /// Take the name from the claim that holds it at this peer.
     Revoke { name: Arc<str> },
     /// Look up the holder of a name. Answered with `PeerReply::Claims`, and with `watches` again after
@@ -92,7 +92,7 @@ pub struct StoredClaim {
     pub name: Arc<str>,
     /// The token of this seed's vote. Without a vote it is the greatest known token. In the entry
     /// without a name it is the greatest token of the forgotten names.
-    pub token: u64,
+    pub token: FencingToken,
     /// The peer that has this seed's vote.
     pub holder: Option<Addr>,
     /// The lease of this seed's vote in milliseconds. Without a vote it is the token up to which all

@@ -11,7 +11,7 @@ use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::request::{KeyChange, Reply, Request};
-use crate::proto::membership::change::Standing;
+use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::membership::tags::TagMap;
@@ -166,7 +166,7 @@ pub enum SeedChange {
     /// Delete the record for this address, unless it has a later incarnation.
     Forget(Addr, Incarnation),
     /// Store the seed's bootstrap stage.
-    Standing(Standing),
+    Standing(BootstrapStage),
     /// Add these founder marks to the stored set. A mark is a unique number from a seed that
     /// founded the network.
     Founders(Vec<u64>),

@@ -181,7 +181,7 @@ impl Network {
     pub fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
         let (mut before, mut proven) = (self.list(), 0);
         let mut named: BTreeMap<Addr, Identity> = BTreeMap::new();
-        for (place, list) in lists.iter().enumerate() {
+        for (index, list) in lists.iter().enumerate() {
             if list.number <= before.number {
                 continue;
             }
@@ -195,7 +195,7 @@ impl Network {
                 break;
             }
             named.extend(list.newly_named(before));
-            (before, proven) = (list, place + 1);
+            (before, proven) = (list, index + 1);
         }
         proven
     }

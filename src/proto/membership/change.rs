@@ -7,11 +7,11 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 
 /// A seed's bootstrap stage: whether its registry is known to hold every change confirmed to a
-/// peer. The value is persisted. A seed that has lost its disk is [`Standing::Fresh`] again.
+/// peer. The value is persisted. A seed that has lost its disk is [`BootstrapStage::Fresh`] again.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub enum Standing {
+pub enum BootstrapStage {
     /// Its disk is empty. It may be new, or may have lost its data.
     #[default]
     Fresh,
@@ -21,13 +21,13 @@ pub enum Standing {
     Voting,
 }
 
-impl Standing {
+impl BootstrapStage {
     /// The bootstrap stage in one word.
     pub const fn words(self) -> &'static str {
         match self {
-            Standing::Fresh => "fresh",
-            Standing::Founding => "founding",
-            Standing::Voting => "voting",
+            BootstrapStage::Fresh => "fresh",
+            BootstrapStage::Founding => "founding",
+            BootstrapStage::Voting => "voting",
         }
     }
 }

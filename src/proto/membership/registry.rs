@@ -66,26 +66,26 @@ impl Serialize for Record {
 
 /// Indexes into a seed list. Every record has them and most networks have few seeds, so up to eight
 /// are stored inline.
-pub type Places = SmallVec<[u16; 8]>;
+pub type SeedIndices = SmallVec<[u16; 8]>;
 
 /// Deserializes indexes one by one. By default, `SmallVec` would preallocate whatever length an
 /// untrusted frame claims.
-fn read_places<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Places, D::Error> {
+fn read_indices<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SeedIndices, D::Error> {
     struct Read;
 
     impl<'de> Visitor<'de> for Read {
-        type Value = Places;
+        type Value = SeedIndices;
 
         fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
             formatter.write_str("places in a list of seeds")
         }
 
-        fn visit_seq<A: SeqAccess<'de>>(self, mut told: A) -> Result<Places, A::Error> {
-            let mut places = Places::new();
-            while let Some(place) = told.next_element()? {
-                places.push(place);
+        fn visit_seq<A: SeqAccess<'de>>(self, mut told: A) -> Result<SeedIndices, A::Error> {
+            let mut indices = SeedIndices::new();
+            while let Some(index) = told.next_element()? {
+                indices.push(index);
             }
-            Ok(places)
+            Ok(indices)
         }
     }
 
@@ -103,8 +103,8 @@ pub struct Facts {
     /// Number of the seed list that was in force when the change was voted on.
     pub list: u64,
     /// The seeds that accepted the change, by their index in that list, ascending.
-    #[serde(deserialize_with = "read_places")]
-    pub voters: Places,
+    #[serde(deserialize_with = "read_indices")]
+    pub voters: SeedIndices,
     /// Identity of the member, if links are encrypted. While the member is alive, no other identity
     /// can have its address. Messages stay bound to the identity that signed them for as long as
     /// any peer holds them.
@@ -145,7 +145,7 @@ impl Record {
         voters: impl AsRef<[u16]>,
     ) -> Self {
         let (identity, signatures) = (None, Box::default());
-        let voters = Places::from_slice(voters.as_ref());
+        let voters = SeedIndices::from_slice(voters.as_ref());
         Facts { incarnation, status, at, list: 1, voters, identity, signatures }.into()
     }
 
@@ -345,8 +345,10 @@ impl Registry {
     /// The new address of the member at `peer`, if it rejoined elsewhere in a later incarnation.
     pub fn moved_to(&self, peer: &Addr) -> Option<Addr> {
         let record = self.alive(peer)?;
-        let later = self.lives_of(record.identity?).filter(|(_, life)| *life > record.incarnation);
-        later.max_by_key(|(_, life)| *life).map(|(home, _)| home)
+        let later = self
+            .lives_of(record.identity?)
+            .filter(|(_, incarnation)| *incarnation > record.incarnation);
+        later.max_by_key(|(_, incarnation)| *incarnation).map(|(home, _)| home)
     }
 
     /// Whether the last owner of this address is still a member, perhaps at another address. If so,
@@ -367,10 +369,10 @@ impl Registry {
         self.iter().filter(|(_, record)| record.status == Status::Alive)
     }
 
-    /// The record at index `place` in address order, found without a linear scan.
-    pub(crate) fn nth(&self, place: usize) -> Option<(&Addr, &Record)> {
+    /// The record at `index` in address order, found without a linear scan.
+    pub(crate) fn nth(&self, index: usize) -> Option<(&Addr, &Record)> {
         let Contents { all, derived, .. } = &*self.0;
-        all.nth(derived.ends.get_or_init(|| all.ends()), place)
+        all.nth(derived.ends.get_or_init(|| all.ends()), index)
     }
 
     /// The members in join order. The first call after a change sorts them all, so use this only to
@@ -379,11 +381,11 @@ impl Registry {
         let sorted = || {
             let members = (0..).zip(self.iter()).filter(|(_, (_, r))| r.status == Status::Alive);
             let mut order: Vec<(u64, u32)> =
-                members.map(|(place, (_, record))| (record.at, place)).collect();
+                members.map(|(index, (_, record))| (record.at, index)).collect();
             order.sort_unstable();
-            order.into_iter().map(|(_, place)| place).collect()
+            order.into_iter().map(|(_, index)| index).collect()
         };
-        Ranking { of: self, places: self.0.derived.ranking.get_or_init(sorted) }
+        Ranking { of: self, indices: self.0.derived.ranking.get_or_init(sorted) }
     }
 
     /// Number of members.
@@ -422,27 +424,27 @@ impl Registry {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ranking<'a> {
     of: &'a Registry,
-    places: &'a [u32],
+    indices: &'a [u32],
 }
 
 impl Ranking<'_> {
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.indices.len()
     }
 
     /// Time of joining and address of the member with this rank. Ranks begin with 0.
     pub fn get(&self, rank: usize) -> Option<(u64, Addr)> {
-        let place = usize::try_from(*self.places.get(rank)?).ok()?;
-        self.of.nth(place).map(|(peer, record)| (record.at, *peer))
+        let index = usize::try_from(*self.indices.get(rank)?).ok()?;
+        self.of.nth(index).map(|(peer, record)| (record.at, *peer))
     }
 
     /// The rank of a member that joined at this time.
     pub fn rank(&self, member: &(u64, Addr)) -> Option<usize> {
-        let before = |place: &u32| {
-            let place = usize::try_from(*place).unwrap_or(usize::MAX);
-            self.of.nth(place).is_some_and(|(peer, record)| (record.at, *peer) < *member)
+        let before = |index: &u32| {
+            let index = usize::try_from(*index).unwrap_or(usize::MAX);
+            self.of.nth(index).is_some_and(|(peer, record)| (record.at, *peer) < *member)
         };
-        let rank = self.places.partition_point(before);
+        let rank = self.indices.partition_point(before);
         (self.get(rank).as_ref() == Some(member)).then_some(rank)
     }
 }

@@ -85,8 +85,8 @@ impl SeedList {
     }
 
     /// The index of a seed, which identifies it in votes.
-    pub fn place(&self, seed: &Addr) -> Option<u16> {
-        self.seeds.binary_search(seed).ok().and_then(|place| u16::try_from(place).ok())
+    pub fn index_of(&self, seed: &Addr) -> Option<u16> {
+        self.seeds.binary_search(seed).ok().and_then(|index| u16::try_from(index).ok())
     }
 
     /// Builds a successor that an operator imposes without the seeds' consent. Its number exceeds

@@ -27,12 +27,15 @@ pub(crate) const REPEAT: Duration = Duration::from_millis(200);
 /// Minimum time in which a quorum has to answer, also if the caller does not wait for the name.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The number of one grant of a name. It rises with each grant.
+pub(crate) type FencingToken = u64;
+
 /// One entry in the list of held names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NamedClaim {
     pub name: Arc<str>,
     /// The fencing token of the latest grant. It rises with each grant of the name.
-    pub token: u64,
+    pub token: FencingToken,
     /// None once the name is free again.
     pub holder: Option<Addr>,
     /// Milliseconds until the lease ends, unless the holder renews it.
@@ -57,7 +60,7 @@ pub enum ClaimVote {
     /// The seed grants the name, and has that on disk.
     Granted,
     /// Another claim has the seed's vote.
-    Held { by: Addr, token: u64 },
+    Held { by: Addr, token: FencingToken },
     /// An earlier grant had a greater token. The value is the least that this seed accepts.
     Low(u64),
     /// The seed may not vote on names yet.
@@ -70,7 +73,7 @@ pub enum Claims {
     /// A peer requests a name from a seed, or renews its lease.
     Request {
         name: Arc<str>,
-        token: u64,
+        token: FencingToken,
         /// The lease in milliseconds.
         lease: u64,
         /// Number of the seed list by which the peer counts the quorum.
@@ -83,9 +86,9 @@ pub enum Claims {
         holds: bool,
     },
     /// The answer of a seed.
-    Answer { name: Arc<str>, token: u64, sent: u64, vote: ClaimVote },
+    Answer { name: Arc<str>, token: FencingToken, sent: u64, vote: ClaimVote },
     /// A peer gives a name up. `held` is false if it only withdraws a request.
-    Release { name: Arc<str>, token: u64, held: bool },
+    Release { name: Arc<str>, token: FencingToken, held: bool },
     /// A seed reports that a name is free. `place` is the peer's place among those that wait.
     Free { name: Arc<str>, place: u32 },
     /// A peer requests all names that a seed has.
@@ -99,7 +102,7 @@ pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A place in the line for a name. The least ticket is served first.
+/// A number in the line for a name. The least ticket is served first.
 pub(crate) type Ticket = u64;
 
 /// The token of a request that asks for no vote.
@@ -116,7 +119,7 @@ const OPENING: u64 = u64::MAX;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VoteRequest {
     pub name: Arc<str>,
-    pub token: u64,
+    pub token: FencingToken,
     pub lease: Duration,
     /// The time of the request by the peer's clock. The answer repeats it.
     pub sent: Time,
@@ -149,7 +152,7 @@ pub(crate) enum ToVoter {
     /// Ends a vote. `held` is false if no quorum had confirmed the claim.
     Release {
         name: Arc<str>,
-        token: u64,
+        token: FencingToken,
         held: bool,
     },
 }
@@ -215,7 +218,7 @@ pub(crate) enum LineState {
     /// The name is free, but the peer `by` is first in line.
     Behind { by: Addr },
     /// The seed has voted for the peer `by`.
-    Voted { by: Addr, token: u64 },
+    Voted { by: Addr, token: FencingToken },
     /// The name is free, but the seed still gives its waiters time to return to the line.
     Opening,
     /// The seed has no room for another name.
@@ -264,14 +267,14 @@ pub(crate) enum ToClaimant {
     /// Answers a [`VoteRequest`].
     Vote {
         name: Arc<str>,
-        token: u64,
+        token: FencingToken,
         sent: Time,
         vote: ClaimVote,
     },
     /// The release is on the seed's disk.
     Released {
         name: Arc<str>,
-        token: u64,
+        token: FencingToken,
     },
     /// The name is free. It is sent only if the peer or the seed uses no tickets.
     Free {

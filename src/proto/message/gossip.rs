@@ -77,9 +77,9 @@ impl Prefix {
         self.nibbles
     }
 
-    /// The nibble at `place`, counted from 0. `place` has to be below `depth`.
-    pub fn nibble(self, place: u8) -> usize {
-        let after = u32::from(self.depth.saturating_sub(place).saturating_sub(1));
+    /// The nibble at `index`, counted from 0. `index` has to be below `depth`.
+    pub fn nibble(self, index: u8) -> usize {
+        let after = u32::from(self.depth.saturating_sub(index).saturating_sub(1));
         let nibble = self.nibbles.checked_shr(4 * after).unwrap_or(0) & 15;
         usize::try_from(nibble).unwrap_or(0)
     }

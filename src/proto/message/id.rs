@@ -47,10 +47,10 @@ pub fn statement(network: &str, id: &MessageId) -> Statement {
 }
 
 /// The tag of an origin: a short hash of its address and incarnation.
-pub fn tag(origin: &Addr, life: Incarnation) -> Tag {
+pub fn tag(origin: &Addr, incarnation: Incarnation) -> Tag {
     let mut hash = Sha256::new();
     hash_addr(&mut hash, origin);
-    hash.update(life.to_le_bytes());
+    hash.update(incarnation.to_le_bytes());
     let whole: [u8; 32] = hash.finalize().into();
     let mut tag = Tag::default();
     tag.copy_from_slice(&whole[..8]);
@@ -59,8 +59,8 @@ pub fn tag(origin: &Addr, life: Incarnation) -> Tag {
 
 /// Time of publication by the origin's clock. `offset` is in milliseconds after the start of its
 /// incarnation.
-pub fn published(life: Incarnation, offset: i64) -> Time {
-    Time::from_millis(life.saturating_add_signed(offset))
+pub fn published(incarnation: Incarnation, offset: i64) -> Time {
+    Time::from_millis(incarnation.saturating_add_signed(offset))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub use crate::compat::proto::message_seed::*;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::signature::Signature;
-use crate::proto::membership::change::{Change, Decision, Fingerprint, LinkReport, Standing};
+use crate::proto::membership::change::{BootstrapStage, Change, Decision, Fingerprint, LinkReport};
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
 
@@ -147,7 +147,7 @@ pub enum Council {
         /// Root of the hash tree.
         digest: [u8; 32],
         /// Whether the sender's registry is known to hold all granted changes.
-        standing: Standing,
+        standing: BootstrapStage,
         /// Founder marks: one ID for each seed that founded this registry. Quorums overlap, so
         /// registries from the same founding always share a mark. Empty if nothing has changed.
         founders: Vec<u64>,
@@ -167,7 +167,7 @@ pub enum Council {
         wanted: Vec<(u16, Vec<Fingerprint>)>,
         /// Set in the last frame, to the sender's bootstrap stage. The receiver has then been sent
         /// every record that the sender had when the comparison began.
-        done: Option<Standing>,
+        done: Option<BootstrapStage>,
     },
     /// Records of members that left or died long ago. The receiver acknowledges them once they are
     /// on its disk.

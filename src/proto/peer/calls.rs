@@ -482,8 +482,8 @@ impl CallOutbox {
     fn withdraw(&mut self, id: u64) -> bool {
         let is_it =
             |message: &Calls| matches!(message, Calls::Request { number, .. } if *number == id);
-        let place = self.unsent.iter().position(|(_, message, _)| is_it(message));
-        let Some((_, request, _)) = place.and_then(|at| self.unsent.remove(at)) else {
+        let index = self.unsent.iter().position(|(_, message, _)| is_it(message));
+        let Some((_, request, _)) = index.and_then(|at| self.unsent.remove(at)) else {
             return false;
         };
         self.bytes -= counted_size(&request);

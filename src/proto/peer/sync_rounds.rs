@@ -65,7 +65,7 @@ impl SyncRounds {
         gossip: &mut Plumtree,
     ) -> (Vec<Conn>, usize) {
         let is_idle = self.is_idle(cx, detector, gossip);
-        self.messages_seen = gossip.list().next_place();
+        self.messages_seen = gossip.list().next_position();
         self.idle_rounds = if is_idle { (self.idle_rounds + 1).min(MAX_DOUBLINGS) } else { 0 };
         let pause = cx.pause(cx.config.sync.sync_interval * (1 << self.idle_rounds));
         self.next_round.set(cx.now() + pause);
@@ -97,7 +97,7 @@ impl SyncRounds {
     /// are no suspects, and all requests were answered. Always false in a scale-free overlay: only
     /// hub and full overlays back off to save messages.
     fn is_idle(&self, cx: &Context, detector: &FailureDetector, gossip: &Plumtree) -> bool {
-        let is_same = self.messages_seen == gossip.list().next_place();
+        let is_same = self.messages_seen == gossip.list().next_position();
         let is_answered = cx.neighbours.iter().all(|(_, n)| !gossip.is_sync_pending(n.conn));
         is_same && is_answered && !cx.is_scale_free() && !detector.has_suspects()
     }

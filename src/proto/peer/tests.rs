@@ -162,9 +162,17 @@ impl Stage {
     }
 
     fn gossip(&self, number: u64) -> Gossip {
-        let life = self.now.millis();
+        let incarnation = self.now.millis();
         let payload = Bytes::from(format!("text {number}"));
-        Gossip { origin: addr(9), life, number, offset: 0, age: 0, payload, signature: None }
+        Gossip {
+            origin: addr(9),
+            life: incarnation,
+            number,
+            offset: 0,
+            age: 0,
+            payload,
+            signature: None,
+        }
     }
 }
 

@@ -1,11 +1,11 @@
-//! Decides when a seed may vote after its start. A seed's *standing* is its bootstrap stage: fresh,
+//! Decides when a seed may vote after its start. A seed's *stage* is fresh,
 //! founding or voting.
 //!
 //! A seed with an empty disk may be new, or it may have lost its disk. In the second case it first
 //! has to recover every change that was ever granted. Each granted change is on the disks of a
 //! quorum, and this seed may have been part of that quorum. So it reads the registries of n-Q+1
 //! other seeds, for n seeds and a quorum of Q. At least one of them has the change. Only seeds with
-//! `Standing::Voting` count. If there are too few of them, this seed has to reach all other seeds,
+//! `BootstrapStage::Voting` count. If there are too few of them, this seed has to reach all other seeds,
 //! and read the registry of each one that votes.
 //!
 //! In a new network all disks are empty. Then a quorum of seeds founds the network in two steps:
@@ -24,29 +24,29 @@ use std::time::Duration;
 use super::context::SeedContext;
 use super::event::SeedEvent;
 use super::pending_writes::PendingWrite;
-use super::seed_connections::SeedStanding;
+use super::seed_connections::SeedStage;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
-use crate::proto::membership::change::Standing;
+use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::seed_list::{FORCED_STEP, SeedList};
 
 /// Time for which a seed with an empty disk waits for all other seeds before it founds a network
 /// without them.
-const FOUNDING_PATIENCE: Duration = Duration::from_millis(1_500);
+const FOUNDING_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Time for which an empty seed waits for the others after `--force-new-network`. It is long,
 /// because one of the other seeds has the registry.
-const HOLDER_PATIENCE: Duration = Duration::from_secs(600);
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum age of a network that a seed abandons for one started with `--force-new-network`.
 const YOUNG: Duration = Duration::from_secs(86_400);
 /// Multiplier for founder marks, the numbers that distinguish separately founded networks. Each
-/// founding seed makes a unique mark: `microseconds * PLACES + its index in the seed list`.
-const PLACES: u64 = 64;
+/// founding seed makes a unique mark: `microseconds * MARK_FACTOR + its index in the seed list`.
+const MARK_FACTOR: u64 = 64;
 /// How long a seed with an intact disk waits to compare registries before it votes anyway. Its own
 /// records are enough. The comparison only avoids votes on changes that other seeds have already
 /// committed.
-const COMPARE_PATIENCE: Duration = Duration::from_millis(500);
+const COMPARE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of founder marks, including those of networks that were merged into this one.
 pub(super) const MAX_FOUNDERS: usize = 1_024;
 /// Maximum number of merges with separately founded networks in one run of this seed. Each merge
@@ -67,14 +67,14 @@ enum BootstrapStep {
     Wait,
     Vote,
     /// Persist this later bootstrap stage.
-    Advance(Standing),
+    Advance(BootstrapStage),
 }
 
 /// Tracks a seed's progress from startup to its first vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Bootstrap {
     /// The bootstrap stage on disk, or the later stage that is being written.
-    next_standing: Standing,
+    next_stage: BootstrapStage,
     /// The founder marks: one unique number from each seed that founded this network.
     founders: BTreeSet<u64>,
     timers: Timers<BootstrapTimer>,
@@ -85,9 +85,9 @@ pub(super) struct Bootstrap {
 
 impl Bootstrap {
     /// Restores the bootstrap stage and the founder marks from disk.
-    pub fn recover(&mut self, standing: Standing, founders: impl IntoIterator<Item = u64>) {
+    pub fn recover(&mut self, stage: BootstrapStage, founders: impl IntoIterator<Item = u64>) {
         self.founders.extend(founders);
-        self.next_standing = standing;
+        self.next_stage = stage;
     }
 
     pub fn founders(&self) -> Vec<u64> {
@@ -110,26 +110,26 @@ impl Bootstrap {
 
     /// Sets the first deadlines after the start of the process.
     pub fn start(&mut self, cx: &SeedContext<'_>) {
-        if cx.voting.standing == Standing::Voting {
-            self.timers.set(BootstrapTimer::Vote, cx.turn.now + COMPARE_PATIENCE);
+        if cx.voting.stage == BootstrapStage::Voting {
+            self.timers.set(BootstrapTimer::Vote, cx.turn.now + COMPARE_TIMEOUT);
         } else if cx.electorate.is_signing() {
             // Wait for all seeds first. An unreachable seed may hold records signed with keys that
             // the others have lost. A newly founded network would refuse those records.
-            self.need_all(cx.turn.now + FOUNDING_PATIENCE);
+            self.need_all(cx.turn.now + FOUNDING_TIMEOUT);
         }
     }
 
     /// Adapts to a new seed list. After `--force-new-network`, a seed with an empty disk waits for
     /// the seed that has the registry.
     pub fn follow_list(&mut self, cx: &SeedContext<'_>) {
-        if cx.electorate.list().is_forced() && cx.voting.standing == Standing::Fresh {
+        if cx.electorate.list().is_forced() && cx.voting.stage == BootstrapStage::Fresh {
             self.wait_for_holder(cx.turn.now);
         }
     }
 
     /// Makes an empty seed wait for the seed that has the registry.
     pub fn wait_for_holder(&mut self, now: Time) {
-        self.need_all(now + HOLDER_PATIENCE);
+        self.need_all(now + HOLDER_TIMEOUT);
     }
 
     fn need_all(&mut self, until: Time) {
@@ -147,16 +147,16 @@ impl Bootstrap {
         if cx.voting.may_vote || lacks_list {
             return;
         }
-        let others = cx.connections.standings();
+        let others = cx.connections.stages();
         let needs_all = cx.turn.now < self.needs_all_until
             && others.iter().any(|other| other.reported.is_none());
         let quorum = cx.electorate.network().quorum();
-        let standing = cx.voting.standing;
-        match self.next_step(standing, &others, quorum, cx.electorate.max_unread()) {
+        let stage = cx.voting.stage;
+        match self.next_step(stage, &others, quorum, cx.electorate.max_unread()) {
             BootstrapStep::Wait => {}
-            BootstrapStep::Advance(Standing::Founding) if needs_all => {}
+            BootstrapStep::Advance(BootstrapStage::Founding) if needs_all => {}
             BootstrapStep::Vote => self.begin_voting(cx),
-            BootstrapStep::Advance(standing) => self.write_standing(cx, standing),
+            BootstrapStep::Advance(stage) => self.write_stage(cx, stage),
         }
     }
 
@@ -164,33 +164,33 @@ impl Bootstrap {
     /// their registries may stay unread.
     fn next_step(
         &self,
-        standing: Standing,
-        others: &[SeedStanding],
+        stage: BootstrapStage,
+        others: &[SeedStage],
         quorum: usize,
         max_unread: usize,
     ) -> BootstrapStep {
-        if self.next_standing > standing {
+        if self.next_stage > stage {
             return BootstrapStep::Wait;
         }
-        let count = |wanted: &[Standing]| {
-            let is = |other: &&SeedStanding| other.reported.is_some_and(|it| wanted.contains(&it));
+        let count = |wanted: &[BootstrapStage]| {
+            let is = |other: &&SeedStage| other.reported.is_some_and(|it| wanted.contains(&it));
             others.iter().filter(is).count()
         };
-        let (voting, founding) = (Standing::Voting, Standing::Founding);
-        match standing {
-            Standing::Voting => {
+        let (voting, founding) = (BootstrapStage::Voting, BootstrapStage::Founding);
+        match stage {
+            BootstrapStage::Voting => {
                 let compared = others.iter().filter(|other| other.compared.is_some()).count();
                 if compared + 1 >= quorum { BootstrapStep::Vote } else { BootstrapStep::Wait }
             }
-            Standing::Founding if count(&[founding, voting]) + 1 >= quorum => {
+            BootstrapStage::Founding if count(&[founding, voting]) + 1 >= quorum => {
                 BootstrapStep::Advance(voting)
             }
-            Standing::Founding => BootstrapStep::Wait,
-            Standing::Fresh => {
+            BootstrapStage::Founding => BootstrapStep::Wait,
+            BootstrapStage::Fresh => {
                 let read = others.iter().filter(|other| other.compared == Some(voting)).count();
                 let voters = count(&[voting]);
                 let has_reached_all = others.iter().all(|other| other.reported.is_some());
-                let is_read = |other: &SeedStanding| {
+                let is_read = |other: &SeedStage| {
                     other.reported != Some(voting) || other.compared == Some(voting)
                 };
                 let has_read_all_voters =
@@ -198,7 +198,7 @@ impl Bootstrap {
                 let has_read_enough = read > 0 && others.len() - read <= max_unread;
                 if has_read_enough || has_read_all_voters {
                     BootstrapStep::Advance(voting)
-                } else if voters == 0 && count(&[Standing::Fresh, founding]) + 1 >= quorum {
+                } else if voters == 0 && count(&[BootstrapStage::Fresh, founding]) + 1 >= quorum {
                     BootstrapStep::Advance(founding)
                 } else {
                     BootstrapStep::Wait
@@ -208,31 +208,31 @@ impl Bootstrap {
     }
 
     /// Persists a later bootstrap stage, which takes effect once it is durable.
-    pub fn write_standing(&mut self, cx: &mut SeedContext<'_>, standing: Standing) {
+    pub fn write_stage(&mut self, cx: &mut SeedContext<'_>, stage: BootstrapStage) {
         let network = cx.electorate.network();
         if network.is_assumed() && cx.electorate.is_listed() {
             // A network is founded with the list of CONFIG.
             let first = vec![network.list().clone()];
             cx.persist(vec![PendingWrite::Lists(first)]);
         }
-        self.next_standing = standing;
+        self.next_stage = stage;
         let mut marks: BTreeSet<u64> = BTreeSet::new();
-        if standing == Standing::Founding {
+        if stage == BootstrapStage::Founding {
             // Marks are unique: no seed starts twice in one microsecond, and each has its own
             // index.
-            let (at, place) = (cx.turn.wall().micros(), cx.electorate.place());
-            marks.insert(at.saturating_mul(PLACES).saturating_add(u64::from(place)));
+            let (at, index) = (cx.turn.wall().micros(), cx.electorate.own_index());
+            marks.insert(at.saturating_mul(MARK_FACTOR).saturating_add(u64::from(index)));
         }
-        for other in cx.connections.standings() {
+        for other in cx.connections.stages() {
             // While founding, adopt marks only from other founding seeds, since a voting seed
             // belongs to an earlier founding. When starting to vote, adopt all marks. That is safe:
             // if any seed were founding another network, no seed would be voting yet.
-            if other.reported == Some(standing) || standing == Standing::Voting {
+            if other.reported == Some(stage) || stage == BootstrapStage::Voting {
                 marks.extend(other.founders);
             }
         }
         self.add_founders(cx, &marks);
-        cx.persist(vec![PendingWrite::Standing(standing)]);
+        cx.persist(vec![PendingWrite::Stage(stage)]);
     }
 
     fn add_founders(&mut self, cx: &mut SeedContext<'_>, marks: &BTreeSet<u64>) {
@@ -244,17 +244,17 @@ impl Bootstrap {
     }
 
     /// Enters a bootstrap stage that has become durable.
-    pub fn standing_persisted(&mut self, cx: &mut SeedContext<'_>, standing: Standing) {
-        let before = std::mem::replace(&mut cx.voting.standing, standing);
-        let what = match standing {
-            Standing::Fresh => "waiting for other seeds",
-            Standing::Founding => "founding a new network",
-            Standing::Voting => "voting from now on",
+    pub fn stage_persisted(&mut self, cx: &mut SeedContext<'_>, stage: BootstrapStage) {
+        let before = std::mem::replace(&mut cx.voting.stage, stage);
+        let what = match stage {
+            BootstrapStage::Fresh => "waiting for other seeds",
+            BootstrapStage::Founding => "founding a new network",
+            BootstrapStage::Voting => "voting from now on",
         };
         let records = cx.registry.len().to_string();
         let keys = vec![("before", before.words().to_owned()), ("records", records)];
         cx.turn.note(Severity::Info, what, keys);
-        cx.events.push(SeedEvent::StandingChanged);
+        cx.events.push(SeedEvent::StageChanged);
     }
 
     /// Lets this seed vote from now on.
@@ -274,12 +274,13 @@ impl Bootstrap {
     pub fn founders_received(
         &mut self,
         cx: &mut SeedContext<'_>,
-        (seed, standing): (Addr, Standing),
+        (seed, stage): (Addr, BootstrapStage),
         records: u64,
         theirs: &[u64],
     ) {
         cx.connections.set_founders(&seed, theirs);
-        let both_vote = cx.voting.standing == Standing::Voting && standing == Standing::Voting;
+        let both_vote =
+            cx.voting.stage == BootstrapStage::Voting && stage == BootstrapStage::Voting;
         let (Some(ours), Some(latest)) = (self.founders.last(), theirs.iter().max()) else {
             return;
         };
@@ -328,17 +329,17 @@ impl Bootstrap {
         let network = cx.electorate.network();
         let is_forced =
             |list: &SeedList| list.number.is_multiple_of(FORCED_STEP) && list.seeds == configured;
-        let has_voted = |place: u16| {
+        let has_voted = |index: u16| {
             let mut records = cx.registry.iter().filter(|(_, record)| record.list == 1);
-            records.any(|(_, record)| record.voters.contains(&place))
+            records.any(|(_, record)| record.voters.contains(&index))
         };
-        let founded = self.founders.last().map(|mark| Time::from_micros(mark / PLACES));
+        let founded = self.founders.last().map(|mark| Time::from_micros(mark / MARK_FACTOR));
         let is_young = founded.is_some_and(|founded| cx.turn.wall().since(founded) < YOUNG);
         cx.electorate.is_signing()
             && network.told_number() == 1
             && lists.iter().any(is_forced)
-            && (cx.voting.standing != Standing::Voting
-                || is_young && network.list().place(seed).is_some_and(|place| !has_voted(place)))
+            && (cx.voting.stage != BootstrapStage::Voting
+                || is_young && network.list().index_of(seed).is_some_and(|index| !has_voted(index)))
     }
 
     /// Lets a test set the founding of this seed's registry.
@@ -351,20 +352,20 @@ impl Bootstrap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Standing::{Founding, Fresh, Voting};
+    use BootstrapStage::{Founding, Fresh, Voting};
 
-    fn other(reported: Option<Standing>, compared: Option<Standing>) -> SeedStanding {
-        SeedStanding { reported, compared, founders: Vec::new() }
+    fn other(reported: Option<BootstrapStage>, compared: Option<BootstrapStage>) -> SeedStage {
+        SeedStage { reported, compared, founders: Vec::new() }
     }
 
     #[test]
-    fn the_next_step_follows_from_the_standings_of_the_other_seeds() {
+    fn the_next_step_follows_from_the_stages_of_the_other_seeds() {
         let voter = || other(Some(Voting), Some(Voting));
         let unread = || other(Some(Voting), None);
         let fresh = || other(Some(Fresh), Some(Fresh));
         let founding = || other(Some(Founding), None);
         let silent = || other(None, None);
-        let table: &[(&str, Standing, Vec<SeedStanding>, BootstrapStep)] = &[
+        let table: &[(&str, BootstrapStage, Vec<SeedStage>, BootstrapStep)] = &[
             ("a single seed founds", Fresh, vec![], BootstrapStep::Advance(Founding)),
             ("one of three waits for others", Fresh, vec![silent(), silent()], BootstrapStep::Wait),
             (
@@ -402,11 +403,11 @@ mod tests {
             ),
             ("with a quorum", Voting, vec![fresh(), silent()], BootstrapStep::Vote),
         ];
-        for (what, standing, others, expected) in table {
+        for (what, stage, others, expected) in table {
             let mut bootstrap = Bootstrap::default();
-            bootstrap.recover(*standing, []);
+            bootstrap.recover(*stage, []);
             let quorum = others.len().div_ceil(2) + 1;
-            let step = bootstrap.next_step(*standing, others, quorum, quorum.saturating_sub(2));
+            let step = bootstrap.next_step(*stage, others, quorum, quorum.saturating_sub(2));
             assert_eq!(step, *expected, "{what}");
         }
     }

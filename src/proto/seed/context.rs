@@ -12,7 +12,7 @@ use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
 use crate::proto::machine::network::MAX_NAMED;
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::machine::{Conn, OpenError};
-use crate::proto::membership::change::Standing;
+use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
 use crate::proto::message::{Council, Hello, Message, Purpose, Refused};
 
@@ -37,7 +37,7 @@ pub(super) struct SeedLog {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Voting {
     /// The persisted bootstrap stage. `Voting` means that the registry holds all granted changes.
-    pub standing: Standing,
+    pub stage: BootstrapStage,
     pub may_vote: bool,
 }
 
@@ -95,7 +95,7 @@ impl SeedContext<'_> {
 
     /// Whether a line about a peer may be logged. Lines about peers that are not members are
     /// limited, because such peers may send any number of requests.
-    fn may_log_about(&mut self, peer: &Addr) -> bool {
+    fn allow_line_about(&mut self, peer: &Addr) -> bool {
         self.registry.get(peer).is_some()
             || self.log.strangers.allows(self.turn.now, MAX_STRANGER_LINES)
     }
@@ -103,7 +103,7 @@ impl SeedContext<'_> {
     /// Logs a step of the vote on a change. Lines with the same `outcome` count as repetitions.
     pub fn log_step(&mut self, event: Event, kind: &'static str, peer: Addr, outcome: &str) {
         let is_news = self.log.repeats.should_log(self.turn.now, kind, peer, outcome);
-        let is_news = is_news && self.may_log_about(&peer);
+        let is_news = is_news && self.allow_line_about(&peer);
         self.turn.log(event.aside_unless(is_news));
     }
 
@@ -125,7 +125,7 @@ impl SeedContext<'_> {
         }
         let others = others.iter().take(MAX_NAMED).copied().collect();
         let severity =
-            if self.may_log_about(&hello.from) { Severity::Warn } else { Severity::Debug };
+            if self.allow_line_about(&hello.from) { Severity::Warn } else { Severity::Debug };
         self.turn.note(severity, "link refused", keys);
         self.turn.refuse(conn, reason, others);
     }

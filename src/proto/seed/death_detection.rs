@@ -16,7 +16,7 @@ use super::ballot::{ChangeKey, key};
 use super::context::SeedContext;
 use super::event::SeedEvent;
 use super::status::ReportedLinks;
-use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
@@ -62,9 +62,6 @@ const AFTER_CLOSE: Duration = Duration::from_secs(1);
 /// Minimum interval between checks of disconnected members. Each check scans all connections.
 const GATHER: Duration = Duration::from_millis(250);
 
-/// One run of a peer.
-type Life = (Addr, Incarnation);
-
 /// Number of members that have reported a death, and the number needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Evidence {
@@ -84,16 +81,16 @@ pub(super) struct DeathReport {
 /// The reports of members. The first report of a death opens a case.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Reports {
-    reporters: BTreeMap<Life, BTreeSet<Addr>>,
+    reporters: BTreeMap<MemberId, BTreeSet<Addr>>,
     /// For each member, the number of undecided deaths that it has reported.
     counts: BTreeMap<Addr, usize>,
-    deadlines: Timers<Life>,
+    deadlines: Timers<MemberId>,
 }
 
 impl Reports {
-    fn close(&mut self, life: Life) {
-        self.deadlines.cancel(&life);
-        for reporter in self.reporters.remove(&life).unwrap_or_default() {
+    fn close(&mut self, member: MemberId) {
+        self.deadlines.cancel(&member);
+        for reporter in self.reporters.remove(&member).unwrap_or_default() {
             if let Some(count) = self.counts.get_mut(&reporter) {
                 *count -= 1;
                 if *count == 0 {
@@ -106,8 +103,9 @@ impl Reports {
     /// Number of reporters needed: two, or fewer if there are not that many other members. Members
     /// that are reported dead themselves do not count as possible reporters.
     fn needed(&self, registry: &Registry, peer: &Addr) -> usize {
-        let is_accused =
-            |member: &Addr, incarnation| self.reporters.contains_key(&(*member, incarnation));
+        let is_accused = |peer: &Addr, incarnation| {
+            self.reporters.contains_key(&MemberId { peer: *peer, incarnation })
+        };
         registry
             .members()
             .filter(|(member, record)| *member != peer && !is_accused(member, record.incarnation))
@@ -118,7 +116,7 @@ impl Reports {
 
     /// Reported deaths that may need fewer reporters after the latest report. `needed` drops only
     /// when nearly all members are reported dead.
-    fn affected(&self, registry: &Registry) -> impl Iterator<Item = Life> {
+    fn affected(&self, registry: &Registry) -> impl Iterator<Item = MemberId> {
         let is_small = registry.size() <= self.reporters.len() + 2;
         self.reporters.keys().copied().filter(move |_| is_small)
     }
@@ -204,8 +202,8 @@ impl Present {
 }
 
 /// The position of a seed among those that probe a member; 0 is the first.
-fn turn_of(peer: &Addr, (place, seeds): (u16, usize)) -> u32 {
-    let turn = (usize::from(peer.port()) + usize::from(place)) % seeds.max(1);
+fn turn_of(peer: &Addr, (index, seeds): (u16, usize)) -> u32 {
+    let turn = (usize::from(peer.port()) + usize::from(index)) % seeds.max(1);
     u32::try_from(turn).unwrap_or(u32::MAX)
 }
 
@@ -230,7 +228,7 @@ impl Absences {
         messages: impl Iterator<Item = (Addr, Time)>,
         neighbours: impl Fn(&Addr) -> Vec<Addr>,
         of: (u16, usize),
-    ) -> Vec<Life> {
+    ) -> Vec<MemberId> {
         if now.since(self.searched) < SEARCH_INTERVAL {
             return Vec::new();
         }
@@ -251,7 +249,7 @@ impl Absences {
                 // Restart the silence timer, so the member is not probed again in every search.
                 *since = now;
                 if !neighbours(peer).iter().any(is_present) {
-                    due.push((*peer, record.incarnation));
+                    due.push(MemberId { peer: *peer, incarnation: record.incarnation });
                 }
             }
         }
@@ -266,13 +264,17 @@ impl Absences {
         registry: &Registry,
         messages: impl Iterator<Item = (Addr, Time)>,
         neighbours: impl Fn(&Addr) -> Vec<Addr>,
-    ) -> Vec<Life> {
+    ) -> Vec<MemberId> {
         let mut due = Vec::new();
         while let Some((at, peer)) = self.closed.first().copied()
             && at <= now
         {
             self.closed.pop_first();
-            due.extend(registry.alive(&peer).map(|record| (peer, record.incarnation)));
+            due.extend(
+                registry
+                    .alive(&peer)
+                    .map(|record| MemberId { peer, incarnation: record.incarnation }),
+            );
         }
         if due.is_empty() {
             // No member is left to probe, so skip the scan of all connections.
@@ -281,7 +283,9 @@ impl Absences {
         self.closed_searched = now;
         let present = Present::new(messages);
         let is_present = |peer: &Addr| present.contains(now, peer);
-        due.retain(|(peer, _)| !is_present(peer) && !neighbours(peer).iter().any(is_present));
+        due.retain(|MemberId { peer, .. }| {
+            !is_present(peer) && !neighbours(peer).iter().any(is_present)
+        });
         due
     }
 }
@@ -322,8 +326,8 @@ impl DeathDetector {
     pub fn wake(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
         match self.next_timer() {
             Some((_, Wake::Reports)) => {
-                if let Some((_, life)) = self.reports.deadlines.due(cx.turn.now) {
-                    self.reports.close(life);
+                if let Some((_, member)) = self.reports.deadlines.due(cx.turn.now) {
+                    self.reports.close(member);
                 }
             }
             Some((_, Wake::Probes)) => {
@@ -336,7 +340,7 @@ impl DeathDetector {
                 let (messages, neighbours) =
                     (last_messages(cx), |peer: &Addr| links.neighbours(peer));
                 let due = self.absences.disconnected(cx.turn.now, registry, messages, neighbours);
-                let suspect = |(peer, incarnation)| Suspect {
+                let suspect = |MemberId { peer, incarnation }| Suspect {
                     peer,
                     incarnation,
                     failures: 0,
@@ -373,8 +377,8 @@ impl DeathDetector {
                 return refuse(cx, report, "it is no member");
             }
         }
-        let life = (dead, incarnation);
-        let open = self.reports.reporters.get(&life);
+        let member = MemberId { peer: dead, incarnation };
+        let open = self.reports.reporters.get(&member);
         if reporter == dead {
             return refuse(cx, report, "it reports itself");
         } else if cx.registry.alive(&reporter).is_none() {
@@ -391,10 +395,11 @@ impl DeathDetector {
             }
             *count += 1;
         }
-        self.reports.reporters.entry(life).or_default().insert(reporter);
-        self.reports.deadlines.set(life, cx.turn.now + CASE_LIFETIME);
+        self.reports.reporters.entry(member).or_default().insert(reporter);
+        self.reports.deadlines.set(member, cx.turn.now + CASE_LIFETIME);
         cx.events.push(SeedEvent::DeathReported { peer: dead, incarnation });
-        let reported = |(peer, incarnation)| SeedEvent::DeathReported { peer, incarnation };
+        let reported =
+            |MemberId { peer, incarnation }| SeedEvent::DeathReported { peer, incarnation };
         cx.events.extend(self.reports.affected(cx.registry).map(reported));
     }
 
@@ -402,14 +407,16 @@ impl DeathDetector {
     pub fn review(
         &self,
         cx: &mut SeedContext<'_>,
-        (peer, incarnation): Life,
+        MemberId { peer, incarnation }: MemberId,
         is_under_way: impl Fn(&ChangeKey) -> bool,
     ) {
-        let mut change = death(cx, (peer, incarnation), Vec::new());
+        let mut change = death(cx, MemberId { peer, incarnation }, Vec::new());
         if is_under_way(&key(&change)) {
             return;
         }
-        let Some(reporters) = self.reports.reporters.get(&(peer, incarnation)) else { return };
+        let Some(reporters) = self.reports.reporters.get(&MemberId { peer, incarnation }) else {
+            return;
+        };
         let members = reporters.iter().filter(|member| cx.registry.alive(member).is_some());
         change.reporters = members.copied().collect();
         if change.reporters.len() >= self.reports.needed(cx.registry, &peer) {
@@ -420,7 +427,11 @@ impl DeathDetector {
     /// Counts the members that have reported a death to this seed or to the proposer.
     pub fn evidence(&self, registry: &Registry, change: &Change) -> Evidence {
         let mut reporters: BTreeSet<Addr> = change.reporters.iter().copied().collect();
-        if let Some(here) = self.reports.reporters.get(&(change.peer, change.incarnation)) {
+        if let Some(here) = self
+            .reports
+            .reporters
+            .get(&MemberId { peer: change.peer, incarnation: change.incarnation })
+        {
             reporters.extend(here.iter());
         }
         let counts =
@@ -434,7 +445,7 @@ impl DeathDetector {
     pub fn rejected(&mut self, cx: &SeedContext<'_>, decision: &Decision) {
         let Change { peer, incarnation, reporters, .. } = &decision.change;
         let (peer, incarnation) = (*peer, *incarnation);
-        self.reports.close((peer, incarnation));
+        self.reports.close(MemberId { peer, incarnation });
         let quorum = cx.electorate.network().quorum();
         let rejects = decision.votes.iter().filter(|vote| !vote.accept).count();
         let lacked_answers = cx.electorate.count() >= quorum + rejects;
@@ -448,12 +459,15 @@ impl DeathDetector {
 
     /// Discards the death reports that a new record of `peer` makes obsolete.
     pub fn settle(&mut self, peer: Addr, incarnation: Incarnation, status: Status) {
-        let lives = self.reports.reporters.range((peer, 0)..=(peer, incarnation));
-        let settled = lives
-            .map(|(life, _)| *life)
-            .filter(|(_, reported)| *reported < incarnation || status != Status::Alive);
-        for life in settled.collect::<Vec<_>>() {
-            self.reports.close(life);
+        let range = MemberId { peer, incarnation: 0 }..=MemberId { peer, incarnation };
+        let settled = self
+            .reports
+            .reporters
+            .range(range)
+            .map(|(member, _)| *member)
+            .filter(|reported| reported.incarnation < incarnation || status != Status::Alive);
+        for member in settled.collect::<Vec<_>>() {
+            self.reports.close(member);
         }
     }
 
@@ -481,17 +495,17 @@ impl DeathDetector {
 
     /// Searches for members that have been silent for too long.
     pub fn find_silent(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
-        let of = (cx.electorate.place(), cx.electorate.count());
+        let of = (cx.electorate.own_index(), cx.electorate.count());
         let times = (cx.turn.now, cx.electorate.suspect_timeout());
         let (messages, neighbours) = (last_messages(cx), |peer: &Addr| links.neighbours(peer));
         let silent = self.absences.silent(times, cx.registry, messages, neighbours, of);
-        self.probes.silent.extend(silent);
+        self.probes.silent.extend(silent.into_iter().map(|it| (it.peer, it.incarnation)));
         cx.events.push(SeedEvent::ProbesWaiting);
     }
 
     /// Notes that the connection of a member has ended.
     pub fn connection_closed(&mut self, cx: &SeedContext<'_>, peer: Addr) {
-        let of = (cx.electorate.place(), cx.electorate.count());
+        let of = (cx.electorate.own_index(), cx.electorate.count());
         self.absences.closed(cx.turn.now, peer, of);
     }
 
@@ -516,21 +530,21 @@ impl DeathDetector {
             self.probes.retry(cx.turn.now, suspect);
             return;
         }
-        let life = (suspect.peer, suspect.incarnation);
+        let member = MemberId { peer: suspect.peer, incarnation: suspect.incarnation };
         let is_answer = |record: &Record| match result {
             Ok(welcome) => {
                 welcome.is_of(Role::Peer, suspect.peer) && record.can_be(welcome.identity)
             }
             Err(error) => error.proves_nothing(),
         };
-        let member = cx.registry.alive(&suspect.peer);
-        let member = member.filter(|record| record.incarnation == suspect.incarnation);
+        let record = cx.registry.alive(&suspect.peer);
+        let record = record.filter(|record| record.incarnation == suspect.incarnation);
         let was_refused = *result == Err(OpenError::Unreachable);
-        if member.is_some_and(|record| !is_answer(record))
+        if record.is_some_and(|record| !is_answer(record))
             && self.probes.failed(cx.turn.now, suspect, was_refused)
         {
             // If a seed has found the death itself, the change names that seed as the reporter.
-            let change = death(cx, life, vec![cx.electorate.me()]);
+            let change = death(cx, member, vec![cx.electorate.me()]);
             cx.events.push(SeedEvent::Propose { change, request: None });
         }
         cx.events.push(SeedEvent::ProbesWaiting);
@@ -543,7 +557,11 @@ impl DeathDetector {
     }
 }
 
-fn death(cx: &SeedContext<'_>, (peer, incarnation): Life, reporters: Vec<Addr>) -> Change {
+fn death(
+    cx: &SeedContext<'_>,
+    MemberId { peer, incarnation }: MemberId,
+    reporters: Vec<Addr>,
+) -> Change {
     let identity = cx.registry.alive(&peer).and_then(|record| record.identity);
     let (kind, at) = (ChangeKind::Dead, cx.turn.wall().millis());
     Change { kind, peer, incarnation, at, reporters, identity }
@@ -615,7 +633,7 @@ mod tests {
                 let (reporter, dead) = (peer(*reporter), peer(*dead));
                 deaths.report(cx, &DeathReport { conn: 1, reporter, dead, incarnation: 1 });
             }
-            deaths.review(cx, (peer(0), 1), |_| false);
+            deaths.review(cx, MemberId { peer: peer(0), incarnation: 1 }, |_| false);
             assert_eq!(is_proposed(&fixture), *expected, "{members} members, {reports:?}");
         }
     }
@@ -679,7 +697,7 @@ mod tests {
             let cx = &fixture.context(NOW);
             let (seed, accept, reason) = (seed(0), false, "answered the probe".to_owned());
             let decision = Decision {
-                change: death(cx, (peer(0), 1), vec![reporter]),
+                change: death(cx, MemberId { peer: peer(0), incarnation: 1 }, vec![reporter]),
                 proposer: seed,
                 decided: 1,
                 votes: vec![CastVote { seed, accept, reason }; rejects],
@@ -691,10 +709,10 @@ mod tests {
         }
     }
 
-    /// Probes by the seed with index `place`, as (second, peer). Peer 3 polls the seed every twelve
+    /// Probes by the seed with this `index`, as (second, peer). Peer 3 polls the seed every twelve
     /// seconds. Peer 6 is connected but silent, and peer 9 has no connection.
     fn probes(
-        place: u16,
+        index: u16,
         seconds: u64,
         neighbours: impl Fn(&Addr) -> Vec<Addr>,
     ) -> Vec<(u64, u16)> {
@@ -704,8 +722,8 @@ mod tests {
             let last = NOW + Duration::from_secs(second / 12 * 12);
             let messages = [(peer(3), NOW), (peer(3), last), (peer(6), NOW)].into_iter();
             let times = (NOW + Duration::from_secs(second), Duration::from_secs(15));
-            let due = absences.silent(times, &registry, messages, &neighbours, (place, 3));
-            due.into_iter().map(move |(peer, _)| (second, peer.port() - 6_000))
+            let due = absences.silent(times, &registry, messages, &neighbours, (index, 3));
+            due.into_iter().map(move |MemberId { peer, .. }| (second, peer.port() - 6_000))
         };
         (0..seconds).flat_map(search).collect()
     }
@@ -742,7 +760,7 @@ mod tests {
         let messages = [3, 12].map(|number| (peer(number), now)).into_iter();
         let neighbours = |of: &Addr| vec![peer(if *of == peer(6) { 12 } else { 6 })];
         let due = absences.disconnected(now, &registry, messages, neighbours);
-        assert_eq!(due, [(peer(9), 1)]);
+        assert_eq!(due, [MemberId { peer: peer(9), incarnation: 1 }]);
         assert_eq!(absences.wake_at(), Some(NOW + AFTER_CLOSE * 2), "another seed is first");
     }
 }

@@ -166,8 +166,8 @@ impl Electorate {
     }
 
     /// This seed's index in the list in force; `u16::MAX` if it is not in it.
-    pub fn place(&self) -> u16 {
-        self.list().place(&self.config.me).unwrap_or(u16::MAX)
+    pub fn own_index(&self) -> u16 {
+        self.list().index_of(&self.config.me).unwrap_or(u16::MAX)
     }
 
     /// The quorum of all seeds in force. `reachable` matters only in a test that plants the defect
@@ -263,12 +263,12 @@ impl Electorate {
             ConfigTrust::Same => is_newer && list.seeds == config.seeds,
             ConfigTrust::None => false,
         };
-        let mut count = lists.iter().rposition(is_configured).map_or(0, |place| place + 1);
+        let mut count = lists.iter().rposition(is_configured).map_or(0, |index| index + 1);
         // Each list contains the signed statement of the list before it. So the accepted list also
         // proves the earlier ones, back to the first gap in this chain.
         let first = (1..count)
             .rev()
-            .find(|place| lists[*place].before != lists[place - 1].statement(name).0);
+            .find(|index| lists[*index].before != lists[index - 1].statement(name).0);
         let mut identities = self.identities_in_lists();
         while let Some(next) = lists.get(count) {
             let before = if count == 0 { network.list() } else { &lists[count - 1] };
@@ -421,13 +421,13 @@ impl Electorate {
     /// The seeds that accepted a record; none if its seed list is no longer remembered.
     pub fn voters(&self, record: &Record) -> impl Iterator<Item = Addr> {
         let seeds = self.network().list_of(record.list).map_or(&[][..], |list| &list.seeds);
-        record.voters.iter().filter_map(|place| seeds.get(usize::from(*place)).copied())
+        record.voters.iter().filter_map(|index| seeds.get(usize::from(*index)).copied())
     }
 
     /// The number of seeds in the list under which a record was voted on. If that list is no longer
     /// remembered, returns a lower bound: the highest voter index plus one.
     pub fn seeds_at_vote(&self, record: &Record) -> usize {
-        let last_voter = record.voters.last().map_or(0, |place| usize::from(*place) + 1);
+        let last_voter = record.voters.last().map_or(0, |index| usize::from(*index) + 1);
         self.network().list_of(record.list).map_or(last_voter, |list| list.seeds.len())
     }
 
@@ -485,7 +485,7 @@ impl Electorate {
         vouchers.insert(*sender);
         let Some((list, record)) = votes else { return vouchers };
         let statement = accept_statement((&self.network().name, list), transition);
-        let voters = record.voters.iter().filter_map(|place| list.seeds.get(usize::from(*place)));
+        let voters = record.voters.iter().filter_map(|index| list.seeds.get(usize::from(*index)));
         let mut signed: Vec<(&Addr, &Signature)> = voters.zip(&record.signatures).collect();
         // Signature checks dominate the cost, so stop at `enough`. Check this seed's own signature
         // first, because that is cheapest.
@@ -519,8 +519,8 @@ mod tests {
     use crate::proto::membership::change::ChangeKind;
     use crate::proto::membership::registry::Facts;
 
-    fn seed(place: u8) -> Addr {
-        ([127, 0, 0, 1], 5000 + u16::from(place)).into()
+    fn seed(index: u8) -> Addr {
+        ([127, 0, 0, 1], 5000 + u16::from(index)).into()
     }
 
     fn network(count: u8) -> Network {
@@ -545,7 +545,7 @@ mod tests {
     /// Seed 0 of five. It has connected with seeds 1 to 3, and never with seed 4.
     fn signing() -> Electorate {
         let mut electorate = plain();
-        let met = (1..4).map(|place| (seed(place), Toy(place).identity()));
+        let met = (1..4).map(|index| (seed(index), Toy(index).identity()));
         electorate.sign_with(Arc::new(Toy(0)), met);
         electorate
     }
@@ -572,7 +572,7 @@ mod tests {
     #[test]
     fn a_record_has_to_name_a_quorum_of_distinct_configured_seeds_in_order() {
         let electorate = Electorate::new(SeedConfig::new(seed(2), network(5)));
-        assert_eq!((electorate.place(), electorate.quorum(2)), (2, 3));
+        assert_eq!((electorate.own_index(), electorate.quorum(2)), (2, 3));
         let table: &[(&[u16], bool)] = &[
             (&[0, 1, 2], true),
             (&[0, 2, 4], true),
@@ -610,7 +610,7 @@ mod tests {
         let two = next(&first_again, &seeds[..2]);
         let alone = next(&two, &seeds[1..2]);
         let mut electorate = Electorate::new(SeedConfig::new(seed(0), network(3)));
-        let met = (0..3).map(|place| (seed(place), Toy(place).identity()));
+        let met = (0..3).map(|index| (seed(index), Toy(index).identity()));
         electorate.sign_with(Arc::new(Toy(0)), met);
         electorate.follow(vec![first]);
         let received = vec![first_again.clone(), two.clone(), alone];
@@ -637,7 +637,7 @@ mod tests {
             ..SeedList::first((0..4).map(seed))
         };
         let statement = list.statement("test");
-        list.accepts = [1, 2, 4].map(|place| (seed(place), Toy(place).sign(&statement))).into();
+        list.accepts = [1, 2, 4].map(|index| (seed(index), Toy(index).sign(&statement))).into();
         let config = electorate.configured();
         for (sender, expected) in [(1, false), (2, false), (3, true)] {
             let received = (&seed(sender), vec![list.clone()]);

@@ -35,7 +35,7 @@ pub(super) enum SeedEvent {
     /// This seed may vote from now on.
     VotingBegins,
     /// This seed has persisted a new bootstrap stage.
-    StandingChanged,
+    StageChanged,
     /// Another seed has reported its bootstrap stage, or all its records have been stored here.
     SeedCompared,
     /// Records of members that left or died long ago may be removed.

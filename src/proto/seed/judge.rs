@@ -218,8 +218,8 @@ impl Judge {
 
     /// Votes against a change because this seed has no reliable registry.
     fn reject_unready(cx: &mut SeedContext<'_>, ballot: BallotId) {
-        let standings = cx.connections.standings();
-        let reachable = standings.iter().filter(|seed| seed.reported.is_some()).count();
+        let stages = cx.connections.stages();
+        let reachable = stages.iter().filter(|seed| seed.reported.is_some()).count();
         let others = cx.electorate.count().saturating_sub(1);
         let vote = Err(Objection::NoRegistry { reachable, others }.to_string());
         cx.events.push(SeedEvent::Voted { ballot, vote, known: 0 });
@@ -379,7 +379,7 @@ impl Judge {
         if key.0 != ChangeKind::Dead
             || outcome.is_err()
             || vote.is_second_probe
-            || !self.is_wave(cx.turn.now, cx.electorate.suspect_timeout(), cx.registry)
+            || !self.count_wave(cx.turn.now, cx.electorate.suspect_timeout(), cx.registry)
         {
             self.vote(cx, &vote.change, vote.ballots, outcome);
             return;
@@ -392,9 +392,9 @@ impl Judge {
         }
     }
 
-    /// Whether many members were reported dead within one suspect timeout. Then this seed's own
-    /// network may be at fault, and one failed probe is not enough.
-    fn is_wave(&mut self, now: Time, window: Duration, registry: &Registry) -> bool {
+    /// Drops old reports. Returns whether many members were reported dead within one suspect timeout.
+    /// Then this seed's own network may be at fault, and one failed probe is not enough.
+    fn count_wave(&mut self, now: Time, window: Duration, registry: &Registry) -> bool {
         // Expire old reports only at intervals. With thousands of deaths, a scan per death would
         // take most of the seed's time.
         if now.since(self.accused_swept) >= window / WAVE_SWEEPS {
@@ -419,7 +419,7 @@ impl Judge {
         ballots: BTreeSet<BallotId>,
         outcome: Result<String, Objection>,
     ) {
-        let known = cx.registry.last_life(cx.turn.now, &change.peer);
+        let known = cx.registry.last_incarnation(cx.turn.now, &change.peer);
         let accept = outcome.is_ok();
         let reason = outcome.unwrap_or_else(|objection| objection.to_string());
         let (on, peer, incarnation) = (change.kind, change.peer, change.incarnation);

@@ -71,7 +71,7 @@ use super::message::{
     Breach, Council, Hello, Message, Purpose, Reconfiguration, Refused, Role, ToSeed, Welcome,
 };
 pub use crate::compat::proto::seed::*;
-use crate::proto::base::address::Addr;
+use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::limits::Limit;
@@ -84,7 +84,7 @@ use crate::proto::machine::commands::{KeptLists, SeedChange, SeedCommand};
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::turn::SeedTurn;
-use crate::proto::membership::change::{ChangeKind, Decision, Standing};
+use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
 use crate::proto::membership::registry::{Merge, Record, Registry, Status};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::membership::topology::Topology;
@@ -175,7 +175,7 @@ impl SeedMachine {
     #[must_use]
     pub fn recovered(
         mut self,
-        standing: Standing,
+        stage: BootstrapStage,
         founders: impl IntoIterator<Item = u64>,
         records: impl IntoIterator<Item = (Addr, Record)>,
     ) -> Self {
@@ -183,8 +183,8 @@ impl SeedMachine {
         let registry = &*self.registry;
         registry.iter().for_each(|(peer, _)| self.parts.sync.record_changed(registry, peer));
         self.writes.set_recovered(!registry.is_empty());
-        self.voting.standing = standing;
-        self.parts.bootstrap.recover(standing, founders);
+        self.voting.stage = stage;
+        self.parts.bootstrap.recover(stage, founders);
         self
     }
 
@@ -302,7 +302,7 @@ impl SeedMachine {
     /// Returns the seeds that accepted a record, each with its signature if the record is signed.
     pub fn votes_for(&self, record: &Record) -> Vec<(Addr, Option<Signature>)> {
         let voters = self.electorate.voters(record).enumerate();
-        voters.map(|(place, voter)| (voter, record.signatures.get(place).copied())).collect()
+        voters.map(|(index, voter)| (voter, record.signatures.get(index).copied())).collect()
     }
 
     /// Returns the clocks of other processes that disagree with this one's.
@@ -316,8 +316,8 @@ impl SeedMachine {
     }
 
     /// Returns whether this seed is fresh, founding or voting.
-    pub fn standing(&self) -> Standing {
-        self.voting.standing
+    pub fn stage(&self) -> BootstrapStage {
+        self.voting.stage
     }
 
     /// Whether this seed votes yet.
@@ -361,13 +361,13 @@ impl SeedParts {
         self.lists.persist_config(cx);
         self.lists.check_config(cx);
         cx.connections.dial_all(&mut cx.turn, cx.electorate);
-        if cx.voting.standing == Standing::Voting && cx.electorate.network().is_assumed() {
+        if cx.voting.stage == BootstrapStage::Voting && cx.electorate.network().is_assumed() {
             // The data on disk is from a version that did not store seed lists.
             let first = vec![cx.electorate.list().clone()];
             cx.persist(vec![PendingWrite::Lists(first)]);
         }
         if cx.electorate.flaw() == Flaw::EmptyVoter {
-            self.bootstrap.write_standing(cx, Standing::Voting);
+            self.bootstrap.write_stage(cx, BootstrapStage::Voting);
         } else {
             self.bootstrap.start(cx);
             self.bootstrap.follow_list(cx);
@@ -621,16 +621,16 @@ impl SeedParts {
         let is_seed = cx.electorate.is_seed(&seed);
         match message {
             // A process that is not yet a seed may only take part in registry comparisons.
-            Council::Compare { count, digest, standing, founders, list } => {
+            Council::Compare { count, digest, standing: stage, founders, list } => {
                 self.list_number_received(cx, &seed, list);
                 if founders.len() > MAX_FOUNDERS {
                     return Err(Breach);
                 }
                 if is_seed {
-                    let from = (seed, standing);
+                    let from = (seed, stage);
                     self.bootstrap.founders_received(cx, from, count, &founders);
                 }
-                self.sync.compare(cx, &self.bootstrap, seed, ((count, digest), standing));
+                self.sync.compare(cx, &self.bootstrap, seed, ((count, digest), stage));
             }
             Council::Branches(branches) => {
                 return self.sync.branches_received(cx, &seed, &branches);
@@ -724,7 +724,7 @@ impl SeedParts {
             SeedEvent::DeathReported { peer, incarnation } => {
                 let is_under_way =
                     |key: &ChangeKey| self.proposals.is_open(key) || self.judge.is_open(key);
-                self.deaths.review(cx, (peer, incarnation), is_under_way);
+                self.deaths.review(cx, MemberId { peer, incarnation }, is_under_way);
             }
             SeedEvent::ProbesWaiting => {
                 if self.judge.has_room_for_own() {
@@ -732,9 +732,9 @@ impl SeedParts {
                 }
             }
             SeedEvent::VotingBegins => self.judge.release_held(cx),
-            SeedEvent::StandingChanged => {
+            SeedEvent::StageChanged => {
                 self.compare_anew(cx);
-                if cx.voting.standing == Standing::Voting {
+                if cx.voting.stage == BootstrapStage::Voting {
                     self.bootstrap.begin_voting(cx);
                 } else {
                     self.bootstrap.advance(cx);
@@ -777,7 +777,7 @@ impl SeedParts {
                     cx.events.push(SeedEvent::RecordStored { peer, record, ballot, decision });
                 }
             }
-            PendingWrite::Standing(standing) => self.bootstrap.standing_persisted(cx, standing),
+            PendingWrite::Stage(stage) => self.bootstrap.stage_persisted(cx, stage),
             PendingWrite::Founders(_)
             | PendingWrite::SetAside(_)
             | PendingWrite::Config(_)
@@ -786,8 +786,8 @@ impl SeedParts {
             PendingWrite::Acceptor { to, answer, .. } => self.lists.answer(cx, to, *answer),
             PendingWrite::Retire { stop: true } => cx.turn.stopped(),
             PendingWrite::Retire { stop: false } => {}
-            PendingWrite::Compared { seed, standing } => {
-                cx.connections.compared(&seed, standing);
+            PendingWrite::Compared { seed, stage } => {
+                cx.connections.compared(&seed, stage);
                 cx.events.push(SeedEvent::SeedCompared);
             }
             PendingWrite::Expired { seed, round } => cx.send(&seed, Council::Expired { round }),

@@ -25,7 +25,7 @@ use crate::proto::message::seed::{AcceptorState, Round};
 /// trip and a write to disk.
 const REPEAT: Duration = Duration::from_millis(200);
 /// Timeout of an attempt, after which the proposer retries with a later round.
-const ATTEMPT_PATIENCE: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Range of the random backoff between attempts, which keeps two proposers from livelocking.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
 /// Age up to which an accepted list keeps its time when it is proposed again. It covers competing
@@ -116,7 +116,7 @@ impl Paxos {
     /// Schedules a retry late enough for another proposer to finish, unless the timer is already
     /// set.
     pub fn retry_late(&mut self, now: Time) {
-        let pause = ATTEMPT_PATIENCE + self.random.random_range(PAUSE.0..PAUSE.1);
+        let pause = ATTEMPT_TIMEOUT + self.random.random_range(PAUSE.0..PAUSE.1);
         self.wake.get_or_insert(now + pause);
     }
 
@@ -179,7 +179,7 @@ impl Paxos {
 
     /// Returns the request that still lacks answers. Ends the attempt if it has taken too long.
     pub fn repeat(&mut self, now: Time) -> Option<PaxosQuestion> {
-        self.attempt.take_if(|attempt| now.since(attempt.began) >= ATTEMPT_PATIENCE);
+        self.attempt.take_if(|attempt| now.since(attempt.began) >= ATTEMPT_TIMEOUT);
         let attempt = self.attempt.as_ref()?;
         self.wake = Some(now + REPEAT);
         let (round, list) = (attempt.round, &attempt.list);
@@ -326,9 +326,9 @@ mod tests {
         assert!(proposer.round_persisted(round) && proposer.is_round_durable());
         assert!(!proposer.round_persisted(round), "the question goes out once");
         // The clock was set back while the seed was down.
-        let mut next_life = Paxos::new(7);
-        next_life.recover(state);
-        assert!(propose(&mut next_life, Time::default(), list(2, &[1, 2])) > round);
+        let mut next_incarnation = Paxos::new(7);
+        next_incarnation.recover(state);
+        assert!(propose(&mut next_incarnation, Time::default(), list(2, &[1, 2])) > round);
     }
 
     #[test]
@@ -387,7 +387,7 @@ mod tests {
         assert!(wake > NOW && proposer.due(wake));
         assert!(propose(&mut proposer, wake, list(2, &[1, 2])) > later);
         assert!(proposer.repeat(wake + REPEAT).is_some());
-        assert_eq!(proposer.repeat(wake + ATTEMPT_PATIENCE), None);
+        assert_eq!(proposer.repeat(wake + ATTEMPT_TIMEOUT), None);
         assert_eq!(proposer.proposed_list(), None);
     }
 }

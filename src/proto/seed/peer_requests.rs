@@ -21,7 +21,7 @@ use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::membership::change::{Change, ChangeKind, Standing};
+use crate::proto::membership::change::{BootstrapStage, Change, ChangeKind};
 use crate::proto::membership::registry::{Registry, Status};
 use crate::proto::message::{Breach, Records, Refused, ToPeer, ToSeed};
 
@@ -270,7 +270,7 @@ impl PeerRequests {
     /// Sends the member list, unless the same list was sent a moment ago. Otherwise a peer could
     /// cause megabytes of traffic with a few bytes. Returns whether it was sent.
     fn send_list(&self, cx: &mut SeedContext<'_>, RequestId { conn, request }: RequestId) -> bool {
-        if !cx.connections.may_send_list(cx.turn.now, conn) {
+        if !cx.connections.allow_list(cx.turn.now, conn) {
             return false;
         }
         for (records, more) in cx.registry.list() {
@@ -283,7 +283,7 @@ impl PeerRequests {
     /// Sends the records that a peer lacks: missed updates if they are kept, else the member list.
     fn refresh(&self, cx: &mut SeedContext<'_>, asked: RequestId, known: Known) {
         let RequestId { conn, request } = asked;
-        if cx.voting.standing != Standing::Voting {
+        if cx.voting.stage != BootstrapStage::Voting {
             // This registry may lack granted changes.
             return deny(cx, asked, "this seed has no registry yet; ask another", 0);
         }
@@ -298,7 +298,7 @@ impl PeerRequests {
         let is_long =
             |missed: &Vec<Update>| missed.iter().map(Update::len).sum::<usize>() > FEW_RECORDS;
         let may_send = match &missed {
-            Some(missed) => !is_long(missed) || cx.connections.may_send_list(cx.turn.now, conn),
+            Some(missed) => !is_long(missed) || cx.connections.allow_list(cx.turn.now, conn),
             None => self.send_list(cx, asked),
         };
         if !may_send {
@@ -357,7 +357,7 @@ fn register(
         known.incarnation == incarnation
             && known.status == Status::Alive
             && known.identity == identity
-            && cx.voting.standing == Standing::Voting
+            && cx.voting.stage == BootstrapStage::Voting
     }) {
         cx.events.push(SeedEvent::AlreadyCommitted { request, kind: ChangeKind::Join, peer });
         return;
@@ -370,11 +370,11 @@ fn register(
     }
     // A member that moves needs a later incarnation. Otherwise the seeds could not decide which of
     // its two records is outdated.
-    let lives = identity.into_iter().flat_map(|identity| cx.registry.lives_of(identity));
-    let elsewhere = lives.filter(|(home, _)| *home != peer).map(|(_, life)| life).max();
-    if let Some(life) = elsewhere.filter(|life| *life >= incarnation) {
-        let reason = format!("known at another address in incarnation {life}");
-        return deny(cx, request, &reason, life);
+    let runs = identity.into_iter().flat_map(|identity| cx.registry.lives_of(identity));
+    let elsewhere = runs.filter(|(home, _)| *home != peer).map(|(_, known)| known).max();
+    if let Some(known) = elsewhere.filter(|known| *known >= incarnation) {
+        let reason = format!("known at another address in incarnation {known}");
+        return deny(cx, request, &reason, known);
     }
     // If a member restarts and its death was never recorded, it keeps its time of joining. Peers
     // choose their neighbours by that time.

@@ -9,7 +9,7 @@ use crate::proto::machine::Conn;
 use crate::proto::machine::claims::StoredClaim;
 use crate::proto::machine::commands::SeedChange;
 use crate::proto::machine::turn::SeedTurn;
-use crate::proto::membership::change::{Decision, Standing};
+use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::Reconfiguration;
@@ -22,7 +22,7 @@ pub(super) enum PendingWrite {
     /// A committed record. `ballot` waits for its acknowledgement.
     Record { peer: Addr, record: Record, ballot: Option<BallotId>, decision: Option<Box<Decision>> },
     /// This seed's bootstrap stage.
-    Standing(Standing),
+    Stage(BootstrapStage),
     /// Founder marks: unique numbers from the seeds that founded this network.
     Founders(Vec<u64>),
     /// A numbered copy of all data on disk.
@@ -36,8 +36,8 @@ pub(super) enum PendingWrite {
     /// Deletes all data, because this process is no longer a seed. With `stop` it then exits.
     Retire { stop: bool },
     /// A barrier that writes nothing. Once it completes, every record received from `seed` is
-    /// durable. `standing` is the bootstrap stage that `seed` reported.
-    Compared { seed: Addr, standing: Standing },
+    /// durable. `seed` has reported `stage`.
+    Compared { seed: Addr, stage: BootstrapStage },
     /// A barrier that writes nothing. Once it completes, `seed`'s `Expire` round can be
     /// acknowledged.
     Expired { seed: Addr, round: u64 },
@@ -60,7 +60,7 @@ impl PendingWrite {
             PendingWrite::Record { peer, record, .. } => {
                 Some(SeedChange::Record(*peer, record.clone()))
             }
-            PendingWrite::Standing(standing) => Some(SeedChange::Standing(*standing)),
+            PendingWrite::Stage(stage) => Some(SeedChange::Standing(*stage)),
             PendingWrite::Founders(marks) => Some(SeedChange::Founders(marks.clone())),
             PendingWrite::SetAside(number) => Some(SeedChange::SetAside(*number)),
             PendingWrite::Lists(lists) => Some(SeedChange::Lists(lists.clone())),
@@ -168,7 +168,7 @@ impl PendingWrites {
 
     /// Notes that another seed has the same records as this one. Once a quorum matches, every
     /// record is known to be on a quorum of disks.
-    pub fn has_same_records(&mut self, seed: Addr, quorum: usize) {
+    pub fn mark_same_records(&mut self, seed: Addr, quorum: usize) {
         self.equal_seeds.insert(seed);
         if self.equal_seeds.len() + 1 >= quorum {
             self.has_recovered = false;
@@ -190,9 +190,9 @@ mod tests {
     fn nothing_is_written_after_a_retirement() {
         let (mut writes, mut effects) = (PendingWrites::default(), Vec::new());
         let turn = &mut SeedTurn { now: Time::from_millis(1), ahead: 0, effects: &mut effects };
-        writes.persist(turn, vec![PendingWrite::Standing(Standing::Founding)]);
+        writes.persist(turn, vec![PendingWrite::Stage(BootstrapStage::Founding)]);
         writes.persist(turn, vec![PendingWrite::SetAside(1), PendingWrite::Retire { stop: true }]);
-        writes.persist(turn, vec![PendingWrite::Standing(Standing::Voting)]);
+        writes.persist(turn, vec![PendingWrite::Stage(BootstrapStage::Voting)]);
         assert_eq!(effects.len(), 2);
         assert!(writes.persisted(3).is_empty());
     }
@@ -209,12 +209,12 @@ mod tests {
         assert!(writes.is_settled(&peer, 2));
 
         writes.record_changed(peer, 1, 3);
-        writes.has_same_records(addr(5001), 3);
+        writes.mark_same_records(addr(5001), 3);
         assert!(!writes.is_settled(&peer, 3), "two of five");
         writes.record_changed(addr(6001), 3, 3);
-        writes.has_same_records(addr(5002), 3);
+        writes.mark_same_records(addr(5002), 3);
         assert!(!writes.is_settled(&peer, 3), "the first one had other records");
-        writes.has_same_records(addr(5001), 3);
+        writes.mark_same_records(addr(5001), 3);
         assert!(writes.is_settled(&peer, 3));
 
         writes.set_recovered(true);

@@ -40,7 +40,7 @@ const MAX_REQUESTS: usize = 4;
 const VOTE_MARGIN: Duration = Duration::from_millis(400);
 /// Ballot timeout while no quorum of seeds is reachable. Seeds that start together find each other
 /// in that time, and the peer is still answered within a second.
-const NO_QUORUM_PATIENCE: Duration = Duration::from_millis(600);
+const NO_QUORUM_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// The open ballots by number, at most one for each change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -155,14 +155,14 @@ impl Proposals {
 
     fn deadline(cx: &SeedContext<'_>, kind: ChangeKind) -> Time {
         let probe = cx.electorate.probe_timeout();
-        let patience = if cx.connections.reachable() < cx.quorum() {
-            NO_QUORUM_PATIENCE
+        let timeout = if cx.connections.reachable() < cx.quorum() {
+            NO_QUORUM_TIMEOUT
         } else if kind == ChangeKind::Dead {
             VOTE_MARGIN + probe * 2 + WAVE_PAUSE
         } else {
             VOTE_MARGIN + probe
         };
-        cx.turn.now + patience
+        cx.turn.now + timeout
     }
 
     // From the request to the votes.
@@ -538,7 +538,7 @@ impl Ballot {
             incarnation: self.change.incarnation,
             status: self.change.kind.status(),
             at: self.change.at,
-            voters: self.accepts.keys().filter_map(|voter| list.place(voter)).collect(),
+            voters: self.accepts.keys().filter_map(|voter| list.index_of(voter)).collect(),
             identity: self.change.identity,
             signatures: self.accepts.values().filter_map(|accept| accept.signature).collect(),
         };
@@ -672,7 +672,7 @@ mod tests {
         let mut bench = Bench::new();
         bench.join(0, 7);
         let deadline = bench.proposals.wake_at().unwrap();
-        assert_eq!(deadline, NOW + NO_QUORUM_PATIENCE, "no other seed is connected");
+        assert_eq!(deadline, NOW + NO_QUORUM_TIMEOUT, "no other seed is connected");
         bench.proposals.wake(&mut bench.fixture.context(deadline));
         let is_denied = |effect: &Effect<_, _>| match effect {
             Effect::Send { message: Message::ToPeer(ToPeer::Denied { request, .. }), .. } => {
@@ -724,7 +724,7 @@ mod tests {
     #[test]
     fn a_quorum_of_all_configured_seeds_is_needed() {
         let mut ballot = ballot();
-        let mut count = |place| ballot.count(seed(place), yes(), 0, &seeds(5), 3);
+        let mut count = |index| ballot.count(seed(index), yes(), 0, &seeds(5), 3);
         assert_eq!(count(0), VoteEffect::Undecided);
         assert_eq!(count(0), VoteEffect::Undecided, "a seed counts once");
         assert_eq!(count(9), VoteEffect::Undecided, "a stranger counts not at all");

@@ -26,7 +26,7 @@ use crate::proto::machine::commands::ConfiguredSeeds;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::{BEHIND_ADVICE, Network};
 use crate::proto::machine::turn::SeedTurn;
-use crate::proto::membership::change::Standing;
+use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::MAX_AHEAD_MILLIS;
 use crate::proto::membership::seed_list::{Difference, SeedList};
 use crate::proto::message::seed::{AcceptorState, Round};
@@ -379,7 +379,7 @@ impl SeedListChanges {
         }
         let newest = lists.last().map_or(0, |list| list.number);
         let config = &self.config.read;
-        let trust = if network.is_assumed() || cx.voting.standing == Standing::Fresh {
+        let trust = if network.is_assumed() || cx.voting.stage == BootstrapStage::Fresh {
             ConfigTrust::Near
         } else if is_alone(cx) {
             ConfigTrust::Same

@@ -34,7 +34,7 @@ use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::Severity;
-use crate::proto::membership::change::{Decision, Fingerprint, Standing};
+use crate::proto::membership::change::{BootstrapStage, Decision, Fingerprint};
 use crate::proto::membership::registry::{Record, Registry, Status, hash_addr};
 use crate::proto::message::{Breach, Council};
 
@@ -103,8 +103,8 @@ fn shorten(hash: Sha256) -> Fingerprint {
 impl HashTree {
     /// Updates the tree after a change of a peer's record.
     pub fn record_changed(&mut self, registry: &Registry, peer: &Addr) {
-        let place = leaf_of(peer);
-        let leaf = self.leaves.entry(place).or_default();
+        let index = leaf_of(peer);
+        let leaf = self.leaves.entry(index).or_default();
         match (leaf.peers.binary_search(peer), registry.get(peer).is_some()) {
             (Err(at), true) => {
                 // In a small registry most leaves have one peer, but a vector allocates room for
@@ -122,14 +122,14 @@ impl HashTree {
         leaf.fingerprint = None;
         let is_empty = leaf.peers.is_empty();
         if is_empty {
-            self.leaves.remove(&place);
+            self.leaves.remove(&index);
         }
-        self.branches.remove(&(place / FAN));
+        self.branches.remove(&(index / FAN));
         self.root = None;
     }
 
-    fn leaf(&mut self, registry: &Registry, place: u16) -> Fingerprint {
-        let Some(leaf) = self.leaves.get_mut(&place) else { return EMPTY };
+    fn leaf(&mut self, registry: &Registry, index: u16) -> Fingerprint {
+        let Some(leaf) = self.leaves.get_mut(&index) else { return EMPTY };
         *leaf.fingerprint.get_or_insert_with(|| {
             let mut hash = Sha256::new();
             for peer in &leaf.peers {
@@ -154,7 +154,7 @@ impl HashTree {
     }
 
     fn leaves(&mut self, registry: &Registry, branch: u16) -> Vec<Fingerprint> {
-        leaves_of(branch).map(|place| self.leaf(registry, place)).collect()
+        leaves_of(branch).map(|index| self.leaf(registry, index)).collect()
     }
 
     fn branches(&mut self, registry: &Registry) -> Vec<Fingerprint> {
@@ -176,9 +176,9 @@ impl HashTree {
     fn records<'a>(
         &'a self,
         registry: &'a Registry,
-        place: u16,
+        index: u16,
     ) -> impl Iterator<Item = (Fingerprint, Addr, &'a Record)> {
-        let peers = self.leaves.get(&place).map(|leaf| leaf.peers.iter());
+        let peers = self.leaves.get(&index).map(|leaf| leaf.peers.iter());
         peers.into_iter().flatten().filter_map(|peer| {
             let record = registry.get(peer)?;
             let mut hash = Sha256::new();
@@ -228,9 +228,9 @@ impl HashTree {
         for (branch, theirs) in theirs {
             let ours = self.leaves(registry, *branch);
             let leaves = leaves_of(*branch).zip(ours.iter().zip(theirs));
-            for (place, _) in leaves.filter(|(_, (ours, theirs))| ours != theirs) {
-                let prints = self.records(registry, place).map(|(print, ..)| print);
-                records.push((place, prints.collect()));
+            for (index, _) in leaves.filter(|(_, (ours, theirs))| ours != theirs) {
+                let prints = self.records(registry, index).map(|(print, ..)| print);
+                records.push((index, prints.collect()));
             }
         }
         Ok(with_more(frames(records, a_frame, |(_, prints)| 1 + prints.len())).collect())
@@ -245,15 +245,15 @@ impl HashTree {
     ) -> (Vec<(Addr, Record)>, Fingerprints) {
         let mut lacking = Vec::new();
         let mut wanted: Fingerprints = Vec::new();
-        for (place, theirs) in theirs {
+        for (index, theirs) in theirs {
             let mut theirs: BTreeSet<Fingerprint> = theirs.into_iter().collect();
-            for (print, peer, record) in self.records(registry, place) {
+            for (print, peer, record) in self.records(registry, index) {
                 if !theirs.remove(&print) {
                     lacking.push((peer, record.clone()));
                 }
             }
             if !theirs.is_empty() {
-                wanted.push((place, theirs.into_iter().collect()));
+                wanted.push((index, theirs.into_iter().collect()));
             }
         }
         (lacking, wanted)
@@ -262,9 +262,9 @@ impl HashTree {
     /// Returns the records with these fingerprints.
     fn find(&self, registry: &Registry, wanted: &Fingerprints) -> Vec<(Addr, Record)> {
         let mut found = Vec::new();
-        for (place, prints) in wanted {
+        for (index, prints) in wanted {
             let prints: BTreeSet<&Fingerprint> = prints.iter().collect();
-            let records = self.records(registry, *place);
+            let records = self.records(registry, *index);
             let records = records.filter(|(print, ..)| prints.contains(print));
             found.extend(records.map(|(_, peer, record)| (peer, record.clone())));
         }
@@ -317,9 +317,11 @@ impl RegistrySync {
 
     /// Builds a periodic `Compare` message. It omits the founder marks once this seed votes.
     pub fn next_comparison(&mut self, cx: &SeedContext<'_>, bootstrap: &Bootstrap) -> Council {
-        match cx.voting.standing {
-            Standing::Voting => self.comparison(cx, Vec::new()),
-            Standing::Fresh | Standing::Founding => self.first_comparison(cx, bootstrap),
+        match cx.voting.stage {
+            BootstrapStage::Voting => self.comparison(cx, Vec::new()),
+            BootstrapStage::Fresh | BootstrapStage::Founding => {
+                self.first_comparison(cx, bootstrap)
+            }
         }
     }
 
@@ -327,8 +329,8 @@ impl RegistrySync {
         let (count, digest) = self.held(cx);
         self.held.insert(cx.electorate.me(), (count, digest));
         let list = cx.electorate.network().told_number();
-        let standing = cx.voting.standing;
-        Council::Compare { count, digest, standing, founders, list }
+        let stage = cx.voting.stage;
+        Council::Compare { count, digest, standing: stage, founders, list }
     }
 
     /// Handles another seed's record count and root hash. If they differ from this seed's, a hash
@@ -341,19 +343,19 @@ impl RegistrySync {
         cx: &mut SeedContext<'_>,
         bootstrap: &Bootstrap,
         seed: Addr,
-        (held, standing): (Held, Standing),
+        (held, stage): (Held, BootstrapStage),
     ) {
         let is_seed = cx.electorate.is_seed(&seed);
         if is_seed {
             self.held.insert(seed, held);
         }
-        cx.connections.set_standing(&seed, standing);
+        cx.connections.set_stage(&seed, stage);
         if held == self.held(cx) {
-            cx.connections.has_same_records(&seed);
+            cx.connections.mark_same_records(&seed);
             if is_seed {
-                cx.writes.has_same_records(seed, cx.quorum());
+                cx.writes.mark_same_records(seed, cx.quorum());
             }
-            cx.connections.compared(&seed, standing);
+            cx.connections.compared(&seed, stage);
         } else if cx.electorate.me() < seed {
             if cx.connections.begin_walk(cx.turn.now, &seed) {
                 let branches = self.tree.branches(cx.registry);
@@ -377,7 +379,7 @@ impl RegistrySync {
         seed: &Addr,
         branches: &[Fingerprint],
     ) -> Result<(), Breach> {
-        cx.connections.is_walked_by(seed);
+        cx.connections.mark_walked_by(seed);
         let leaves = self.tree.compare_branches(cx.registry, branches)?;
         cx.send(seed, Council::Leaves(leaves));
         Ok(())
@@ -409,7 +411,7 @@ impl RegistrySync {
         (leaves, more): (Fingerprints, bool),
     ) {
         let (lacking, wanted) = self.tree.compare_records(cx.registry, leaves);
-        send_records(cx, seed, lacking, wanted, (!more).then_some(cx.voting.standing));
+        send_records(cx, seed, lacking, wanted, (!more).then_some(cx.voting.stage));
     }
 
     /// Handles steps 3 and 4: records that this seed lacks, and fingerprints of records that the
@@ -419,7 +421,7 @@ impl RegistrySync {
         cx: &mut SeedContext<'_>,
         seed: Addr,
         mut records: Vec<(Addr, Record)>,
-        (wanted, done): (&Fingerprints, Option<Standing>),
+        (wanted, done): (&Fingerprints, Option<BootstrapStage>),
     ) {
         // Records that are on this disk already need no write.
         records.retain(|(peer, record)| cx.registry.get(peer) != Some(record));
@@ -428,7 +430,7 @@ impl RegistrySync {
         // comparison resends those records.
         let compared = done.filter(|_| is_all);
         let mut writes: Vec<PendingWrite> = records.into_iter().map(PendingWrite::record).collect();
-        writes.extend(compared.map(|standing| PendingWrite::Compared { seed, standing }));
+        writes.extend(compared.map(|stage| PendingWrite::Compared { seed, stage }));
         if !writes.is_empty() {
             // Records of earlier frames may still wait for the disk. Batches become durable in
             // order, so `Compared` takes effect after all of them.
@@ -437,7 +439,7 @@ impl RegistrySync {
         let is_walker = cx.electorate.me() < seed;
         if is_walker && (done.is_some() || !wanted.is_empty()) {
             let records = self.tree.find(cx.registry, wanted);
-            send_records(cx, &seed, records, Vec::new(), done.map(|_| cx.voting.standing));
+            send_records(cx, &seed, records, Vec::new(), done.map(|_| cx.voting.stage));
         }
     }
 
@@ -543,7 +545,7 @@ fn send_records(
     seed: &Addr,
     records: Vec<(Addr, Record)>,
     mut wanted: Fingerprints,
-    done: Option<Standing>,
+    done: Option<BootstrapStage>,
 ) {
     let frames = frames::<_, Vec<_>>(records, RECORDS_A_FRAME, |_| 1);
     for (records, more) in with_more(frames) {
@@ -582,11 +584,12 @@ fn answer_known(cx: &mut SeedContext<'_>, ballot: BallotId, peer: &Addr, record:
 /// of disks is lost, only the remaining registries are left. Then it is enough if all seeds with an
 /// intact disk vouch for the record.
 fn vouchers_needed(cx: &SeedContext<'_>, quorum: usize) -> usize {
-    let standings = cx.connections.standings();
-    let reported: Option<Vec<Standing>> = standings.iter().map(|other| other.reported).collect();
-    match reported.filter(|_| cx.voting.standing != Standing::Voting) {
+    let stages = cx.connections.stages();
+    let reported: Option<Vec<BootstrapStage>> = stages.iter().map(|other| other.reported).collect();
+    match reported.filter(|_| cx.voting.stage != BootstrapStage::Voting) {
         Some(reported) => {
-            let with_disks = reported.iter().filter(|other| **other == Standing::Voting).count();
+            let with_disks =
+                reported.iter().filter(|other| **other == BootstrapStage::Voting).count();
             with_disks.clamp(1, quorum)
         }
         None => quorum,
@@ -716,8 +719,8 @@ mod tests {
         let cx = &mut fixture.context(now);
         sync.remove_expired(cx);
         assert_eq!(sync.removal, None, "not all seeds vote");
-        for place in 1..3 {
-            cx.connections.connect(place.into(), seed(place), Standing::Voting);
+        for index in 1..3 {
+            cx.connections.connect(index.into(), seed(index), BootstrapStage::Voting);
         }
         sync.remove_expired(cx);
         let removal = sync.removal.clone().unwrap();

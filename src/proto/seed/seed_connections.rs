@@ -24,7 +24,7 @@ use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::membership::change::Standing;
+use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Registry;
 use crate::proto::message::{Message, Purpose, Role};
 
@@ -42,7 +42,7 @@ const REDIAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 /// out an established connection.
 const MAX_CALLS: usize = 8;
 /// Timeout of a walk over another seed's hash tree, after which a new walk may start.
-const WALK_PATIENCE: Duration = Duration::from_secs(2);
+const WALK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which an unchanged member list is not sent again over the same connection. The peer has
 /// that list already.
 const LIST_PAUSE: Duration = Duration::from_millis(300);
@@ -114,10 +114,10 @@ struct OtherSeed {
     /// The marks that identify its network's founders, as last reported.
     founders: Vec<u64>,
     /// Its bootstrap stage, as last reported over the present connection.
-    standing: Option<Standing>,
+    stage: Option<BootstrapStage>,
     /// The highest bootstrap stage that it reported in a comparison that brought all its records
     /// here.
-    compared: Option<Standing>,
+    compared: Option<BootstrapStage>,
     /// Number of the seed list in force there, as last reported over the present connection.
     list: u64,
     /// When this seed began walking the other seed's hash tree; `None` if no walk is in progress.
@@ -131,8 +131,8 @@ struct OtherSeed {
 impl OtherSeed {
     /// The other seed's bootstrap stage; `None` without a connection on which to receive its
     /// messages.
-    fn reported(&self) -> Option<Standing> {
-        self.conn.and(self.standing)
+    fn reported(&self) -> Option<BootstrapStage> {
+        self.conn.and(self.stage)
     }
 
     /// Whether this seed has a connection on which to send to the other seed.
@@ -148,12 +148,12 @@ impl OtherSeed {
 
 /// The bootstrap stage of another seed: fresh, founding or voting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct SeedStanding {
+pub(super) struct SeedStage {
     /// The stage last reported; `None` without a connection on which to receive that seed's
     /// messages.
-    pub reported: Option<Standing>,
+    pub reported: Option<BootstrapStage>,
     /// The highest stage reported in any completed comparison of registries.
-    pub compared: Option<Standing>,
+    pub compared: Option<BootstrapStage>,
     /// The marks that identify the founders of that seed's network.
     pub founders: Vec<u64>,
 }
@@ -311,7 +311,7 @@ impl SeedConnections {
     }
 
     /// Whether the member list may be sent over a connection now. If so, it is recorded as sent.
-    pub fn may_send_list(&mut self, now: Time, conn: Conn) -> bool {
+    pub fn allow_list(&mut self, now: Time, conn: Conn) -> bool {
         let was_sent = self.list_sent.get(&conn).is_some_and(|at| now.since(*at) < LIST_PAUSE);
         if !was_sent && self.open.contains_key(&conn) {
             self.list_sent.insert(conn, now);
@@ -437,7 +437,7 @@ impl SeedConnections {
         let opened = match result {
             Ok(welcome) if welcome.is_of(Role::Seed, addr) => {
                 seed.conn = Some(conn);
-                (seed.standing, seed.walking, seed.comparing_list) = (None, None, None);
+                (seed.stage, seed.walking, seed.comparing_list) = (None, None, None);
                 (seed.list, seed.failures, *seed.failure) = (0, 0, None);
                 seed.last_message = turn.now;
                 self.open.insert(conn, SeedSession::ToSeed(addr));
@@ -575,26 +575,27 @@ impl SeedConnections {
         }
     }
 
-    pub fn set_standing(&mut self, seed: &Addr, standing: Standing) {
+    pub fn set_stage(&mut self, seed: &Addr, stage: BootstrapStage) {
         if let Some(seed) = self.seeds.get_mut(seed) {
-            seed.standing = Some(standing);
+            seed.stage = Some(stage);
         }
     }
 
     /// The bootstrap stages of the other seeds.
-    pub fn standings(&self) -> Vec<SeedStanding> {
-        let standing = |seed: &OtherSeed| SeedStanding {
+    pub fn stages(&self) -> Vec<SeedStage> {
+        let stage = |seed: &OtherSeed| SeedStage {
             reported: seed.reported(),
             compared: seed.compared,
             founders: seed.founders.clone(),
         };
-        self.seeds.values().filter(|seed| seed.is_seed).map(standing).collect()
+        self.seeds.values().filter(|seed| seed.is_seed).map(stage).collect()
     }
 
     /// Whether a seed can be sent messages, and has all granted changes.
     pub fn is_voting(&self, seed: &Addr) -> bool {
-        let is =
-            |seed: &OtherSeed| seed.is_reachable() && seed.reported() == Some(Standing::Voting);
+        let is = |seed: &OtherSeed| {
+            seed.is_reachable() && seed.reported() == Some(BootstrapStage::Voting)
+        };
         self.seeds.get(seed).is_some_and(is)
     }
 
@@ -617,11 +618,11 @@ impl SeedConnections {
     /// Whether any other seed reports a seed list in force. A seed that votes has one, even if the
     /// message with its number was lost.
     pub fn is_list_in_force_elsewhere(&self) -> bool {
-        let votes = Some(Standing::Voting);
+        let votes = Some(BootstrapStage::Voting);
         self.seeds
             .values()
             .filter(|seed| seed.conn.is_some())
-            .any(|seed| seed.list > 0 || seed.standing == votes || seed.compared == votes)
+            .any(|seed| seed.list > 0 || seed.stage == votes || seed.compared == votes)
     }
 
     // Comparisons with the other seeds.
@@ -629,7 +630,7 @@ impl SeedConnections {
     /// Begins to walk the hash tree of a seed. Returns false if a walk is under way.
     pub fn begin_walk(&mut self, now: Time, seed: &Addr) -> bool {
         let Some(seed) = self.seeds.get_mut(seed) else { return false };
-        let begins = seed.walking.is_none_or(|since| now.since(since) > WALK_PATIENCE);
+        let begins = seed.walking.is_none_or(|since| now.since(since) > WALK_TIMEOUT);
         if begins {
             seed.walking = Some(now);
             seed.comparing_list.get_or_insert(seed.list);
@@ -638,24 +639,24 @@ impl SeedConnections {
     }
 
     /// Notes that another seed walks this seed's hash tree.
-    pub fn is_walked_by(&mut self, seed: &Addr) {
+    pub fn mark_walked_by(&mut self, seed: &Addr) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.comparing_list.get_or_insert(seed.list);
         }
     }
 
     /// Notes that a seed has the same records as this one.
-    pub fn has_same_records(&mut self, seed: &Addr) {
+    pub fn mark_same_records(&mut self, seed: &Addr) {
         if let Some(seed) = self.seeds.get_mut(seed) {
             seed.comparing_list = Some(seed.list);
         }
     }
 
-    /// Records a completed comparison: all records of `seed` are stored here. `standing` is the
+    /// Records a completed comparison: all records of `seed` are stored here. `stage` is the
     /// bootstrap stage that `seed` reported.
-    pub fn compared(&mut self, seed: &Addr, standing: Standing) {
+    pub fn compared(&mut self, seed: &Addr, stage: BootstrapStage) {
         if let Some(seed) = self.seeds.get_mut(seed) {
-            seed.compared = seed.compared.max(Some(standing));
+            seed.compared = seed.compared.max(Some(stage));
             seed.walking = None;
             let list = seed.comparing_list.take().unwrap_or_default();
             seed.compared_list = seed.compared_list.max(list);
@@ -664,9 +665,9 @@ impl SeedConnections {
 
     /// Connects a seed in both directions, for a test.
     #[cfg(test)]
-    pub fn connect(&mut self, conn: Conn, addr: Addr, standing: Standing) {
+    pub fn connect(&mut self, conn: Conn, addr: Addr, stage: BootstrapStage) {
         if let Some(seed) = self.seeds.get_mut(&addr) {
-            (seed.conn, seed.standing) = (Some(conn), Some(standing));
+            (seed.conn, seed.stage) = (Some(conn), Some(stage));
             seed.calls.insert(conn);
         }
     }
@@ -695,9 +696,9 @@ mod tests {
         for (list, compared, conn, expected) in [
             (0, None, Some(2), false),
             (1, None, Some(2), true),
-            (0, Some(Standing::Fresh), Some(2), false),
-            (0, Some(Standing::Voting), Some(2), true),
-            (1, Some(Standing::Voting), None, false),
+            (0, Some(BootstrapStage::Fresh), Some(2), false),
+            (0, Some(BootstrapStage::Voting), Some(2), true),
+            (1, Some(BootstrapStage::Voting), None, false),
         ] {
             let mut connections = connections();
             let other = connections.seeds.get_mut(&seed()).unwrap();

@@ -188,7 +188,7 @@ impl SeedRegistry {
     }
 
     /// The last incarnation of a peer that has or had a record; 0 if there was none.
-    pub fn last_life(&self, now: Time, peer: &Addr) -> Incarnation {
+    pub fn last_incarnation(&self, now: Time, peer: &Addr) -> Incarnation {
         let known = self.registry.get(peer).map_or(0, |record| record.incarnation);
         known.max(self.last_dropped(now, peer))
     }

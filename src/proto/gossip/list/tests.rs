@@ -91,8 +91,8 @@ fn invented_origins_find_little_room_and_take_none_from_members() {
 fn invented_lives_of_one_member_take_no_room_from_the_others() {
     let mut list = MessageList::default();
     for number in 1..20_000 {
-        let life = START.millis() - number;
-        list.offer(START, &Gossip { life, ..gossip(1, "a") }, anybody);
+        let incarnation = START.millis() - number;
+        list.offer(START, &Gossip { life: incarnation, ..gossip(1, "a") }, anybody);
     }
     let other = Gossip { origin: ([127, 0, 0, 1], 6001).into(), ..gossip(1, "a") };
     assert!(matches!(list.offer(START, &other, anybody), Offer::New(_)));
@@ -101,7 +101,7 @@ fn invented_lives_of_one_member_take_no_room_from_the_others() {
 
 #[test]
 fn invented_lives_do_not_let_a_peer_say_more() {
-    let said = |life: u64, number: u64| Gossip { life, ..gossip(number, "a") };
+    let said = |incarnation: u64, number: u64| Gossip { life: incarnation, ..gossip(number, "a") };
     let taken = |list: &mut MessageList, now: Time, many: u64| {
         let offers = (0..many).map(|n| list.offer(now, &said(n % 100 + 1, n / 100 + 1), anybody));
         offers.filter(|offer| matches!(offer, Offer::New(_))).count()
@@ -109,9 +109,13 @@ fn invented_lives_do_not_let_a_peer_say_more() {
     let most = taken(&mut MessageList::default(), START, 10_000);
     assert!(most <= 2 * 5_001, "at once, for its last life and for all former ones: {most}");
     let mut list = MessageList::default();
-    for life in 1..=10 {
+    for incarnation in 1..=10 {
         for number in 1..=4_000 {
-            list.offer(START + Duration::from_secs(life), &said(life, number), anybody);
+            list.offer(
+                START + Duration::from_secs(incarnation),
+                &said(incarnation, number),
+                anybody,
+            );
         }
     }
     assert_eq!(list.len(), MAX_MESSAGES_OF_PEER);
@@ -121,7 +125,7 @@ fn invented_lives_do_not_let_a_peer_say_more() {
 
 #[test]
 fn what_is_said_for_a_former_life_does_not_silence_the_present_one() {
-    let said = |life: u64, number: u64| Gossip { life, ..gossip(number, "a") };
+    let said = |incarnation: u64, number: u64| Gossip { life: incarnation, ..gossip(number, "a") };
     let mut list = MessageList::default();
     list.offer(START, &said(2, 1), anybody);
     for number in 1..6_000 {
@@ -228,8 +232,8 @@ fn large_messages_of_one_origin_leave_room_for_others_and_the_newest_is_held() {
     let large = Bytes::from(vec![7; MAX_PAYLOAD]);
     for number in 1..=100 {
         let gossip = Gossip { payload: large.clone(), ..gossip(number, "") };
-        let Offer::New(place) = list.offer(START, &gossip, anybody) else { panic!("{number}") };
-        assert!(list.entry(place).is_some());
+        let Offer::New(position) = list.offer(START, &gossip, anybody) else { panic!("{number}") };
+        assert!(list.entry(position).is_some());
     }
     assert_eq!(list.len(), MAX_BYTES_OF_PEER / (MAX_PAYLOAD + OVERHEAD));
 }
@@ -397,8 +401,8 @@ proptest::proptest! {
             }
             for first in 0..40 {
                 let is_wanted = |held: &HeldMessage<'_>| (first..first + 3).contains(&held.outgoing(START).number);
-                let expected: Vec<u64> = list.iter().filter(|(_, held)| is_wanted(held)).map(|(place, _)| place).collect();
-                let mut found: Vec<u64> = list.places_in(0, first, 3).collect();
+                let expected: Vec<u64> = list.iter().filter(|(_, held)| is_wanted(held)).map(|(position, _)| position).collect();
+                let mut found: Vec<u64> = list.positions_in(0, first, 3).collect();
                 found.sort_unstable();
                 proptest::prop_assert_eq!(found, expected);
             }

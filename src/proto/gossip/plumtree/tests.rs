@@ -60,9 +60,10 @@ impl TestPeer {
     /// Receives a message of another peer over the fast link.
     fn hear(&mut self, number: u64, bytes: usize) {
         let payload = vec![8; bytes].into();
-        let life = START.millis();
+        let incarnation = START.millis();
         let (origin, signature) = (addr(9), None);
-        let gossip = Gossip { origin, life, number, offset: 0, age: 0, payload, signature };
+        let gossip =
+            Gossip { origin, life: incarnation, number, offset: 0, age: 0, payload, signature };
         let heard = self.act(|plumtree, turn| {
             plumtree.on_gossip(turn, FAST, gossip, &|_: &Addr, _: Incarnation| true)
         });
@@ -235,12 +236,12 @@ fn of_two_neighbours_that_hear_the_same_mostly_one_announces_it() {
             signature: None,
         };
         let mut said = Vec::new();
-        for (place, (plumtree, rng)) in peers.iter_mut().enumerate() {
+        for (position, (plumtree, rng)) in peers.iter_mut().enumerate() {
             let mut effects = Vec::new();
             let turn = &mut PeerTurn { now, ahead: 0, effects: &mut effects };
             assert!(plumtree.on_gossip(turn, 1, gossip.clone(), &|_: &Addr, _| true).is_ok());
             plumtree.tick(turn, rng);
-            said.extend(effects.into_iter().map(|effect| (1 - place, effect)));
+            said.extend(effects.into_iter().map(|effect| (1 - position, effect)));
         }
         for (to, effect) in said {
             if let Effect::Send { conn: 3, message } = effect

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{
-    ANNOUNCE_DELAY, Conn, FETCH_PATIENCE, FRAME, Paths, PeerTurn, ReplicaTimer, Replication,
+    ANNOUNCE_DELAY, Conn, FETCH_TIMEOUT, FRAME, Paths, PeerTurn, ReplicaTimer, Replication,
     StoreSync, Time, VersionVector, Write,
 };
 use crate::proto::gossip::uplink::{LARGE, NextOffer, Uplink};
@@ -238,7 +238,7 @@ impl Replication {
         }
         if self.transfers.is_fetching_from(conn) {
             self.last_part = now;
-            self.timers.set(ReplicaTimer::FetchTimeout, now + FETCH_PATIENCE);
+            self.timers.set(ReplicaTimer::FetchTimeout, now + FETCH_TIMEOUT);
         }
     }
 }

@@ -405,8 +405,8 @@ fn a_crowd_of_seals_is_taken_in_little_by_little() {
     let mut stage = TestReplica::new();
     let first = writes(1)[0].clone();
     assert!(stage.hear(Message::StoreSync(StoreSync::Write(first.clone()))));
-    let seal = |life: u64| {
-        let replica: Replica = format!("127.0.0.1:3@{life}!").into();
+    let seal = |incarnation: u64| {
+        let replica: Replica = format!("127.0.0.1:3@{incarnation}!").into();
         Arc::new(Write {
             dot: Dot { replica, count: 1 },
             past: Seen::default(),
@@ -482,11 +482,11 @@ fn a_writer_that_has_seen_the_greatest_lamport_time_is_taken_still() {
 
 /// One write by each of `count` processes that ran at one address. The last process has not ended.
 fn lives(count: u64) -> Vec<Arc<Write>> {
-    let life = |life: u64| {
-        let mut store = StoreState::new(format!("127.0.0.1:2@{life}").into());
-        store.put(NOW, &format!("k{life}"), value(json!(life)), None).0
+    let incarnation = |incarnation: u64| {
+        let mut store = StoreState::new(format!("127.0.0.1:2@{incarnation}").into());
+        store.put(NOW, &format!("k{incarnation}"), value(json!(incarnation)), None).0
     };
-    (1..=count).map(life).collect()
+    (1..=count).map(incarnation).collect()
 }
 
 /// A replica that has seen the writes of five processes at one address, four of which have ended.
@@ -509,7 +509,10 @@ fn lives_that_are_over_at_two_looks_are_ended() {
     let seal = stage.last_write();
     assert!(seal.is_seal(), "{seal:?}");
     let ended: Vec<&str> = seal.replaces.iter().map(|last| &*last.replica).collect();
-    assert_eq!(ended, (1..5).map(|life| format!("127.0.0.1:2@{life}")).collect::<Vec<_>>());
+    assert_eq!(
+        ended,
+        (1..5).map(|incarnation| format!("127.0.0.1:2@{incarnation}")).collect::<Vec<_>>()
+    );
     stage.persisted();
     assert_eq!(
         stage.sent(|message| *message == Message::StoreSync(StoreSync::Write(seal.clone()))),

@@ -315,11 +315,12 @@ fn a_version_that_was_gone_where_it_was_replaced_goes_where_it_still_stands() {
 /// were ended.
 fn of_many_lives(count: u64) -> StoreState {
     let mut store = replica(1);
-    for life in 1..=count {
-        let mut other = StoreState::new(format!("127.0.0.1:2@{life}").into());
-        let (write, _) = other.put(NOW, &format!("k{life}"), value(json!(life)), None);
+    for incarnation in 1..=count {
+        let mut other = StoreState::new(format!("127.0.0.1:2@{incarnation}").into());
+        let (write, _) =
+            other.put(NOW, &format!("k{incarnation}"), value(json!(incarnation)), None);
         store.receive(write).unwrap();
-        if life % 100 == 0 {
+        if incarnation % 100 == 0 {
             let over = store.ended_lives(|_| true);
             assert!(store.seal(NOW, &over).is_some());
         }
@@ -333,8 +334,8 @@ fn metadata_of_a_client_that_reads_what_ended_lives_wrote_is_bounded() {
     assert!(store.context().len() < 110, "{}", store.context());
     let mut seen = Seen::default();
     let mut longest = 0;
-    for life in 1..=5_000 {
-        seen = store.seen_with(&format!("k{life}"), Some(&seen));
+    for incarnation in 1..=5_000 {
+        seen = store.seen_with(&format!("k{incarnation}"), Some(&seen));
         longest = longest.max(seen.size());
     }
     assert!(longest > MAX_SEEN / 2 && longest <= MAX_SEEN, "{longest}");

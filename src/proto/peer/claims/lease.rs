@@ -14,7 +14,9 @@ use std::time::Duration;
 use super::to_seeds::send_to_all;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
-use crate::proto::message::claims::{ClaimVote, LEASES, REPEAT, ToVoter, VoteRequest};
+use crate::proto::message::claims::{
+    ClaimVote, FencingToken, LEASES, REPEAT, ToVoter, VoteRequest,
+};
 use crate::proto::peer::context::Context;
 
 /// Share of the lease after which the holder gives a name up. The rest allows for clocks that do not
@@ -48,7 +50,7 @@ pub(super) struct Need {
 /// The votes for one token.
 #[derive(Debug)]
 pub(super) struct Lease {
-    pub token: u64,
+    pub token: FencingToken,
     /// Number of the seed list to which the votes belong.
     list: u64,
     /// The requests that a seed may still grant: when each was sent, and up to when it would count.
@@ -73,7 +75,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    pub fn new(cx: &Context, token: u64) -> Self {
+    pub fn new(cx: &Context, token: FencingToken) -> Self {
         Self {
             token,
             list: cx.config.network.told_number(),

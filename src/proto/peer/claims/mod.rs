@@ -32,7 +32,7 @@ use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::machine::claims::{ClaimCommand, ClaimError, ClaimRequest, ClaimTerm};
 use crate::proto::machine::commands::{CommandId, PeerReply};
 use crate::proto::message::Breach;
-use crate::proto::message::claims::{Claims, LEASES, MAX_NAME, ToClaimant};
+use crate::proto::message::claims::{Claims, FencingToken, LEASES, MAX_NAME, ToClaimant};
 
 /// All claims of this peer.
 #[derive(Debug, Default)]
@@ -109,7 +109,7 @@ impl PeerClaims {
     }
 
     /// Gives up the name that was granted with this token.
-    pub fn release(&mut self, cx: &mut Context, name: &Arc<str>, token: u64) {
+    pub fn release(&mut self, cx: &mut Context, name: &Arc<str>, token: FencingToken) {
         self.change(cx, name, |claims, cx, common| claims.release(cx, common, token));
         self.wake(cx);
     }

@@ -11,7 +11,7 @@ use rand::RngExt;
 
 use super::lease::{Lease, Need};
 use super::releases::Releases;
-use super::ticket::Place;
+use super::ticket::OwnTicket;
 use super::to_seeds::send_to_all;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
@@ -20,7 +20,7 @@ use crate::proto::machine::claims::{ClaimError, ClaimRequest, ClaimTerm};
 use crate::proto::machine::commands::{CommandId, PeerReply};
 use crate::proto::machine::event::Severity;
 use crate::proto::message::claims::{
-    ANSWER_TIMEOUT, ClaimVote, LineState, REPEAT, Report, Ticket, ToVoter,
+    ANSWER_TIMEOUT, ClaimVote, FencingToken, LineState, REPEAT, Report, Ticket, ToVoter,
 };
 use crate::proto::peer::context::Context;
 
@@ -40,7 +40,7 @@ const DELIVERY: Duration = Duration::from_millis(25);
 #[derive(Debug, Default)]
 pub(super) struct Common {
     /// The greatest token that this peer has used or received.
-    last_token: u64,
+    last_token: FencingToken,
     last_ticket: Ticket,
     last_request: u64,
     pub releases: Releases,
@@ -151,10 +151,10 @@ pub(super) struct NameClaims {
     answered: BTreeMap<Addr, u64>,
     /// Time of the next such request.
     next_request: Time,
-    place: Place,
+    ticket: OwnTicket,
     attempt: Option<Attempt>,
     /// The token of the first attempt. Votes for this address with a smaller one are another process's.
-    first_token: Option<u64>,
+    first_token: Option<FencingToken>,
     /// Number of failed attempts since the last grant.
     failures: u32,
     /// Time before which no attempt begins.
@@ -169,7 +169,7 @@ impl NameClaims {
             waiting: VecDeque::new(),
             answered: BTreeMap::new(),
             next_request: Time::default(),
-            place: Place::default(),
+            ticket: OwnTicket::default(),
             attempt: None,
             first_token: None,
             failures: 0,
@@ -211,7 +211,13 @@ impl NameClaims {
     }
 
     /// Gives the claim with this token a new time to live. Returns false if it is over.
-    pub fn renew(&mut self, now: Time, command: CommandId, token: u64, ttl: Duration) -> bool {
+    pub fn renew(
+        &mut self,
+        now: Time,
+        command: CommandId,
+        token: FencingToken,
+        ttl: Duration,
+    ) -> bool {
         let is_valid = self.held().is_some_and(|held| held.0 == token && now < held.1);
         let Some(held) = self.held.as_mut().filter(|_| is_valid) else { return false };
         held.renewals.push(Renewal {
@@ -224,7 +230,7 @@ impl NameClaims {
     }
 
     /// Gives up the name if it was granted with this token.
-    pub fn release(&mut self, cx: &mut Context, common: &mut Common, token: u64) {
+    pub fn release(&mut self, cx: &mut Context, common: &mut Common, token: FencingToken) {
         if self.held.as_ref().is_some_and(|held| held.votes.token == token) {
             self.end_held(cx, common, RELEASED);
         }
@@ -277,7 +283,7 @@ impl NameClaims {
             held.report_end(cx, &self.name, what);
             common.releases.release(cx, &self.name, &held.votes);
             // The seeds' answers so far name this claim.
-            self.place.ask_anew();
+            self.ticket.ask_anew();
         }
     }
 
@@ -309,14 +315,14 @@ impl NameClaims {
         common.last_ticket = common.last_ticket.max(report.last_ticket);
         let answered = self.answered.entry(seed).or_default();
         *answered = report.number.max(*answered);
-        self.place.heard_from(now, seed);
+        self.ticket.heard_from(now, seed);
     }
 
     pub fn line_answered(&mut self, cx: &Context, seed: Addr, ticket: Ticket, state: LineState) {
         // A vote for an attempt of this peer names no rival, and ends with the attempt's release.
         let is_own = matches!(state, LineState::Voted { by, token }
             if by == cx.me() && self.first_token.is_some_and(|first| first <= token));
-        self.place.answered(
+        self.ticket.answered(
             cx.now(),
             seed,
             ticket,
@@ -326,7 +332,7 @@ impl NameClaims {
 
     /// Repeats the requests at once, because the seeds may answer differently now.
     pub fn ask_anew(&mut self, now: Time) {
-        self.place.ask_anew();
+        self.ticket.ask_anew();
         self.next_request = now;
     }
 
@@ -388,11 +394,11 @@ impl NameClaims {
         let is_hurried =
             first.is_some_and(|first| first.wait_until <= now) && self.attempt.is_none();
         let first = (first.and_then(|first| first.ticket), is_hurried);
-        let place = self.place.update(cx, &self.name, first, common.flaw);
+        let ticket = self.ticket.update(cx, &self.name, first, common.flaw);
         let deadlines =
             self.waiting.iter().flat_map(|waiter| [waiter.wait_until, waiter.answer_by]);
         let deadlines = deadlines.filter(|at| now < *at);
-        [tickets, attempt, held, place].into_iter().flatten().chain(deadlines).min()
+        [tickets, attempt, held, ticket].into_iter().flatten().chain(deadlines).min()
     }
 
     fn refuse_overdue(&mut self, cx: &mut Context, common: &mut Common) {
@@ -401,9 +407,9 @@ impl NameClaims {
             Some(_) => Some(ClaimError::Held { by: cx.me() }),
             // The attempt may still succeed.
             None if self.attempt.is_some() => None,
-            None => self.place.obstacle(cx),
+            None => self.ticket.obstacle(cx),
         };
-        let refusal = self.place.refusal(cx);
+        let refusal = self.ticket.refusal(cx);
         self.refuse(cx, common, |waiter| match &obstacle {
             Some(ClaimError::Full) => obstacle.clone(),
             Some(_) if waiter.wait_until <= now => obstacle.clone(),
@@ -456,7 +462,7 @@ impl NameClaims {
             let pause = backoff(ATTEMPT, self.failures) / PAUSE_SHARE;
             self.paused_until = now + cx.rng.random_range(Duration::ZERO..pause);
             (self.attempt, self.failures) = (None, self.failures.saturating_add(1));
-            self.place.ask_anew();
+            self.ticket.ask_anew();
         }
     }
 
@@ -482,7 +488,7 @@ impl NameClaims {
     fn request_votes(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
         let first = self.waiting.front().filter(|_| self.held.is_none())?;
         if self.attempt.is_none() {
-            let least = self.place.turn(cx, first.ticket?)?;
+            let least = self.ticket.turn(cx, first.ticket?)?;
             if cx.now() < self.paused_until {
                 return Some(self.paused_until);
             }
@@ -525,6 +531,11 @@ pub(super) fn reply(cx: &mut Context, command: CommandId, result: Result<u64, Cl
     cx.turn().reply(PeerReply::Claimed { token: command.0, result });
 }
 
-fn log(cx: &mut Context, (severity, what): (Severity, &'static str), name: &str, token: u64) {
+fn log(
+    cx: &mut Context,
+    (severity, what): (Severity, &'static str),
+    name: &str,
+    token: FencingToken,
+) {
     cx.turn().note(severity, what, vec![("name", name.to_owned()), ("token", token.to_string())]);
 }

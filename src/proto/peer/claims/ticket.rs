@@ -1,4 +1,4 @@
-//! This peer's place in the seeds' lines for one name.
+//! This peer's ticket in the seeds' lines for one name.
 //!
 //! The peer stands in a line only while it could get the name there. Otherwise a waiter that cannot
 //! win would be first for ever, and block all others. It keeps its ticket while it stands aside.
@@ -23,9 +23,9 @@ const STUCK: Duration = Duration::from_millis(300);
 /// Interval of requests while a caller that does not wait needs an answer.
 const HURRIED: Duration = Duration::from_millis(25);
 
-/// The place of this peer's first waiting claim of a name.
+/// The ticket of this peer's first waiting claim of a name.
 #[derive(Debug, Default)]
-pub(super) struct Place {
+pub(super) struct OwnTicket {
     ticket: Option<Ticket>,
     /// The time of the last answer of each seed that is ready.
     heard: BTreeMap<Addr, Time>,
@@ -39,7 +39,7 @@ pub(super) struct Place {
     sent: Option<Time>,
 }
 
-impl Place {
+impl OwnTicket {
     /// Notes an answer of a seed that is ready.
     pub fn heard_from(&mut self, now: Time, seed: Addr) {
         self.heard.insert(seed, now);

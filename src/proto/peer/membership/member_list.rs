@@ -108,11 +108,11 @@ impl KnownMembers for MemberCensus<'_> {
         known.into_iter().chain(self.previous.of(peer, incarnation)).collect()
     }
 
-    fn may_be_new_life(&self, peer: &Addr, incarnation: Incarnation) -> bool {
+    fn may_be_new_incarnation(&self, peer: &Addr, incarnation: Incarnation) -> bool {
         self.record(peer).is_none_or(|record| incarnation > record.incarnation)
     }
 
-    fn is_former_life(&self, peer: &Addr, incarnation: Incarnation) -> bool {
+    fn is_former_incarnation(&self, peer: &Addr, incarnation: Incarnation) -> bool {
         self.record(peer).is_some_and(|record| incarnation < record.incarnation)
     }
 }
@@ -137,7 +137,9 @@ mod tests {
         assert!(of(&previous, 1, 10).is_empty() && of(&previous, 3, 1).is_empty());
         previous.add(start + MAX_AGE * 2, (addr(3), 1, id(4)));
         assert!(of(&previous, 1, 5).is_empty());
-        (0..2_000).for_each(|life| previous.add(start + MAX_AGE * 2, (addr(4), life, id(5))));
+        (0..2_000).for_each(|incarnation| {
+            previous.add(start + MAX_AGE * 2, (addr(4), incarnation, id(5)))
+        });
         assert_eq!(previous.0.len(), MAX_PREVIOUS_IDENTITIES);
     }
 }

@@ -195,8 +195,8 @@ fn hearsay_of_a_later_life_ends_no_suspicion() {
         assert!(stage.peer.suspects(&addr(2)));
         // Further incarnations within a suspect timeout are ignored. Otherwise the liar could
         // postpone the death forever.
-        for life in 9..20 {
-            stage.hear(teller, changed(vec![told(2, life, Status::Alive)]));
+        for incarnation in 9..20 {
+            stage.hear(teller, changed(vec![told(2, incarnation, Status::Alive)]));
         }
         let known = |stage: &Stage| stage.peer.members().get(&addr(2)).cloned();
         assert_eq!(known(&stage).map(|record| record.incarnation), Some(8));

@@ -364,11 +364,11 @@ fn whoever_calls_and_asks_nothing_is_sent_away_whatever_the_ping_interval() {
         };
         stage.effects.iter().any(welcomed)
     };
-    let mut places = 0;
+    let mut indices = 0;
     while call(&mut stage) {
-        places += 1;
+        indices += 1;
     }
-    assert!(places > 0, "some can ask at the same time");
+    assert!(indices > 0, "some can ask at the same time");
     stage.pass(MAX_SHORT_SESSION + Duration::from_secs(1));
     assert!(call(&mut stage), "the idle ones are gone");
 }
@@ -516,10 +516,10 @@ fn a_peer_without_seeds_and_neighbours_is_not_ready_and_asks_for_a_new_config() 
     for conn in std::mem::take(&mut voted.seed_conns).into_values() {
         voted.stage.give(Input::Closed { conn });
     }
-    let patience = voted.stage.peer.cx.config.detection.suspect_timeout;
-    voted.stage.pass(patience / 2);
+    let timeout = voted.stage.peer.cx.config.detection.suspect_timeout;
+    voted.stage.pass(timeout / 2);
     assert!(voted.stage.peer.is_ready(), "the seeds may be back in a moment");
-    voted.stage.pass(patience);
+    voted.stage.pass(timeout);
     assert!(!voted.stage.peer.is_ready());
     let warned = |event: &Event| event.to_string().contains("write them into CONFIG");
     assert_eq!(voted.stage.events(warned), 1);

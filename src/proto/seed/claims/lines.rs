@@ -19,9 +19,9 @@ use crate::proto::message::claims::{LineState, Report, Ticket, ToClaimant};
 const WAITER_SILENCE: Duration = Duration::from_millis(700);
 /// Silence after which a watcher gets no more reports. It repeats its request every second.
 const WATCHER_SILENCE: Duration = Duration::from_secs(4);
-/// Maximum number of waiters and watchers of all names together. A peer takes one place for a name,
+/// Maximum number of waiters and watchers of all names together. A peer takes one entry for a name,
 /// however many of its clients wait.
-const MAX_PLACES: usize = 262_144;
+const MAX_ENTRIES: usize = 262_144;
 
 /// The order in a line. The address decides between equal tickets, in the same way at each seed.
 type Rank = (Ticket, Addr, Conn);
@@ -69,7 +69,7 @@ pub(super) struct Lines {
     /// The greatest ticket so far. A new waiter takes a greater one.
     last_ticket: Ticket,
     /// Sum of the lengths of all lines.
-    places: usize,
+    entries: usize,
 }
 
 impl Lines {
@@ -86,12 +86,12 @@ impl Lines {
         self.lines.get(name).is_some_and(|line| !line.order.is_empty())
     }
 
-    /// Changes a line. `change` may add a place only if its second argument is true.
+    /// Changes a line. `change` may add an entry only if its second argument is true.
     fn change<T>(&mut self, name: &Arc<str>, change: impl FnOnce(&mut Line, bool) -> T) -> T {
         let line = self.lines.entry(Arc::clone(name)).or_default();
         let before = line.len();
-        let result = change(line, self.places < MAX_PLACES);
-        self.places = self.places + line.len() - before;
+        let result = change(line, self.entries < MAX_ENTRIES);
+        self.entries = self.entries + line.len() - before;
         if line.len() == 0 {
             self.lines.remove(name);
         }
@@ -184,7 +184,7 @@ impl Lines {
         })
     }
 
-    /// Drops the places of silent peers, and of the connection `closed`. Returns the names whose
+    /// Drops the entries of silent peers, and of the connection `closed`. Returns the names whose
     /// first waiter may have changed.
     pub fn drop_absent(&mut self, now: Time, closed: Option<Conn>) -> Vec<Arc<str>> {
         let mut changed = Vec::new();
@@ -195,7 +195,7 @@ impl Lines {
             line.ranks.retain(|_, rank| line.order.contains_key(rank));
             line.watchers.retain(|(conn, _), heard| stays(*conn, *heard + WATCHER_SILENCE));
             line.without_ticket.retain(|conn| Some(*conn) != closed);
-            self.places -= before.0 - line.len();
+            self.entries -= before.0 - line.len();
             if line.order.len() < before.1 {
                 changed.push(Arc::clone(name));
             }

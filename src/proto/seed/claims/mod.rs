@@ -26,13 +26,13 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::{ClaimFlaw, Flaw};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::machine::Conn;
 use crate::proto::machine::claims::StoredClaim;
-use crate::proto::membership::change::Standing;
+use crate::proto::machine::{Conn, Remote};
+use crate::proto::membership::change::BootstrapStage;
 use crate::proto::message::Breach;
 use crate::proto::message::claims::{
-    ClaimVote, Claims, LEASES, LineState, MAX_NAME, MAX_NAMES, Report, TableRow, Ticket,
-    ToClaimant, ToVoter, VoteRequest,
+    ClaimVote, Claims, FencingToken, LEASES, LineState, MAX_NAME, MAX_NAMES, Report, TableRow,
+    Ticket, ToClaimant, ToVoter, VoteRequest,
 };
 
 /// Time for which a release is not written while peers wait. The vote for the next one then takes
@@ -149,7 +149,9 @@ impl ClaimVotes {
             }
             ToVoter::Request(request) => {
                 let decision = match self.names.get(&request.name).and_then(NameVotes::voted) {
-                    _ if may_vote && is_entitled => self.vote(cx, (conn, peer), &request),
+                    _ if may_vote && is_entitled => {
+                        self.vote(cx, Remote { conn, addr: peer }, &request)
+                    }
                     // A seed that has lost its registry has no such member, but may have a new holder.
                     Some((by, token)) if may_vote && request.holds && token > request.token => {
                         Decision::Answer(ClaimVote::Held { by, token })
@@ -159,7 +161,7 @@ impl ClaimVotes {
                 self.answer(cx, conn, request, decision);
             }
             ToVoter::Release { name, token, held } => {
-                self.release(cx, (conn, peer), name, token, held)
+                self.release(cx, Remote { conn, addr: peer }, name, token, held)
             }
         }
         Ok(())
@@ -190,14 +192,9 @@ impl ClaimVotes {
         self.call_next(cx, name, is_ready.then_some(rank));
     }
 
-    fn vote(
-        &mut self,
-        cx: &mut SeedContext<'_>,
-        from: (Conn, Addr),
-        request: &VoteRequest,
-    ) -> Decision {
+    fn vote(&mut self, cx: &mut SeedContext<'_>, from: Remote, request: &VoteRequest) -> Decision {
         if !self.make_room(cx, &request.name) {
-            cx.turn.over_limit(Limit::Names, Some(from.1));
+            cx.turn.over_limit(Limit::Names, Some(from.addr));
             return Decision::Answer(ClaimVote::Unready);
         }
         let (now, floor, flaws) = (cx.turn.now, self.floor, (cx.electorate.flaw(), self.flaw));
@@ -235,9 +232,9 @@ impl ClaimVotes {
     fn release(
         &mut self,
         cx: &mut SeedContext<'_>,
-        (conn, peer): (Conn, Addr),
+        Remote { conn, addr: peer }: Remote,
         name: Arc<str>,
-        token: u64,
+        token: FencingToken,
         held: bool,
     ) {
         let answer = ToClaimant::Released { name: Arc::clone(&name), token }.encode();
@@ -391,7 +388,7 @@ impl ClaimVotes {
     }
 
     /// Makes sure that new claims need a greater token than this one, also after a restart.
-    fn raise_floor(&mut self, cx: &mut SeedContext<'_>, token: u64) {
+    fn raise_floor(&mut self, cx: &mut SeedContext<'_>, token: FencingToken) {
         if token > self.floor {
             (self.floor, self.greatest) = (token, self.greatest.max(token));
             self.persist(cx, None, self.stored_floor(), Vec::new());
@@ -494,7 +491,7 @@ impl ClaimVotes {
                 self.persist(cx, None, self.stored_floor(), Vec::new());
             }
         }
-        self.adopted_under == in_force && cx.voting.standing == Standing::Voting
+        self.adopted_under == in_force && cx.voting.stage == BootstrapStage::Voting
     }
 
     // Timers.

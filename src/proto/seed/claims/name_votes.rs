@@ -6,17 +6,17 @@ use std::time::Duration;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::{ClaimFlaw, Flaw};
 use crate::proto::base::time::Time;
-use crate::proto::machine::Conn;
 use crate::proto::machine::claims::StoredClaim;
+use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::claims::{
-    ClaimVote, LEASES, NamedClaim, ReportedVote, TableRow, VoteRequest, millis,
+    ClaimVote, FencingToken, LEASES, NamedClaim, ReportedVote, TableRow, VoteRequest, millis,
 };
 
 /// A vote for one holder of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Vote {
     holder: Addr,
-    token: u64,
+    token: FencingToken,
     /// The lease on disk, which begins anew after a restart. No renewal is granted for longer.
     lease: Duration,
     /// Time at which the vote ends, unless the holder renews it.
@@ -30,11 +30,11 @@ struct Vote {
 }
 
 impl Vote {
-    fn new(holder: Addr, token: u64, lease: Duration, expires: Time) -> Self {
+    fn new(holder: Addr, token: FencingToken, lease: Duration, expires: Time) -> Self {
         Self { holder, token, lease, expires, written: lease, is_renewed: false, conn: None }
     }
 
-    fn is_for(&self, holder: Addr, token: u64) -> bool {
+    fn is_for(&self, holder: Addr, token: FencingToken) -> bool {
         (self.holder, self.token) == (holder, token)
     }
 }
@@ -120,7 +120,7 @@ impl NameVotes {
     }
 
     /// Ends a peer's claim.
-    pub fn release(&mut self, peer: Addr, token: u64, held: bool) {
+    pub fn release(&mut self, peer: Addr, token: FencingToken, held: bool) {
         let is_holder = self.votes().any(|vote| vote.holder == peer && vote.token <= token);
         // After the vote has expired, a renewal may still be on its way over an older connection.
         let has_expired = self.voted().is_none() && token <= self.last;
@@ -136,7 +136,7 @@ impl NameVotes {
     pub fn vote(
         &mut self,
         now: Time,
-        (conn, peer): (Conn, Addr),
+        Remote { conn, addr: peer }: Remote,
         (&VoteRequest { token, lease, holds, .. }, floor): (&VoteRequest, u64),
         flaws: (Flaw, ClaimFlaw),
     ) -> Decision {

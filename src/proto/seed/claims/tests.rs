@@ -30,7 +30,7 @@ impl Stage {
         &mut self,
         from: (u16, Conn),
         name: &str,
-        token: u64,
+        token: FencingToken,
         holds: bool,
     ) -> Option<ClaimVote> {
         let (name, list) = (name.into(), self.fixture.electorate.network().told_number());
@@ -44,11 +44,11 @@ impl Stage {
         })
     }
 
-    fn request(&mut self, from: u16, name: &str, token: u64) -> Option<ClaimVote> {
+    fn request(&mut self, from: u16, name: &str, token: FencingToken) -> Option<ClaimVote> {
         self.request_over((from, from.into()), name, token, false)
     }
 
-    fn release(&mut self, from: u16, name: &str, token: u64, held: bool) {
+    fn release(&mut self, from: u16, name: &str, token: FencingToken, held: bool) {
         self.give((from, from.into()), Claims::Release { name: name.into(), token, held });
     }
 
@@ -74,7 +74,7 @@ impl Stage {
     }
 
     /// Passes the table of another seed that has voted for this peer.
-    fn table(&mut self, holder: u16, token: u64) {
+    fn table(&mut self, holder: u16, token: FencingToken) {
         let votes = vec![(peer(holder), token, LEASE)];
         let rows = vec![TableRow { name: "leader".into(), last: token, ended: 0, votes }];
         let table = Claims::Table { request: None, floor: 0, rows };

@@ -13,7 +13,7 @@ use crate::proto::message::{Answer, Council};
 /// Several seeds, each with a disk. Their connections deliver at once and in order.
 pub(super) struct Cluster {
     seeds: Vec<Option<SeedMachine>>,
-    disks: Vec<(Standing, Registry)>,
+    disks: Vec<(BootstrapStage, Registry)>,
     now: Time,
     /// Maps each end of a connection to the other end. An end is (seed, connection number).
     wires: BTreeMap<(usize, Conn), (usize, Conn)>,
@@ -40,7 +40,7 @@ fn signer(id: usize) -> Toy {
 
 impl Cluster {
     pub(super) fn of(count: u16) -> Self {
-        let disks = (0..count).map(|_| (Standing::Fresh, Registry::new())).collect();
+        let disks = (0..count).map(|_| (BootstrapStage::Fresh, Registry::new())).collect();
         Self {
             seeds: (0..count).map(|_| None).collect(),
             disks,
@@ -73,11 +73,11 @@ impl Cluster {
         let mut config = SeedConfig::new(seed_addr(u16::try_from(id).unwrap()), network);
         config.written = written;
         config.forces_new_network = forces;
-        let (standing, registry) = self.disks[id].clone();
+        let (stage, registry) = self.disks[id].clone();
         let records = registry.iter().map(|(peer, record)| (*peer, record.clone()));
         let founders = self.founders[id].clone();
         let mut seed = SeedMachine::new(config, 7)
-            .recovered(standing, founders, records)
+            .recovered(stage, founders, records)
             .with_lists(self.lists[id].clone());
         if self.signed {
             seed = seed.signing(Arc::new(signer(id)), []);
@@ -113,7 +113,7 @@ impl Cluster {
     pub(super) fn lose_disk(&mut self, id: usize) {
         self.founders[id].clear();
         self.lists[id] = KeptLists::default();
-        self.disks[id] = (Standing::Fresh, Registry::new());
+        self.disks[id] = (BootstrapStage::Fresh, Registry::new());
     }
 
     pub(super) fn pass(&mut self, time: Duration) {
@@ -203,7 +203,7 @@ impl Cluster {
     }
 
     fn persist(&mut self, id: usize, batch: u64, changes: Vec<SeedChange>) {
-        let (standing, registry) = &mut self.disks[id];
+        let (stage, registry) = &mut self.disks[id];
         for change in changes {
             self.lists[id].keep(&change);
             match change {
@@ -213,11 +213,11 @@ impl Cluster {
                 SeedChange::Forget(peer, _) => {
                     registry.remove(&peer);
                 }
-                SeedChange::Standing(new) => *standing = new,
+                SeedChange::Standing(new) => *stage = new,
                 SeedChange::Founders(marks) => self.founders[id].extend(marks),
                 SeedChange::SetAside(_) => self.aside.push((id, registry.len())),
                 SeedChange::Retire => {
-                    (*standing, *registry) = (Standing::Fresh, Registry::new());
+                    (*stage, *registry) = (BootstrapStage::Fresh, Registry::new());
                     self.founders[id].clear();
                 }
                 SeedChange::Lists(_)
@@ -265,8 +265,8 @@ impl Cluster {
         self.seeds[id].as_ref().expect("it runs")
     }
 
-    fn standings(&self) -> Vec<Option<Standing>> {
-        self.seeds.iter().map(|seed| seed.as_ref().map(SeedMachine::standing)).collect()
+    fn stages(&self) -> Vec<Option<BootstrapStage>> {
+        self.seeds.iter().map(|seed| seed.as_ref().map(SeedMachine::stage)).collect()
     }
 
     fn assert_equal(&self) {
@@ -294,29 +294,29 @@ fn members(count: u32) -> Registry {
     registry
 }
 
-const VOTING: Option<Standing> = Some(Standing::Voting);
+const VOTING: Option<BootstrapStage> = Some(BootstrapStage::Voting);
 
 #[test]
 fn a_quorum_of_new_seeds_founds_the_network_and_one_alone_does_not() {
     let mut cluster = Cluster::of(3);
     cluster.start(0);
     cluster.pass(Duration::from_secs(5));
-    assert_eq!(cluster.standings(), [Some(Standing::Fresh), None, None]);
+    assert_eq!(cluster.stages(), [Some(BootstrapStage::Fresh), None, None]);
     cluster.start(1);
     cluster.pass(Duration::from_secs(5));
-    assert_eq!(cluster.standings(), [VOTING, VOTING, None]);
+    assert_eq!(cluster.stages(), [VOTING, VOTING, None]);
     cluster.start(2);
-    assert_eq!(cluster.standings(), [VOTING, VOTING, VOTING]);
+    assert_eq!(cluster.stages(), [VOTING, VOTING, VOTING]);
     let mut single = Cluster::of(1);
     single.start(0);
-    assert_eq!(single.standings(), [VOTING]);
+    assert_eq!(single.stages(), [VOTING]);
     assert!(single.seed(0).is_voting());
 }
 
 #[test]
 fn a_seed_whose_disk_was_lost_votes_only_when_it_has_read_enough_others() {
     let mut cluster = Cluster::of(3);
-    cluster.disks = vec![(Standing::Voting, members(50)); 3];
+    cluster.disks = vec![(BootstrapStage::Voting, members(50)); 3];
     (0..3).for_each(|id| cluster.start(id));
     assert!((0..3).all(|id| cluster.seed(id).is_voting()));
     cluster.kill(0);
@@ -326,11 +326,11 @@ fn a_seed_whose_disk_was_lost_votes_only_when_it_has_read_enough_others() {
     cluster.pass(Duration::from_secs(60));
     // Of the seeds that run, only seed 2 has its disk. Seeds 0 and 1 may have granted changes that
     // it lacks.
-    assert_eq!(cluster.standings(), [Some(Standing::Fresh), None, VOTING]);
+    assert_eq!(cluster.stages(), [Some(BootstrapStage::Fresh), None, VOTING]);
     assert_eq!(cluster.seed(0).registry().len(), 50, "it reads all the same");
     cluster.start(1);
     cluster.pass(Duration::from_secs(5));
-    assert_eq!(cluster.standings(), [VOTING, VOTING, VOTING]);
+    assert_eq!(cluster.stages(), [VOTING, VOTING, VOTING]);
     cluster.assert_equal();
 }
 
@@ -341,14 +341,14 @@ fn with_a_majority_of_disks_lost_the_other_records_are_accepted_once_all_seeds_a
     for signed in [false, true] {
         let mut cluster = Cluster::of(3);
         cluster.signed = signed;
-        cluster.disks[2] = (Standing::Voting, members(50));
+        cluster.disks[2] = (BootstrapStage::Voting, members(50));
         cluster.start(2);
         cluster.start(0);
         cluster.pass(Duration::from_secs(5));
-        assert_eq!(cluster.standings(), [Some(Standing::Fresh), None, VOTING]);
+        assert_eq!(cluster.stages(), [Some(BootstrapStage::Fresh), None, VOTING]);
         cluster.start(1);
         cluster.pass(Duration::from_secs(15));
-        assert_eq!(cluster.standings(), [VOTING, VOTING, VOTING], "signed: {signed}");
+        assert_eq!(cluster.stages(), [VOTING, VOTING, VOTING], "signed: {signed}");
         cluster.assert_equal();
         assert_eq!(cluster.seed(0).registry().len(), 50);
     }
@@ -364,12 +364,12 @@ fn a_network_that_is_founded_again_is_logged_and_the_earlier_registry_is_kept() 
     let earlier = "a seed holds records of an earlier network";
     let mut cluster = Cluster::of(3);
     (0..3).for_each(|id| cluster.start(id));
-    assert_eq!(cluster.standings(), [VOTING, VOTING, VOTING]);
+    assert_eq!(cluster.stages(), [VOTING, VOTING, VOTING]);
     (0..3).for_each(|id| cluster.kill(id));
-    cluster.disks[2] = (Standing::Voting, members(5));
+    cluster.disks[2] = (BootstrapStage::Voting, members(5));
     // A seed that was only down, and missed a record, causes no warning.
-    cluster.disks[0] = (Standing::Voting, members(6));
-    cluster.disks[1] = (Standing::Voting, members(6));
+    cluster.disks[0] = (BootstrapStage::Voting, members(6));
+    cluster.disks[1] = (BootstrapStage::Voting, members(6));
     (0..3).for_each(|id| cluster.start(id));
     cluster.pass(Duration::from_secs(10));
     assert_eq!((noted(&cluster, anew), noted(&cluster, earlier)), (vec![], vec![]));
@@ -378,7 +378,7 @@ fn a_network_that_is_founded_again_is_logged_and_the_earlier_registry_is_kept() 
     (0..2).for_each(|id| cluster.lose_disk(id));
     cluster.now = cluster.now + Duration::from_secs(60);
     (0..2).for_each(|id| cluster.start(id));
-    assert_eq!(cluster.standings(), [VOTING, VOTING, None]);
+    assert_eq!(cluster.stages(), [VOTING, VOTING, None]);
     cluster.start(2);
     cluster.pass(Duration::from_secs(10));
     assert_eq!(noted(&cluster, anew), [2]);
@@ -402,7 +402,7 @@ fn a_comparison_costs_what_differs_and_not_the_size_of_the_registry() {
         one.replace(address(number * 20_000), alive(2));
         other.replace(address(200_000 + number), alive(3));
     }
-    cluster.disks = vec![(Standing::Voting, one), (Standing::Voting, other)];
+    cluster.disks = vec![(BootstrapStage::Voting, one), (BootstrapStage::Voting, other)];
     cluster.start(0);
     cluster.start(1);
     cluster.pass(Duration::from_secs(1));
@@ -420,12 +420,12 @@ fn a_comparison_costs_what_differs_and_not_the_size_of_the_registry() {
 #[test]
 fn a_large_registry_moves_to_an_empty_seed_in_frames() {
     let mut cluster = Cluster::of(3);
-    cluster.disks = vec![(Standing::Voting, members(60_000)); 3];
+    cluster.disks = vec![(BootstrapStage::Voting, members(60_000)); 3];
     cluster.lose_disk(1);
     (0..3).for_each(|id| cluster.start(id));
     cluster.pass(Duration::from_secs(1));
     cluster.assert_equal();
-    assert_eq!(cluster.standings(), [VOTING, VOTING, VOTING]);
+    assert_eq!(cluster.stages(), [VOTING, VOTING, VOTING]);
     assert_eq!(cluster.seed(1).registry().len(), 60_000);
 }
 
@@ -439,9 +439,9 @@ fn records_of_long_gone_members_are_removed_once_all_seeds_have_them() {
     }
     // Seed 2 has missed one death and one leave, and stays down for two days.
     cluster.disks = vec![
-        (Standing::Voting, gone.clone()),
-        (Standing::Voting, gone),
-        (Standing::Voting, members(3)),
+        (BootstrapStage::Voting, gone.clone()),
+        (BootstrapStage::Voting, gone),
+        (BootstrapStage::Voting, members(3)),
     ];
     cluster.start(0);
     cluster.start(1);

@@ -8,7 +8,7 @@ use crate::proto::machine::OpenResult;
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::turn::SeedTurn;
-use crate::proto::membership::change::Standing;
+use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::change::{Change, ChangeKind};
 use crate::proto::message::{Role, Welcome};
 use crate::proto::seed::SeedMachine;
@@ -30,8 +30,8 @@ pub(in super::super) struct Fixture {
     pub voting: Voting,
 }
 
-pub(in super::super) fn seed(place: u16) -> Addr {
-    ([127, 0, 0, 1], 5000 + place).into()
+pub(in super::super) fn seed(index: u16) -> Addr {
+    ([127, 0, 0, 1], 5000 + index).into()
 }
 
 pub(in super::super) fn peer(number: u16) -> Addr {
@@ -50,7 +50,7 @@ impl Fixture {
             connections: SeedConnections::new((1..count).map(seed), 1),
             writes: PendingWrites::default(),
             log: SeedLog::default(),
-            voting: Voting { standing: Standing::Voting, may_vote: true },
+            voting: Voting { stage: BootstrapStage::Voting, may_vote: true },
         }
     }
 

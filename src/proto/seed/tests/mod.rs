@@ -50,7 +50,7 @@ impl Stage {
         // All other seeds are connected, in both directions.
         for number in 1..n {
             stage.connect(number);
-            stage.receive_summary(number, &Registry::new(), Standing::Voting);
+            stage.receive_summary(number, &Registry::new(), BootstrapStage::Voting);
         }
         assert!(stage.seed.is_voting(), "it has read all others, who know nothing");
         stage.effects.clear();
@@ -96,7 +96,7 @@ impl Stage {
     }
 
     /// Seed `number` reports the summary of this registry as its own.
-    fn receive_summary(&mut self, number: u16, registry: &Registry, standing: Standing) {
+    fn receive_summary(&mut self, number: u16, registry: &Registry, stage: BootstrapStage) {
         let conn = self.conn_to(number);
         let (count, digest) = (registry.len() as u64, tree_of(registry).root(registry));
         self.receive(
@@ -104,7 +104,7 @@ impl Stage {
             Message::Council(Council::Compare {
                 count,
                 digest,
-                standing,
+                standing: stage,
                 founders: Vec::new(),
                 list: 1,
             }),
@@ -559,15 +559,19 @@ fn a_seed_with_an_empty_disk_waits_to_hear_enough_others_before_it_votes() {
     for number in 1..5 {
         stage.connect(number);
     }
-    stage.receive_summary(1, &Registry::new(), Standing::Voting);
-    stage.receive_summary(2, &Registry::new(), Standing::Voting);
-    stage.receive_summary(3, &Registry::new(), Standing::Fresh);
-    assert_eq!(stage.seed.standing(), Standing::Fresh, "two that know; three of five are needed");
+    stage.receive_summary(1, &Registry::new(), BootstrapStage::Voting);
+    stage.receive_summary(2, &Registry::new(), BootstrapStage::Voting);
+    stage.receive_summary(3, &Registry::new(), BootstrapStage::Fresh);
+    assert_eq!(
+        stage.seed.stage(),
+        BootstrapStage::Fresh,
+        "two that know; three of five are needed"
+    );
     register(&mut stage);
     assert!(stage.dialled(peer_addr(0)).is_none(), "it does not even look");
     let refuses = |m: &Message| matches!(m, Message::Council(Council::Vote { .. }));
-    stage.receive_summary(4, &Registry::new(), Standing::Voting);
-    assert_eq!(stage.seed.standing(), Standing::Voting);
+    stage.receive_summary(4, &Registry::new(), BootstrapStage::Voting);
+    assert_eq!(stage.seed.stage(), BootstrapStage::Voting);
     stage.probe(peer_addr(0), Ok((9, false)));
     assert_eq!(stage.sent(refuses), 0, "what waited is judged now");
     assert_eq!(stage.seed.parts.proposals.counts().1, 1);

@@ -45,7 +45,7 @@ fn no_seed_takes_a_refusal_for_a_death() {
         let network = Network::new("test", [seed_addr(0)]);
         let seed = SeedMachine::new(SeedConfig::new(seed_addr(0), network), 1);
         let record = Record::plain(1, Status::Alive, 1, vec![0]);
-        let seed = seed.recovered(Standing::Voting, [], [(peer_addr(0), record)]);
+        let seed = seed.recovered(BootstrapStage::Voting, [], [(peer_addr(0), record)]);
         let mut stage = Stage { seed, now: NOW, effects: Vec::new(), next: 1 };
         stage.give(Input::Start);
         let mut looks = 0;

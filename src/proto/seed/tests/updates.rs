@@ -179,7 +179,7 @@ fn a_seed_that_names_ever_new_foundings_has_few_copies_made() {
     let conn = stage.conn_to(1);
     for mark in 8..100 {
         let (founders, digest) = (vec![mark], [0; 32]);
-        let (count, standing, list) = (1, Standing::Voting, 1);
+        let (count, standing, list) = (1, BootstrapStage::Voting, 1);
         let compare = Council::Compare { count, digest, standing, founders, list };
         stage.receive(conn, Message::Council(compare));
     }

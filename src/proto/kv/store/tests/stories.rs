@@ -144,8 +144,8 @@ impl Story {
             Step::Restart { at } => self.restart(at),
             Step::Seal { at, which } => {
                 let names = self.stores[at].context().iter().zip(0..);
-                let chosen = names.filter(|((name, _), place)| {
-                    which & (1 << (place % 16)) != 0 && !replica_name::is_seal_name(name)
+                let chosen = names.filter(|((name, _), index)| {
+                    which & (1 << (index % 16)) != 0 && !replica_name::is_seal_name(name)
                 });
                 let chosen = chosen.map(|((name, count), _)| (name.clone(), count)).collect();
                 self.writes.extend(self.stores[at].seal(NOW, &chosen));
