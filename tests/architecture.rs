@@ -24,10 +24,16 @@ fn module_of(file: &Path) -> String {
     parts.join("::")
 }
 
+/// Whether a line makes released names available under their old paths.
+fn is_compat_export(line: &str) -> bool {
+    line.starts_with("pub use crate::compat::") && line.ends_with("::*;")
+}
+
 /// The code of a file without comments, tests and visibility, which imports nothing.
 fn code(text: &str) -> String {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-    let uncommented = text.lines().map(|line| line.split("//").next().unwrap());
+    let lines = text.lines().filter(|line| !is_compat_export(line));
+    let uncommented = lines.map(|line| line.split("//").next().unwrap());
     uncommented.collect::<Vec<_>>().join("\n").replace("pub(in super::super) ", "pub ")
 }
 
@@ -148,7 +154,7 @@ fn modules_import_what_the_design_says_and_nothing_else() {
     let mut real: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (module, imports) in imports() {
         let from = top(&module);
-        if from == "lib" {
+        if from == "lib" || from == "compat" {
             continue;
         }
         let of = real.entry(from.to_owned()).or_default();
@@ -161,11 +167,6 @@ fn modules_import_what_the_design_says_and_nothing_else() {
             .unwrap_or_else(|| panic!("docs/architecture.md has no row for {module}"));
         assert_eq!(imports, row, "{module}");
     }
-}
-
-/// Whether the first module is the second one or inside it.
-fn is_in(module: &str, other: &str) -> bool {
-    module.strip_prefix(other).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
 /// All modules that can be reached from a module by following imports.
@@ -188,14 +189,52 @@ fn no_files_import_each_other_in_a_circle() {
         let itself = reachable(&imports, module).contains(module.as_str());
         assert!(!itself, "{module} imports itself over {:?}", imports[module]);
     }
-    let of_machines = |from: &str, to: &str| {
-        let mut modules = imports.keys().filter(|module| is_in(module, from));
-        modules.any(|module| reachable(&imports, module).iter().any(|other| is_in(other, to)))
-    };
-    assert!(!of_machines("proto::peer", "proto::seed"), "a peer knows no seed's machine");
-    assert!(!of_machines("proto::seed", "proto::peer"), "and a seed no peer's");
-    assert!(!of_machines("proto::gossip", "proto::peer"), "what spreads knows no peer");
-    assert!(!of_machines("proto::kv", "proto::peer"), "and what is replicated none");
+}
+
+#[test]
+fn no_code_uses_the_paths_of_earlier_releases() {
+    for (module, imports) in imports().iter().filter(|(module, _)| top(module) != "compat") {
+        // An old path, such as `proto::address`, names no file. So it counts as an import of `proto`.
+        let is_old = |other: &&String| top(other) == "compat" || *other == "proto";
+        assert_eq!(imports.iter().find(is_old), None, "{module}");
+    }
+}
+
+/// The folders of `proto`, lowest first. Folders of one layer do not import each other.
+const LAYERS: [&[&str]; 7] = [
+    &["base"],
+    &["membership"],
+    &["message"],
+    &["machine"],
+    &["gossip"],
+    &["kv"],
+    &["peer", "seed"],
+];
+
+#[test]
+fn folders_of_proto_import_only_lower_layers() {
+    let folder = |module: &str| module.strip_prefix("proto::").map(|rest| top(rest).to_owned());
+    let layer = |folder: &str| LAYERS.iter().position(|all| all.contains(&folder)).unwrap();
+    let mut upward = Vec::new();
+    for (module, imports) in imports() {
+        for other in imports {
+            if let Some((from, to)) = folder(&module).zip(folder(&other))
+                && from != to
+                && layer(&from) <= layer(&to)
+            {
+                upward.push(format!("{module} > {other}").replace("proto::", ""));
+            }
+        }
+    }
+    // Commands and messages carry the store's requests and writes, whose types stay with the store.
+    let exceptions = [
+        "machine::commands > kv::request",
+        "machine::config > kv::store",
+        "machine::operator > kv::write",
+        "machine::turn > kv::request",
+        "message > kv::message",
+    ];
+    assert_eq!(upward, exceptions);
 }
 
 /// The paths of documentation in a text, each with the position after it.

@@ -2,7 +2,7 @@
 //! randomness (docs/architecture.md). So `proto` imports nothing from the rest of the crate.
 //!
 //! The folders are layers, and each imports only from those before it: `base`, `membership`,
-//! `message`, `machine`, then `gossip` and `kv`, then `peer` and `seed`.
+//! `message`, `machine`, `gossip`, `kv`, and then `peer` and `seed`.
 
 pub mod base;
 pub mod gossip;

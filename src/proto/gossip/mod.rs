@@ -36,6 +36,7 @@ pub(crate) mod uplink;
 use std::time::Duration;
 
 pub use crate::compat::proto::gossip::*;
+use crate::proto::machine::Conn;
 
 /// Longest payload of a message in bytes: the same as the longest body of the HTTP API.
 pub const MAX_PAYLOAD: usize = 1 << 20;
@@ -46,6 +47,15 @@ pub const MAX_AGE: Duration = Duration::from_secs(3_600);
 /// Maximum difference between the ages that two peers measure for one message. Ages exclude time in
 /// transit, but a link would be closed long before it delayed a message this much.
 pub const AGE_ERROR: Duration = Duration::from_secs(300);
+
+/// The links over which data can be sent at the moment. The store uses them too.
+#[derive(Clone, Debug, Default)]
+pub struct Paths {
+    /// Links over which gossip is pushed.
+    pub eager: Vec<Conn>,
+    /// Links to all neighbours.
+    pub all: Vec<Conn>,
+}
 
 /// Counters of gossip since the start of this process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

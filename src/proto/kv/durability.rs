@@ -17,15 +17,6 @@ use crate::proto::message::{Message, StoreSync};
 /// recovered by anti-entropy. Clients are throttled anyway, because they wait for their answers.
 const MAX_UNWRITTEN: usize = 64 << 20;
 
-/// The links that a replica may use at the moment.
-#[derive(Clone, Debug, Default)]
-pub struct Paths {
-    /// Links over which gossip is pushed.
-    pub eager: Vec<Conn>,
-    /// Links to all neighbours.
-    pub all: Vec<Conn>,
-}
-
 /// An action that runs once the changes that it depends on are durable.
 #[derive(Debug)]
 pub(super) enum DeferredAction {

@@ -19,7 +19,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use super::durability::Paths;
 use super::durability::{DeferredAction, DurableQueue};
 use super::message::FRAME;
 use super::neighbour_limits::{AnnouncedContext, Limits, NeighbourLimits};
@@ -38,6 +37,7 @@ use crate::proto::base::replica_name::Replica;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
+pub use crate::proto::gossip::Paths;
 use crate::proto::machine::config::StoreConfig;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorReply};

@@ -3,9 +3,9 @@
 use super::PeerMachine;
 use super::connections::Session;
 use crate::proto::base::time::Time;
+use crate::proto::gossip::Paths;
 use crate::proto::gossip::uplink::Uplink;
 use crate::proto::kv::message::Exchange;
-use crate::proto::kv::replica::Paths;
 use crate::proto::machine::{Conn, Effect, Remote};
 use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip, Message, StoreSync};
 
