@@ -22,40 +22,40 @@ const PEOPLE: &str = "chat/people/";
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let name = args.next().ok_or("who are you? chat NAME HOST:PORT ...")?;
+    let name = args.next().ok_or("a name is missing: chat NAME HOST:PORT ...")?;
     let mut store = Client::new(args);
 
     let me = format!("{PEOPLE}{name}");
     store.put(&me, true).await?;
-    tell_who_is_there(&mut store).await?;
+    print_people(&mut store).await?;
     if let Some(topic) = store.get(TOPIC).await? {
-        println!("* it is about {}", topic.value);
+        println!("* topic: {}", topic.value);
     }
-    let hears = tokio::spawn(hear(store.clone(), name.clone()));
-    let sees = tokio::spawn(see(store.clone()));
+    let messages = tokio::spawn(print_messages(store.clone(), name.clone()));
+    let changes = tokio::spawn(print_changes(store.clone()));
 
-    let mut lines = typed();
+    let mut lines = typed_lines();
     while let Some(line) = lines.recv().await {
         let done = match line.split_once(' ') {
             Some(("/topic", topic)) => store.put(TOPIC, topic).await.map(|_| ()),
-            _ if line == "/who" => tell_who_is_there(&mut store).await,
+            _ if line == "/who" => print_people(&mut store).await,
             _ if line.is_empty() => Ok(()),
-            _ => say(&mut store, &name, &line).await,
+            _ => publish(&mut store, &name, &line).await,
         };
         // The chat goes on after a failed request.
         if let Err(error) = done {
             println!("! {error}");
         }
     }
-    hears.abort();
-    sees.abort();
+    messages.abort();
+    changes.abort();
     store.delete(&me).await?;
     Ok(())
 }
 
 /// The typed lines until the end of input. A thread reads the terminal, because that read can block
 /// for ever.
-fn typed() -> mpsc::UnboundedReceiver<String> {
+fn typed_lines() -> mpsc::UnboundedReceiver<String> {
     let (sender, lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
@@ -67,7 +67,7 @@ fn typed() -> mpsc::UnboundedReceiver<String> {
     lines
 }
 
-async fn tell_who_is_there(store: &mut Client) -> Result<(), ClientError> {
+async fn print_people(store: &mut Client) -> Result<(), ClientError> {
     let people = store.keys(PEOPLE).await?;
     let names: Vec<&str> = people.iter().filter_map(|key| key.strip_prefix(PEOPLE)).collect();
     println!("* here: {}", names.join(", "));
@@ -75,21 +75,22 @@ async fn tell_who_is_there(store: &mut Client) -> Result<(), ClientError> {
 }
 
 /// Sends a line to everyone as gossip.
-async fn say(store: &mut Client, name: &str, text: &str) -> Result<(), ClientError> {
+async fn publish(store: &mut Client, name: &str, text: &str) -> Result<(), ClientError> {
     let line = json!({ "from": name, "text": text }).to_string();
     store.ask("POST", "/gossip", &json!({ "payload": line })).await.map(|_| ())
 }
 
 /// Shows the lines of the others. A peer logs each gossip message that it receives, and this
 /// follows its log.
-async fn hear(mut peer: Client, me: String) {
+async fn print_messages(mut peer: Client, me: String) {
     loop {
         if let Ok(mut log) = peer.follow("/events", None).await {
             while let Ok(Some(event)) = log.next().await {
                 let line: Value = serde_json::from_str(&event.data).unwrap_or_default();
-                let said = line["message"].as_str().unwrap_or_default();
-                let said: Value = serde_json::from_str(said).unwrap_or_default();
-                if let (Some(from), Some(text)) = (said["from"].as_str(), said["text"].as_str())
+                let payload = line["message"].as_str().unwrap_or_default();
+                let message: Value = serde_json::from_str(payload).unwrap_or_default();
+                if let (Some(from), Some(text)) =
+                    (message["from"].as_str(), message["text"].as_str())
                     && from != me
                 {
                     println!("{}: {}", from.escape_debug(), text.escape_debug());
@@ -101,19 +102,19 @@ async fn hear(mut peer: Client, me: String) {
 }
 
 /// Shows arrivals, departures and the topic.
-async fn see(store: Client) -> Result<(), ClientError> {
+async fn print_changes(store: Client) -> Result<(), ClientError> {
     let mut changes = store.watch("chat/").await?;
     loop {
         let Some(Change { key, values, .. }) = changes.next().await? else {
-            println!("* some news were missed; /who tells who is there");
+            println!("* some changes were missed; /who lists the people");
             continue;
         };
         match (key.strip_prefix(PEOPLE), values.as_slice()) {
             (Some(name), []) => println!("* {} has left", name.escape_debug()),
             (Some(name), _) => println!("* {} is here", name.escape_debug()),
-            (None, [topic]) => println!("* now it is about {topic}"),
+            (None, [topic]) => println!("* new topic: {topic}"),
             // Two people have changed the topic at the same time. The next /topic replaces both.
-            (None, topics) => println!("* it is about several things: {}", json!(topics)),
+            (None, topics) => println!("* several topics: {}", json!(topics)),
         }
     }
 }

@@ -34,8 +34,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let mut changes = store.changes(None).await?;
     store.put("runs", Value::new(&(runs + 1).into())?, None).await?;
-    if let Some(news) = changes.next().await {
-        for (_, change) in news.items {
+    if let Some(batch) = changes.next().await {
+        for (_, change) in batch.items {
             println!("key      {} = {}", change.key, change.versions[0].value.json());
         }
     }
@@ -50,7 +50,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if let Some(Received::Message(message)) = messages.next().await {
         println!("message  {}", message.gossip.payload.escape_ascii());
     }
-    let left = other.status().await?;
+    let status = other.status().await?;
     other.leave().await;
     while let Some(event) = events.next().await {
         println!("event    {event:?}");
@@ -58,7 +58,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             break;
         }
     }
-    println!("the other peer knew {} members", left.members.len());
+    println!("the other peer knew {} members", status.members.len());
 
     peer.leave().await;
     seed.stop().await;

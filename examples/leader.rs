@@ -14,16 +14,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let seed = SeedConfig::new(listener.local_addr()?.into(), network.clone());
     let _seed = Seed::start(listener, seed)?;
 
-    let (tell, mut told) = tokio::sync::mpsc::channel(1);
+    let (elected, mut elections) = tokio::sync::mpsc::channel(1);
     for _ in 0..3 {
         let listener = bind(any).await?;
         let config = PeerConfig::new(listener.local_addr()?.into(), network.clone());
-        let (peer, tell) = (Peer::start(listener, config)?, tell.clone());
+        let (peer, elected) = (Peer::start(listener, config)?, elected.clone());
         tokio::spawn(async move {
             // Only one peer at a time gets beyond this line.
             let Ok(claim) = peer.claim("leader").await else { return };
             println!("{} leads with token {}", peer.address(), claim.token());
-            let _ = tell.send(()).await;
+            let _ = elected.send(()).await;
             // A leader has to stop its work when the claim is lost. This one crashes after 2 s.
             let _ = tokio::time::timeout(Duration::from_secs(2), claim.lost()).await;
             println!("{} crashes; the next one leads when its lease ends", peer.address());
@@ -31,7 +31,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         });
     }
     for _ in 0..3 {
-        told.recv().await;
+        elections.recv().await;
     }
     Ok(())
 }

@@ -7,14 +7,14 @@ use clap::Parser;
 use tokio::time::{Instant, sleep_until};
 
 use super::Demo;
-use super::screen::Ink;
+use super::screen::Style;
 
-/// Options of a peer that starts after the last scene: a message every two seconds.
-const TALKS: [&str; 4] = ["--gossip-interval", "2s", "--gossip-count", "1000000"];
+/// Options of a peer that starts after the last step: a message every two seconds.
+const STEADY_GOSSIP: [&str; 4] = ["--gossip-interval", "2s", "--gossip-count", "1000000"];
 /// The time after which a killed peer is started again.
-const AWAY: Duration = Duration::from_secs(5);
+const RESTART_DELAY: Duration = Duration::from_secs(5);
 
-/// A story of three seeds and eight peers, told by their log.
+/// Runs three seeds and eight peers, and explains their log.
 #[derive(Parser)]
 #[command(name = "demo")]
 pub struct Options {
@@ -29,65 +29,67 @@ pub struct Options {
 
 impl Demo {
     /// Options with which a process serves the dashboard at this address.
-    pub fn page_at(&self, http: Option<SocketAddr>) -> Vec<String> {
+    pub fn dashboard_options(&self, http: Option<SocketAddr>) -> Vec<String> {
         http.map(|http| vec!["--http".to_owned(), http.to_string()]).unwrap_or_default()
     }
 
     /// Prints the addresses of the dashboards.
-    pub fn tell_pages(&mut self) {
-        let pages = self.stage.events("http listening");
-        let pages: Vec<_> = pages.map(|line| (line.who, line.get("http").to_owned())).collect();
-        for (who, http) in pages {
-            let shows = if self.stage.seeds.contains(&who) {
-                "who is in, how they are linked, who voted what"
+    pub fn print_dashboards(&mut self) {
+        let dashboards = self.network.events("http listening");
+        let dashboards: Vec<_> =
+            dashboards.map(|line| (line.node, line.get("http").to_owned())).collect();
+        for (node, http) in dashboards {
+            let shows = if self.network.seeds.contains(&node) {
+                "members, overlay and votes"
             } else {
-                "messages going round, the store, its links"
+                "messages, store and links"
             };
-            let address = self.screen.ink(Ink::Good, &format!("http://{http}/"));
-            let name = self.stage.name(who);
+            let address = self.screen.paint(Style::Good, &format!("http://{http}/"));
+            let name = self.network.name(node);
             self.screen.line(&format!("  {address}  {name}: {shows}"));
         }
     }
 
     /// Keeps the network running until Ctrl-C.
-    pub async fn stay(&mut self, gone: Vec<SocketAddr>) -> Result<(), String> {
-        self.stage.has_time();
+    pub async fn keep_running(&mut self, stopped: Vec<SocketAddr>) -> Result<(), String> {
+        self.network.remove_deadline();
         self.screen.title("The network stays up until Ctrl-C", "");
-        self.tell_pages();
-        for peer in gone {
-            self.stage.start(peer, &TALKS.map(str::to_owned))?;
+        self.print_dashboards();
+        for peer in stopped {
+            self.network.start(peer, &STEADY_GOSSIP.map(str::to_owned))?;
         }
         let stop = tokio::signal::ctrl_c();
         tokio::pin!(stop);
         let mut next = self.options.kill_every.map(|pause| Instant::now() + pause);
-        let (mut away, mut killed) = (None, 0);
+        let (mut restart, mut killed) = (None, 0);
         loop {
-            let back: Option<Instant> = away.map(|(at, _)| at);
-            let due = back.or(next).unwrap_or_else(|| Instant::now() + Duration::from_secs(3600));
+            let restart_at: Option<Instant> = restart.map(|(at, _)| at);
+            let due =
+                restart_at.or(next).unwrap_or_else(|| Instant::now() + Duration::from_secs(3600));
             tokio::select! {
                 _ = &mut stop => return Ok(()),
                 () = sleep_until(due) => {}
             }
-            if let Some((_, peer)) = away.take() {
-                self.stage.start(peer, &TALKS.map(str::to_owned))?;
-                self.say(peer, "is started again");
+            if let Some((_, peer)) = restart.take() {
+                self.network.start(peer, &STEADY_GOSSIP.map(str::to_owned))?;
+                self.print_row(peer, "is started again");
             } else if let Some(pause) = self.options.kill_every {
                 next = Some(Instant::now() + pause);
                 // The first peer serves a dashboard. The others are killed in turn.
-                let others = self.stage.peers.get(1..).unwrap_or_default();
+                let others = self.network.peers.get(1..).unwrap_or_default();
                 let Some(victim) = others.get(killed % others.len().max(1)).copied() else {
                     continue;
                 };
                 killed += 1;
-                self.stage.kill(victim)?;
-                away = Some((Instant::now() + AWAY, victim));
-                self.say(victim, "is killed");
+                self.network.kill(victim)?;
+                restart = Some((Instant::now() + RESTART_DELAY, victim));
+                self.print_row(victim, "is killed");
             }
         }
     }
 
-    fn say(&mut self, peer: SocketAddr, what: &str) {
+    fn print_row(&mut self, peer: SocketAddr, what: &str) {
         let when = chrono::Local::now().format("%H:%M:%S").to_string();
-        self.row(&when, peer, Ink::Plain, what);
+        self.row(&when, peer, Style::Plain, what);
     }
 }

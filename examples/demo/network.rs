@@ -17,13 +17,13 @@ pub const OLD_LOG: &str = "outputfile.txt.before";
 /// The whole demo takes a few seconds. After this time it fails.
 const DEADLINE: Duration = Duration::from_secs(45);
 /// The interval at which the log is read.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One line of the log.
 pub struct Line {
     /// Microseconds since the Unix epoch.
     pub time: i64,
-    pub who: SocketAddr,
+    pub node: SocketAddr,
     pub event: String,
     keys: Vec<(String, String)>,
 }
@@ -33,7 +33,7 @@ impl Line {
         let mut parts = text.splitn(5, ' ');
         let time = chrono::DateTime::parse_from_rfc3339(parts.next()?).ok()?.timestamp_micros();
         let (_level, _role) = (parts.next()?, parts.next()?);
-        let who = parts.next()?.parse().ok()?;
+        let node = parts.next()?.parse().ok()?;
         let (mut event, mut keys) = (Vec::new(), Vec::new());
         let mut rest = parts.next()?;
         while !rest.is_empty() {
@@ -44,7 +44,7 @@ impl Line {
             }
             rest = after;
         }
-        Some(Self { time, who, event: event.join(" "), keys })
+        Some(Self { time, node, event: event.join(" "), keys })
     }
 
     pub fn get(&self, key: &str) -> &str {
@@ -72,11 +72,11 @@ fn next_word(text: &str) -> (&str, &str) {
 }
 
 /// A process with its name in the demo.
-struct Actor {
+struct Process {
     name: String,
     child: Child,
-    /// True if the process should end now.
-    dismissed: bool,
+    /// Whether the demo has signalled it, so that its end is expected.
+    is_signalled: bool,
 }
 
 /// A temporary folder, which is removed in the end. The crate `tempfile` would change the features of
@@ -99,13 +99,14 @@ impl Drop for TempFolder {
     }
 }
 
-pub struct Stage {
+/// The running processes, and the log lines read so far.
+pub struct Network {
     pub began: i64,
     pub lines: Vec<Line>,
     pub seeds: Vec<SocketAddr>,
     pub peers: Vec<SocketAddr>,
     dir: TempFolder,
-    actors: BTreeMap<SocketAddr, Actor>,
+    processes: BTreeMap<SocketAddr, Process>,
     /// Sockets that are bound and never listen, so that no other program gets these ports.
     reserved: Vec<TcpSocket>,
     read_to: u64,
@@ -113,33 +114,34 @@ pub struct Stage {
     deadline: Instant,
 }
 
-impl Stage {
+impl Network {
     /// Reserves ports and writes a CONFIG and a new log. Also returns true if there was an older
     /// log.
-    pub fn set(seeds: usize, peers: usize) -> Result<(Self, bool), String> {
+    pub fn new(seeds: usize, peers: usize) -> Result<(Self, bool), String> {
         let renamed = match fs::rename(LOG, OLD_LOG) {
             Ok(()) => true,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => false,
             Err(error) => return Err(format!("cannot rename {LOG} to {OLD_LOG}: {error}")),
         };
         let dir = TempFolder::new().map_err(|error| format!("no temporary folder: {error}"))?;
-        let mut stage = Self {
+        let mut network = Self {
             began: now(),
             lines: Vec::new(),
             seeds: Vec::new(),
             peers: Vec::new(),
             dir,
-            actors: BTreeMap::new(),
+            processes: BTreeMap::new(),
             reserved: Vec::new(),
             read_to: 0,
             rest: Vec::new(),
             deadline: Instant::now() + DEADLINE,
         };
-        stage.seeds = stage.reserve(seeds)?;
-        stage.peers = stage.reserve(peers)?;
-        let list: String = stage.seeds.iter().map(|seed| format!("{seed}\n")).collect();
-        fs::write(stage.config(), list).map_err(|error| format!("cannot write CONFIG: {error}"))?;
-        Ok((stage, renamed))
+        network.seeds = network.reserve(seeds)?;
+        network.peers = network.reserve(peers)?;
+        let list: String = network.seeds.iter().map(|seed| format!("{seed}\n")).collect();
+        fs::write(network.config(), list)
+            .map_err(|error| format!("cannot write CONFIG: {error}"))?;
+        Ok((network, renamed))
     }
 
     fn config(&self) -> PathBuf {
@@ -186,16 +188,16 @@ impl Stage {
         };
         let child = spawn()
             .map_err(|error: std::io::Error| format!("cannot start the {role} {name}: {error}"))?;
-        self.actors.insert(addr, Actor { name, child, dismissed: false });
+        self.processes.insert(addr, Process { name, child, is_signalled: false });
         Ok(())
     }
 
     /// The name of a process, such as S1 or P1. Other addresses stay as they are.
     pub fn name(&self, addr: SocketAddr) -> String {
-        let place = |all: &[SocketAddr]| all.iter().position(|one| *one == addr);
-        match (place(&self.seeds), place(&self.peers)) {
-            (Some(place), _) => format!("S{}", place + 1),
-            (_, Some(place)) => format!("P{}", place + 1),
+        let index_in = |all: &[SocketAddr]| all.iter().position(|one| *one == addr);
+        match (index_in(&self.seeds), index_in(&self.peers)) {
+            (Some(index), _) => format!("S{}", index + 1),
+            (_, Some(index)) => format!("P{}", index + 1),
             _ => addr.to_string(),
         }
     }
@@ -207,28 +209,28 @@ impl Stage {
     }
 
     pub fn pid(&self, addr: SocketAddr) -> u32 {
-        self.actors.get(&addr).map_or(0, |actor| actor.child.id())
+        self.processes.get(&addr).map_or(0, |process| process.child.id())
     }
 
     /// Removes the time limit of the demo.
-    pub fn has_time(&mut self) {
+    pub fn remove_deadline(&mut self) {
         self.deadline += Duration::from_secs(1 << 30);
     }
 
     /// Kills a process with `kill -9` and returns the time.
     pub fn kill(&mut self, addr: SocketAddr) -> Result<i64, String> {
-        let Some(actor) = self.actors.get_mut(&addr) else { return Ok(now()) };
-        actor.dismissed = true;
+        let Some(process) = self.processes.get_mut(&addr) else { return Ok(now()) };
+        process.is_signalled = true;
         let sent = now();
-        actor.child.kill().map_err(|error| format!("cannot kill {}: {error}", actor.name))?;
-        let _ = actor.child.wait();
+        process.child.kill().map_err(|error| format!("cannot kill {}: {error}", process.name))?;
+        let _ = process.child.wait();
         Ok(sent)
     }
 
     /// Sends SIGTERM to a process and returns the time.
-    pub fn ask_to_leave(&mut self, addr: SocketAddr) -> Result<i64, String> {
-        if let Some(actor) = self.actors.get_mut(&addr) {
-            actor.dismissed = true;
+    pub fn terminate(&mut self, addr: SocketAddr) -> Result<i64, String> {
+        if let Some(process) = self.processes.get_mut(&addr) {
+            process.is_signalled = true;
         }
         let sent = now();
         kill("TERM", &[self.pid(addr)])?;
@@ -237,21 +239,25 @@ impl Stage {
 
     /// The exit code of a process that has ended, or `None` while it runs.
     pub fn ended(&mut self, addr: SocketAddr) -> Option<Option<i32>> {
-        let status = self.actors.get_mut(&addr)?.child.try_wait().ok()??;
+        let status = self.processes.get_mut(&addr)?.child.try_wait().ok()??;
         Some(status.code())
     }
 
     /// Waits a moment and reads the new lines of the log. Returns an error if a process ended
     /// unexpectedly, or if the demo took too long. `waiting` names the awaited event for that
     /// error.
-    pub async fn step(&mut self, waiting: &str) -> Result<(), String> {
-        tokio::time::sleep(LOOK_AGAIN).await;
+    pub async fn poll(&mut self, waiting: &str) -> Result<(), String> {
+        tokio::time::sleep(POLL_INTERVAL).await;
         self.read().map_err(|error| format!("cannot read {LOG}: {error}"))?;
-        let texts = self.dir.0.clone();
-        for actor in self.actors.values_mut().filter(|actor| !actor.dismissed) {
-            if let Ok(Some(status)) = actor.child.try_wait() {
-                let error = fs::read_to_string(texts.join(&actor.name)).unwrap_or_default();
-                return Err(format!("{} ended by itself, {status}: {}", actor.name, error.trim()));
+        let folder = self.dir.0.clone();
+        for process in self.processes.values_mut().filter(|process| !process.is_signalled) {
+            if let Ok(Some(status)) = process.child.try_wait() {
+                let error = fs::read_to_string(folder.join(&process.name)).unwrap_or_default();
+                return Err(format!(
+                    "{} ended by itself, {status}: {}",
+                    process.name,
+                    error.trim()
+                ));
             }
         }
         if Instant::now() > self.deadline {
@@ -282,7 +288,7 @@ impl Stage {
         let mut overlay: BTreeMap<_, BTreeSet<_>> =
             among.iter().map(|peer| (*peer, BTreeSet::new())).collect();
         for line in &self.lines {
-            let (Some(links), Some(peer)) = (overlay.get_mut(&line.who), line.peer()) else {
+            let (Some(links), Some(peer)) = (overlay.get_mut(&line.node), line.peer()) else {
                 continue;
             };
             match line.event.as_str() {
@@ -295,32 +301,32 @@ impl Stage {
     }
 
     /// Ends all processes at once, so that none logs the end of another.
-    pub fn clear(&mut self) {
+    pub fn kill_all(&mut self) {
         let pids: Vec<u32> = self
-            .actors
+            .processes
             .values_mut()
-            .filter_map(|actor| match actor.child.try_wait() {
-                Ok(None) => Some(actor.child.id()),
+            .filter_map(|process| match process.child.try_wait() {
+                Ok(None) => Some(process.child.id()),
                 _ => None,
             })
             .collect();
         if !pids.is_empty() {
             let _ = kill("STOP", &pids);
         }
-        for actor in self.actors.values_mut() {
-            let _ = actor.child.kill();
+        for process in self.processes.values_mut() {
+            let _ = process.child.kill();
         }
-        for actor in self.actors.values_mut() {
-            let _ = actor.child.wait();
+        for process in self.processes.values_mut() {
+            let _ = process.child.wait();
         }
-        self.actors.clear();
+        self.processes.clear();
     }
 }
 
-impl Drop for Stage {
+impl Drop for Network {
     /// Ends all processes, even after a panic.
     fn drop(&mut self) {
-        self.clear();
+        self.kill_all();
     }
 }
 

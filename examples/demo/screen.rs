@@ -3,9 +3,9 @@
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-/// Colours by meaning.
+/// The kind of a text, which selects its colour.
 #[derive(Clone, Copy)]
-pub enum Ink {
+pub enum Style {
     Plain,
     Dim,
     Title,
@@ -16,9 +16,9 @@ pub enum Ink {
 }
 
 /// Without a terminal the progress is printed at most this often.
-const SAY_AGAIN: Duration = Duration::from_secs(1);
+const PRINT_INTERVAL: Duration = Duration::from_secs(1);
 /// On a terminal the progress line is redrawn this often.
-const DRAW_AGAIN: Duration = Duration::from_millis(80);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(80);
 
 pub struct Screen {
     colour: bool,
@@ -30,20 +30,20 @@ pub struct Screen {
 impl Screen {
     pub fn new() -> Self {
         let terminal = std::io::stdout().is_terminal();
-        let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        let colour = terminal && !refused;
+        let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        let colour = terminal && !no_colour;
         Self { colour, terminal, progress_shown: false, last_progress: Instant::now() }
     }
 
-    pub fn ink(&self, ink: Ink, text: &str) -> String {
-        let code = match ink {
-            Ink::Plain => return text.to_owned(),
-            Ink::Dim => "2",
-            Ink::Title => "1",
-            Ink::Seed => "35",
-            Ink::Peer => "36",
-            Ink::Good => "32",
-            Ink::Bad => "31",
+    pub fn paint(&self, style: Style, text: &str) -> String {
+        let code = match style {
+            Style::Plain => return text.to_owned(),
+            Style::Dim => "2",
+            Style::Title => "1",
+            Style::Seed => "35",
+            Style::Peer => "36",
+            Style::Good => "32",
+            Style::Bad => "31",
         };
         if self.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
     }
@@ -58,33 +58,33 @@ impl Screen {
 
     pub fn title(&mut self, text: &str, explanation: &str) {
         self.line("");
-        let title = self.ink(Ink::Title, text);
+        let title = self.paint(Style::Title, text);
         self.line(&title);
         for line in explanation.lines() {
-            let line = self.ink(Ink::Dim, line);
+            let line = self.paint(Style::Dim, line);
             self.line(&line);
         }
     }
 
     /// Prints one event with its time and node.
-    pub fn row(&mut self, when: &str, who: &str, ink: Ink, what: &str) {
-        let when = self.ink(Ink::Dim, &format!("{when:>10}"));
-        let who_ink = if who.starts_with('S') { Ink::Seed } else { Ink::Peer };
-        let who = self.ink(who_ink, &format!("{who:<3}"));
-        let what = self.ink(ink, what);
-        self.line(&format!("{when}  {who} {what}"));
+    pub fn row(&mut self, when: &str, node: &str, style: Style, what: &str) {
+        let when = self.paint(Style::Dim, &format!("{when:>10}"));
+        let node_style = if node.starts_with('S') { Style::Seed } else { Style::Peer };
+        let node = self.paint(node_style, &format!("{node:<3}"));
+        let what = self.paint(style, what);
+        self.line(&format!("{when}  {node} {what}"));
     }
 
     /// Shows the current progress.
     pub fn progress(&mut self, text: &str) {
-        let pause = if self.terminal { DRAW_AGAIN } else { SAY_AGAIN };
+        let pause = if self.terminal { REDRAW_INTERVAL } else { PRINT_INTERVAL };
         if self.last_progress.elapsed() < pause {
             return;
         }
         self.last_progress = Instant::now();
         if self.terminal {
             self.progress_shown = true;
-            let text = self.ink(Ink::Dim, &format!("{:>15} ... {text}", ""));
+            let text = self.paint(Style::Dim, &format!("{:>15} ... {text}", ""));
             let _ = write!(std::io::stdout(), "\r\x1b[K{text}");
             let _ = std::io::stdout().flush();
         } else {
