@@ -207,10 +207,10 @@ fn keys(keys: Value) -> Output {
 }
 
 /// Formats the members. A peer also lists its neighbours.
-fn members(mut told: Value) -> Output {
-    let mut members = told["members"].take();
+fn members(mut answer: Value) -> Output {
+    let mut members = answer["members"].take();
     let mut fields = MEMBER_FIELDS.to_vec();
-    if let Some(neighbours) = told.get("neighbours") {
+    if let Some(neighbours) = answer.get("neighbours") {
         fields.insert(2, "neighbour");
         for member in members.as_array_mut().into_iter().flatten() {
             member["neighbour"] = all(neighbours).contains(&member["address"]).into();
@@ -218,7 +218,7 @@ fn members(mut told: Value) -> Output {
     }
     fields.extend(used(&members, "tags"));
     let text = table(all(&members), &fields);
-    Output::data(members, text)
+    Output { is_text_on_screen: true, ..Output::data(members, text) }
 }
 
 /// Passes on events until `show` returns false. Reconnects if the connection is lost.
@@ -249,7 +249,8 @@ async fn follow(
 pub enum Style {
     /// Prints messages as plain text, and data as JSON on one line.
     Lines,
-    /// Like `Lines`, but each element of a list gets its own line.
+    /// Like `Lines`, but each element of a list gets its own line. Members and values are shown as
+    /// for `People`.
     Screen,
     /// Only JSON.
     Json,
@@ -264,20 +265,20 @@ pub struct Output {
     words: Option<String>,
     /// The text for people.
     text: String,
-    /// Whether a peer's own console also shows that text instead of the data.
-    is_brief: bool,
+    /// Whether a peer's own terminal also shows that text instead of the data.
+    is_text_on_screen: bool,
 }
 
 impl Output {
     /// Creates an answer of a few words, with the same as JSON.
     pub fn said(words: impl Into<String>, data: Value) -> Self {
         let words = words.into();
-        Self { data, text: words.clone(), words: Some(words), is_brief: false }
+        Self { data, text: words.clone(), words: Some(words), is_text_on_screen: false }
     }
 
     /// Creates an answer with data, and its text for people.
     pub fn data(data: Value, text: String) -> Self {
-        Self { data, words: None, text, is_brief: false }
+        Self { data, words: None, text, is_text_on_screen: false }
     }
 
     /// Formats the answer. `None` if there is nothing to print.
@@ -285,7 +286,7 @@ impl Output {
         let line = |value: &Value| printable(&value.to_string());
         let shown = match (style, &self.words, &self.data) {
             (Style::People, ..) => self.text.clone(),
-            (Style::Screen, ..) if self.is_brief => self.text.clone(),
+            (Style::Screen, ..) if self.is_text_on_screen => self.text.clone(),
             (Style::Lines | Style::Screen, Some(words), _) => words.clone(),
             (Style::Screen, None, Value::Array(items)) if items.len() > 1 => {
                 items.iter().map(line).collect::<Vec<_>>().join("\n")
@@ -343,7 +344,7 @@ fn aligned(lines: &[Vec<String>]) -> String {
 pub fn values(versions: Value) -> Output {
     let values = all(&versions).iter().map(|version| printable(&version["value"].to_string()));
     let text = values.collect::<Vec<_>>().join("\n");
-    Output { is_brief: true, ..Output::data(versions, text) }
+    Output { is_text_on_screen: true, ..Output::data(versions, text) }
 }
 
 /// Formats the versions of a key.
@@ -453,6 +454,21 @@ mod tests {
         let said = Output::said("created", json!({"result": "created"}));
         assert_eq!(said.shown(Style::Lines).unwrap(), "created");
         assert_eq!(said.shown(Style::Json).unwrap(), r#"{"result":"created"}"#);
+    }
+
+    #[test]
+    fn members_are_a_table_at_a_terminal_and_json_through_a_pipe() {
+        let member = |address| json!({"address": address, "status": "alive", "incarnation": 7});
+        let answer =
+            members(json!({"members": [member("a:1"), member("b:2")], "neighbours": ["b:2"]}));
+        let expected = "\
+ADDRESS  STATUS  NEIGHBOUR  INCARNATION  JOINED  GONE
+a:1      alive   no         7
+b:2      alive   yes        7";
+        assert_eq!(answer.shown(Style::Screen).unwrap(), expected);
+        assert_eq!(answer.shown(Style::People).unwrap(), expected);
+        let piped: Value = serde_json::from_str(&answer.shown(Style::Lines).unwrap()).unwrap();
+        assert_eq!(piped[1]["neighbour"], true);
     }
 
     #[test]
