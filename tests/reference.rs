@@ -27,87 +27,252 @@ fn check(page: &str, tables: &str) {
     assert_eq!(shown.lines().count(), tables.lines().count(), "{page}");
 }
 
-/// Limits whose names do not begin with `MAX_`: times and queues.
-const MORE_LIMITS: [&str; 18] = [
-    "BATCH",
-    "BATCHES",
-    "BODY_PATIENCE",
-    "CALL",
-    "HEADER_PATIENCE",
-    "HELLO_PATIENCE",
-    "HIGH_WATER",
-    "IDLE",
-    "IDLE_PATIENCE",
-    "INBOX",
-    "IN_ALL",
-    "LINES_A_SECOND",
-    "LINGER",
-    "OWN_PUSH_BUDGET",
-    "RESERVED",
-    "MIN_PACE",
-    "SLOW",
-    "WAITING",
+use Unit::{Bytes, Count, Rate, Time};
+
+/// The unit in which docs/reference/limits.md gives a value.
+#[derive(Clone, Copy)]
+enum Unit {
+    Bytes,
+    Count,
+    Time,
+    /// Items a second. The code has the time that one item costs.
+    Rate,
+}
+
+/// The source of each row of docs/reference/limits.md, in order: the start of the row, its unit, and
+/// a constant or an option. If several constants have that name, the last text selects one by its
+/// path or its comment. So a constant may move to another file.
+const SOURCES: &[(&str, Unit, &str, &str)] = &[
+    ("members of a network with seeds", Count, "MAX_MEMBERS", ""),
+    ("members at one IPv4 address or IPv6 /64", Count, "MAX_MEMBERS_PER_SOURCE", ""),
+    ("members of a network without seeds, former", Count, "MAX_RECORDS", "without seeds"),
+    ("links of a peer", Count, "--max-links", ""),
+    ("tags of a member, names and values together", Bytes, "MAX_TAGS", ""),
+    ("decisions that a seed shows for a member", Count, "MAX_OF_MEMBER", ""),
+    ("seeds of a network", Count, "MAX_SEEDS", ""),
+    ("payload of a message", Bytes, "MAX_PAYLOAD", ""),
+    ("topic", Bytes, "MAX_TOPIC", ""),
+    ("messages of a publisher in a second", Rate, "MESSAGE_COST", ""),
+    ("signed messages of a publisher in a second", Rate, "SIGNED_MESSAGE_COST", ""),
+    ("age of a message", Time, "MAX_AGE", "age of a message"),
+    ("messages that a peer keeps", Count, "MAX_MESSAGES", ""),
+    ("bytes of messages that a peer keeps", Bytes, "MAX_BYTES", "budget for gossip"),
+    ("messages of one publisher that a peer keeps", Count, "MAX_MESSAGES_OF_PEER", ""),
+    ("bytes of one publisher that a peer keeps", Bytes, "MAX_BYTES_OF_PEER", ""),
+    ("publishers whose messages a peer keeps", Count, "MAX_ORIGINS", "known origins"),
+    ("size of the store", Bytes, "--max-store-bytes", ""),
+    ("characters of a key", Count, "--max-key-bytes", ""),
+    ("greatest `--max-key-bytes`", Count, "MAX_KEY", ""),
+    ("value, as JSON text", Bytes, "MAX_VALUE", ""),
+    ("nesting of a value", Count, "MAX_DEPTH", ""),
+    ("concurrent values of a key", Count, "MAX_SIBLINGS", "versions"),
+    ("writes in one batch", Count, "MAX_EDITS", ""),
+    ("wait for the writes in a client's metadata", Time, "--causal-wait", ""),
+    ("requests that wait for such writes", Count, "MAX_BLOCKED", ""),
+    ("version vector, enough for about 10,000", Bytes, "MAX_CLOCK", ""),
+    ("changes kept for a watch that resumes", Count, "MAX_CHANGES.0", "followers"),
+    ("bytes of changes kept for a watch that resumes", Bytes, "MAX_CHANGES.1", "followers"),
+    ("name of a claim", Bytes, "MAX_NAME", "Longest name in bytes"),
+    ("names held in a network", Count, "MAX_NAMES", "are held"),
+    ("shortest lease or `ttl`", Time, "LEASES.0", ""),
+    ("longest lease or `ttl`", Time, "LEASES.1", ""),
+    ("body of a request, except an import", Bytes, "MAX_BODY", ""),
+    ("line of an import", Bytes, "MAX_LINE", "JSON may need"),
+    ("head of a request", Bytes, "MAX_HEAD", ""),
+    ("headers of a request", Count, "MAX_HEADERS", ""),
+    ("time to send the head", Time, "HEADER_PATIENCE", ""),
+    ("time to send the body", Time, "BODY_PATIENCE", ""),
+    ("time without a request", Time, "IDLE_PATIENCE", ""),
+    ("time in which a client reads nothing of its", Time, "UNREAD_PATIENCE", ""),
+    ("HTTP connections", Count, "MAX_CONNECTIONS", "http/"),
+    ("HTTP connections from one address", Count, "MAX_PER_ADDRESS", ""),
+    ("further HTTP connections from loopback", Count, "RESERVED", "http/"),
+    ("clients that follow the log or the store", Count, "MAX_FOLLOWERS", ""),
+    ("time for which such a client may stall", Time, "SLOW", "disconnected"),
+    ("metadata in the header of an answer", Bytes, "MAX_HEADER", ""),
+    ("connections of a node", Count, "MAX_CONNECTIONS", "node/"),
+    ("connections from one address", Count, "MAX_CONNECTIONS_PER_ADDRESS", ""),
+    ("connections of one identity", Count, "MAX_CONNECTIONS_PER_IDENTITY", ""),
+    ("bytes queued for one connection", Bytes, "MAX_QUEUE", ""),
+    ("unread messages of a subscription", Count, "MAX_UNTAKEN", ""),
+    ("unread bytes of a subscription", Bytes, "MAX_UNTAKEN_BYTES", ""),
+    ("unread member events or tag changes", Count, "MAX_UNMERGED", ""),
+    ("bytes that wait after `Publisher::post`", Bytes, "MAX_POSTED", ""),
+    ("direct request, and its reply", Bytes, "MAX_PAYLOAD", ""),
+    ("wait for a reply", Time, "REPLY_TIMEOUT", "by default"),
+    ("longest wait for a reply", Time, "MAX_REPLY_TIMEOUT", ""),
+    ("requests that wait for replies of one member", Count, "MAX_PENDING", "one member"),
+    ("requests that wait for replies of all members", Count, "MAX_PENDING_IN_ALL", ""),
+    ("received requests that the program has not read", Count, "MAX_REQUESTS", "incoming requests"),
+    ("bytes of such requests", Bytes, "MAX_REQUEST_BYTES", ""),
+    ("answer that `Client` reads", Bytes, "MAX_ANSWER", ""),
+    ("size of CONFIG", Bytes, "MAX_CONFIG", ""),
+    ("keys in a key file", Count, "MAX_KEYS", "one file"),
+    ("characters of an HTTP token", Count, "MAX_TOKEN", "characters"),
+    ("any interval or timeout", Time, "MAX_WAIT", "interval or timeout"),
+    ("command of the console, through a pipe", Bytes, "MAX_LINE", "console/"),
 ];
 
-/// The limits in a file: name, value as written, and comment.
-fn limits_of(text: &str) -> Vec<(String, String, String)> {
-    let (mut found, mut said) = (Vec::new(), Vec::new());
-    let text = text.split("#[cfg(test)]\nmod tests").next().unwrap();
+/// A constant in `src`.
+struct Constant {
+    path: String,
+    name: String,
+    expression: String,
+    comment: String,
+}
+
+/// The constants of a file, outside of its tests.
+fn constants_of(path: &str, text: &str) -> Vec<Constant> {
+    let (mut found, mut comment) = (Vec::new(), Vec::new());
+    let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let mut lines = text.lines().map(str::trim);
     while let Some(line) = lines.next() {
         if let Some(words) = line.strip_prefix("///") {
-            said.push(words.trim().replace("[`", "`").replace("`]", "`"));
+            comment.push(words.trim());
             continue;
         }
-        let constant = line
-            .trim_start_matches("pub")
-            .trim_start_matches("(super)")
-            .trim_start_matches("(crate)")
-            .trim_start();
-        if let Some((name, rest)) = constant.strip_prefix("const ").and_then(|c| c.split_once(": "))
-            && (name.starts_with("MAX_") || MORE_LIMITS.contains(&name))
+        if let Some((visibility, constant)) = line.split_once("const ")
+            && (visibility.is_empty() || visibility.starts_with("pub"))
+            && let Some((name, rest)) = constant.split_once(": ")
+            && !name.contains(char::is_lowercase)
         {
             let mut rest = rest.to_owned();
             while !rest.ends_with(';') {
-                rest.push(' ');
-                rest.push_str(lines.next().unwrap());
+                rest = format!("{rest} {}", lines.next().unwrap());
             }
-            let value = rest.split_once(" = ").unwrap().1.trim_end_matches(';').to_owned();
-            found.push((name.to_owned(), value, said.join(" ")));
+            let expression = rest.split_once('=').map_or("", |(_, value)| value);
+            found.push(Constant {
+                path: path.to_owned(),
+                name: name.to_owned(),
+                expression: expression.trim_end_matches(';').to_owned(),
+                comment: comment.join(" "),
+            });
         }
         if !line.starts_with("#[") {
-            said.clear();
+            comment.clear();
         }
     }
     found
 }
 
-/// The tables of docs/reference/limits.md according to the code.
-fn tables_of_limits() -> String {
-    let mut found = Vec::new();
-    files(&root().join("src"), ".rs", &mut found);
-    found.retain(|file| !is_test(file));
-    let mut tables =
-        String::from("| where | limit | value | what it bounds |\n| --- | --- | --- | --- |\n");
-    for file in &found {
-        let path = file.strip_prefix(root().join("src")).unwrap().display();
-        for (name, value, said) in limits_of(&fs::read_to_string(file).unwrap()) {
-            assert!(said.len() > 20, "{path}: {name} has no reason");
-            tables += &format!("| `{path}` | `{name}` | {value} | {said} |\n");
+fn constants() -> Vec<Constant> {
+    let (mut found, src) = (Vec::new(), root().join("src"));
+    files(&src, ".rs", &mut found);
+    found.retain(|file| !is_test(file) && !file.starts_with(src.join("compat")));
+    let of_file = |file: &std::path::PathBuf| {
+        let path = file.strip_prefix(&src).unwrap().to_str().unwrap();
+        constants_of(path, &fs::read_to_string(file).unwrap())
+    };
+    found.iter().flat_map(of_file).collect()
+}
+
+/// The only constant with this name that `selects` accepts.
+fn only<'a>(all: &'a [Constant], name: &str, selects: impl Fn(&Constant) -> bool) -> &'a Constant {
+    let mut named: Vec<_> = all.iter().filter(|constant| constant.name == name).collect();
+    if named.len() > 1 {
+        named.retain(|constant| selects(constant));
+    }
+    assert_eq!(named.len(), 1, "constants with the name {name}; correct SOURCES");
+    named[0]
+}
+
+/// Computes an expression in the file `path`. Durations are in microseconds. Parentheses may only
+/// enclose the argument of a `Duration`.
+fn evaluate(all: &[Constant], path: &str, expression: &str) -> u64 {
+    let (expression, of) = (expression.trim(), |part| evaluate(all, path, part));
+    for (unit, micros) in [("secs(", 1_000_000), ("millis(", 1_000), ("micros(", 1)] {
+        if let Some(count) = expression.strip_prefix(&format!("Duration::from_{unit}")) {
+            return micros * of(count.trim_end_matches(')'));
         }
     }
-    tables += "\n| `limit` | what happened |\n| --- | --- |\n";
-    for limit in rumormill::proto::limits::Limit::ALL {
-        tables += &format!("| `{}` | {} |\n", limit.label(), limit.words());
+    if let Some((left, right)) = expression.rsplit_once("<<") {
+        of(left) << of(right)
+    } else if let Some((left, right)) = expression.rsplit_once('+') {
+        of(left) + of(right)
+    } else if let Some((left, right)) = expression.rsplit_once('*') {
+        of(left) * of(right)
+    } else if let Some((left, right)) = expression.rsplit_once('/') {
+        of(left) / of(right)
+    } else {
+        expression.replace('_', "").parse().unwrap_or_else(|_| {
+            let constant = only(all, expression, |constant| constant.path == path);
+            evaluate(all, &constant.path, &constant.expression)
+        })
     }
-    tables
+}
+
+/// The value of a source: the default of `--option`, a constant, or a field such as `LEASES.0`.
+fn value_of(all: &[Constant], source: &str, selector: &str) -> u64 {
+    if let Some(option) = source.strip_prefix("--") {
+        let command = PeerArgs::command();
+        let option = command.get_arguments().find(|arg| arg.get_long() == Some(option)).unwrap();
+        let default = option.get_default_values()[0].to_str().unwrap();
+        return evaluate(all, "", &default.replace("GiB", " << 30").replace('s', " * 1_000_000"));
+    }
+    let (name, field) = source.split_once('.').unwrap_or((source, ""));
+    let constant =
+        only(all, name, |it| it.path.contains(selector) || it.comment.contains(selector));
+    let expression = match field.parse() {
+        Ok(field) => {
+            let tuple = constant.expression.trim().strip_prefix('(').unwrap();
+            tuple.strip_suffix(')').unwrap().split(',').nth(field).unwrap()
+        }
+        Err(_) => &constant.expression,
+    };
+    evaluate(all, &constant.path, expression)
+}
+
+/// A value in the largest unit that divides it, such as `64 MiB` or `10 minutes`.
+fn in_plain_units(value: u64, unit: Unit) -> String {
+    const SECOND: u64 = 1_000_000;
+    let units: &[(u64, &str)] = match unit {
+        Count => &[(1, "")],
+        Rate => return in_plain_units(SECOND / value, Count),
+        Bytes => &[(1 << 30, " GiB"), (1 << 20, " MiB"), (1 << 10, " KiB"), (1, " bytes")],
+        Time => &[
+            (86_400 * SECOND, " days"),
+            (3_600 * SECOND, " hours"),
+            (60 * SECOND, " minutes"),
+            (SECOND, " seconds"),
+            (1_000, " ms"),
+        ],
+    };
+    let (size, name) = units.iter().find(|(size, _)| value.is_multiple_of(*size)).unwrap();
+    match value / size {
+        1 => format!("1{}", name.trim_end_matches('s')),
+        count @ ..1_000 => format!("{count}{name}"),
+        count => format!("{},{:03}{name}", count / 1_000, count % 1_000),
+    }
+}
+
+#[test]
+fn limits_page_has_the_values_of_the_code() {
+    let page = fs::read_to_string(root().join("docs/reference/limits.md")).unwrap();
+    let (subjects, _) = page.split_once("\n## Counters").unwrap();
+    let cells = subjects.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
+    let rows: Vec<_> = cells.filter(|(limit, _)| !["limit", "---"].contains(limit)).collect();
+    let all = constants();
+    for ((limit, rest), (start, unit, source, selector)) in rows.iter().zip(SOURCES) {
+        assert!(limit.starts_with(start), "the row {limit:?} has no entry in SOURCES");
+        let real = in_plain_units(value_of(&all, source, selector), *unit);
+        assert_eq!(rest.split(" | ").next().unwrap(), real, "{limit}: {source}");
+    }
+    assert_eq!(rows.len(), SOURCES.len());
 }
 
 #[test]
 fn all_limits_are_in_one_place_with_their_reasons() {
-    let tables = tables_of_limits();
-    assert!(tables.lines().count() > 100, "limits were found: {tables}");
-    check("docs/reference/limits.md", &tables);
+    let mut limits = constants();
+    limits.retain(|constant| constant.name.starts_with("MAX_"));
+    assert!(limits.len() > 100, "limits were found: {}", limits.len());
+    for Constant { path, name, comment, .. } in limits {
+        assert!(comment.len() > 20, "{path}: {name} has no reason");
+    }
+    let mut table = String::from("| `limit` | what happened |\n| --- | --- |\n");
+    for limit in rumormill::proto::limits::Limit::ALL {
+        table += &format!("| `{}` | {} |\n", limit.label(), limit.words());
+    }
+    check("docs/reference/limits.md", &table);
 }
 
 /// An option as it is typed, its default value, and its help text. `None` for a positional argument.
