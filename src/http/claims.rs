@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::answer::{ApiError, Served, as_documented, bad, flag_of, ok, parameters_of, path_of};
+use super::client_reader::ClientReader;
 use super::event_stream::{EventSender, Followers, SLOW, open_stream};
-use super::server::ClientReader;
 use crate::json::parse_duration;
 use crate::node::{Claim, PeerHandle};
 use crate::proto::machine::claims::{ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE};

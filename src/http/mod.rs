@@ -1,22 +1,33 @@
-//! The HTTP API (docs/reference/http.md): JSON over one listener. Routes decide nothing. Each
-//! copies data from a node or sends it a command, and formats the result.
+//! The HTTP API (docs/reference/http.md), for a program that serves it for its own peer or seed. Needs
+//! the feature `http`.
 //!
-//! | module | job |
-//! | --- | --- |
-//! | `server` | accepts connections, limits them, reads and writes each |
-//! | `auth` | which requests are allowed; pages of other sites |
-//! | `answer`, `openapi` | JSON answers and errors; the description of the API |
-//! | `peer`, `seed`, `metrics`, `dashboard` | the routes of the two programs |
-//! | `store`, `keys`, `dump`, `backup` | the key-value store |
-//! | `claims` | names that one member holds at a time |
-//! | `metadata`, `condition` | causal metadata; conditional requests |
-//! | `event_stream` | the log, and any other stream of events |
+//! [`peer_routes`] and [`seed_routes`] return the routes of a node, and [`serve`] serves them behind a
+//! [`Gate`]. Routes decide nothing. Each copies data from a node or sends it a command, and formats the
+//! result.
+
+// | module | job |
+// | --- | --- |
+// | `server`, `connection_limits` | accept connections, and bound their number |
+// | `client_stream`, `client_reader` | read and write one connection |
+// | `checked_routes`, `auth`, `cross_site`, `cors` | which requests reach a route |
+// | `answer`, `openapi` | JSON answers and errors; the description of the API |
+// | `peer`, `seed`, `metrics`, `dashboard` | the routes of the two programs |
+// | `store`, `keys`, `dump`, `export`, `import` | the key-value store |
+// | `claims` | names that one member holds at a time |
+// | `metadata`, `condition` | causal metadata; conditional requests |
+// | `event_stream` | the log, and any other stream of events |
 
 mod accept;
 mod answer;
 mod auth;
+mod checked_routes;
 mod claims;
+mod client_reader;
+mod client_stream;
 mod condition;
+mod connection_limits;
+mod cors;
+mod cross_site;
 mod dashboard;
 mod dump;
 mod event_stream;
@@ -32,8 +43,10 @@ mod server;
 mod store;
 
 pub use answer::{OverLimit, over_limits_of};
-pub use auth::{Gate, NoOrigin, Origin, Origins};
+pub use auth::Gate;
+pub use checked_routes::within;
+pub use cors::{NoOrigin, Origin, Origins};
 pub use openapi::description;
 pub use peer::routes as peer_routes;
 pub use seed::routes as seed_routes;
-pub use server::{Source, serve, within};
+pub use server::{Source, serve};

@@ -1,0 +1,74 @@
+//! Passes each request through the access checks and the body limit to its route.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use tokio::io::DuplexStream;
+use tokio::runtime::Handle;
+
+use super::answer::{OverLimit, no_such_path, with_whole_body, wrong_method};
+use super::auth::{Gate, guarded};
+
+/// Size in bytes of the buffer for connections within this process.
+const PIPE: usize = 64 << 10;
+
+/// The routes, and the checks that every request passes first. These are calls and not layers of axum,
+/// because each layer copies all inner ones for each request.
+pub struct CheckedRoutes {
+    routes: TowerToHyperService<Router>,
+    /// None for requests from this process.
+    gate: Option<Gate>,
+    over_limit: OverLimit,
+}
+
+impl CheckedRoutes {
+    pub fn new(routes: Router, gate: Option<Gate>, over_limit: OverLimit) -> Arc<Self> {
+        let routes = routes.fallback(no_such_path).method_not_allowed_fallback(wrong_method);
+        Arc::new(Self { routes: TowerToHyperService::new(routes), gate, over_limit })
+    }
+
+    pub async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<Response, Infallible> {
+        let request = request.map(Body::new);
+        Ok(match &self.gate {
+            Some(gate) => guarded(gate, request, |request| self.route(request)).await,
+            None => self.route(request).await,
+        })
+    }
+
+    async fn route(&self, request: Request) -> Response {
+        match with_whole_body(&self.over_limit, request).await {
+            Ok(request) => self.routes.call(request).await.into_response(),
+            Err(failure) => failure.into_response(),
+        }
+    }
+}
+
+/// Returns a function that opens a new in-memory HTTP connection to `routes` on each call. The
+/// requests come from this process itself, so they skip the access checks of `Gate`.
+pub fn within(
+    routes: Router,
+    over_limit: OverLimit,
+) -> impl Fn() -> DuplexStream + Send + Sync + 'static {
+    let (api, runtime) = (CheckedRoutes::new(routes, None, over_limit), Handle::current());
+    move || {
+        let (client, server) = tokio::io::duplex(PIPE);
+        let api = Arc::clone(&api);
+        let routes = service_fn(move |request| Arc::clone(&api).answer(request));
+        let connection = http1::Builder::new().serve_connection(TokioIo::new(server), routes);
+        // The task ends when the client drops its side.
+        runtime.spawn(async { _ = connection.await });
+        client
+    }
+}

@@ -1,0 +1,264 @@
+//! The bytes of one client's connection: their time limits, and a JSON body for hyper's own errors.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep};
+
+/// How much of a request's head has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RequestHead {
+    /// Nothing since the last answer.
+    Idle,
+    /// A part. The number is the length of its last line so far.
+    Coming(usize),
+    /// All of it. The request is being answered.
+    Read,
+}
+
+/// A connection to a client, with three things that hyper lacks.
+///
+/// - hyper answers an unreadable request itself, without a body. This type adds the JSON that every
+///   error of the API has.
+/// - hyper has one time limit for idle connections and for incomplete requests. This type has two.
+///   Idle connections may last, because clients reuse them. Incomplete requests may not, because a
+///   client could block all connections with them.
+/// - hyper waits for ever for a client that does not read its answer, and keeps the answer, which
+///   may contain the whole store. This type closes such a connection.
+#[derive(Debug)]
+pub struct ClientStream<S> {
+    stream: S,
+    head: RequestHead,
+    head_timeout: Duration,
+    deadline: Pin<Box<Sleep>>,
+    /// Time in which the client has to read some of its answer, and when that time ends.
+    unread_timeout: Duration,
+    unread: Option<Pin<Box<Sleep>>>,
+    /// The rest of an answer that replaces one of hyper's.
+    answer: Bytes,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
+    /// Wraps a connection. Each request has to arrive within `head_timeout` of its first byte, and the
+    /// first one within `head_timeout` of the connection. A client that reads nothing of its answer for
+    /// `unread_timeout` is disconnected.
+    pub fn new(stream: S, head_timeout: Duration, unread_timeout: Duration) -> Self {
+        let deadline = Box::pin(sleep(head_timeout));
+        let (answer, head) = (Bytes::new(), RequestHead::Coming(0));
+        Self { stream, head, head_timeout, deadline, unread_timeout, unread: None, answer }
+    }
+
+    fn record_read(&mut self, bytes: &[u8]) {
+        if self.head == RequestHead::Idle && !bytes.is_empty() {
+            let deadline = Instant::now() + self.head_timeout;
+            self.deadline.as_mut().reset(deadline);
+            self.head = RequestHead::Coming(0);
+        }
+        let RequestHead::Coming(mut line) = self.head else { return };
+        for byte in bytes {
+            match byte {
+                b'\r' => {}
+                b'\n' if line == 0 => {
+                    self.head = RequestHead::Read;
+                    return;
+                }
+                b'\n' => line = 0,
+                _ => line += 1,
+            }
+        }
+        self.head = RequestHead::Coming(line);
+    }
+
+    /// Measures how long the client has read nothing, and disconnects it when the limit is reached.
+    fn limit_unread<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        done: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if done.is_ready() {
+            self.unread = None;
+            return done;
+        }
+        let timeout = self.unread_timeout;
+        let unread = self.unread.get_or_insert_with(|| Box::pin(sleep(timeout)));
+        ready!(unread.as_mut().poll(cx));
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+
+    fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.answer.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.answer))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.answer.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Replaces `bytes` if they are an answer that hyper wrote itself. Returns whether they were.
+    fn replace_own_answer(&mut self, bytes: &[u8]) -> bool {
+        if self.head == RequestHead::Read && !bytes.starts_with(b"HTTP/1.1 100") {
+            self.head = RequestHead::Idle;
+        }
+        self.answer = with_body(bytes).unwrap_or_default();
+        !self.answer.is_empty()
+    }
+}
+
+/// Adds a body to an error without one, which is an answer of hyper's own.
+fn with_body(bytes: &[u8]) -> Option<Bytes> {
+    const EMPTY: &str = "content-length: 0\r\n";
+    if !bytes.starts_with(b"HTTP/1.1 4") || !bytes.ends_with(b"\r\n\r\n") {
+        return None;
+    }
+    let head = std::str::from_utf8(bytes).ok()?;
+    if !head.contains(EMPTY) || head.contains("content-type:") {
+        return None;
+    }
+    let what = match head.get(9..12)? {
+        "414" => "the path is too long",
+        "431" => "the headers are too many or too long",
+        _ => "that is no request of HTTP/1.1",
+    };
+    let body = json!({ "error": what }).to_string();
+    let length = format!("content-type: application/json\r\ncontent-length: {}\r\n", body.len());
+    Some((head.replacen(EMPTY, &length, 1) + &body).into())
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        match read {
+            Poll::Ready(Ok(())) => {
+                self.record_read(buffer.filled().get(before..).unwrap_or_default())
+            }
+            Poll::Pending if matches!(self.head, RequestHead::Coming(_)) => {
+                ready!(self.deadline.as_mut().poll(cx));
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            _ => {}
+        }
+        read
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_answer(cx))?;
+        if self.replace_own_answer(bytes) {
+            return Poll::Ready(Ok(bytes.len()));
+        }
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.limit_unread(cx, written)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_answer(cx))?;
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_answer(cx))?;
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_answer(cx))?;
+        // An answer of hyper's own is one piece, because it has only a head.
+        match pieces.first() {
+            Some(first) if self.replace_own_answer(first) => Poll::Ready(Ok(first.len())),
+            _ => {
+                let written = Pin::new(&mut self.stream).poll_write_vectored(cx, pieces);
+                self.limit_unread(cx, written)
+            }
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_millis(20);
+
+    #[tokio::test]
+    async fn a_client_may_be_idle_for_long_and_half_a_request_may_not() {
+        let (mut near, far) = duplex(1_024);
+        let mut client = ClientStream::new(far, TIMEOUT, TIMEOUT);
+        let mut bytes = [0; 64];
+        near.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+        assert_eq!(client.read(&mut bytes).await.unwrap(), 27);
+        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        let idle = tokio::time::timeout(10 * TIMEOUT, client.read(&mut bytes)).await;
+        assert!(idle.is_err(), "it was hung up on: {idle:?}");
+        near.write_all(b"GET / HT").await.unwrap();
+        let begun = Instant::now();
+        assert_eq!(client.read(&mut bytes).await.unwrap(), 8);
+        assert_eq!(client.read(&mut bytes).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(begun.elapsed() >= TIMEOUT);
+        let (_near, far) = duplex(1_024);
+        let never = ClientStream::new(far, TIMEOUT, TIMEOUT).read(&mut bytes).await;
+        assert!(never.is_err(), "one that never begins");
+    }
+
+    #[tokio::test]
+    async fn whoever_reads_its_answer_slowly_gets_it_and_whoever_never_does_is_hung_up_on() {
+        let (mut near, far) = duplex(1_024);
+        let unread = Duration::from_secs(2);
+        let mut client = ClientStream::new(far, TIMEOUT, unread);
+        let answer = tokio::spawn(async move { client.write_all(&[1; 4_096]).await });
+        let mut bytes = [0; 1_024];
+        for _ in 0..3 {
+            sleep(unread * 2 / 5).await;
+            near.read_exact(&mut bytes).await.unwrap();
+        }
+        answer.await.unwrap().unwrap();
+        let (_near, far) = duplex(1_024);
+        let begun = Instant::now();
+        let unread = ClientStream::new(far, TIMEOUT, TIMEOUT).write_all(&[1; 4_096]).await;
+        assert_eq!(unread.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(begun.elapsed() >= TIMEOUT);
+    }
+
+    #[tokio::test]
+    async fn an_answer_about_nothing_gets_a_body_and_others_stay() {
+        let (mut near, far) = duplex(1_024);
+        let mut client = ClientStream::new(far, TIMEOUT, TIMEOUT);
+        let fine =
+            "HTTP/1.1 404 Not Found\r\ncontent-type: text/plain\r\ncontent-length: 0\r\n\r\n";
+        client.write_all(fine.as_bytes()).await.unwrap();
+        let own = "HTTP/1.1 431 X\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+        client.write_all(own.as_bytes()).await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut all = String::new();
+        near.read_to_string(&mut all).await.unwrap();
+        let own = all.strip_prefix(fine).unwrap();
+        let (head, body) = own.split_once("\r\n\r\n").unwrap();
+        assert_eq!(body, r#"{"error":"the headers are too many or too long"}"#);
+        assert!(head.contains(&format!("content-length: {}", body.len())), "{head}");
+    }
+}

@@ -1,0 +1,151 @@
+//! The origins whose pages may use the API, and the CORS headers for them.
+
+use std::fmt;
+use std::str::FromStr;
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+
+/// Methods allowed in cross-origin requests.
+const METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, DELETE");
+const HEADERS: HeaderValue = HeaderValue::from_static(
+    "authorization, causal-metadata, content-type, if-match, if-none-match, last-event-id",
+);
+/// Response headers exposed to cross-origin pages.
+const SHOWN: HeaderValue = HeaderValue::from_static("causal-metadata, etag, retry-after");
+/// Seconds for which a browser remembers a preflight.
+const REMEMBERED: HeaderValue = HeaderValue::from_static("600");
+
+/// The port that browsers omit for this scheme.
+pub fn usual_port(scheme: &str) -> Option<&'static str> {
+    match scheme {
+        "http" => Some(":80"),
+        "https" => Some(":443"),
+        _ => None,
+    }
+}
+
+/// A web origin: `https://name` or `http://name:port`. `*` stands for any site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin(String);
+
+/// The text is not an origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "not an origin; write it as browsers do, such as https://example.com or http://localhost:3000, or * for any site"
+)]
+pub struct NoOrigin;
+
+impl FromStr for Origin {
+    type Err = NoOrigin;
+
+    fn from_str(text: &str) -> Result<Self, NoOrigin> {
+        let text = text.trim().trim_end_matches('/').to_ascii_lowercase();
+        if text == "*" {
+            return Ok(Self(text));
+        }
+        let (scheme, name) = text.split_once("://").ok_or(NoOrigin)?;
+        let is_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
+        let is_name = |c: char| c.is_ascii_graphic() && !"/?#@,*".contains(c);
+        if scheme.is_empty()
+            || name.is_empty()
+            || !scheme.chars().all(is_scheme)
+            || !name.chars().all(is_name)
+        {
+            return Err(NoOrigin);
+        }
+        // Browsers omit the default port.
+        let name = name.strip_suffix(usual_port(scheme).unwrap_or_default()).unwrap_or(name);
+        Ok(Self(format!("{scheme}://{name}")))
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The origins allowed by CORS (`--http-allow-origin`). The default is none.
+///
+/// The browser first checks a cross-origin request with a preflight. It then exposes the response
+/// to the page only if the response allows that origin. For unlisted origins, both steps fail.
+#[derive(Clone, Debug, Default)]
+pub struct Origins(Vec<Origin>);
+
+impl Origins {
+    /// Allows these origins.
+    pub fn new(all: impl IntoIterator<Item = Origin>) -> Self {
+        Self(all.into_iter().collect())
+    }
+
+    /// Returns the value for `Access-Control-Allow-Origin`. `None` if the request's `Origin` is
+    /// missing or not allowed.
+    pub fn allow(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+        let asking = headers.get(header::ORIGIN)?;
+        if self.0.iter().any(|origin| origin.0 == "*") {
+            return Some(HeaderValue::from_static("*"));
+        }
+        let is_asking =
+            |origin: &Origin| asking.as_bytes().eq_ignore_ascii_case(origin.0.as_bytes());
+        self.0.iter().any(is_asking).then(|| asking.clone())
+    }
+
+    /// Adds the CORS headers to a response.
+    pub fn mark(&self, response: &mut Response, allowed: Option<HeaderValue>) {
+        if self.0.is_empty() {
+            return;
+        }
+        let headers = response.headers_mut();
+        // A cache must not give the answer for one site to another.
+        headers.append(header::VARY, HeaderValue::from_static("origin"));
+        if let Some(allowed) = allowed {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
+            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, SHOWN);
+        }
+    }
+}
+
+/// Whether a request is a preflight.
+pub fn is_preflight(request: &Request) -> bool {
+    *request.method() == Method::OPTIONS
+        && request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+}
+
+/// Answers a preflight.
+pub fn preflight() -> Response {
+    let headers = [
+        (header::ACCESS_CONTROL_ALLOW_METHODS, METHODS),
+        (header::ACCESS_CONTROL_ALLOW_HEADERS, HEADERS),
+        (header::ACCESS_CONTROL_MAX_AGE, REMEMBERED),
+    ];
+    (StatusCode::NO_CONTENT, headers).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_site_is_named_as_browsers_do() {
+        for (text, expected) in [
+            ("https://Example.com/", "https://example.com"),
+            ("http://localhost:3000", "http://localhost:3000"),
+            ("http://a:80", "http://a"),
+            ("https://a:80", "https://a:80"),
+            ("http://[::1]:3000", "http://[::1]:3000"),
+            (" * ", "*"),
+        ] {
+            assert_eq!(
+                text.parse::<Origin>().map(|origin| origin.to_string()),
+                Ok(expected.into())
+            );
+        }
+        for wrong in
+            ["", "null", "example.com", "https://", "https://a/b", "https://*.a", "https://a b"]
+        {
+            assert_eq!(wrong.parse::<Origin>(), Err(NoOrigin), "{wrong}");
+        }
+    }
+}

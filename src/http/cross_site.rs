@@ -1,0 +1,113 @@
+//! Refuses requests that a browser sends for pages of other sites.
+//!
+//! Listening on loopback would not keep them out, because any open page can make the user's browser
+//! send requests to localhost.
+
+use std::net::IpAddr;
+
+use axum::body::HttpBody;
+use axum::extract::Request;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+
+use super::answer::{ApiError, LINES, is_import};
+use super::cors::usual_port;
+
+/// The headers in which a browser reports the origin and the purpose of a request.
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+const FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
+
+fn forbidden(what: impl Into<String>) -> ApiError {
+    ApiError::new(StatusCode::FORBIDDEN, what)
+}
+
+/// Guards against DNS rebinding: `Host` must be an IP address or `localhost`. A request without
+/// `Host` does not come from a browser, so it is allowed.
+pub fn check_name(headers: &HeaderMap) -> Result<(), ApiError> {
+    let is_local = |host: &HeaderValue| {
+        let host = host.to_str().ok().and_then(|text| text.parse::<Authority>().ok());
+        host.is_some_and(|host| {
+            let name = host.host();
+            let bare = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+            name.eq_ignore_ascii_case("localhost") || bare.unwrap_or(name).parse::<IpAddr>().is_ok()
+        })
+    };
+    if headers.get_all(header::HOST).iter().all(is_local) {
+        return Ok(());
+    }
+    Err(forbidden(
+        "the header Host has to be an IP address or localhost, since this listens on a loopback \
+         address and asks for no token",
+    ))
+}
+
+/// Refuses requests that a browser sends for pages of other sites. Following a link from elsewhere
+/// is allowed, because the page with the link cannot read the answer.
+pub fn check_site(request: &Request) -> Result<(), ApiError> {
+    let headers = request.headers();
+    if let Some(origin) = headers.get(header::ORIGIN)
+        && !is_own(origin, headers.get(header::HOST))
+    {
+        return Err(forbidden(
+            "requests from pages of other sites are refused (Origin differs from Host); see --http-allow-origin",
+        ));
+    }
+    let says = |name: &HeaderName, words: &[&str]| {
+        headers.get(name).is_some_and(|value| words.iter().any(|word| value == word))
+    };
+    let follows_a_link = *request.method() == Method::GET
+        && says(&FETCH_MODE, &["navigate"])
+        // Refuse frames, to prevent clickjacking. Browsers send `Sec-Fetch-Dest: document` only for
+        // top-level pages.
+        && (!headers.contains_key(&FETCH_DEST) || says(&FETCH_DEST, &["document"]));
+    if says(&FETCH_SITE, &["cross-site", "same-site"]) && !follows_a_link {
+        return Err(forbidden(
+            "requests from pages of other sites are refused (Sec-Fetch-Site); see --http-allow-origin",
+        ));
+    }
+    Ok(())
+}
+
+/// Whether `Origin` has the same host and port as `Host`. Both `http` and `https` are accepted,
+/// because a proxy may terminate TLS.
+fn is_own(origin: &HeaderValue, host: Option<&HeaderValue>) -> bool {
+    let text = |value: &HeaderValue| value.to_str().ok().map(str::to_ascii_lowercase);
+    let (Some(origin), Some(host)) = (text(origin), host.and_then(text)) else { return false };
+    let Some((scheme, origin)) = origin.split_once("://") else { return false };
+    let Some(usual) = usual_port(scheme) else { return false };
+    let short = |text: &str| text.strip_suffix(usual).unwrap_or(text).to_owned();
+    short(origin) == short(&host)
+}
+
+/// Whether a page in a browser may have sent the request. Browsers that run scripts set
+/// `User-Agent`, and newer ones name the origin of the page. Pages can remove neither.
+fn may_be_of_a_page(headers: &HeaderMap) -> bool {
+    let names = [header::ORIGIN, header::REFERER, FETCH_SITE, FETCH_MODE, FETCH_DEST];
+    let agent = headers.get(header::USER_AGENT).map(HeaderValue::as_bytes);
+    agent.is_some_and(|agent| agent.starts_with(b"Mozilla/"))
+        || names.iter().any(|name| headers.contains_key(name))
+}
+
+/// Refuses a body from a browser that is not declared as JSON. Browsers send forms and plain text
+/// to other sites without a preflight, but not JSON or JSON lines. Other clients may declare any type: `curl -d`
+/// and many libraries label JSON as form data by default.
+pub fn check_kind(request: &Request) -> Result<(), ApiError> {
+    let (headers, body) = (request.headers(), request.body());
+    let lines: &[&str] = if is_import(request) { &[LINES, "application/jsonl"] } else { &[] };
+    let is_json = |kind: &HeaderValue| {
+        let kind = kind.to_str().unwrap_or_default();
+        let kind = kind.split(';').next().unwrap_or_default();
+        ["application/json"].iter().chain(lines).any(|json| kind.trim().eq_ignore_ascii_case(json))
+    };
+    if body.is_end_stream()
+        || headers.get_all(header::CONTENT_TYPE).iter().all(is_json)
+        || !may_be_of_a_page(headers)
+    {
+        return Ok(());
+    }
+    Err(ApiError::new(
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        "a body has to be JSON: send it with Content-Type: application/json",
+    ))
+}
