@@ -213,7 +213,7 @@ fn attach(args: Vec<OsString>) -> Result<(), ExitReason> {
 
 /// The client for `peer --attach`.
 fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure> {
-    let client = Client::new([address]).patience(ATTACH_PATIENCE).explaining();
+    let client = Client::new([address]).retry_for(ATTACH_PATIENCE).explaining();
     let Some(file) = token_file else { return Ok(client) };
     let token = read_token(file).map_err(|error| Failure::mistake(error.to_string()))?;
     client.token(token.text()).map_err(|error| Failure::mistake(error.to_string()))

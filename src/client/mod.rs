@@ -1,5 +1,5 @@
 //! A client of the key-value store over HTTP, for programs without a replica
-//! (docs/reference/http.md).
+//! (docs/reference/http.md). Needs the feature `client`.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), rumormill::client::ClientError> {
@@ -18,12 +18,18 @@
 //! has seen. So no replica returns older data to it, and its writes replace only values that it has
 //! seen. A write that may have been applied is never retried.
 
+mod connection;
+mod error;
+mod events;
 #[cfg(feature = "programs")]
 mod own_socket;
 mod servers;
 mod store;
+mod watch;
 
-pub use self::servers::{ClientError, Event, Events};
-pub use self::store::{Attempt, Change, Client, Found, Watch, Written};
+pub use self::error::ClientError;
+pub use self::events::{Event, Events};
+pub use self::store::{Attempt, Client, Found, Written};
 #[cfg(feature = "programs")]
 pub(crate) use self::store::{encoded, path_of};
+pub use self::watch::{Change, Watch};

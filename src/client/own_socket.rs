@@ -7,10 +7,11 @@ use hyper::Method;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::servers::{
-    ApiRequest, CONNECT_PATIENCE, ExchangeError, HttpConnection, Server, error_of,
-};
-use super::{Client, ClientError, Events};
+use super::connection::{CONNECT_TIMEOUT, ExchangeError, HttpConnection, Server};
+use super::error::ClientError;
+use super::events::Events;
+use super::servers::{ApiRequest, error_of};
+use super::store::Client;
 
 impl Client {
     /// Sends a PUT to the current server, and waits for its answer without a time limit. Returns the
@@ -25,13 +26,13 @@ impl Client {
             self.servers.request(&server, ApiRequest { method, path, body: "", header: None })?;
         let connect = async {
             let stream =
-                timeout(CONNECT_PATIENCE, TcpStream::connect(address)).await??.into_std()?;
+                timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??.into_std()?;
             Ok((TcpStream::from_std(stream.try_clone()?)?, stream))
         };
         let exchange = async {
             let (stream, socket) = connect.await.map_err(ExchangeError::Unreachable)?;
             let mut connection = HttpConnection::over(stream).await?;
-            Ok((connection.send_patiently(request).await?, socket))
+            Ok((connection.send_without_timeout(request).await?, socket))
         };
         let (answer, socket) = exchange.await.map_err(|error| error_of(&server, method, error))?;
         if !answer.status().is_success() {

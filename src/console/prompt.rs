@@ -51,7 +51,7 @@ pub struct Completion {
 
 impl Completion {
     pub fn new(client: Client, runtime: Handle) -> Self {
-        Self { client: client.patience(Duration::ZERO), runtime }
+        Self { client: client.retry_for(Duration::ZERO), runtime }
     }
 
     /// Fetches the array in field `name` from `path`. Empty if the request fails or times out.

@@ -20,6 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::codec::{self, DecodeError, EncodeError, ProtocolVersion, VersionRange};
 use super::names;
 use super::secure::{Security, Session};
+pub use crate::compat::net::handshake::*;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
@@ -30,7 +31,7 @@ use crate::proto::message::{Answer, Hello, Purpose, Refusal, Refused, Welcome};
 mod sealed;
 
 /// Time that a caller has to send its hello.
-pub const HELLO_PATIENCE: Duration = Duration::from_secs(5);
+pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delay before redialling a process that closed the connection without answering.
 const REDIAL_PAUSE: Duration = Duration::from_millis(20);
@@ -73,7 +74,7 @@ impl<'a> Terms<'a> {
 /// Why an incoming connection has no valid hello.
 #[derive(Debug, thiserror::Error)]
 pub enum AcceptError {
-    /// No hello within [`HELLO_PATIENCE`].
+    /// No hello within [`HELLO_TIMEOUT`].
     #[error("no hello in time")]
     TimedOut,
     /// The connection ended before its hello was complete.
@@ -180,7 +181,7 @@ fn other_protocol(bytes: &[u8]) -> Option<&'static str> {
 /// error.
 pub async fn is_link(stream: &TcpStream) -> bool {
     let mut first = [0; 1];
-    match timeout(HELLO_PATIENCE, stream.peek(&mut first)).await {
+    match timeout(HELLO_TIMEOUT, stream.peek(&mut first)).await {
         Ok(Ok(1)) => first == [0],
         _ => true,
     }
@@ -222,7 +223,7 @@ async fn accept_on(
     Terms { speaks, security }: Terms<'_>,
 ) -> Result<(Opened, Hello), AcceptError> {
     let opening = Incomplete { stream, rest: BytesMut::with_capacity(256), speaks };
-    timeout(HELLO_PATIENCE, opening.read_hello(network, security))
+    timeout(HELLO_TIMEOUT, opening.read_hello(network, security))
         .await
         .map_err(|_| AcceptError::TimedOut)?
 }

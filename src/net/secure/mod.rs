@@ -6,19 +6,22 @@
 //! each message comes from a process that has a key of the network. The [`Identity`] in a hello or
 //! a welcome belongs to the process at the other end.
 
+mod file_access;
 mod keys;
+mod known_seeds;
 mod noise;
 mod primitives;
+mod secret;
 mod short_probe;
 mod signatures;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-pub use keys::{
-    BadKeys, KEY, KnownSeeds, MAX_KEYS, NetworkKey, NetworkKeys, NotKept, Secret, SecretError,
-    exposes_given, exposes_made,
-};
+pub use file_access::{exposes_given, exposes_made};
+pub use keys::{BadKeys, KEY, MAX_KEYS, NetworkKey, NetworkKeys};
+pub use known_seeds::{KnownSeeds, NotKept};
 pub use noise::{Accepting, Dialling, Heard, MAX_RECORD, NoiseError, Opener, Sealer, Session};
+pub use secret::{Secret, SecretError};
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;

@@ -16,8 +16,9 @@ use snow::params::NoiseParams;
 use snow::{Builder, HandshakeState, StatelessTransportState};
 
 use super::Security;
-use super::keys::{HINT, NetworkKey, dh_key_of};
+use super::keys::{HINT, NetworkKey};
 use super::primitives::{TAG, resolver};
+use super::secret::dh_key_of;
 use super::short_probe::ShortProbe;
 use super::signatures::has_signed;
 use crate::proto::base::identity::Identity;

@@ -142,7 +142,7 @@ impl ShortProbe {
 
 #[cfg(test)]
 mod tests {
-    use super::super::keys::Secret;
+    use super::super::secret::Secret;
     use super::super::signatures::has_signed;
     use super::*;
 

@@ -1,0 +1,165 @@
+//! One HTTP connection to a server, with its time limits.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+#[cfg(feature = "programs")]
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use bytes::Bytes;
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+#[cfg(feature = "programs")]
+use tokio::io::DuplexStream;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// Connect timeout. Even an intercontinental connection opens in well under a second.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for the response headers and for each chunk of the body. It exceeds the time that a
+/// replica waits for missing writes (`--causal-wait`).
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time after which an idle connection is not used again. The server closes idle ones after a
+/// minute, perhaps just when the next request is on its way.
+const IDLE: Duration = Duration::from_secs(30);
+
+/// Maximum size of an answer in bytes. A larger store is read page by page.
+const MAX_ANSWER: usize = 256 << 20;
+
+/// The server to connect to.
+#[derive(Clone)]
+pub(super) enum Server {
+    /// A host and port.
+    Tcp(String),
+    /// A node in this process.
+    #[cfg(feature = "programs")]
+    Within(Arc<dyn Fn() -> DuplexStream + Send + Sync>),
+}
+
+impl fmt::Display for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Server::Tcp(address) => f.write_str(address),
+            #[cfg(feature = "programs")]
+            Server::Within(_) => f.write_str("localhost"),
+        }
+    }
+}
+
+impl fmt::Debug for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// Why a request got no answer. It shows whether the server may have carried out the request, because
+/// a write must not be sent twice.
+#[derive(Debug)]
+pub(super) enum ExchangeError {
+    /// No connection could be opened.
+    Unreachable(io::Error),
+    /// The connection was lost before the request was sent.
+    Unsent(hyper::Error),
+    /// The connection was lost, or timed out, after the request was sent. The server may have
+    /// carried it out.
+    Unanswered(String),
+}
+
+/// A connection.
+pub(super) struct HttpConnection {
+    sender: SendRequest<String>,
+    used: Instant,
+}
+
+impl HttpConnection {
+    pub async fn open(to: &Server) -> Result<Self, ExchangeError> {
+        let open = async {
+            match to {
+                Server::Tcp(address) => {
+                    let stream =
+                        TcpStream::connect(address).await.map_err(ExchangeError::Unreachable)?;
+                    let _ = stream.set_nodelay(true);
+                    Self::over(stream).await
+                }
+                #[cfg(feature = "programs")]
+                Server::Within(connect) => Self::over(connect()).await,
+            }
+        };
+        let late = |_| ExchangeError::Unreachable(io::ErrorKind::TimedOut.into());
+        timeout(CONNECT_TIMEOUT, open).await.map_err(late)?
+    }
+
+    pub async fn over<S>(stream: S) -> Result<Self, ExchangeError>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let (sender, connection) =
+            handshake(TokioIo::new(stream)).await.map_err(ExchangeError::Unsent)?;
+        // The task ends when `sender` is dropped. Connection errors surface as failed requests.
+        tokio::spawn(async { _ = connection.await });
+        Ok(Self { sender, used: Instant::now() })
+    }
+
+    /// Whether it can be used for another request.
+    pub fn is_fresh(&self) -> bool {
+        !self.sender.is_closed() && self.used.elapsed() < IDLE
+    }
+
+    /// Sends a request, and waits for the response headers.
+    pub async fn send(
+        &mut self,
+        request: Request<String>,
+    ) -> Result<Response<Incoming>, ExchangeError> {
+        let answer = timeout(ANSWER_TIMEOUT, self.send_without_timeout(request)).await;
+        self.used = Instant::now();
+        answer.unwrap_or_else(|_| Err(ExchangeError::Unanswered("no answer in time".to_owned())))
+    }
+
+    /// As `send`, without a time limit.
+    pub async fn send_without_timeout(
+        &mut self,
+        request: Request<String>,
+    ) -> Result<Response<Incoming>, ExchangeError> {
+        self.sender.ready().await.map_err(ExchangeError::Unsent)?;
+        self.sender.try_send_request(request).await.map_err(|error| match error.message() {
+            Some(_) => ExchangeError::Unsent(error.into_error()),
+            None => ExchangeError::Unanswered(error.into_error().to_string()),
+        })
+    }
+}
+
+/// Returns the next chunk of a response body, or `None` at the end. There is no timeout.
+pub(super) async fn next_bytes(body: &mut Incoming) -> Result<Option<Bytes>, String> {
+    loop {
+        let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
+        match frame {
+            None => return Ok(None),
+            Some(Err(error)) => return Err(error.to_string()),
+            Some(Ok(frame)) => {
+                if let Ok(bytes) = frame.into_data() {
+                    return Ok(Some(bytes));
+                }
+            }
+        }
+    }
+}
+
+/// Reads the whole body of an answer.
+pub(super) async fn whole(mut body: Incoming) -> Result<Vec<u8>, String> {
+    let mut all = Vec::new();
+    loop {
+        match timeout(ANSWER_TIMEOUT, next_bytes(&mut body)).await {
+            Ok(Ok(Some(bytes))) if all.len() + bytes.len() <= MAX_ANSWER => {
+                all.extend_from_slice(&bytes);
+            }
+            Ok(Ok(Some(_))) => return Err(format!("the answer is longer than {MAX_ANSWER} bytes")),
+            Ok(Ok(None)) => return Ok(all),
+            Ok(Err(error)) => return Err(error),
+            Err(_) => return Err("the answer does not go on".to_owned()),
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Reads server-sent events from the body of an answer.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use tokio::time::{self, timeout_at};
+
+use super::connection::next_bytes;
+
+/// Maximum size of an event in bytes: a key with several of the largest values.
+const MAX_EVENT: usize = 64 << 20;
+
+/// Read timeout of an event stream. Servers send a keep-alive comment every 5 s, or every 15 s in
+/// older versions.
+const SILENCE: Duration = Duration::from_secs(45);
+
+/// A server-sent event.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Event {
+    /// The id with which to resume. It also identifies the run of the replica. Empty if there is
+    /// none.
+    pub id: String,
+    /// The type. Empty for the default one.
+    pub kind: String,
+    /// The content. Empty if the event only has an id.
+    pub data: String,
+}
+
+/// A stream of events.
+#[derive(Debug)]
+pub struct Events {
+    body: Incoming,
+    reader: Reader,
+    /// When the stream times out. The first `next` that has to wait sets it, and only incoming data
+    /// clears it. So cancelling `next` repeatedly does not postpone the timeout.
+    deadline: Option<time::Instant>,
+}
+
+impl Events {
+    pub(super) fn new(body: Incoming) -> Self {
+        Self { body, reader: Reader::default(), deadline: None }
+    }
+
+    /// Waits for the next event. `None` if the server has ended the stream. No event is lost if the
+    /// future is dropped.
+    ///
+    /// # Errors
+    ///
+    /// The reason, if the connection was lost.
+    pub async fn next(&mut self) -> Result<Option<Event>, String> {
+        loop {
+            if let Some(event) = self.reader.events.pop_front() {
+                return Ok(Some(event));
+            }
+            let deadline = *self.deadline.get_or_insert_with(|| time::Instant::now() + SILENCE);
+            let bytes = timeout_at(deadline, next_bytes(&mut self.body)).await;
+            let bytes = bytes.map_err(|_| "nothing comes any more".to_owned())??;
+            self.deadline = None;
+            match bytes {
+                Some(bytes) => self.reader.take(&bytes)?,
+                None => return Ok(None),
+            }
+        }
+    }
+}
+
+/// Assembles events from lines.
+#[derive(Debug, Default)]
+struct Reader {
+    /// The start of a line that is not complete.
+    line: Vec<u8>,
+    event: Event,
+    events: VecDeque<Event>,
+}
+
+impl Reader {
+    fn take(&mut self, bytes: &[u8]) -> Result<(), String> {
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            self.line.extend_from_slice(part);
+            if self.line.len() + self.event.data.len() > MAX_EVENT {
+                return Err(format!("an event is longer than {MAX_EVENT} bytes"));
+            }
+            if part.ends_with(b"\n") {
+                let line = std::mem::take(&mut self.line);
+                self.take_line(String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']));
+            }
+        }
+        Ok(())
+    }
+
+    fn take_line(&mut self, line: &str) {
+        if line.is_empty() {
+            let event = std::mem::take(&mut self.event);
+            if event != Event::default() {
+                self.events.push_back(event);
+            }
+            return;
+        }
+        let (name, value) = line.split_once(':').unwrap_or((line, ""));
+        let value = value.strip_prefix(' ').unwrap_or(value);
+        match name {
+            "id" => self.event.id = value.to_owned(),
+            "event" => self.event.kind = value.to_owned(),
+            "data" => {
+                if !self.event.data.is_empty() {
+                    self.event.data.push('\n');
+                }
+                self.event.data.push_str(value);
+            }
+            // Comments only keep the connection open, and other fields are not used.
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::Request;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::client::connection::{HttpConnection, Server};
+
+    /// Simulates a caller whose own timeout is shorter than the client's.
+    #[tokio::test]
+    async fn a_server_that_hangs_is_given_up_also_if_each_call_is_dropped() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = Server::Tcp(listener.local_addr().unwrap().to_string());
+        let answer = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 1_024]).await.unwrap() > 0);
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\nid: 1\n\n").await.unwrap();
+            stream
+        };
+        let ask = async {
+            let mut connection = HttpConnection::open(&server).await.unwrap();
+            let answer = connection.send(Request::new(String::new())).await.unwrap();
+            (connection, Events::new(answer.into_body()))
+        };
+        let (mut stream, (_connection, mut events)) = tokio::join!(answer, ask);
+        assert_eq!(events.next().await.unwrap().unwrap().id, "1");
+        let drop_a_call = async |events: &mut Events| {
+            assert!(timeout(Duration::from_millis(5), events.next()).await.is_err());
+            events.deadline.unwrap()
+        };
+        let deadline = drop_a_call(&mut events).await;
+        assert_eq!(drop_a_call(&mut events).await, deadline);
+        stream.write_all(b": still here\n\nid: 2\n\n").await.unwrap();
+        assert_eq!(events.next().await.unwrap().unwrap().id, "2");
+        assert!(drop_a_call(&mut events).await > deadline);
+        events.deadline = Some(time::Instant::now());
+        assert!(events.next().await.is_err());
+    }
+
+    #[test]
+    fn events_are_whole_however_their_bytes_come() {
+        let event = |id: &str, kind: &str, data: &str| Event {
+            id: id.to_owned(),
+            kind: kind.to_owned(),
+            data: data.to_owned(),
+        };
+        let text = "id: 1\n\n: still here\n\nid: 2\r\ndata: {\"ü\": 1}\r\n\r\nevent: missed\ndata:a\ndata: b\n\nid: 3\n";
+        let whole = [event("1", "", ""), event("2", "", "{\"ü\": 1}"), event("", "missed", "a\nb")];
+        for length in 1..text.len() {
+            let mut reader = Reader::default();
+            text.as_bytes().chunks(length).for_each(|part| reader.take(part).unwrap());
+            assert_eq!(reader.events, whole, "{length} bytes at a time");
+        }
+        let mut reader = Reader::default();
+        let endless = vec![b'x'; 1 << 20];
+        assert!((0..100).any(|_| reader.take(&endless).is_err()));
+    }
+}

@@ -1,0 +1,125 @@
+//! The identities of the seeds, pinned by CONFIG or on first use.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::{fmt, io};
+
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::machine::network::Network;
+
+/// The identity of a seed could not be written to disk.
+pub type NotKept = io::Error;
+
+/// Persists a seed's identity when it is first seen.
+type PersistFn = Box<dyn FnMut(Addr, &Identity) -> Result<(), NotKept> + Send>;
+
+/// The identities of seeds, by address.
+///
+/// CONFIG may name the identity of a seed. Otherwise the first identity seen at the seed's address
+/// is remembered, as with SSH host keys (trust on first use). Once the identity of a seed is
+/// remembered, a process with another one is refused.
+pub struct KnownSeeds(Mutex<KnownIdentities>);
+
+struct KnownIdentities {
+    /// The seeds, each with its identity if that is known. Seeds may be added, because they can be
+    /// replaced.
+    of: BTreeMap<Addr, Option<Identity>>,
+    keep: PersistFn,
+}
+
+impl fmt::Debug for KnownSeeds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("KnownSeeds").field(&self.lock().of).finish()
+    }
+}
+
+impl KnownSeeds {
+    /// The seeds of a network, with the identities that are known. `keep` persists those that are
+    /// learned later.
+    pub fn new(
+        seeds: impl IntoIterator<Item = (Addr, Option<Identity>)>,
+        keep: impl FnMut(Addr, &Identity) -> Result<(), NotKept> + Send + 'static,
+    ) -> Self {
+        Self(Mutex::new(KnownIdentities { of: seeds.into_iter().collect(), keep: Box::new(keep) }))
+    }
+
+    /// The seeds of a network, as its settings name them. Identities that are learned are forgotten
+    /// when the process ends.
+    pub fn of(network: &Network) -> Self {
+        Self::new(network.seeds().iter().map(|seed| (*seed, network.identity(seed))), |_, _| Ok(()))
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, KnownIdentities> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The identity of the seed at this address, if it is known.
+    pub fn known(&self, seed: &Addr) -> Option<Identity> {
+        self.lock().of.get(seed).copied().flatten()
+    }
+
+    /// The seeds whose identities are known.
+    pub(super) fn all(&self) -> Vec<(Addr, Identity)> {
+        let known = |(seed, identity): (&Addr, &Option<Identity>)| Some((*seed, (*identity)?));
+        self.lock().of.iter().filter_map(known).collect()
+    }
+
+    /// Checks the identity that answered at a seed's address, and pins it if none is known yet.
+    /// Returns false on a mismatch. Also returns false if a new identity cannot be persisted,
+    /// because a restart could then accept a different one.
+    pub fn answered(&self, seed: Addr, identity: &Identity) -> bool {
+        let mut known = self.lock();
+        let KnownIdentities { of, keep } = &mut *known;
+        match of.entry(seed).or_default() {
+            Some(known) => known == identity,
+            unknown => {
+                let kept = keep(seed, identity).is_ok();
+                if kept {
+                    *unknown = Some(*identity);
+                }
+                kept
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn the_first_identity_of_a_seed_is_the_only_one() {
+        let addr = |port| Addr::from(([127, 0, 0, 1], port));
+        let id = |byte| Identity([byte; 32]);
+        let kept = Arc::new(Mutex::new(Vec::new()));
+        let into = Arc::clone(&kept);
+        let seeds = [(addr(5000), Some(id(1))), (addr(5001), None), (addr(5002), None)];
+        let known = KnownSeeds::new(seeds, move |seed, identity| {
+            if seed == addr(5002) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            into.lock().unwrap().push((seed, *identity));
+            Ok(())
+        });
+        for (seed, by, expected) in [
+            (5000, 2, false), // CONFIG names another
+            (5000, 1, true),
+            (5001, 3, true), // the first one seen
+            (5001, 4, false),
+            (5001, 3, true),
+            (5002, 5, false), // cannot be written down
+            (5003, 6, true),  // a seed that was not there before
+            (5003, 7, false),
+        ] {
+            assert_eq!(known.answered(addr(seed), &id(by)), expected, "{seed} by {by}");
+        }
+        assert_eq!(*kept.lock().unwrap(), [(addr(5001), id(3)), (addr(5003), id(6))]);
+        assert_eq!(known.known(&addr(5001)), Some(id(3)));
+        assert_eq!(known.known(&addr(5002)), None);
+        let all = [(addr(5000), id(1)), (addr(5001), id(3)), (addr(5003), id(6))];
+        assert_eq!(known.all(), all);
+    }
+}
