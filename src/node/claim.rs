@@ -10,6 +10,7 @@ use tokio::sync::{oneshot, watch};
 use super::claim_waiters::{Grant, Lookup, Validity};
 #[cfg(feature = "http")]
 use super::handle::Stopped;
+use super::handle::also_on_node;
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
 use super::waiters::PeerWaiters;
@@ -46,7 +47,7 @@ struct CancelOnDrop {
 }
 
 impl CancelOnDrop {
-    /// Returns the guard, and the place for the number of its command.
+    /// Returns the guard, and the cell for the number of its command.
     fn new(peer: &PeerHandle) -> (Self, Arc<OnceLock<u64>>) {
         let number = Arc::new(OnceLock::new());
         let command = Mutex::new(Some(Arc::clone(&number)));
@@ -149,16 +150,66 @@ pub(crate) struct HolderWatch {
     _guard: CancelOnDrop,
 }
 
-impl PeerHandle {
-    /// As [`Peer::claim`], with a lease and a limited wait.
-    ///
-    /// # Errors
-    ///
-    /// If somebody else holds the name for the whole wait, or no quorum of seeds answers.
-    pub async fn claim_with(&self, request: ClaimRequest) -> Result<Claim, ClaimError> {
-        self.claim_for(request, ClaimTerm::Program).await
-    }
+also_on_node!(
+    #[node(Peer)]
+    impl PeerHandle {
+        /// Waits until this peer holds a name. At most one member holds it at any time, so this elects a
+        /// leader, or takes a lock. Claims are granted in the order in which they began to wait, also
+        /// those at one peer.
+        ///
+        /// # Errors
+        ///
+        /// If the network has no seeds, the name is too long, too many names are held, or the peer leaves.
+        pub async fn claim(&self, name: impl Into<Arc<str>>) -> Result<Claim, ClaimError> {
+            let request = ClaimRequest { name: name.into(), lease: DEFAULT_LEASE, wait: FOR_EVER };
+            self.claim_with(request).await
+        }
 
+        /// As [`Peer::claim`], with a lease and a limited wait.
+        ///
+        /// # Errors
+        ///
+        /// If somebody else holds the name for the whole wait, or no quorum of seeds answers.
+        pub async fn claim_with(&self, request: ClaimRequest) -> Result<Claim, ClaimError> {
+            self.claim_for(request, ClaimTerm::Program).await
+        }
+
+        /// The names that are held in the network, in order.
+        ///
+        /// # Errors
+        ///
+        /// If no quorum of seeds answers, or the peer has stopped.
+        pub async fn claims(&self) -> Result<Vec<NamedClaim>, ClaimError> {
+            self.ask(|waiting, answer| {
+                let token = waiting.next_token();
+                waiting.claims.lookups.insert(token, Lookup::Once(answer));
+                Some(PeerCommand::Claims { token })
+            })
+            .await
+            .unwrap_or(Err(ClaimError::Leaving))
+        }
+
+        /// The claim that holds a name. None if the name is free.
+        ///
+        /// # Errors
+        ///
+        /// If no quorum of seeds answers, the name is too long, or the peer has stopped.
+        pub async fn holder_of(
+            &self,
+            name: impl Into<Arc<str>>,
+        ) -> Result<Option<NamedClaim>, ClaimError> {
+            let name = name.into();
+            let found = self.command_claims(|waiting, answer| {
+                let command = waiting.next_token();
+                waiting.claims.lookups.insert(command, Lookup::Once(answer));
+                ClaimCommand::Look { command, name, watches: false }
+            });
+            Ok(found.await??.pop())
+        }
+    }
+);
+
+impl PeerHandle {
     pub(crate) async fn claim_for(
         &self,
         request: ClaimRequest,
@@ -233,39 +284,6 @@ impl PeerHandle {
         answered.await.map_err(|_| Stopped)
     }
 
-    /// The names that are held in the network, in order.
-    ///
-    /// # Errors
-    ///
-    /// If no quorum of seeds answers, or the peer has stopped.
-    pub async fn claims(&self) -> Result<Vec<NamedClaim>, ClaimError> {
-        self.ask(|waiting, answer| {
-            let token = waiting.next_token();
-            waiting.claims.lookups.insert(token, Lookup::Once(answer));
-            Some(PeerCommand::Claims { token })
-        })
-        .await
-        .unwrap_or(Err(ClaimError::Leaving))
-    }
-
-    /// The claim that holds a name. None if the name is free.
-    ///
-    /// # Errors
-    ///
-    /// If no quorum of seeds answers, the name is too long, or the peer has stopped.
-    pub async fn holder_of(
-        &self,
-        name: impl Into<Arc<str>>,
-    ) -> Result<Option<NamedClaim>, ClaimError> {
-        let name = name.into();
-        let found = self.command_claims(|waiting, answer| {
-            let command = waiting.next_token();
-            waiting.claims.lookups.insert(command, Lookup::Once(answer));
-            ClaimCommand::Look { command, name, watches: false }
-        });
-        Ok(found.await??.pop())
-    }
-
     /// Follows the holder of a name. The watch ends if more than `room` results wait.
     #[cfg(feature = "http")]
     pub(crate) async fn watch_holder(
@@ -283,28 +301,5 @@ impl PeerHandle {
         });
         begun.await?;
         Ok(HolderWatch { found, _guard: guard })
-    }
-}
-
-impl Peer {
-    /// Waits until this peer holds a name. At most one member holds it at any time, so this elects a
-    /// leader, or takes a lock. Claims are granted in the order in which they began to wait, also
-    /// those at one peer.
-    ///
-    /// ```no_run
-    /// # async fn lead(peer: rumormill::Peer) -> Result<(), rumormill::ClaimError> {
-    /// let claim = peer.claim("leader").await?;
-    /// println!("leading with token {}", claim.token());
-    /// claim.lost().await;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// If the network has no seeds, the name is too long, too many names are held, or the peer leaves.
-    pub async fn claim(&self, name: impl Into<Arc<str>>) -> Result<Claim, ClaimError> {
-        let request = ClaimRequest { name: name.into(), lease: DEFAULT_LEASE, wait: FOR_EVER };
-        self.handle().claim_with(request).await
     }
 }

@@ -35,6 +35,31 @@ const ENDED: &str = "the node has stopped by itself; the end of the log says why
 /// Maximum bytes of posted messages that wait to be published.
 pub(super) const MAX_POSTED: u32 = 32 << 20;
 
+/// Defines async methods of a handle. Its node gets the same methods, which call the handle's.
+macro_rules! also_on_node {
+    (
+        #[node($node:ident)]
+        impl $handle:ident {$(
+            $(#[$doc:meta])*
+            pub async fn $name:ident(&$this:ident $(, $argument:ident: $kind:ty)* $(,)?) -> $result:ty
+            $body:block
+        )*}
+    ) => {
+        impl $handle {$(
+            $(#[$doc])*
+            pub async fn $name(&$this $(, $argument: $kind)*) -> $result $body
+        )*}
+
+        impl $node {$(
+            $(#[$doc])*
+            pub async fn $name(&self $(, $argument: $kind)*) -> $result {
+                self.handle.$name($($argument),*).await
+            }
+        )*}
+    };
+}
+pub(super) use also_on_node;
+
 /// The node has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node has stopped")]
@@ -92,6 +117,7 @@ impl<M: Hosted> Handle<M> {
     /// # Errors
     ///
     /// If the node has stopped.
+    #[doc(hidden)]
     pub async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&M) -> T + Send + 'static,
@@ -173,7 +199,7 @@ impl<M: Hosted> Handle<M> {
 /// A running node. If this value is dropped, the node continues until its runtime ends. Use a
 /// method of this type to stop it.
 pub struct Node<M: Hosted> {
-    handle: Handle<M>,
+    pub(super) handle: Handle<M>,
     task: JoinHandle<Result<(), String>>,
     /// The result of `task`, once it has been awaited.
     outcome: Option<Result<(), String>>,
@@ -249,6 +275,24 @@ impl<M: Hosted> Node<M> {
     /// A handle, which queries the node from any task.
     pub fn handle(&self) -> Handle<M> {
         self.handle.clone()
+    }
+
+    /// As [`Handle::look`].
+    #[doc(hidden)]
+    pub async fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        self.handle.look(look).await
+    }
+
+    /// As [`Handle::configure`].
+    ///
+    /// # Errors
+    ///
+    /// If the node has stopped.
+    pub async fn configure(&self, read: ConfiguredSeeds) -> Result<(), Stopped> {
+        self.handle.configure(read).await
     }
 
     /// Sends the stop command, and waits until the node has ended.

@@ -17,9 +17,9 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 use super::connection_limits::{Caller, ConnectionCounter, ConnectionSlots};
+use super::event_log::EventLog;
 use super::inbox::{Hosted, Inbound};
 use super::log::{Log, NodeLog};
-use super::recent::EventLog;
 use crate::clock::Clock;
 use crate::logging::Sink;
 use crate::net::handshake::{self, AcceptError, Opened};

@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::recent::EventLog;
+use super::event_log::EventLog;
 use crate::clock::{Clock, wall_clock};
 use crate::logging::{LogCrate, Sink};
 use crate::proto::base::address::Addr;

@@ -8,12 +8,18 @@ mod claim;
 mod claim_waiters;
 mod connection;
 mod connection_limits;
+mod event_log;
 mod handle;
 mod host;
 mod inbox;
+#[cfg(feature = "durable")]
+mod kept_neighbours;
 mod listener;
 mod log;
 mod peer;
+mod peer_status;
+mod peer_subscriptions;
+mod publisher;
 mod queue;
 mod recent;
 mod request_queue;
@@ -32,6 +38,7 @@ use tokio::net::{TcpListener, TcpSocket};
 
 pub use backlog::Received;
 pub use claim::Claim;
+pub use event_log::{EventLog, Logged};
 #[cfg(feature = "durable")]
 pub use handle::StartError;
 pub use handle::{Handle, Node, Stopped};
@@ -40,8 +47,11 @@ pub(crate) use inbox::Hosted;
 pub use listener::Port;
 #[cfg(feature = "programs")]
 pub(crate) use log::{Log, NodeLog};
-pub use peer::{MemberEvents, Messages, Peer, PeerHandle, PeerStatus, Publisher, TagChanges};
-pub use recent::{EventLog, Follower, Logged, Missed, News};
+pub use peer::{Peer, PeerHandle};
+pub use peer_status::PeerStatus;
+pub use peer_subscriptions::{MemberEvents, Messages, TagChanges};
+pub use publisher::Publisher;
+pub use recent::{Follower, Missed, News};
 pub use requests::{Request, RequestError, Requests};
 pub use seed::{Seed, SeedHandle, SeedStatus};
 pub use store::{Found, Store, Written};

@@ -12,10 +12,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 use super::random_seed;
-use crate::proto::base::address::Addr;
-use crate::proto::base::time::Time;
-use crate::proto::machine::event::{Event, Severity};
-use crate::proto::message::Role;
 
 #[derive(Debug)]
 struct RecentItems<T> {
@@ -39,13 +35,13 @@ impl<T> RecentItems<T> {
     /// Returns items from number `first` on, up to `most_bytes` in total. The first item is
     /// included even if it is larger.
     fn from(&self, first: u64, most_bytes: usize) -> Vec<(u64, Arc<T>)> {
-        let place = self.items.partition_point(|(number, ..)| *number < first);
+        let start = self.items.partition_point(|(number, ..)| *number < first);
         let mut bytes = 0;
         let fits = |(_, size, _): &&(u64, usize, Arc<T>)| {
             bytes += size;
             bytes <= most_bytes || bytes == *size
         };
-        let some = self.items.range(place..).take_while(fits);
+        let some = self.items.range(start..).take_while(fits);
         some.map(|(number, _, item)| (*number, item.clone())).collect()
     }
 }
@@ -191,75 +187,9 @@ impl<T> Follower<T> {
     }
 }
 
-/// Number of lines that are kept for followers that resume.
-const KEPT: usize = 1_024;
-
-/// One line of the log, as data.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Logged {
-    /// Wall-clock time at which it was logged.
-    pub at: Time,
-    /// The kind of process that logged it.
-    pub role: Role,
-    /// The address at which that process listens.
-    pub me: Addr,
-    /// The event.
-    pub event: Event,
-}
-
-/// The latest lines, numbered. Cheap to clone.
-#[derive(Clone, Debug)]
-pub struct EventLog {
-    lines: Recent<Logged>,
-    least: Severity,
-}
-
-impl Default for EventLog {
-    /// Keeps lines at `Info` and above, the default log level.
-    fn default() -> Self {
-        Self::new(Severity::Info)
-    }
-}
-
-impl EventLog {
-    /// An empty log for lines of at least this severity.
-    pub fn new(least: Severity) -> Self {
-        Self { lines: Recent::new(KEPT, usize::MAX), least }
-    }
-
-    /// Adds a line.
-    pub(super) fn add(&self, role: Role, me: Addr, at: Time, event: &Event) {
-        if event.severity() <= self.least {
-            let line = Logged { at, role, me, event: event.to_keep() };
-            self.lines.add(line, 0);
-        }
-    }
-
-    /// The number of the next line.
-    pub fn next(&self) -> u64 {
-        self.lines.next()
-    }
-
-    /// The lines that are still kept, from this number on.
-    pub fn from(&self, first: u64) -> Vec<(u64, Arc<Logged>)> {
-        self.lines.from(first)
-    }
-
-    /// Follows the log from now on, or from after the line with the number `last`.
-    pub fn follow(&self, last: Option<u64>) -> Follower<Logged> {
-        self.lines.follow(last)
-    }
-
-    /// Follows the log, starting with up to `many` of the most recent lines.
-    pub fn follow_newest(&self, many: u64) -> Follower<Logged> {
-        self.lines.follow_newest(many)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::membership::registry::{Record, Status};
 
     async fn told(follower: &mut Follower<u64>) -> (Missed, Vec<u64>) {
         let News { missed, items } = follower.next().await.unwrap();
@@ -307,9 +237,9 @@ mod tests {
 
     #[tokio::test]
     async fn lives_that_begin_at_the_same_time_share_no_number() {
-        let lives: Vec<Recent<u64>> = (0..100).map(|_| Recent::new(3, 100)).collect();
-        lives.iter().for_each(|life| (0..3_000).for_each(|item| life.add(item, 0)));
-        for (one, other) in lives.iter().zip(&lives[1..]) {
+        let runs: Vec<Recent<u64>> = (0..100).map(|_| Recent::new(3, 100)).collect();
+        runs.iter().for_each(|run| (0..3_000).for_each(|item| run.add(item, 0)));
+        for (one, other) in runs.iter().zip(&runs[1..]) {
             let mut follower = other.follow(Some(one.next() - 1_000));
             assert_eq!(told(&mut follower).await.0, Missed::Unknown);
         }
@@ -322,75 +252,5 @@ mod tests {
         (0..10).for_each(|item| recent.add(item, 0));
         assert_eq!(told(&mut recent.follow_newest(2)).await, (Missed::Nothing, vec![8, 9]));
         assert_eq!(told(&mut recent.follow_newest(9)).await, (Missed::Nothing, vec![7, 8, 9]));
-    }
-
-    #[test]
-    fn no_two_lines_share_a_number_and_who_follows_misses_none() {
-        let log = EventLog::default();
-        let first = log.next();
-        let me = ([127, 0, 0, 1], 5000).into();
-        let (threads, lines) = (4, 200);
-        std::thread::scope(|scope| {
-            for _ in 0..threads {
-                scope.spawn(|| {
-                    for size in 0..lines {
-                        log.add(Role::Seed, me, Time::from_micros(1), &Event::PeerList { size });
-                    }
-                });
-            }
-        });
-        let numbers: Vec<u64> = log.from(first).into_iter().map(|(id, _)| id).collect();
-        let all: Vec<u64> = (first..).take(threads * lines).collect();
-        assert_eq!(numbers, all);
-    }
-
-    #[test]
-    fn a_long_line_tells_the_same_and_holds_little() {
-        let (log, me) = (EventLog::default(), Addr::from(([127, 0, 0, 1], 6000)));
-        let member =
-            |port| (([127, 0, 0, 1], port).into(), Record::plain(1, Status::Alive, 1, [0, 1]));
-        let list = |members| {
-            let frames = vec![(1..=members).map(member).collect()];
-            Event::PeerListReceived { seed: me, frames }
-        };
-        let gossip = |bytes| Event::GossipReceived { message: vec![b'x'; bytes].into(), from: me };
-        for (event, is_long) in [
-            (gossip(256), false),
-            (gossip(1 << 16), true),
-            (list(1_000), false),
-            (list(1_500), true),
-        ] {
-            let first = log.next();
-            log.add(Role::Peer, me, Time::from_micros(1), &event);
-            let kept = &log.from(first)[0].1.event;
-            assert_eq!(*kept != event, is_long, "{}", event.words());
-            let texts = |event: &Event| -> Vec<(&str, String)> {
-                event.fields().into_iter().map(|(key, value)| (key, value.text())).collect()
-            };
-            assert_eq!((kept.words(), kept.severity()), (event.words(), event.severity()));
-            for ((key, kept), (same, whole)) in texts(kept).into_iter().zip(texts(&event)) {
-                let beginning = kept.strip_suffix("...(+500 more)").filter(|_| key == "peers");
-                let is_told = beginning.map_or(kept == whole, |part| whole.starts_with(part));
-                assert!(key == same && is_told, "{key}, {} bytes", whole.len());
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn whoever_resumes_gets_what_is_still_kept() {
-        let log = EventLog::default();
-        let first = log.next();
-        let event = Event::PeerList { size: 1 };
-        let detail = Event::Note { severity: Severity::Debug, what: "detail", keys: Vec::new() };
-        let me = ([127, 0, 0, 1], 5000).into();
-        (0..KEPT + 10).for_each(|_| log.add(Role::Seed, me, Time::from_micros(1), &event));
-        log.add(Role::Seed, me, Time::from_micros(1), &detail);
-        assert_eq!(log.from(1).len(), KEPT, "also for one of a former life");
-        assert_eq!(log.next(), first + KEPT as u64 + 10, "what is not logged is not there");
-        assert_eq!(log.from(log.next() - 2).len(), 2);
-        let mut follower = log.follow(None);
-        let waiting = tokio::spawn(async move { follower.next().await });
-        log.add(Role::Seed, me, Time::from_micros(1), &event);
-        assert_eq!(waiting.await.unwrap().unwrap().items.len(), 1);
     }
 }

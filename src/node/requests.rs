@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
-use super::handle::Stopped;
+use super::handle::{Stopped, also_on_node};
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
 use super::request_queue::{QueuedRequest, RequestQueue};
@@ -166,114 +166,79 @@ impl Drop for Requests {
     }
 }
 
-impl PeerHandle {
-    /// As [`Peer::request`].
-    ///
-    /// # Errors
-    ///
-    /// If there is no reply within 5 s.
-    pub async fn request(
-        &self,
-        to: Addr,
-        payload: impl Into<Bytes>,
-    ) -> Result<Bytes, RequestError> {
-        self.request_within(to, payload, REPLY_TIMEOUT).await
-    }
-
-    /// As [`Peer::request_within`].
-    ///
-    /// # Errors
-    ///
-    /// If there is no reply within `limit`.
-    pub async fn request_within(
-        &self,
-        to: Addr,
-        payload: impl Into<Bytes>,
-        limit: Duration,
-    ) -> Result<Bytes, RequestError> {
-        let payload = payload.into();
-        if payload.len() > MAX_PAYLOAD {
-            return Err(RequestError::TooLong(payload.len()));
+also_on_node!(
+    #[node(Peer)]
+    impl PeerHandle {
+        /// Sends a request to the program at another member, and returns its reply. Each may be up to 1
+        /// MiB. The log and `GET /events` do not mention them.
+        ///
+        /// Requests to one member share a connection, so a small one may wait behind large ones. They may
+        /// arrive in any order, and none is sent twice. Dropping the future cancels the request.
+        ///
+        /// # Errors
+        ///
+        /// If there is no reply within 5 s, or 1,024 other requests wait for replies from that member.
+        /// The other program may still have received the request, unless
+        /// [`RequestError::is_undelivered`].
+        pub async fn request(
+            &self,
+            to: Addr,
+            payload: impl Into<Bytes>,
+        ) -> Result<Bytes, RequestError> {
+            self.request_within(to, payload, REPLY_TIMEOUT).await
         }
-        let token = TOKENS_USED.fetch_add(1, Ordering::Relaxed) + 1;
-        let mut guard = CancelOnDrop(Some((CommandSender::new(self), token)));
-        let reply = self.call(|answer| {
-            Inbound::Act(Box::new(
-                move |machine: &mut PeerMachine, waiting: &mut PeerWaiters, now, effects| {
-                    waiting.replied.insert(token, answer);
-                    machine.handle_call(
-                        now,
-                        CallCommand::Call { token, to, payload, limit },
-                        effects,
-                    );
-                },
-            ))
-        });
-        let reply = reply.await;
-        guard.0 = None;
-        reply.map_err(|_| RequestError::Stopped)?.map_err(RequestError::NoReply)
-    }
 
-    /// As [`Peer::requests`].
-    ///
-    /// # Errors
-    ///
-    /// If the peer has stopped.
-    pub async fn requests(&self) -> Result<Requests, Stopped> {
-        let (commands, inbox) = (CommandSender::new(self), self.inbox.clone());
-        let (sender, queue) = RequestQueue::new(move |to, why| {
-            // If the host is too busy for a refusal, the caller times out.
-            let _ = inbox.try_send(input_of(CallCommand::Refuse { requests: vec![to], why }));
-        });
-        let take = |waiting: &mut PeerWaiters| {
-            waiting.calls = Some(sender);
-            Some(PeerCommand::TakeCalls)
-        };
-        self.tell(take).await?;
-        Ok(Requests { queue, first: None, commands })
-    }
-}
+        /// As [`Peer::request`], with another time limit. It is at most one hour.
+        ///
+        /// # Errors
+        ///
+        /// If there is no reply within `limit`, and otherwise as [`Peer::request`].
+        pub async fn request_within(
+            &self,
+            to: Addr,
+            payload: impl Into<Bytes>,
+            limit: Duration,
+        ) -> Result<Bytes, RequestError> {
+            let payload = payload.into();
+            if payload.len() > MAX_PAYLOAD {
+                return Err(RequestError::TooLong(payload.len()));
+            }
+            let token = TOKENS_USED.fetch_add(1, Ordering::Relaxed) + 1;
+            let mut guard = CancelOnDrop(Some((CommandSender::new(self), token)));
+            let reply = self.call(|answer| {
+                Inbound::Act(Box::new(
+                    move |machine: &mut PeerMachine, waiting: &mut PeerWaiters, now, effects| {
+                        waiting.replied.insert(token, answer);
+                        machine.handle_call(
+                            now,
+                            CallCommand::Call { token, to, payload, limit },
+                            effects,
+                        );
+                    },
+                ))
+            });
+            let reply = reply.await;
+            guard.0 = None;
+            reply.map_err(|_| RequestError::Stopped)?.map_err(RequestError::NoReply)
+        }
 
-impl Peer {
-    /// Sends a request to the program at another member, and returns its reply. Each may be up to 1
-    /// MiB. The log and `GET /events` do not mention them.
-    ///
-    /// Requests to one member share a connection, so a small one may wait behind large ones. They may
-    /// arrive in any order, and none is sent twice. Dropping the future cancels the request.
-    ///
-    /// # Errors
-    ///
-    /// If there is no reply within 5 s, or 1,024 other requests wait for replies from that member.
-    /// The other program may still have received the request, unless
-    /// [`RequestError::is_undelivered`].
-    pub async fn request(
-        &self,
-        to: Addr,
-        payload: impl Into<Bytes>,
-    ) -> Result<Bytes, RequestError> {
-        self.handle().request(to, payload).await
+        /// Subscribes to requests from other members. Each call replaces the previous subscription.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn requests(&self) -> Result<Requests, Stopped> {
+            let (commands, inbox) = (CommandSender::new(self), self.inbox.clone());
+            let (sender, queue) = RequestQueue::new(move |to, why| {
+                // If the host is too busy for a refusal, the caller times out.
+                let _ = inbox.try_send(input_of(CallCommand::Refuse { requests: vec![to], why }));
+            });
+            let take = |waiting: &mut PeerWaiters| {
+                waiting.calls = Some(sender);
+                Some(PeerCommand::TakeCalls)
+            };
+            self.tell(take).await?;
+            Ok(Requests { queue, first: None, commands })
+        }
     }
-
-    /// As [`Peer::request`], with another time limit. It is at most one hour.
-    ///
-    /// # Errors
-    ///
-    /// If there is no reply within `limit`, and otherwise as [`Peer::request`].
-    pub async fn request_within(
-        &self,
-        to: Addr,
-        payload: impl Into<Bytes>,
-        limit: Duration,
-    ) -> Result<Bytes, RequestError> {
-        self.handle().request_within(to, payload, limit).await
-    }
-
-    /// Subscribes to requests from other members. Each call replaces the previous subscription.
-    ///
-    /// # Errors
-    ///
-    /// If the peer has stopped.
-    pub async fn requests(&self) -> Result<Requests, Stopped> {
-        self.handle().requests().await
-    }
-}
+);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 #[cfg(feature = "durable")]
 use super::handle::StartError;
-use super::handle::{Handle, Node, Stopped};
+use super::handle::{Handle, Node, Stopped, also_on_node};
 use super::inbox::Hosted;
 use super::listener::Port;
 use super::log::HostLog;
@@ -116,14 +116,23 @@ impl Seed {
         })?)
     }
 
-    /// The present state of the seed.
-    ///
-    /// # Errors
-    ///
-    /// If the seed has stopped.
-    pub async fn status(&self) -> Result<SeedStatus, Stopped> {
-        self.handle()
-            .look(|machine| SeedStatus {
+    /// Stops the seed. Queued messages are sent, then the connections close. Afterwards the port is
+    /// free.
+    pub async fn stop(self) {
+        self.end().await;
+    }
+}
+
+also_on_node!(
+    #[node(Seed)]
+    impl SeedHandle {
+        /// The present state of the seed.
+        ///
+        /// # Errors
+        ///
+        /// If the seed has stopped.
+        pub async fn status(&self) -> Result<SeedStatus, Stopped> {
+            self.look(|machine| SeedStatus {
                 has_quorum: machine.has_quorum(),
                 standing: machine.stage(),
                 voting: machine.is_voting(),
@@ -131,48 +140,41 @@ impl Seed {
                 records: machine.registry().len(),
             })
             .await
-    }
+        }
 
-    /// All records by address, including those of members that are gone.
-    ///
-    /// # Errors
-    ///
-    /// If the seed has stopped.
-    pub async fn records(&self) -> Result<Vec<(Addr, Record)>, Stopped> {
-        self.handle()
-            .look(|machine| {
+        /// All records by address, including those of members that are gone.
+        ///
+        /// # Errors
+        ///
+        /// If the seed has stopped.
+        pub async fn records(&self) -> Result<Vec<(Addr, Record)>, Stopped> {
+            self.look(|machine| {
                 machine.registry().iter().map(|(peer, record)| (*peer, record.clone())).collect()
             })
             .await
-    }
+        }
 
-    /// The record of one peer, and the decisions about it since this seed was started, oldest
-    /// first. A decision has its proposer, the reporters, and each vote with its reason.
-    ///
-    /// # Errors
-    ///
-    /// If the seed has stopped.
-    pub async fn member(&self, peer: Addr) -> Result<Option<(Record, Vec<Decision>)>, Stopped> {
-        self.handle()
-            .look(move |machine| {
+        /// The record of one peer, and the decisions about it since this seed was started, oldest
+        /// first. A decision has its proposer, the reporters, and each vote with its reason.
+        ///
+        /// # Errors
+        ///
+        /// If the seed has stopped.
+        pub async fn member(&self, peer: Addr) -> Result<Option<(Record, Vec<Decision>)>, Stopped> {
+            self.look(move |machine| {
                 let record = machine.registry().get(&peer)?.clone();
                 Some((record, machine.history(&peer).cloned().collect()))
             })
             .await
-    }
+        }
 
-    /// The overlay as peers report it. A link counts if both of its ends report it.
-    ///
-    /// # Errors
-    ///
-    /// If the seed has stopped.
-    pub async fn topology(&self) -> Result<Topology, Stopped> {
-        self.handle().look(SeedMachine::topology).await
+        /// The overlay as peers report it. A link counts if both of its ends report it.
+        ///
+        /// # Errors
+        ///
+        /// If the seed has stopped.
+        pub async fn topology(&self) -> Result<Topology, Stopped> {
+            self.look(SeedMachine::topology).await
+        }
     }
-
-    /// Stops the seed. Queued messages are sent, then the connections close. Afterwards the port is
-    /// free.
-    pub async fn stop(self) {
-        self.end().await;
-    }
-}
+);

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::handle::{Handle, Stopped};
+use super::handle::Stopped;
+use super::peer::{Peer, PeerHandle};
 use super::recent::{Follower, Recent};
 use super::waiters::PeerWaiters;
 use crate::proto::base::version_vector::{Seen, VersionVector};
@@ -15,7 +16,6 @@ use crate::proto::kv::value::Value;
 use crate::proto::kv::view::View;
 use crate::proto::kv::write::{Edit, Edited, Version};
 use crate::proto::machine::commands::PeerCommand;
-use crate::proto::peer::PeerMachine;
 
 /// Maximum count and total bytes of the store changes buffered for resuming followers.
 const MAX_CHANGES: (usize, usize) = (16_384, 16 << 20);
@@ -35,7 +35,7 @@ const MAX_LISTED: usize = 1_000;
 /// most for [`PeerConfig::causal_wait`](crate::proto::machine::config::PeerConfig::causal_wait). Then it
 /// fails with [`StoreError::Behind`].
 #[derive(Clone, Debug)]
-pub struct Store(Handle<PeerMachine>);
+pub struct Store(PeerHandle);
 
 /// The result of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,11 +61,21 @@ pub struct Found {
     pub seen: Seen,
 }
 
-impl Store {
-    pub(super) fn new(peer: Handle<PeerMachine>) -> Self {
-        Self(peer)
+impl PeerHandle {
+    /// The key-value store at this peer.
+    pub fn store(&self) -> Store {
+        Store(self.clone())
     }
+}
 
+impl Peer {
+    /// The key-value store at this peer.
+    pub fn store(&self) -> Store {
+        self.handle.store()
+    }
+}
+
+impl Store {
     /// Executes a client request with the causal context `seen`.
     pub(crate) async fn ask(
         &self,
@@ -305,6 +315,7 @@ mod tests {
     use crate::proto::machine::Batch;
     use crate::proto::machine::config::PeerConfig;
     use crate::proto::machine::network::Network;
+    use crate::proto::peer::PeerMachine;
 
     /// A disk that completes its writes only when the node stops.
     #[derive(Debug)]
@@ -326,7 +337,7 @@ mod tests {
         let machine = PeerMachine::new(PeerConfig::new(me, network.clone()), 7);
         let start = |_| Ok::<_, ()>(Slow);
         let node = Node::run_durable(machine, port.into(), me, network, start).unwrap();
-        let (peer, store) = (node.handle(), Store::new(node.handle()));
+        let (peer, store) = (node.handle(), node.store());
         let write = tokio::spawn(async move {
             store.put("colour", Value::new(&"blue".into()).unwrap(), None).await
         });

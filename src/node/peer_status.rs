@@ -1,0 +1,117 @@
+//! The state of a running peer as a program reads and sets it: readiness, members and tags.
+
+use std::time::Duration;
+
+use super::handle::{Stopped, also_on_node};
+use super::peer::{Peer, PeerHandle};
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::gossip::Counters;
+use crate::proto::machine::commands::PeerCommand;
+use crate::proto::machine::config::{InvalidConfig, check_tags};
+use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
+use crate::proto::membership::tags::TagMap;
+use crate::proto::peer::PeerMachine;
+
+/// Initial and maximum interval for polling a peer's readiness.
+const READY_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
+
+/// The state of a peer at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerStatus {
+    /// Whether a quorum of seeds has accepted it.
+    pub registered: bool,
+    /// Its incarnation.
+    pub incarnation: Incarnation,
+    /// The members in the peer's list, including itself, by address.
+    pub members: Vec<Addr>,
+    /// Its neighbours, by address.
+    pub neighbours: Vec<Addr>,
+    /// Number of gossip messages that it holds.
+    pub messages: usize,
+    /// Its gossip counters.
+    pub counters: Counters,
+}
+
+impl PeerStatus {
+    fn of(machine: &PeerMachine) -> Self {
+        Self {
+            registered: machine.is_registered(),
+            incarnation: machine.incarnation(),
+            members: machine.members().members().map(|(addr, _)| *addr).collect(),
+            neighbours: machine.neighbours(),
+            messages: machine.rumors().list().len(),
+            counters: machine.counters().clone(),
+        }
+    }
+}
+
+also_on_node!(
+    #[node(Peer)]
+    impl PeerHandle {
+        /// Waits until the peer is ready: a quorum of seeds has registered it, it knows the members and
+        /// their tags, and its store has the data that other peers had. Without seeds there is no
+        /// registration.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn ready(&self) -> Result<(), Stopped> {
+            let (mut pause, longest) = READY_PAUSES;
+            while !self.look(PeerMachine::is_ready).await? {
+                // The machine reports no event when its replica has caught up, so this checks again
+                // after a pause.
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(longest);
+            }
+            Ok(())
+        }
+
+        /// The present state of the peer.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn status(&self) -> Result<PeerStatus, Stopped> {
+            self.look(PeerStatus::of).await
+        }
+
+        /// Replaces the tags of this peer: short name-value pairs such as `role=web`. All members get
+        /// the change. Names and values together are limited to 512 bytes.
+        ///
+        /// # Errors
+        ///
+        /// If the tags are too long, or the peer is leaving or has stopped.
+        pub async fn set_tags(&self, tags: TagMap) -> Result<(), InvalidConfig> {
+            check_tags(&tags)?;
+            if self.look(PeerMachine::is_leaving).await != Ok(false) {
+                return Err(InvalidConfig::Stopped);
+            }
+            self.tell(|_| Some(PeerCommand::Tag(tags)))
+                .await
+                .map_err(|Stopped| InvalidConfig::Stopped)
+        }
+
+        /// The tags of a member. Empty if it has none.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn tags_of(&self, member: Addr) -> Result<TagMap, Stopped> {
+            self.look(move |machine| machine.tags_of(&member).cloned().unwrap_or_default()).await
+        }
+
+        /// Executes a command of an operator.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn operate(&self, order: OperatorCommand) -> Result<OperatorReply, Stopped> {
+            self.ask(|waiting, answer| {
+                let token = waiting.next_token();
+                waiting.operated.insert(token, answer);
+                Some(PeerCommand::Operate { token, order })
+            })
+            .await
+        }
+    }
+);

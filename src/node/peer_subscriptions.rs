@@ -1,0 +1,133 @@
+//! A program's subscriptions to the messages, members and tags of its peer.
+//!
+//! A slow subscriber never blocks the peer. It misses items instead, and receives a count of them.
+
+use std::iter::from_fn;
+use std::sync::Arc;
+
+use super::backlog::{Backlog, ChangeBacklog, MessageBacklog, Received};
+use super::handle::{Stopped, also_on_node};
+use super::peer::{Peer, PeerHandle};
+use super::subscription::Subscription;
+use crate::proto::base::address::Addr;
+use crate::proto::machine::commands::MemberEvent;
+use crate::proto::membership::tags::TagMap;
+
+/// The messages that a peer delivers.
+///
+/// Up to 65,536 unread messages with 32 MiB in all are kept. Further ones are reported as
+/// [`Received::Missed`].
+#[derive(Debug)]
+pub struct Messages(Subscription<MessageBacklog>);
+
+impl Messages {
+    /// The next message. None once the peer has stopped.
+    pub async fn next(&mut self) -> Option<Received> {
+        self.0.next().await
+    }
+
+    /// Waits for one message, and takes all that have arrived by then, up to `limit`. Returns their
+    /// number. Zero means that the peer has stopped.
+    pub async fn next_many(&mut self, into: &mut Vec<Received>, limit: usize) -> usize {
+        let before = into.len();
+        if limit > 0 {
+            into.extend(self.0.next().await);
+            self.0.with_backlog(|rest| into.extend(from_fn(|| rest.pop()).take(limit - 1)));
+        }
+        into.len() - before
+    }
+}
+
+/// The membership events of a peer.
+///
+/// Once 4,096 events are unread, a new one replaces the previous one of its kind about the same
+/// member. So the last events still show the present state. Beyond 32 MiB the oldest are dropped.
+#[derive(Debug)]
+pub struct MemberEvents(Subscription<ChangeBacklog<MemberEvent>>);
+
+impl MemberEvents {
+    /// The next event. None once the peer has stopped.
+    pub async fn next(&mut self) -> Option<MemberEvent> {
+        self.0.next().await
+    }
+
+    /// Number of events that were replaced or dropped so far. [`Peer::status`] has the present
+    /// members.
+    pub fn missed(&self) -> u64 {
+        self.0.with_backlog(|backlog| backlog.missed)
+    }
+}
+
+/// The changes of members' tags. Unread ones are bounded like [`MemberEvents`].
+#[derive(Debug)]
+pub struct TagChanges(Subscription<ChangeBacklog<(Addr, TagMap)>>);
+
+impl TagChanges {
+    /// The next member whose tags have changed, with its present tags. It may be this peer. None once
+    /// the peer has stopped.
+    pub async fn next(&mut self) -> Option<(Addr, TagMap)> {
+        self.0.next().await
+    }
+
+    /// Number of changes that were replaced or dropped so far. [`PeerHandle::tags_of`] has the
+    /// present tags.
+    pub fn missed(&self) -> u64 {
+        self.0.with_backlog(|backlog| backlog.missed)
+    }
+}
+
+also_on_node!(
+    #[node(Peer)]
+    impl PeerHandle {
+        /// Subscribes to future messages that have no topic.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn messages(&self) -> Result<Messages, Stopped> {
+            self.subscribe(None).await
+        }
+
+        /// Subscribes to future messages with this topic.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn messages_of(&self, topic: impl Into<Arc<str>>) -> Result<Messages, Stopped> {
+            self.subscribe(Some(topic.into())).await
+        }
+
+        /// Subscribes to future membership events.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn member_events(&self) -> Result<MemberEvents, Stopped> {
+            self.with_waiters(|waiting| MemberEvents(waiting.watchers.subscribe(None))).await
+        }
+
+        /// Short for [`Peer::member_events`].
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn events(&self) -> Result<MemberEvents, Stopped> {
+            self.member_events().await
+        }
+
+        /// Subscribes to future changes of members' tags.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn tag_changes(&self) -> Result<TagChanges, Stopped> {
+            self.with_waiters(|waiting| TagChanges(waiting.tag_watchers.subscribe(None))).await
+        }
+    }
+);
+
+impl PeerHandle {
+    async fn subscribe(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
+        self.with_waiters(|waiting| Messages(waiting.subscribers.subscribe(topic))).await
+    }
+}

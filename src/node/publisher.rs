@@ -1,0 +1,156 @@
+//! Publishes a program's messages through its peer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc::error::TrySendError;
+
+use super::handle::{MAX_POSTED, also_on_node};
+use super::inbox::Inbound;
+use super::peer::{Peer, PeerHandle};
+use super::waiters::PeerWaiters;
+use crate::proto::gossip::MAX_PAYLOAD;
+use crate::proto::machine::commands::{PeerCommand, PublishError, TopicError};
+use crate::proto::message::id::MessageId;
+use crate::proto::message::topic::with_topic;
+
+/// Initial and maximum pause before a busy peer is asked again to publish.
+const BUSY_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+/// Bytes that a posted message counts in addition to its payload. So at most 16,384 wait.
+const POSTED_BYTES: u32 = MAX_POSTED >> 14;
+
+/// Publishes messages through a peer from any task. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Publisher(PeerHandle);
+
+impl Publisher {
+    /// As [`Peer::publish`].
+    ///
+    /// # Errors
+    ///
+    /// If the payload is too long, or the peer is busy, is leaving or has stopped.
+    pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
+        let payload = payload.into();
+        let publish = |waiting: &mut PeerWaiters, answer| {
+            let token = waiting.next_token();
+            waiting.published.insert(token, answer);
+            Some(PeerCommand::Publish { token, payload })
+        };
+        self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
+    }
+
+    /// As [`Peer::publish_to`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Publisher::publish`], and if the topic is empty or has more than 255 bytes.
+    pub async fn publish_to(
+        &self,
+        topic: &str,
+        payload: impl AsRef<[u8]>,
+    ) -> Result<MessageId, TopicError> {
+        let payload = with_topic(topic, payload.as_ref()).ok_or(TopicError::Length)?;
+        Ok(self.publish(payload).await?)
+    }
+
+    /// As [`Publisher::publish`], but waits for as long as the peer is [`PublishError::Busy`]. A loop of
+    /// these calls publishes as fast as the network passes the messages on.
+    ///
+    /// # Errors
+    ///
+    /// If the payload is too long, or the peer is leaving or has stopped.
+    pub async fn publish_waiting(
+        &self,
+        payload: impl Into<Bytes>,
+    ) -> Result<MessageId, PublishError> {
+        let (payload, (mut pause, longest)) = (payload.into(), BUSY_PAUSES);
+        loop {
+            match self.publish(payload.clone()).await {
+                Err(PublishError::Busy) => tokio::time::sleep(pause).await,
+                result => return result,
+            }
+            pause = (pause * 2).min(longest);
+        }
+    }
+
+    /// As [`Publisher::publish_to`], but waits like [`Publisher::publish_waiting`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Publisher::publish_waiting`], and if the topic is empty or has more than 255 bytes.
+    pub async fn publish_to_waiting(
+        &self,
+        topic: &str,
+        payload: impl AsRef<[u8]>,
+    ) -> Result<MessageId, TopicError> {
+        let payload = with_topic(topic, payload.as_ref()).ok_or(TopicError::Length)?;
+        Ok(self.publish_waiting(payload).await?)
+    }
+
+    /// Publishes without waiting for the message's id. While the peer is [`PublishError::Busy`], up to
+    /// 32 MiB of posted messages wait in their order. They are lost if the peer stops before that ends.
+    ///
+    /// # Errors
+    ///
+    /// If the payload is too long, the peer has stopped, or too many messages wait. Then nothing was
+    /// published, and the caller may try again.
+    pub fn post(&self, payload: impl Into<Bytes>) -> Result<(), PublishError> {
+        let payload = payload.into();
+        let bytes = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= MAX_PAYLOAD);
+        let bytes = bytes.ok_or(PublishError::TooLong(payload.len()))?;
+        let room = Arc::clone(&self.0.post_room).try_acquire_many_owned(POSTED_BYTES + bytes);
+        let room = room.map_err(|_| PublishError::Busy)?;
+        let publish = Box::new(|waiting: &mut PeerWaiters| {
+            waiting.posted.push_back((payload, room));
+            None
+        });
+        self.0.inbox.try_send(Inbound::Ask(publish)).map_err(|error| match error {
+            TrySendError::Full(_) => PublishError::Busy,
+            TrySendError::Closed(_) => PublishError::Leaving,
+        })
+    }
+}
+
+impl PeerHandle {
+    /// A handle that publishes through this peer.
+    pub fn publisher(&self) -> Publisher {
+        Publisher(self.clone())
+    }
+}
+
+impl Peer {
+    /// A handle that publishes through this peer.
+    pub fn publisher(&self) -> Publisher {
+        self.handle.publisher()
+    }
+}
+
+also_on_node!(
+    #[node(Peer)]
+    impl PeerHandle {
+        /// Publishes a payload to all peers, and returns the message's id. The peer accepts it only if it can
+        /// keep it until it has been passed on. [`Publisher::publish_waiting`] waits for that.
+        ///
+        /// # Errors
+        ///
+        /// If the payload is too long, or the peer is busy, is leaving or has stopped.
+        pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
+            self.publisher().publish(payload).await
+        }
+
+        /// Publishes a payload under a topic. All peers relay it, but only subscribers to the topic
+        /// receive it ([`Peer::messages_of`]).
+        ///
+        /// # Errors
+        ///
+        /// As [`Peer::publish`], and if the topic is empty or has more than 255 bytes.
+        pub async fn publish_to(
+            &self,
+            topic: &str,
+            payload: impl AsRef<[u8]>,
+        ) -> Result<MessageId, TopicError> {
+            self.publisher().publish_to(topic, payload).await
+        }
+    }
+);
