@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 #[cfg(feature = "programs")]
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -132,27 +133,24 @@ impl HttpConnection {
     }
 }
 
-/// Returns the next chunk of a response body, or `None` at the end. There is no timeout.
-pub(super) async fn next_bytes(body: &mut Incoming) -> Result<Option<Bytes>, String> {
-    loop {
-        let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
-        match frame {
-            None => return Ok(None),
-            Some(Err(error)) => return Err(error.to_string()),
-            Some(Ok(frame)) => {
-                if let Ok(bytes) = frame.into_data() {
-                    return Ok(Some(bytes));
-                }
-            }
+/// Polls for the next chunk of a response body, or `None` at the end. There is no timeout.
+pub(super) fn poll_bytes(
+    body: &mut Incoming,
+    cx: &mut Context<'_>,
+) -> Poll<Result<Option<Bytes>, String>> {
+    while let Some(frame) = ready!(Pin::new(&mut *body).poll_frame(cx)) {
+        if let Ok(bytes) = frame.map_err(|error| error.to_string())?.into_data() {
+            return Poll::Ready(Ok(Some(bytes)));
         }
     }
+    Poll::Ready(Ok(None))
 }
 
 /// Reads the whole body of an answer.
 pub(super) async fn whole(mut body: Incoming) -> Result<Vec<u8>, String> {
     let mut all = Vec::new();
     loop {
-        match timeout(ANSWER_TIMEOUT, next_bytes(&mut body)).await {
+        match timeout(ANSWER_TIMEOUT, poll_fn(|cx| poll_bytes(&mut body, cx))).await {
             Ok(Ok(Some(bytes))) if all.len() + bytes.len() <= MAX_ANSWER => {
                 all.extend_from_slice(&bytes);
             }

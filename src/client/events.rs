@@ -1,12 +1,16 @@
 //! Reads server-sent events from the body of an answer.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_core::Stream;
 use hyper::body::Incoming;
-use tokio::time::{self, timeout_at};
+use tokio::time::{Sleep, sleep};
 
-use super::connection::next_bytes;
+use super::connection::poll_bytes;
 
 /// Maximum size of an event in bytes: a key with several of the largest values.
 const MAX_EVENT: usize = 64 << 20;
@@ -32,14 +36,16 @@ pub struct Event {
 pub struct Events {
     body: Incoming,
     reader: Reader,
-    /// When the stream times out. The first `next` that has to wait sets it, and only incoming data
+    /// The timeout of the stream. The first `next` that has to wait sets it, and only incoming data
     /// clears it. So cancelling `next` repeatedly does not postpone the timeout.
-    deadline: Option<time::Instant>,
+    silence: Option<Pin<Box<Sleep>>>,
+    /// Whether the `Stream` has yielded an error.
+    has_failed: bool,
 }
 
 impl Events {
     pub(super) fn new(body: Incoming) -> Self {
-        Self { body, reader: Reader::default(), deadline: None }
+        Self { body, reader: Reader::default(), silence: None, has_failed: false }
     }
 
     /// Waits for the next event. `None` if the server has ended the stream. No event is lost if the
@@ -49,19 +55,42 @@ impl Events {
     ///
     /// The reason, if the connection was lost.
     pub async fn next(&mut self) -> Result<Option<Event>, String> {
+        poll_fn(|cx| self.poll_event(cx)).await
+    }
+
+    pub(super) fn poll_event(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Event>, String>> {
         loop {
             if let Some(event) = self.reader.events.pop_front() {
-                return Ok(Some(event));
+                return Poll::Ready(Ok(Some(event)));
             }
-            let deadline = *self.deadline.get_or_insert_with(|| time::Instant::now() + SILENCE);
-            let bytes = timeout_at(deadline, next_bytes(&mut self.body)).await;
-            let bytes = bytes.map_err(|_| "nothing comes any more".to_owned())??;
-            self.deadline = None;
+            let Poll::Ready(bytes) = poll_bytes(&mut self.body, cx)? else {
+                let silence = self.silence.get_or_insert_with(|| Box::pin(sleep(SILENCE)));
+                ready!(silence.as_mut().poll(cx));
+                return Poll::Ready(Err("nothing comes any more".to_owned()));
+            };
+            self.silence = None;
             match bytes {
                 Some(bytes) => self.reader.take(&bytes)?,
-                None => return Ok(None),
+                None => return Poll::Ready(Ok(None)),
             }
         }
+    }
+}
+
+/// The stream ends after its first error.
+impl Stream for Events {
+    type Item = Result<Event, String>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_failed {
+            return Poll::Ready(None);
+        }
+        let event = ready!(self.poll_event(cx));
+        self.has_failed = event.is_err();
+        Poll::Ready(event.transpose())
     }
 }
 
@@ -144,15 +173,20 @@ mod tests {
         assert_eq!(events.next().await.unwrap().unwrap().id, "1");
         let drop_a_call = async |events: &mut Events| {
             assert!(timeout(Duration::from_millis(5), events.next()).await.is_err());
-            events.deadline.unwrap()
+            events.silence.as_ref().unwrap().deadline()
         };
         let deadline = drop_a_call(&mut events).await;
         assert_eq!(drop_a_call(&mut events).await, deadline);
         stream.write_all(b": still here\n\nid: 2\n\n").await.unwrap();
         assert_eq!(events.next().await.unwrap().unwrap().id, "2");
         assert!(drop_a_call(&mut events).await > deadline);
-        events.deadline = Some(time::Instant::now());
+        events.silence = Some(Box::pin(sleep(Duration::ZERO)));
         assert!(events.next().await.is_err());
+        let mut poll = async || poll_fn(|cx| Pin::new(&mut events).poll_next(cx)).await;
+        assert!(
+            matches!((poll().await, poll().await), (Some(Err(_)), None)),
+            "an error ends the stream"
+        );
     }
 
     #[test]

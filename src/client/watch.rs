@@ -1,5 +1,10 @@
 //! Follows the changes of keys, and resumes after a lost connection.
 
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_core::Stream;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -74,14 +79,18 @@ impl Watch {
     ///
     /// If no replica can be followed any more. A later call tries again.
     pub async fn next(&mut self) -> Result<Option<Change>, ClientError> {
+        poll_fn(|cx| self.poll_change(cx)).await
+    }
+
+    fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Change>, ClientError>> {
         loop {
             let Some(events) = &mut self.events else {
-                if self.resume().await? {
+                if ready!(self.poll_resume(cx))? {
                     continue;
                 }
-                return Ok(None);
+                return Poll::Ready(Ok(None));
             };
-            let Ok(Some(event)) = events.next().await else {
+            let Ok(Some(event)) = ready!(events.poll_event(cx)) else {
                 self.events = None;
                 continue;
             };
@@ -90,27 +99,37 @@ impl Watch {
                 self.last.1 = id;
             }
             if kind == "missed" {
-                return Ok(None);
+                return Poll::Ready(Ok(None));
             }
             if let Ok(data) = serde_json::from_str::<Value>(&data) {
-                return Ok(Some(change_of(data)));
+                return Poll::Ready(Ok(Some(change_of(data))));
             }
         }
     }
 
     /// Connects again. Returns false if changes may have been missed.
-    async fn resume(&mut self) -> Result<bool, ClientError> {
+    fn poll_resume(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, ClientError>> {
         if self.resuming.is_empty() {
             self.resuming.spawn(resumed(self.client.clone(), self.path.clone(), self.last.clone()));
         }
         let stopped = || ClientError::Nonsense("the runtime has stopped".to_owned());
-        let resumed = self.resuming.join_next().await.and_then(Result::ok).ok_or_else(stopped)?;
+        let resumed =
+            ready!(self.resuming.poll_join_next(cx)).and_then(Result::ok).ok_or_else(stopped)?;
         let Resumed { client, events, is_whole } = resumed?;
         if !is_whole {
             self.last = (client.servers.current, String::new());
         }
         (self.client, self.events) = (client, Some(events));
-        Ok(is_whole)
+        Poll::Ready(Ok(is_whole))
+    }
+}
+
+/// Yields the results of [`Watch::next`], and never ends.
+impl Stream for Watch {
+    type Item = Result<Option<Change>, ClientError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll_change(cx).map(Some)
     }
 }
 
@@ -141,4 +160,34 @@ fn change_of(mut data: Value) -> Change {
         values.push(value);
     }
     Change { key, values, metadata }
+}
+
+#[cfg(all(test, feature = "http"))]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio_stream::StreamExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn watch_stream_yields_changes_and_reports_missed_ones() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::new([listener.local_addr().unwrap().to_string()]);
+        let answer = async |events: &str| {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 1_024]).await.unwrap() > 0);
+            stream.write_all(format!("HTTP/1.1 200 OK\r\n\r\n{events}").as_bytes()).await.unwrap();
+        };
+        // The server closes each connection, so the second change arrives after a resumption.
+        let serve = async {
+            answer("id: 1\ndata: {\"key\": \"a\"}\n\nevent: missed\n\n").await;
+            answer("id: 2\ndata: {\"key\": \"b\"}\n\n").await;
+        };
+        let follow = async {
+            let changes = client.watch("").await.unwrap().take(3);
+            changes.map(|change| change.unwrap().map(|change| change.key)).collect::<Vec<_>>().await
+        };
+        let ((), keys) = tokio::join!(serve, follow);
+        assert_eq!(keys, [Some("a".to_owned()), None, Some("b".to_owned())]);
+    }
 }

@@ -13,6 +13,7 @@ use super::handle::Stopped;
 use super::handle::also_on_node;
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
+use super::request_id::RequestId;
 use super::waiters::PeerWaiters;
 use crate::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE,
@@ -42,19 +43,19 @@ pub struct Claim {
 struct CancelOnDrop {
     peer: PeerHandle,
     /// The number that the host has given to the command. None once it is cancelled, or is to be kept.
-    command: Mutex<Option<Arc<OnceLock<u64>>>>,
+    command: Mutex<Option<Arc<OnceLock<RequestId>>>>,
     runtime: runtime::Handle,
 }
 
 impl CancelOnDrop {
     /// Returns the guard, and the cell for the number of its command.
-    fn new(peer: &PeerHandle) -> (Self, Arc<OnceLock<u64>>) {
+    fn new(peer: &PeerHandle) -> (Self, Arc<OnceLock<RequestId>>) {
         let number = Arc::new(OnceLock::new());
         let command = Mutex::new(Some(Arc::clone(&number)));
         (Self { peer: peer.clone(), command, runtime: runtime::Handle::current() }, number)
     }
 
-    fn disarm(&self) -> Option<Arc<OnceLock<u64>>> {
+    fn disarm(&self) -> Option<Arc<OnceLock<RequestId>>> {
         self.command.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
@@ -65,9 +66,9 @@ impl CancelOnDrop {
     fn cancel(&self) {
         let Some(command) = self.disarm() else { return };
         let cancel = Inbound::<PeerMachine>::Ask(Box::new(move |waiting| {
-            let token = *command.get()?;
-            waiting.claims.lookups.remove(&token);
-            Some(PeerCommand::CancelClaim { token })
+            let id = *command.get()?;
+            waiting.claims.lookups.remove(&id);
+            Some(PeerCommand::CancelClaim { token: id.0 })
         }));
         // It is sent at once if possible, so that the program's next claim cannot overtake it.
         if let Err(TrySendError::Full(cancel)) = self.peer.inbox.try_send(cancel) {
@@ -181,9 +182,9 @@ also_on_node!(
         /// If no quorum of seeds answers, or the peer has stopped.
         pub async fn claims(&self) -> Result<Vec<NamedClaim>, ClaimError> {
             self.ask(|waiting, answer| {
-                let token = waiting.next_token();
-                waiting.claims.lookups.insert(token, Lookup::Once(answer));
-                Some(PeerCommand::Claims { token })
+                let id = waiting.next_request();
+                waiting.claims.lookups.insert(id, Lookup::Once(answer));
+                Some(PeerCommand::Claims { token: id.0 })
             })
             .await
             .unwrap_or(Err(ClaimError::Leaving))
@@ -200,9 +201,9 @@ also_on_node!(
         ) -> Result<Option<NamedClaim>, ClaimError> {
             let name = name.into();
             let found = self.command_claims(|waiting, answer| {
-                let command = waiting.next_token();
-                waiting.claims.lookups.insert(command, Lookup::Once(answer));
-                ClaimCommand::Look { command, name, watches: false }
+                let id = waiting.next_request();
+                waiting.claims.lookups.insert(id, Lookup::Once(answer));
+                ClaimCommand::Look { command: id.0, name, watches: false }
             });
             Ok(found.await??.pop())
         }
@@ -217,9 +218,9 @@ impl PeerHandle {
     ) -> Result<Claim, ClaimError> {
         let (name, (guard, number)) = (Arc::clone(&request.name), CancelOnDrop::new(self));
         let granted = self.command_claims(move |waiting, answer| {
-            let command = *number.get_or_init(|| waiting.next_token());
-            waiting.claims.granted.insert(command, (Arc::clone(&request.name), answer));
-            ClaimCommand::Claim { command, request, term }
+            let id = *number.get_or_init(|| waiting.next_request());
+            waiting.claims.granted.insert(id, (Arc::clone(&request.name), answer));
+            ClaimCommand::Claim { command: id.0, request, term }
         });
         let Grant { token, validity } = granted.await??;
         Ok(Claim { name, token, validity, guard })
@@ -247,9 +248,9 @@ impl PeerHandle {
         ttl: Duration,
     ) -> Result<(), ClaimError> {
         let renewed = self.command_claims(move |waiting, answer| {
-            let command = waiting.next_token();
-            waiting.claims.granted.insert(command, (Arc::clone(&name), answer));
-            ClaimCommand::Renew { command, name, token, ttl }
+            let id = waiting.next_request();
+            waiting.claims.granted.insert(id, (Arc::clone(&name), answer));
+            ClaimCommand::Renew { command: id.0, name, token, ttl }
         });
         renewed.await?.map(drop)
     }
@@ -294,10 +295,10 @@ impl PeerHandle {
         let ((to, found), (guard, number)) =
             (tokio::sync::mpsc::channel(room), CancelOnDrop::new(self));
         let begun = self.command_claims(move |waiting, begun| {
-            let command = *number.get_or_init(|| waiting.next_token());
-            waiting.claims.lookups.insert(command, Lookup::Watch(to));
+            let id = *number.get_or_init(|| waiting.next_request());
+            waiting.claims.lookups.insert(id, Lookup::Watch(to));
             let _ = begun.send(());
-            ClaimCommand::Look { command, name, watches: true }
+            ClaimCommand::Look { command: id.0, name, watches: true }
         });
         begun.await?;
         Ok(HolderWatch { found, _guard: guard })

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::request_id::RequestId;
 use crate::clock::Clock;
 use crate::proto::base::time::Time;
 use crate::proto::machine::claims::ClaimError;
@@ -50,9 +51,9 @@ type Claimant = (Arc<str>, oneshot::Sender<Result<Grant, ClaimError>>);
 
 #[derive(Default)]
 pub struct ClaimWaiters {
-    /// The callers by the number of their command.
-    pub granted: HashMap<u64, Claimant>,
-    pub lookups: HashMap<u64, Lookup>,
+    /// The callers by their request.
+    pub granted: HashMap<RequestId, Claimant>,
+    pub lookups: HashMap<RequestId, Lookup>,
     /// The names that this peer holds, with their tokens. Removing one notifies its holder.
     held: HashMap<(Arc<str>, u64), watch::Sender<Validity>>,
 }
@@ -66,8 +67,8 @@ impl ClaimWaiters {
     }
 
     /// Answers the caller of a claim or a renewal.
-    pub fn answer(&mut self, command: u64, result: Result<u64, ClaimError>) {
-        let Some((name, caller)) = self.granted.remove(&command) else { return };
+    pub fn answer(&mut self, id: RequestId, result: Result<u64, ClaimError>) {
+        let Some((name, caller)) = self.granted.remove(&id) else { return };
         let _ = caller.send(result.and_then(|token| {
             // A claim has no validity if it has ended in the turn of its grant.
             let held = self.held.get(&(name, token)).ok_or(ClaimError::Over)?;
@@ -89,12 +90,12 @@ impl ClaimWaiters {
     }
 
     /// Passes on the result of a lookup. A watch ends if its caller does not keep up.
-    pub fn found(&mut self, command: u64, found: Found) {
-        match self.lookups.remove(&command) {
+    pub fn found(&mut self, id: RequestId, found: Found) {
+        match self.lookups.remove(&id) {
             Some(Lookup::Once(caller)) => drop(caller.send(found)),
             Some(Lookup::Watch(caller)) => {
                 let is_taken = caller.try_send(found).is_ok();
-                self.lookups.extend(is_taken.then_some((command, Lookup::Watch(caller))));
+                self.lookups.extend(is_taken.then_some((id, Lookup::Watch(caller))));
             }
             None => {}
         }

@@ -11,6 +11,7 @@ mod connection_limits;
 mod event_log;
 mod handle;
 mod host;
+mod in_flight;
 mod inbox;
 #[cfg(feature = "durable")]
 mod kept_neighbours;
@@ -22,11 +23,14 @@ mod peer_subscriptions;
 mod publisher;
 mod queue;
 mod recent;
+mod request_id;
 mod request_queue;
 mod requests;
 mod seed;
 mod store;
 mod subscription;
+#[cfg(test)]
+mod tests;
 mod waiters;
 
 use std::io;

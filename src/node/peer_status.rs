@@ -107,9 +107,9 @@ also_on_node!(
         /// If the peer has stopped.
         pub async fn operate(&self, order: OperatorCommand) -> Result<OperatorReply, Stopped> {
             self.ask(|waiting, answer| {
-                let token = waiting.next_token();
-                waiting.operated.insert(token, answer);
-                Some(PeerCommand::Operate { token, order })
+                let id = waiting.next_request();
+                waiting.operated.insert(id, answer);
+                Some(PeerCommand::Operate { token: id.0, order })
             })
             .await
         }

@@ -3,7 +3,11 @@
 //! A slow subscriber never blocks the peer. It misses items instead, and receives a count of them.
 
 use std::iter::from_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_core::Stream;
 
 use super::backlog::{Backlog, ChangeBacklog, MessageBacklog, Received};
 use super::handle::{Stopped, also_on_node};
@@ -38,6 +42,14 @@ impl Messages {
     }
 }
 
+impl Stream for Messages {
+    type Item = Received;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next(cx)
+    }
+}
+
 /// The membership events of a peer.
 ///
 /// Once 4,096 events are unread, a new one replaces the previous one of its kind about the same
@@ -58,6 +70,14 @@ impl MemberEvents {
     }
 }
 
+impl Stream for MemberEvents {
+    type Item = MemberEvent;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next(cx)
+    }
+}
+
 /// The changes of members' tags. Unread ones are bounded like [`MemberEvents`].
 #[derive(Debug)]
 pub struct TagChanges(Subscription<ChangeBacklog<(Addr, TagMap)>>);
@@ -73,6 +93,14 @@ impl TagChanges {
     /// present tags.
     pub fn missed(&self) -> u64 {
         self.0.with_backlog(|backlog| backlog.missed)
+    }
+}
+
+impl Stream for TagChanges {
+    type Item = (Addr, TagMap);
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next(cx)
     }
 }
 

@@ -33,9 +33,9 @@ impl Publisher {
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
         let payload = payload.into();
         let publish = |waiting: &mut PeerWaiters, answer| {
-            let token = waiting.next_token();
-            waiting.published.insert(token, answer);
-            Some(PeerCommand::Publish { token, payload })
+            let id = waiting.next_request();
+            waiting.published.insert(id, answer);
+            Some(PeerCommand::Publish { token: id.0, payload })
         };
         self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
     }

@@ -7,10 +7,15 @@
 //! notified that it may have missed items.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
 
+use futures_core::Stream;
 use tokio::sync::watch;
 
+use super::in_flight::InFlight;
 use super::random_seed;
 
 #[derive(Debug)]
@@ -129,7 +134,7 @@ impl<T> Recent<T> {
 
     fn follow_from(&self, next: u64, is_lost: bool) -> Follower<T> {
         let (kept, newest) = (self.kept.clone(), self.newest.subscribe());
-        Follower { kept, newest, next, is_lost }
+        Follower { kept, newest, next, is_lost, arrival: InFlight::default() }
     }
 }
 
@@ -160,6 +165,8 @@ pub struct Follower<T> {
     newest: watch::Receiver<u64>,
     next: u64,
     is_lost: bool,
+    /// The wait for the item `next`. It yields false if the node stops first.
+    arrival: InFlight<bool>,
 }
 
 impl<T> Follower<T> {
@@ -171,9 +178,21 @@ impl<T> Follower<T> {
     /// Waits for new items. None once the node has stopped. Cancel safe: dropping the future loses
     /// nothing.
     pub async fn next(&mut self) -> Option<News<T>> {
-        if !self.is_lost {
-            let next = self.next;
-            self.newest.wait_for(|newest| *newest >= next).await.ok()?;
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl<T> Stream for Follower<T> {
+    type Item = News<T>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { newest, next, is_lost, arrival, .. } = &mut *self;
+        let wait = || {
+            let (mut newest, next) = (newest.clone(), *next);
+            async move { newest.wait_for(|newest| *newest >= next).await.is_ok() }
+        };
+        if !*is_lost && !ready!(arrival.poll(cx, wait)) {
+            return Poll::Ready(None);
         }
         let items = lock(&self.kept).from(self.next, MAX_BATCH_BYTES);
         let gap = items.first().map_or(0, |(first, _)| first - self.next);
@@ -183,7 +202,7 @@ impl<T> Follower<T> {
             (false, gap) => Missed::Some(gap),
         };
         self.next = items.last().map_or(self.next, |(last, _)| last + 1);
-        Some(News { missed, items })
+        Poll::Ready(Some(News { missed, items }))
     }
 }
 

@@ -1,17 +1,23 @@
 //! Direct requests in a program: send one to another member, or serve those of others.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_core::Stream;
 use tokio::runtime;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
 use super::handle::{Stopped, also_on_node};
+use super::in_flight::InFlight;
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
+use super::request_id::RequestId;
 use super::request_queue::{QueuedRequest, RequestQueue};
 use super::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
@@ -24,8 +30,8 @@ use crate::proto::peer::calls::{CallCommand, NOT_DELIVERED, NOT_SERVED, REPLY_TI
 /// that keeps up does not pay for that question.
 const RECHECK_AFTER: Duration = Duration::from_millis(10);
 
-/// The last token of a request. The caller needs it before the host has the request, to cancel it.
-static TOKENS_USED: AtomicU64 = AtomicU64::new(0);
+/// The number of the last request. The caller needs it before the host has the request, to cancel it.
+static REQUESTS_MADE: AtomicU64 = AtomicU64::new(0);
 
 /// Why a request has no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,12 +88,12 @@ fn input_of(command: CallCommand) -> Inbound<PeerMachine> {
 }
 
 /// Cancels a request if its caller stops waiting.
-struct CancelOnDrop(Option<(CommandSender, u64)>);
+struct CancelOnDrop(Option<(CommandSender, RequestId)>);
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        if let Some((commands, token)) = self.0.take() {
-            commands.send(CallCommand::Cancel { token });
+        if let Some((commands, id)) = self.0.take() {
+            commands.send(CallCommand::Cancel { token: id.0 });
         }
     }
 }
@@ -131,6 +137,8 @@ pub struct Requests {
     queue: mpsc::Receiver<QueuedRequest>,
     /// The request whose caller is being checked. It is kept here in case `next` is cancelled.
     first: Option<QueuedRequest>,
+    /// The check whether the caller of `first` still waits.
+    check: InFlight<bool>,
     commands: CommandSender,
 }
 
@@ -138,20 +146,37 @@ impl Requests {
     /// The next request. Requests whose callers have given up are left out. None once the peer has
     /// stopped, or a later call to `requests` has replaced this stream. Cancel safe.
     pub async fn next(&mut self) -> Option<Request> {
-        let peer = &self.commands.peer;
+        // The result of a check that a cancelled call has begun may be out of date.
+        self.check.cancel();
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl Stream for Requests {
+    type Item = Request;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { queue, first, check, commands: CommandSender { peer, .. } } = &mut *self;
         loop {
-            let first = match &self.first {
-                Some(first) => first,
-                None => self.first.insert(self.queue.recv().await?),
+            if first.is_none() {
+                *first = ready!(queue.poll_recv(cx));
+            }
+            let Some(&QueuedRequest { reply_to, arrived, .. }) = first.as_ref() else {
+                return Poll::Ready(None);
             };
-            let (reply_to, waited) = (first.reply_to, first.arrived.elapsed());
-            let is_open = move |machine: &PeerMachine| machine.is_reply_awaited(reply_to);
+            let is_open = || {
+                let peer = peer.clone();
+                async move { peer.look(move |it| it.is_reply_awaited(reply_to)).await == Ok(true) }
+            };
+            let waited = arrived.elapsed();
             let is_awaited = waited < reply_to.time_limit()
-                && (waited < RECHECK_AFTER || peer.look(is_open).await == Ok(true));
-            let QueuedRequest { from, payload, arrived, .. } = self.first.take()?;
-            if is_awaited {
-                let deadline = arrived + reply_to.time_limit();
-                return Some(Request { from, payload, reply_to, deadline, peer: peer.clone() });
+                && (waited < RECHECK_AFTER || ready!(check.poll(cx, is_open)));
+            check.cancel();
+            if let Some(QueuedRequest { from, payload, .. }) = first.take()
+                && is_awaited
+            {
+                let (deadline, peer) = (arrived + reply_to.time_limit(), peer.clone());
+                return Poll::Ready(Some(Request { from, payload, reply_to, deadline, peer }));
             }
         }
     }
@@ -203,15 +228,15 @@ also_on_node!(
             if payload.len() > MAX_PAYLOAD {
                 return Err(RequestError::TooLong(payload.len()));
             }
-            let token = TOKENS_USED.fetch_add(1, Ordering::Relaxed) + 1;
-            let mut guard = CancelOnDrop(Some((CommandSender::new(self), token)));
+            let id = RequestId(REQUESTS_MADE.fetch_add(1, Ordering::Relaxed) + 1);
+            let mut guard = CancelOnDrop(Some((CommandSender::new(self), id)));
             let reply = self.call(|answer| {
                 Inbound::Act(Box::new(
                     move |machine: &mut PeerMachine, waiting: &mut PeerWaiters, now, effects| {
-                        waiting.replied.insert(token, answer);
+                        waiting.replied.insert(id, answer);
                         machine.handle_call(
                             now,
-                            CallCommand::Call { token, to, payload, limit },
+                            CallCommand::Call { token: id.0, to, payload, limit },
                             effects,
                         );
                     },
@@ -238,7 +263,7 @@ also_on_node!(
                 Some(PeerCommand::TakeCalls)
             };
             self.tell(take).await?;
-            Ok(Requests { queue, first: None, commands })
+            Ok(Requests { queue, first: None, check: InFlight::default(), commands })
         }
     }
 );

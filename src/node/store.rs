@@ -83,9 +83,9 @@ impl Store {
         seen: Option<Seen>,
     ) -> Result<Done, StoreError> {
         let ask = |waiting: &mut PeerWaiters, answer| {
-            let token = waiting.next_token();
-            waiting.stored.insert(token, answer);
-            Some(PeerCommand::Store { token, request, seen })
+            let id = waiting.next_request();
+            waiting.stored.insert(id, answer);
+            Some(PeerCommand::Store { token: id.0, request, seen })
         };
         self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?
     }

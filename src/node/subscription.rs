@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use super::backlog::Backlog;
 
@@ -97,18 +97,21 @@ pub struct Subscription<B> {
 impl<B: Backlog> Subscription<B> {
     /// The next item. None once the node has stopped and all items are read. Cancel safe.
     pub async fn next(&mut self) -> Option<B::Out> {
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    /// Polls for the next item.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<B::Out>> {
         // Without this, a subscriber with a long backlog would keep other tasks from running.
-        tokio::task::coop::consume_budget().await;
-        poll_fn(|task| {
-            let mut shared = lock(&self.shared);
-            let item = shared.backlog.pop();
-            if item.is_some() || shared.is_closed {
-                return Poll::Ready(item);
-            }
-            shared.waker = Some(task.waker().clone());
-            Poll::Pending
-        })
-        .await
+        let budget = ready!(tokio::task::coop::poll_proceed(cx));
+        let mut shared = lock(&self.shared);
+        let item = shared.backlog.pop();
+        if item.is_some() || shared.is_closed {
+            budget.made_progress();
+            return Poll::Ready(item);
+        }
+        shared.waker = Some(cx.waker().clone());
+        Poll::Pending
     }
 
     /// Gives access to the items that have arrived.

@@ -14,6 +14,7 @@ use super::claim_waiters::ClaimWaiters;
 use super::inbox::Hosted;
 use super::log::HostLog;
 use super::recent::Recent;
+use super::request_id::RequestId;
 use super::request_queue::RequestQueue;
 use super::subscription::Subscribers;
 use crate::clock::Clock;
@@ -33,16 +34,16 @@ use crate::proto::peer::PeerMachine;
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;
 
-/// Callers that wait for answers of a peer, by the token of their request, and the subscribers.
+/// Callers that wait for answers of a peer, by their request, and the subscribers.
 #[derive(Default)]
 pub struct PeerWaiters {
-    tokens_used: u64,
-    pub published: HashMap<u64, oneshot::Sender<Published>>,
+    requests_made: u64,
+    pub published: HashMap<RequestId, oneshot::Sender<Published>>,
     /// Payloads that were posted and wait for room, each with its share of their bound.
     pub posted: VecDeque<(Bytes, OwnedSemaphorePermit)>,
-    pub stored: HashMap<u64, oneshot::Sender<Reply>>,
-    pub operated: HashMap<u64, oneshot::Sender<OperatorReply>>,
-    pub replied: HashMap<u64, oneshot::Sender<Result<Bytes, String>>>,
+    pub stored: HashMap<RequestId, oneshot::Sender<Reply>>,
+    pub operated: HashMap<RequestId, oneshot::Sender<OperatorReply>>,
+    pub replied: HashMap<RequestId, oneshot::Sender<Result<Bytes, String>>>,
     pub claims: ClaimWaiters,
     pub subscribers: Subscribers<MessageBacklog>,
     /// Number of messages that the peer has missed, as far as the subscribers know.
@@ -56,21 +57,21 @@ pub struct PeerWaiters {
 }
 
 impl PeerWaiters {
-    /// A token for the next request.
-    pub fn next_token(&mut self) -> u64 {
-        self.tokens_used += 1;
-        self.tokens_used
+    /// Numbers a new request.
+    pub fn next_request(&mut self) -> RequestId {
+        self.requests_made += 1;
+        RequestId(self.requests_made)
     }
 }
 
-/// Answers the caller that waits for this token, after the log was written.
+/// Answers the caller that waits for this request, after the log was written.
 fn answer<T>(
-    waiting: &mut HashMap<u64, oneshot::Sender<T>>,
+    waiting: &mut HashMap<RequestId, oneshot::Sender<T>>,
     log: &mut HostLog,
-    token: u64,
+    request: RequestId,
     with: T,
 ) {
-    if let Some(waiting) = waiting.remove(&token) {
+    if let Some(waiting) = waiting.remove(&request) {
         log.flush();
         let _ = waiting.send(with);
     }
@@ -120,15 +121,17 @@ impl Hosted for PeerMachine {
     fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<PeerCommand> {
         waiting.posted.front().filter(|(payload, _)| self.can_publish(now, payload.len()))?;
         let (payload, _) = waiting.posted.pop_front()?;
-        Some(PeerCommand::Publish { token: waiting.next_token(), payload })
+        Some(PeerCommand::Publish { token: waiting.next_request().0, payload })
     }
 
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply) {
         match reply {
             PeerReply::Published { token, result } => {
-                answer(&mut waiting.published, log, token, result);
+                answer(&mut waiting.published, log, RequestId(token), result);
             }
-            PeerReply::Stored { token, reply } => answer(&mut waiting.stored, log, token, reply),
+            PeerReply::Stored { token, reply } => {
+                answer(&mut waiting.stored, log, RequestId(token), reply)
+            }
             PeerReply::Changed { changes, missed } => {
                 if let Some(kept) = &waiting.changes {
                     log.flush();
@@ -141,15 +144,15 @@ impl Hosted for PeerMachine {
             }
             PeerReply::Claimed { token, result } => {
                 log.flush();
-                waiting.claims.answer(token, result);
+                waiting.claims.answer(RequestId(token), result);
             }
             PeerReply::ClaimLost { name, token } => {
                 log.flush();
                 waiting.claims.lost(name, token);
             }
-            PeerReply::Claims { token, claims } => waiting.claims.found(token, claims),
+            PeerReply::Claims { token, claims } => waiting.claims.found(RequestId(token), claims),
             PeerReply::Operated { token, outcome } => {
-                answer(&mut waiting.operated, log, token, outcome);
+                answer(&mut waiting.operated, log, RequestId(token), outcome);
             }
             PeerReply::Deliver(_) if waiting.subscribers.is_empty() => {}
             PeerReply::Deliver(mut delivery) => {
@@ -162,7 +165,7 @@ impl Hosted for PeerMachine {
                 waiting.subscribers.send(topic, &delivery);
             }
             PeerReply::Replied { token, result } => {
-                answer(&mut waiting.replied, log, token, result)
+                answer(&mut waiting.replied, log, RequestId(token), result)
             }
             PeerReply::Called { reply_to, from, payload } => {
                 if let Some(calls) = &waiting.calls {
