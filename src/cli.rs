@@ -57,7 +57,7 @@ const STACK: usize = 512 * 1024;
 const FLUSH_LIMIT: Duration = Duration::from_millis(200);
 
 /// How long `peer --attach` retries a failed request. Zero, because a user is waiting.
-const ATTACH_PATIENCE: Duration = Duration::ZERO;
+const ATTACH_RETRY_TIME: Duration = Duration::ZERO;
 
 /// Runs the program `seed` with the arguments of this process.
 pub fn seed_main() -> ExitCode {
@@ -213,7 +213,7 @@ fn attach(args: Vec<OsString>) -> Result<(), ExitReason> {
 
 /// The client for `peer --attach`.
 fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure> {
-    let client = Client::new([address]).retry_for(ATTACH_PATIENCE).explaining();
+    let client = Client::new([address]).retry_for(ATTACH_RETRY_TIME).explaining();
     let Some(file) = token_file else { return Ok(client) };
     let token = read_token(file).map_err(|error| Failure::mistake(error.to_string()))?;
     client.token(token.text()).map_err(|error| Failure::mistake(error.to_string()))

@@ -41,7 +41,7 @@ const IDLE: Duration = Duration::from_secs(3_600);
 pub fn run(options: Options, rng_seed: u64, least: Severity) -> io::Result<()> {
     let clock = Clock::start();
     let now = || clock.now();
-    let patience = options.batch;
+    let batch_time = options.batch;
     let mut node = Node::new(options, rng_seed);
     let lines = read_lines()?;
     let mut out = Vec::new();
@@ -59,7 +59,7 @@ pub fn run(options: Options, rng_seed: u64, least: Severity) -> io::Result<()> {
         write(&node, &mut out, least)?;
     }
     // Stdin has ended. Before exiting, send the batched gossip as it becomes due.
-    let mut last = now() + patience;
+    let mut last = now() + batch_time;
     while !node.end(now(), &mut out) && now() < last || node.has_unsaid() {
         write(&node, &mut out, least)?;
         std::thread::sleep(
@@ -68,7 +68,7 @@ pub fn run(options: Options, rng_seed: u64, least: Severity) -> io::Result<()> {
         let had_unsaid = node.has_unsaid();
         node.tick(now(), &mut out);
         if had_unsaid {
-            last = now() + patience;
+            last = now() + batch_time;
         }
     }
     node.tick(now(), &mut out);

@@ -81,7 +81,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("head of a request", Bytes, "MAX_HEAD", ""),
     ("headers of a request", Count, "MAX_HEADERS", ""),
     ("time to send the head", Time, "HEAD_TIMEOUT", ""),
-    ("time to send the body", Time, "BODY_PATIENCE", ""),
+    ("time to send the body", Time, "BODY_TIMEOUT", ""),
     ("time without a request", Time, "IDLE_TIMEOUT", ""),
     ("time in which a client reads nothing of its", Time, "UNREAD_TIMEOUT", ""),
     ("HTTP connections", Count, "MAX_CONNECTIONS", "http/"),

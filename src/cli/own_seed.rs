@@ -22,7 +22,7 @@ use crate::proto::machine::event::Severity;
 /// Pause before unresolved names are looked up again.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// DNS timeout when checking that a seed listed by IP address is not also listed by name.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Two entries of the list belong to this seed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,7 +45,7 @@ impl ListedTwice {
 pub(super) async fn find_myself(config: &SeedConfig, log: &NodeLog) -> Result<Addr, ListedTwice> {
     let me = config.me;
     if config.network.seeds().contains(&me) {
-        let names = timeout(PATIENCE, look_up_names(config)).await.unwrap_or_default();
+        let names = timeout(LOOKUP_TIMEOUT, look_up_names(config)).await.unwrap_or_default();
         return match decide(me, &names)? {
             // With both entries, one process would count as two seeds, and two quorums might not
             // overlap.

@@ -143,10 +143,10 @@ impl Command {
             Some("getpeer") => 2,
             _ => usize::MAX,
         };
-        let line = words.iter().enumerate().map(|(place, word)| {
+        let line = words.iter().enumerate().map(|(index, word)| {
             let is_quoted = serde_json::from_str::<String>(word).is_ok();
             let is_plain = !word.contains(char::is_whitespace) && !word.starts_with('"');
-            match place == key_at && !is_quoted && !is_plain {
+            match index == key_at && !is_quoted && !is_plain {
                 true => Value::from(word.as_str()).to_string(),
                 false => word.clone(),
             }

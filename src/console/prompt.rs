@@ -25,7 +25,7 @@ const REMEMBERED: usize = 1_000;
 /// Maximum number of keys that are suggested.
 const SHOWN: usize = 100;
 /// Longest time that Tab waits for suggestions.
-const PATIENCE: Duration = Duration::from_millis(500);
+const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub type Prompt = Editor<Completion, MemHistory>;
 
@@ -57,8 +57,9 @@ impl Completion {
     /// Fetches the array in field `name` from `path`. Empty if the request fails or times out.
     fn ask(&self, path: &str, name: &str) -> Vec<Value> {
         let mut client = self.client.clone();
-        let asked =
-            async { timeout(PATIENCE, client.ask("GET", path, &Value::Null)).await.ok()?.ok() };
+        let asked = async {
+            timeout(COMPLETION_TIMEOUT, client.ask("GET", path, &Value::Null)).await.ok()?.ok()
+        };
         let answer = self.runtime.block_on(asked).unwrap_or_default();
         all(&answer[name]).to_vec()
     }
@@ -84,18 +85,18 @@ impl Completion {
 /// Returns the byte offset of a line's last word, and the number of words before it. A quoted
 /// string counts as one word.
 fn last_word(line: &str) -> (usize, usize) {
-    let (mut begins, mut place, mut is_quoted, mut before) = (0, 0, false, ' ');
+    let (mut begins, mut index, mut is_quoted, mut before) = (0, 0, false, ' ');
     for (at, letter) in line.char_indices() {
         if letter == '"' && before != '\\' {
             is_quoted = !is_quoted;
         }
         if letter.is_whitespace() && !is_quoted {
-            place += usize::from(!before.is_whitespace());
+            index += usize::from(!before.is_whitespace());
             begins = at + letter.len_utf8();
         }
         before = letter;
     }
-    (begins, place)
+    (begins, index)
 }
 
 impl Completer for Completion {
@@ -109,10 +110,10 @@ impl Completer for Completion {
     ) -> rustyline::Result<(usize, Vec<String>)> {
         let line = line.get(..at).unwrap_or_default().trim_start();
         let skipped = at - line.len();
-        let (begins, place) = last_word(line);
+        let (begins, index) = last_word(line);
         let begun = line.get(begins..).unwrap_or_default();
         let command = line.split_whitespace().next().unwrap_or_default();
-        let mut words = match (place, command) {
+        let mut words = match (index, command) {
             (0, _) => WORDS.map(str::to_owned).to_vec(),
             (1, "get" | "put" | "delete" | "keys" | "watch") | (2, "getpeer") => self.keys(begun),
             (1, "getpeer" | "member") => self.members(),

@@ -15,8 +15,8 @@ enum Wish {
         weight: u16,
         /// 0 for `*/*`, 1 for `type/*`, and 2 for the type itself.
         precision: u8,
-        /// Position of the range in the header.
-        place: Reverse<usize>,
+        /// An earlier range in the header wins.
+        position: Reverse<usize>,
     },
 }
 
@@ -37,19 +37,19 @@ fn wish(headers: &HeaderMap, kind: &str) -> Wish {
     let fields = headers.get_all(header::ACCEPT).iter().filter_map(|field| field.to_str().ok());
     let family = format!("{}/*", kind.split('/').next().unwrap_or_default());
     let ranges = fields.flat_map(|field| split(field, ',')).enumerate();
-    let matching = ranges.filter_map(|(place, range)| {
+    let matching = ranges.filter_map(|(position, range)| {
         let mut parts = split(range, ';');
         let name = parts.next()?;
         let mut names = (0..).zip(["*/*", &family, kind]);
         let (precision, _) = names.find(|(_, it)| name.eq_ignore_ascii_case(it))?;
         let weight = parts.find_map(|part| part.strip_prefix(['q', 'Q'])?.strip_prefix('='));
         let weight = weight.and_then(|weight| weight.parse::<f32>().ok()).unwrap_or(1.0);
-        Some((precision, (weight.clamp(0.0, 1.0) * 1_000.0).round() as u16, Reverse(place)))
+        Some((precision, (weight.clamp(0.0, 1.0) * 1_000.0).round() as u16, Reverse(position)))
     });
     match matching.max() {
         None => Wish::Unnamed,
         Some((_, 0, _)) => Wish::Refused,
-        Some((precision, weight, place)) => Wish::Accepted { weight, precision, place },
+        Some((precision, weight, position)) => Wish::Accepted { weight, precision, position },
     }
 }
 

@@ -28,9 +28,9 @@ use crate::proto::kv::condition::ETag;
 pub const MAX_BODY: usize = 1 << 20;
 /// Byte and time limits for draining an oversized body before the error is sent.
 const MAX_DRAINED: usize = 32 << 20;
-const DRAIN_PATIENCE: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that a client has to send the body of its request.
-const BODY_PATIENCE: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Callback that counts a request or connection rejected because of a limit.
 pub type OverLimit = Arc<dyn Fn(Limit) + Send + Sync>;
@@ -194,7 +194,7 @@ pub async fn with_whole_body(
         }
         Ok::<_, axum::Error>(bytes.freeze())
     };
-    match timeout(BODY_PATIENCE, read).await {
+    match timeout(BODY_TIMEOUT, read).await {
         Ok(Ok(bytes)) if bytes.len() <= MAX_BODY => {
             Ok(Request::from_parts(parts, Body::from(bytes)))
         }
@@ -218,7 +218,7 @@ pub async fn discard(body: &mut BodyDataStream) {
             left = less;
         }
     };
-    let _ = timeout(DRAIN_PATIENCE, read).await;
+    let _ = timeout(DRAIN_TIMEOUT, read).await;
 }
 
 /// Returns the request and a copy of its body, which [`with_whole_body`] has already buffered.

@@ -57,7 +57,7 @@ pub fn open_stream() -> (EventSender, Response) {
 /// Limits the number of open event streams at one node.
 #[derive(Clone)]
 pub struct Followers {
-    places: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
     over_limit: OverLimit,
 }
 
@@ -79,7 +79,7 @@ pub fn numbered(number: u64, data: &Value) -> Event {
 
 impl Followers {
     pub fn new(over_limit: OverLimit) -> Self {
-        Self { places: Arc::new(Semaphore::new(MAX_FOLLOWERS)), over_limit }
+        Self { slots: Arc::new(Semaphore::new(MAX_FOLLOWERS)), over_limit }
     }
 
     /// Answers with a stream of the follower's events, which `tell` formats. `first` is sent before
@@ -100,7 +100,7 @@ impl Followers {
         F: Future<Output = Ended> + Send + 'static,
     {
         let over_limit = Arc::clone(&self.over_limit);
-        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+        let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
             over_limit(Limit::Followers);
             let what = "too many follow the log or the store already";
             return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what));
@@ -114,7 +114,7 @@ impl Followers {
                 },
                 () = client.closed() => {}
             }
-            drop(place);
+            drop(slot);
         });
         Ok(answer)
     }

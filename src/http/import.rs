@@ -30,7 +30,7 @@ const TOGETHER: (usize, usize) = (500, 1 << 20);
 /// Maximum length of a line: a value has at most 1 MiB, and JSON may need six bytes for one.
 const MAX_LINE: usize = 6 * MAX_BODY + 4_096;
 /// Longest pause in the body.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of siblings in a line. The store takes a quarter of that from one client.
 const MAX_SIBLINGS: usize = 1_024;
@@ -160,7 +160,7 @@ impl Lines {
             if self.buffer.len() > MAX_LINE {
                 return Err(format!("it has more than {MAX_LINE} bytes; put one key on each line"));
             }
-            match timeout(PATIENCE, self.body.next()).await {
+            match timeout(STALL_TIMEOUT, self.body.next()).await {
                 Err(_) => return Err("the rest of the body did not come".to_owned()),
                 Ok(Some(Err(_))) => return Err("the body ends too early".to_owned()),
                 Ok(Some(Ok(part))) => self.buffer.extend_from_slice(&part),

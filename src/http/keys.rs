@@ -187,7 +187,7 @@ pub async fn write(
         ));
     };
     let edit =
-        |(place, write)| edit_of(&write).map_err(|why| bad(format!("writes[{place}] {why}")));
+        |(index, write)| edit_of(&write).map_err(|why| bad(format!("writes[{index}] {why}")));
     let edits = writes.into_iter().enumerate().map(edit).collect::<Result<Vec<_>, _>>()?;
     let seen = seen_of(&peer, &body).await?;
     let done = match peer.store().ask(Request::AllIf(edits), seen).await {

@@ -57,13 +57,13 @@ const MAX_BEYOND: usize = 256;
 /// The delivery header of a body: its sequence number and the sender's acks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DeliveryMark {
-    /// The sender's run id. Sequence numbers restart with each run.
-    life: u64,
+    /// Identifies the sender's run. Sequence numbers restart with each run.
+    run_id: u64,
     /// The sequence number, from 1. 0 marks a bare ack, which is not itself acknowledged.
     number: u64,
-    /// The receiver's run id, as last seen by the sender.
-    of: u64,
-    /// Cumulative ack: all bodies of run `of` up to this number have arrived.
+    /// As last seen by the sender.
+    receiver_run_id: u64,
+    /// Cumulative ack: all bodies of that run up to this number have arrived.
     up_to: u64,
     /// Selective acks: bodies after `up_to` that have arrived.
     beyond: BTreeSet<u64>,
@@ -74,13 +74,13 @@ impl DeliveryMark {
     pub fn read(json: &Value) -> Option<Self> {
         let numbers: Option<Vec<u64>> = json.as_array()?.iter().map(Value::as_u64).collect();
         let numbers = numbers.filter(|numbers| numbers.len() <= 4 + MAX_BEYOND)?;
-        let [life, number, of, up_to, beyond @ ..] = numbers.as_slice() else { return None };
+        let [run_id, number, of, up_to, beyond @ ..] = numbers.as_slice() else { return None };
         let beyond = beyond.iter().copied().collect();
-        Some(Self { life: *life, number: *number, of: *of, up_to: *up_to, beyond })
+        Some(Self { run_id: *run_id, number: *number, receiver_run_id: *of, up_to: *up_to, beyond })
     }
 
     fn json(&self) -> Value {
-        let own = [self.life, self.number, self.of, self.up_to];
+        let own = [self.run_id, self.number, self.receiver_run_id, self.up_to];
         own.into_iter().chain(self.beyond.iter().copied()).collect()
     }
 }
@@ -169,7 +169,7 @@ impl Route {
     }
 
     /// Adds `frames` to the route's load, and returns whether the load exceeds `BUSY`.
-    fn is_busy(&mut self, now: Time, frames: usize) -> bool {
+    fn add_load(&mut self, now: Time, frames: usize) -> bool {
         let more = PACE * u32::try_from(frames).unwrap_or(u32::MAX);
         self.load = (self.load.max(now) + more).min(now + BUSY * 2);
         self.load > now + BUSY
@@ -178,7 +178,7 @@ impl Route {
     /// Schedules the ack for a new body, if it `asks` for one. The hub keeps the earliest deadline,
     /// and under load piggybacks the ack on forwarded frames. Other nodes restart the timer with
     /// each body, so they ack only the last of a burst.
-    fn is_asked(&mut self, now: Time, asks: bool) {
+    fn schedule_ack(&mut self, now: Time, asks: bool) {
         let at = asks.then_some(now + ACKNOWLEDGE);
         self.acknowledge = if self.is_older { at } else { self.acknowledge.or(at) };
     }
@@ -210,10 +210,14 @@ impl Route {
     }
 
     /// Records a received sequence number. Returns false for a duplicate or a bare ack.
-    fn is_new(&mut self, now: Time, mark: &DeliveryMark) -> bool {
+    fn record_received(&mut self, now: Time, mark: &DeliveryMark) -> bool {
         let heard = &mut self.heard;
-        if heard.of != mark.life {
-            *heard = DeliveryMark { life: heard.life, of: mark.life, ..DeliveryMark::default() };
+        if heard.receiver_run_id != mark.run_id {
+            *heard = DeliveryMark {
+                run_id: heard.run_id,
+                receiver_run_id: mark.run_id,
+                ..DeliveryMark::default()
+            };
         }
         let is_known = mark.number <= heard.up_to || heard.beyond.contains(&mark.number);
         if mark.number == 0 || is_known {
@@ -286,7 +290,7 @@ impl Route {
 /// The routes to all other nodes.
 #[derive(Debug)]
 pub(super) struct Deliveries {
-    life: u64,
+    run_id: u64,
     /// All other nodes, the oldest first.
     others: Vec<String>,
     /// Number of nodes that are older than this one.
@@ -295,12 +299,12 @@ pub(super) struct Deliveries {
 }
 
 impl Deliveries {
-    /// `life` is a unique id for this run of the node. `others` lists all other nodes, oldest
+    /// `run_id` has to be unique. `others` lists all other nodes, oldest
     /// first. `older` is how many of them are older than this node.
-    pub fn new(life: u64, others: Vec<String>, older: usize) -> Self {
+    pub fn new(run_id: u64, others: Vec<String>, older: usize) -> Self {
         // Programs that transport these messages may read numbers as floating point, which keeps 53
         // bits.
-        Self { life: life >> 11, others, older, ways: BTreeMap::new() }
+        Self { run_id: run_id >> 11, others, older, ways: BTreeMap::new() }
     }
 
     fn way(&mut self, to: &str) -> &mut Route {
@@ -311,9 +315,9 @@ impl Deliveries {
     /// Wraps frames for node `to` in a numbered body. `asks` requests an ack even outside recovery
     /// mode. The hub omits that request on a busy route.
     pub fn send(&mut self, now: Time, to: &str, frames: Vec<Value>, asks: bool) -> Parcel {
-        let life = self.life;
+        let run_id = self.run_id;
         let way = self.way(to);
-        let asks = asks && (way.is_older || !way.is_busy(now, frames.len()));
+        let asks = asks && (way.is_older || !way.add_load(now, frames.len()));
         way.sent += 1;
         let number = way.sent;
         way.open.retain(|_, open| now.since(open.sent) < KEPT);
@@ -328,7 +332,7 @@ impl Deliveries {
             repeats: 0,
         };
         way.open.insert(number, open);
-        let body = Self::body(life, way, number, frames, asks);
+        let body = Self::body(run_id, way, number, frames, asks);
         Parcel {
             to: to.to_owned(),
             bodies: vec![body],
@@ -336,14 +340,14 @@ impl Deliveries {
         }
     }
 
-    fn body(life: u64, way: &mut Route, number: u64, frames: Vec<Value>, asks: bool) -> Value {
+    fn body(run_id: u64, way: &mut Route, number: u64, frames: Vec<Value>, asks: bool) -> Value {
         // This body carries an ack, so no bare ack is needed. If there is a gap, keep the timer,
         // because the missing bodies may never arrive.
         if way.gap.is_none() {
             way.confirm = None;
         }
         way.acknowledge = None;
-        let mark = DeliveryMark { life, number, ..way.heard.clone() };
+        let mark = DeliveryMark { run_id, number, ..way.heard.clone() };
         let mut body = json!({"type": "frames", "frames": frames, "mark": mark.json()});
         if asks {
             body["asks"] = true.into();
@@ -360,15 +364,15 @@ impl Deliveries {
         mark: &DeliveryMark,
         asks: bool,
     ) -> bool {
-        let life = self.life;
+        let run_id = self.run_id;
         let way = self.way(from);
         way.came(now, over);
-        if mark.of == life {
+        if mark.receiver_run_id == run_id {
             way.confirmed(now, mark);
         }
-        let is_new = way.is_new(now, mark);
+        let is_new = way.record_received(now, mark);
         if is_new {
-            way.is_asked(now, asks);
+            way.schedule_ack(now, asks);
         }
         is_new
     }
@@ -386,7 +390,7 @@ impl Deliveries {
 
     /// Returns the reply timeout for node `to`, normally `within`. It is longer in recovery mode,
     /// where both request and reply may need retransmitting.
-    pub fn patience(&self, now: Time, to: &str, within: Duration) -> Duration {
+    pub fn reply_timeout(&self, now: Time, to: &str, within: Duration) -> Duration {
         match self.ways.get(to) {
             Some(way) if way.is_careful(now) => within.max(REPEAT.1 * 2),
             _ => within,
@@ -450,7 +454,7 @@ impl Deliveries {
             if said.is_empty() {
                 continue;
             }
-            let body = |(number, frames, asks)| Self::body(self.life, way, number, frames, asks);
+            let body = |(number, frames, asks)| Self::body(self.run_id, way, number, frames, asks);
             let bodies = said.into_iter().map(body).collect();
             due.push(Parcel { to: to.clone(), bodies, over });
         }
@@ -465,8 +469,8 @@ mod tests {
     const START: Time = Time::from_millis(1_000);
 
     fn pair() -> (Deliveries, Deliveries) {
-        let new = |life: u64, other: &str, older| {
-            Deliveries::new(life << 11, vec![other.to_owned()], older)
+        let new = |run_id: u64, other: &str, older| {
+            Deliveries::new(run_id << 11, vec![other.to_owned()], older)
         };
         (new(1, "other", 0), new(2, "one", 1))
     }
@@ -589,10 +593,10 @@ mod tests {
     #[test]
     fn a_body_that_is_not_confirmed_finds_its_way_around_a_cut() {
         let all = ["hub", "a", "b", "c"].map(str::to_owned);
-        let new = |life: u64, me: usize| {
+        let new = |run_id: u64, me: usize| {
             let mut others = all.to_vec();
             others.remove(me);
-            Deliveries::new(life << 11, others, me)
+            Deliveries::new(run_id << 11, others, me)
         };
         let (mut hub, mut node) = (new(1, 0), new(4, 3));
         let sent = node.send(START, "hub", frames(1), true);

@@ -29,7 +29,7 @@ const MAX_LINES: usize = 16_384;
 
 /// Delay of a message that is not urgent, so that it can be sent together with others to the same
 /// node.
-const PATIENCE: Duration = Duration::from_millis(350);
+const BATCH_DELAY: Duration = Duration::from_millis(350);
 /// Batching delay for an anti-entropy digest. It must be short enough for the reply to arrive
 /// before the digest is resent.
 const QUESTION: Duration = Duration::from_millis(400);
@@ -71,11 +71,11 @@ struct FrameQueue {
 impl NodeLinks {
     /// Creates the connection table of the node at `me`.
     ///
-    /// `life` is a globally unique id for this run. `company` is how long gossip to an older node
+    /// `run_id` has to be globally unique. `company` is how long gossip to an older node
     /// (one with a lower address) is held for batching. `has_hub` is true if one node forwards all
     /// gossip, and false in a full mesh.
     pub fn new(
-        (me, life): (Addr, u64),
+        (me, run_id): (Addr, u64),
         all: impl Iterator<Item = (String, Addr)>,
         company: Duration,
         has_hub: bool,
@@ -96,7 +96,7 @@ impl NodeLinks {
             incoming_used: 1,
             queues: BTreeMap::new(),
             company,
-            delivery: Deliveries::new(life, others, older),
+            delivery: Deliveries::new(run_id, others, older),
             sightings: (!has_hub).then(Sightings::default),
             last: None,
         }
@@ -172,7 +172,7 @@ impl NodeLinks {
                 }) else {
                     return Some(Input::OpenFailed { conn, error: OpenError::Unreachable });
                 };
-                let within = self.delivery.patience(now, &name, within);
+                let within = self.delivery.reply_timeout(now, &name, within);
                 self.remember(conn, (name, conn, true));
                 self.opening.insert(conn, now + within);
                 self.queue(now, conn, "open", &bytes, Duration::ZERO);
@@ -189,7 +189,7 @@ impl NodeLinks {
             Effect::Send { conn, message } => self.send(now, &[conn], &message),
             Effect::SendMany { conns, message } => self.send(now, &conns, &message),
             Effect::Close { conn } => {
-                self.queue(now, conn, "close", &[], PATIENCE);
+                self.queue(now, conn, "close", &[], BATCH_DELAY);
                 self.forget(conn);
             }
             _ => {}
@@ -236,7 +236,7 @@ impl NodeLinks {
             | Message::AntiEntropy(AntiEntropy::Ranges(_))
             | Message::AntiEntropy(AntiEntropy::Digest { fresh: true, .. }) => Duration::ZERO,
             Message::AntiEntropy(AntiEntropy::Digest { .. }) => QUESTION,
-            _ => PATIENCE,
+            _ => BATCH_DELAY,
         }
     }
 

@@ -109,8 +109,8 @@ struct RunningNode {
     unsaid: Outbox,
     elements: Elements,
     counter: Counter,
-    /// A globally unique id for this run. It is part of every id that `generate` returns.
-    life: u64,
+    /// Globally unique. It is part of every id that `generate` returns.
+    run_id: u64,
     generated: u64,
     stats: Stats,
     /// Counts of the items that limits have dropped. Each kind is logged once an hour.
@@ -261,9 +261,9 @@ impl Node {
         // A batching delay above the default trades latency for fewer messages. In that case, also
         // delay gossip to the hub, by a quarter of the excess.
         let company = batch.saturating_sub(DEFAULT_BATCH) / 4;
-        let life = self.rng.random();
+        let run_id = self.rng.random();
         let nodes = all.iter().cloned().zip(addresses);
-        let links = NodeLinks::new((me, life), nodes, company, !batch.is_zero());
+        let links = NodeLinks::new((me, run_id), nodes, company, !batch.is_zero());
         let others = all.into_iter().filter(|other| *other != name).collect();
         let mut elements = Elements::default();
         if let Some(workload) = self.options.workload {
@@ -279,8 +279,8 @@ impl Node {
             inputs: VecDeque::new(),
             unsaid: Outbox::default(),
             elements,
-            counter: Counter::new(life),
-            life,
+            counter: Counter::new(run_id),
+            run_id,
             generated: 0,
             stats: Stats::default(),
             drops: Drops::default(),
@@ -491,7 +491,7 @@ impl RunningNode {
     fn generate(&mut self) -> Value {
         self.elements.hint(Workload::UniqueIds);
         self.generated += 1;
-        let id = format!("{}-{:016x}-{}", self.name, self.life, self.generated);
+        let id = format!("{}-{:016x}-{}", self.name, self.run_id, self.generated);
         json!({"type": "generate_ok", "id": id})
     }
 

@@ -78,8 +78,8 @@ impl Elements {
     /// The empty set hashes the empty string.
     pub fn digest(&self) -> String {
         let mut hash = Sha256::new();
-        for (place, element) in self.all.values().enumerate() {
-            if place > 0 {
+        for (index, element) in self.all.values().enumerate() {
+            if index > 0 {
                 hash.update(b",");
             }
             hash.update(element.to_string());
@@ -127,29 +127,29 @@ const MARK: char = 'c';
 /// still counts.
 #[derive(Debug)]
 pub(super) struct Counter {
-    life: u64,
+    run_id: u64,
     mine: i64,
     /// For each other run: the number of its newest message, and the total in that message.
     others: BTreeMap<u64, (u64, i64)>,
 }
 
 impl Counter {
-    pub fn new(life: u64) -> Self {
-        Self { life, mine: 0, others: BTreeMap::new() }
+    pub fn new(run_id: u64) -> Self {
+        Self { run_id, mine: 0, others: BTreeMap::new() }
     }
 
     /// Adds to this node's total. Returns the text to gossip, or `None` if the total would
     /// overflow.
     pub fn add(&mut self, delta: i64) -> Option<String> {
         self.mine = self.mine.checked_add(delta)?;
-        Some(format!("{MARK}{:x}:{}", self.life, self.mine))
+        Some(format!("{MARK}{:x}:{}", self.run_id, self.mine))
     }
 
     /// Handles a gossiped total. Returns false if the text is not one.
     pub fn receive(&mut self, gossip: &Gossip) -> bool {
-        let Some((life, total)) = read(&gossip.payload) else { return false };
-        if life != self.life {
-            let newest = self.others.entry(life).or_insert((0, 0));
+        let Some((run_id, total)) = read(&gossip.payload) else { return false };
+        if run_id != self.run_id {
+            let newest = self.others.entry(run_id).or_insert((0, 0));
             if gossip.number >= newest.0 {
                 *newest = (gossip.number, total);
             }
@@ -165,8 +165,8 @@ impl Counter {
 
 /// Parses a run and its total.
 fn read(payload: &[u8]) -> Option<(u64, i64)> {
-    let (life, total) = std::str::from_utf8(payload).ok()?.strip_prefix(MARK)?.split_once(':')?;
-    Some((u64::from_str_radix(life, 16).ok()?, total.parse().ok()?))
+    let (run_id, total) = std::str::from_utf8(payload).ok()?.strip_prefix(MARK)?.split_once(':')?;
+    Some((u64::from_str_radix(run_id, 16).ok()?, total.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -188,14 +188,14 @@ mod tests {
         assert_eq!(json!(elements.all()), sorted);
     }
 
-    fn told(life: u64, number: u64, total: i64) -> Gossip {
+    fn told(run_id: u64, number: u64, total: i64) -> Gossip {
         Gossip {
             origin: ([10, 0, 0, 1], 1).into(),
             life: 1,
             number,
             offset: 0,
             age: 0,
-            payload: format!("c{life:x}:{total}").into_bytes().into(),
+            payload: format!("c{run_id:x}:{total}").into_bytes().into(),
             signature: None,
         }
     }
@@ -208,7 +208,7 @@ mod tests {
             assert!(counter.receive(&told));
         }
         assert_eq!(counter.sum(), 7);
-        assert!(counter.receive(&told(8, 1, 1)), "another life of somebody");
+        assert!(counter.receive(&told(8, 1, 1)), "another run of a node");
         assert_eq!(counter.sum(), 8);
     }
 

@@ -378,9 +378,9 @@ mod tests {
             }
             drop(write);
             let got = numbers(&reader.await.unwrap());
-            let place = got.iter().position(|number| *number == 250).unwrap();
-            assert_eq!(place, 200 - behind, "right behind the frame that was being written");
-            assert_eq!(got[place + 1], 251);
+            let position = got.iter().position(|number| *number == 250).unwrap();
+            assert_eq!(position, 200 - behind, "right behind the frame that was being written");
+            assert_eq!(got[position + 1], 251);
             let rest: Vec<u8> = got.into_iter().filter(|number| *number < 250).collect();
             assert_eq!(rest, (0..200).chain([201]).collect::<Vec<_>>());
         }

@@ -514,7 +514,7 @@ mod tests {
         drop(database);
         (1..closed).for_each(|_| drop(open(dir.path(), format.name).unwrap()));
         let mut content = fs::read(&file).unwrap();
-        bytes.iter().for_each(|(place, byte)| content[*place] = *byte);
+        bytes.iter().for_each(|(offset, byte)| content[*offset] = *byte);
         fs::write(file, content).unwrap();
         dir
     }

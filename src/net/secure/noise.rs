@@ -282,8 +282,8 @@ impl Sealer {
         let start = out.len();
         out.extend_from_slice(&length.to_be_bytes());
         out.resize(start + HEADER + usize::from(length), 0);
-        let place = out.get_mut(start + HEADER..).unwrap_or_default();
-        let written = state.write_message(self.sealed, plain, place);
+        let output = out.get_mut(start + HEADER..).unwrap_or_default();
+        let written = state.write_message(self.sealed, plain, output);
         written.map_err(|_| NoiseError::Unable)?;
         self.sealed += 1;
         Ok(())
@@ -316,8 +316,8 @@ impl Opener {
         let carried = record.len().checked_sub(TAG).ok_or(NoiseError::Length(record.len()))?;
         let start = plain.len();
         plain.resize(start + carried, 0);
-        let place = plain.get_mut(start..).unwrap_or_default();
-        let opened = state.read_message(self.opened, &record, place);
+        let output = plain.get_mut(start..).unwrap_or_default();
+        let opened = state.read_message(self.opened, &record, output);
         opened.map_err(|_| NoiseError::Undecipherable)?;
         self.opened += 1;
         Ok(true)

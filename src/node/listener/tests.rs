@@ -8,7 +8,7 @@ use crate::proto::machine::config::SeedConfig;
 use crate::proto::message::Role;
 
 /// The longest wait for something that should happen.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a refused caller keeps trying.
 const TRY: Duration = Duration::from_millis(200);
 
@@ -59,7 +59,7 @@ async fn at_the_limit_of_connections_a_probe_still_gets_its_answer() {
         let stage = TestSeed::new(most, |_| None).await;
         let mut held = Vec::new();
         for port in 1..=4 {
-            let line = stage.call(port, Purpose::Membership, (PATIENCE, None)).await;
+            let line = stage.call(port, Purpose::Membership, (TIMEOUT, None)).await;
             held.push(line.expect("there is room"));
         }
         assert_eq!(stage.dropped(), []);
@@ -67,12 +67,12 @@ async fn at_the_limit_of_connections_a_probe_still_gets_its_answer() {
         assert_eq!(fifth.err(), Some(OpenError::TimedOut), "{limit:?}");
         assert_eq!(stage.dropped(), [limit]);
         for port in 1..=20 {
-            let probe = stage.call(port, Purpose::Probe, (PATIENCE, None)).await;
+            let probe = stage.call(port, Purpose::Probe, (TIMEOUT, None)).await;
             assert!(probe.is_ok(), "{limit:?}: whoever asks whether it lives hears that it does");
         }
         held.pop();
-        let again = stage.call(5, Purpose::Membership, (PATIENCE, None)).await;
-        assert!(again.is_ok(), "{limit:?}: a place that is given back is free");
+        let again = stage.call(5, Purpose::Membership, (TIMEOUT, None)).await;
+        assert!(again.is_ok(), "{limit:?}: a slot that is given back is free");
     }
 }
 
@@ -90,15 +90,15 @@ async fn one_identity_takes_few_connections_whatever_names_it_goes_by() {
     let (one, other) = (process(stage.me), process(stage.me));
     let mut held = Vec::new();
     for port in 1..=4 {
-        let line = stage.call(port, Purpose::Membership, (PATIENCE, Some(&one))).await;
+        let line = stage.call(port, Purpose::Membership, (TIMEOUT, Some(&one))).await;
         held.push(line.expect("there is room"));
     }
     let fifth = stage.call(5, Purpose::Membership, (TRY, Some(&one))).await;
     assert!(fifth.is_err(), "it has as many as it may have");
     assert_eq!(stage.dropped(), [Limit::OfIdentity]);
-    assert!(stage.call(5, Purpose::Probe, (PATIENCE, Some(&one))).await.is_ok());
-    assert!(stage.call(5, Purpose::Membership, (PATIENCE, Some(&other))).await.is_ok());
+    assert!(stage.call(5, Purpose::Probe, (TIMEOUT, Some(&one))).await.is_ok());
+    assert!(stage.call(5, Purpose::Membership, (TIMEOUT, Some(&other))).await.is_ok());
     held.pop();
-    let again = stage.call(1, Purpose::Membership, (PATIENCE, Some(&one))).await;
-    assert!(again.is_ok(), "a place that is given back is free");
+    let again = stage.call(1, Purpose::Membership, (TIMEOUT, Some(&one))).await;
+    assert!(again.is_ok(), "a slot that is given back is free");
 }
