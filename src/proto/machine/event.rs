@@ -117,12 +117,14 @@ pub enum Event {
 
 impl Event {
     /// Demotes the event to debug level unless `worth` is true.
+    #[doc(hidden)]
     pub fn aside_unless(self, worth: bool) -> Self {
         if worth { self } else { Event::Aside(Box::new(self)) }
     }
 
     /// Throttles `OverLimit` events to one per limit per hour, and passes other events through.
     /// Returns None for a suppressed event, whose count is added to the next logged one.
+    #[doc(hidden)]
     pub fn counted(self, now: Time, drops: &mut Drops) -> Option<Self> {
         let Event::OverLimit { limit, from, times } = self else { return Some(self) };
         let times = drops.count(now, limit, times)?;
@@ -131,6 +133,7 @@ impl Event {
 
     /// A compact copy for keeping in memory, with long payloads and lists truncated as in the log.
     /// Otherwise a peer joining a large network would retain several lists of 100,000 members.
+    #[doc(hidden)]
     pub fn to_keep(&self) -> Self {
         let many = |frames: &[Records]| frames.iter().map(|frame| frame.len()).sum::<usize>();
         let what = match self {

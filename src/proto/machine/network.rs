@@ -70,6 +70,7 @@ impl Network {
 
     /// Records the identity that a seed has proven to this process. The host has already checked
     /// that it does not contradict an earlier one.
+    #[doc(hidden)]
     pub fn meet(&mut self, seed: Addr, identity: Identity) {
         self.identities.insert(seed, identity);
     }
@@ -95,37 +96,44 @@ impl Network {
     }
 
     /// SHA-256 over the sorted seed list.
+    #[doc(hidden)]
     pub fn digest(&self) -> [u8; 32] {
         self.in_force.1
     }
 
     /// The latest list that this process has.
+    #[doc(hidden)]
     pub fn list(&self) -> &SeedList {
         &self.in_force.0
     }
 
     /// The list with this number, if it is remembered.
+    #[doc(hidden)]
     pub fn list_of(&self, number: u64) -> Option<&SeedList> {
         self.lists.get(&number).map(|(list, _)| list)
     }
 
     /// Whether no seed has reported the list in force yet.
+    #[doc(hidden)]
     pub fn is_assumed(&self) -> bool {
         self.assumed
     }
 
     /// The number of the list in force, as it is sent to others. 0 if this process has only its
     /// CONFIG.
+    #[doc(hidden)]
     pub fn told_number(&self) -> u64 {
         if self.assumed { 0 } else { self.list().number }
     }
 
     /// Whether a list with these seeds is or was in force, according to the lists of this process.
+    #[doc(hidden)]
     pub fn has_had(&self, seeds: &[Addr]) -> bool {
         self.lists.values().any(|(list, _)| list.seeds == seeds)
     }
 
     /// The lists after this number, for a process that lacks them.
+    #[doc(hidden)]
     pub fn lists_after(&self, number: u64) -> Vec<SeedList> {
         self.lists.range(number + 1..).map(|(_, (list, _))| list.clone()).collect()
     }
@@ -133,6 +141,7 @@ impl Network {
     /// Whether the consecutive `lists` extend this process's history without a gap. Votes cast
     /// under a missing list could not be checked. Lists imposed by `--force-new-network` are
     /// exempt, because they skip numbers.
+    #[doc(hidden)]
     pub fn is_continued_by(&self, lists: &[SeedList]) -> bool {
         let first = lists.first().map_or(u64::MAX, |list| list.number);
         first <= self.told_number() + 1
@@ -142,6 +151,7 @@ impl Network {
 
     /// Adopts lists that are in force, or were. Returns whether the list in force has changed for
     /// this process.
+    #[doc(hidden)]
     pub fn follow(&mut self, lists: Vec<SeedList>) -> bool {
         if lists.is_empty() {
             return false;
@@ -170,6 +180,7 @@ impl Network {
     }
 
     /// Starts again with the seeds in CONFIG.
+    #[doc(hidden)]
     pub fn assume(&mut self, seeds: impl IntoIterator<Item = Addr>) {
         let identities = std::mem::take(&mut self.identities);
         *self = Self { identities, ..Self::new(std::mem::take(&mut self.name), seeds) };
@@ -178,6 +189,7 @@ impl Network {
     /// Returns the length of the prefix of `lists` that can be verified. Each list needs signatures
     /// from a quorum of its predecessor's seeds. A signature counts only if the signer's identity
     /// is known from the settings, a handshake, or an earlier verified list.
+    #[doc(hidden)]
     pub fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
         let (mut before, mut proven) = (self.list(), 0);
         let mut named: BTreeMap<Addr, Identity> = BTreeMap::new();
@@ -201,6 +213,7 @@ impl Network {
     }
 
     /// The hello with which a process of this network opens a connection.
+    #[doc(hidden)]
     pub fn hello(
         &self,
         role: Role,
@@ -225,6 +238,7 @@ impl Network {
 
     /// Refuses a caller whose seed list shows that it belongs to another network. A newer or older
     /// list of this network is accepted. So is a CONFIG that already holds the next list.
+    #[doc(hidden)]
     pub fn objection(&self, hello: &Hello) -> Option<Refused> {
         let is_known = self.lists.values().any(|(_, digest)| *digest == hello.seeds);
         let belongs = if !self.has_seeds() || is_known {

@@ -33,6 +33,7 @@ pub struct Topology {
 
 impl Topology {
     /// Builds the graph from the neighbours that members report.
+    #[doc(hidden)]
     pub fn of<'a>(registry: &Registry, neighbours_of: impl Fn(&Addr) -> &'a [Addr]) -> Self {
         let mut degrees: BTreeMap<Addr, usize> = BTreeMap::new();
         let mut links = Vec::new();
