@@ -41,7 +41,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 
     // Events show which members join, leave and die.
-    let (mut events, mut messages) = (peer.events().await?, peer.messages().await?);
+    let (mut events, mut messages) = (peer.member_events().await?, peer.messages().await?);
     let listener = bind("127.0.0.1:0".parse()?).await?;
     let config = PeerConfig::new(listener.local_addr()?.into(), network).gossip_count(0);
     let other = Peer::start(listener, config)?;

@@ -1,5 +1,5 @@
 //! Entry points of the `seed` and `peer` programs. They parse arguments, start the node, handle
-//! signals, and return an exit code.
+//! signals, and return an exit code. Needs the feature `programs`.
 //!
 //! Every failure is one line on stderr that says what is wrong and what to do. The exit code is 1
 //! for a failure while running, and 2 for a mistake in the arguments, CONFIG, the key file or the

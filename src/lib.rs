@@ -1,6 +1,7 @@
-//! Membership and gossip for a network of peers: who is in, and does every message reach everybody?
+//! Membership and gossip for a network of peers: which nodes belong to it, and messages to all
+//! of them.
 //!
-//! A few seeds decide by majority who belongs to the network. The peers form a scale-free overlay,
+//! A few seeds decide by majority which peers are members. The peers form a power-law overlay,
 //! gossip messages to all, and watch each other. No single node can admit or remove a member.
 //!
 //! The programs `seed` and `peer` are thin shells around this library, and any program can embed a
@@ -9,7 +10,7 @@
 //! ```
 //! use rumormill::{Network, Peer, PeerConfig, Received, Seed, SeedConfig, bind};
 //!
-//! # #[tokio::main]
+//! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! // A network of one seed, in this process. The program `seed` runs one by itself.
 //! let listener = bind("127.0.0.1:0".parse()?).await?;
@@ -34,22 +35,40 @@
 //! # }
 //! ```
 //!
-//! | module | content |
+//! # Where to start
+//!
+//! The crate root has every type that a peer, a seed or a client needs.
+//!
+//! | task | begin with |
 //! | --- | --- |
-//! | [`proto`] | the protocol as state machines, without I/O |
-//! | [`net`] | encoding, the handshake, encryption |
-//! | [`node`] | the tokio hosts of the machines: [`node::Peer`], [`node::Seed`] |
-//! | `http` (feature `http`) | the API: members, topology, gossip, the store, events, metrics |
-//! | `client` (feature `client`) | a client of the store over HTTP, for programs without a replica |
-//! | `json`, `views` (feature `http`) | formatting for HTTP and the console |
-//! | `storage` (feature `durable`) | the state of seeds and replicas on disk |
-//! | `console` (feature `programs`) | commands and their answers |
-//! | `maelstrom` (feature `programs`) | the peer's machine as a Maelstrom node on stdin and stdout |
-//! | `logging`, and with the feature `programs` `config` and `cli` | the log; arguments and exit codes of the programs |
+//! | run a peer, and use it from any task | [`Peer`], [`PeerConfig`], [`PeerHandle`] |
+//! | run a seed | [`Seed`], [`SeedConfig`], [`SeedHandle`] |
+//! | send messages to all members, and receive them | [`Publisher`], [`Messages`] |
+//! | follow the members and their tags | [`MemberEvents`], [`TagChanges`] |
+//! | send a request to one member, and serve those of others | [`Peer::request`], [`Requests`] |
+//! | read, write and follow the key-value store | [`Store`], [`Follower`] |
+//! | elect a leader, or take a lock | [`Claim`] |
+//! | read or redirect the log | [`EventLog`], [`Sink`] |
+//!
+//! Each subscription is a [`Stream`]. It also has a method `next`, so a loop needs no other crate.
+//!
+//! # Features
+//!
+//! All are on by default. With `default-features = false` the crate has the tasks above, in memory and over
+//! plain TCP.
+//!
+//! | feature | adds |
+//! | --- | --- |
+//! | `durable` | state on disk: `Peer::start_durable` with `OpenReplica`, `Seed::start_durable` with `OpenStore` |
+//! | `encryption` | encrypted links and signed messages: `Security` |
+//! | `http` | the HTTP API, dashboard and metrics of an embedded node: the module `http` |
+//! | `client` | `Client`, which uses the store over HTTP without a replica |
+//! | `programs` | all of these, the programs `seed` and `peer`, and their entry points in the module `cli` |
 
 #![forbid(unsafe_code)]
-// Only modules marked `#[warn(missing_docs)]` below document every item. The others omit comments
-// that would only repeat a name.
+#![cfg_attr(docsrs, feature(doc_cfg))]
+// Only the modules that the documentation shows describe every item. The others omit comments that
+// would only repeat a name.
 #![allow(missing_docs)]
 
 #[cfg(feature = "programs")]
@@ -58,51 +77,106 @@ pub mod cli;
 #[cfg(feature = "client")]
 #[warn(missing_docs)]
 pub mod client;
+#[cfg(feature = "http")]
+#[warn(missing_docs)]
+pub mod http;
+
+// The insides (docs/architecture.md). They are public for the simulator, the model checker and the
+// benchmarks, and their released paths keep compiling.
 mod clock;
 mod compat;
 #[cfg(feature = "programs")]
+#[doc(hidden)]
 pub mod config;
 #[cfg(feature = "programs")]
+#[doc(hidden)]
 pub mod console;
 #[cfg(feature = "http")]
-pub mod http;
-#[cfg(feature = "http")]
+#[doc(hidden)]
 pub mod json;
+#[doc(hidden)]
 pub mod logging;
 #[cfg(feature = "programs")]
+#[doc(hidden)]
 pub mod maelstrom;
+#[doc(hidden)]
 pub mod net;
-#[warn(missing_docs)]
+#[doc(hidden)]
 pub mod node;
+#[doc(hidden)]
 pub mod proto;
 #[cfg(feature = "durable")]
+#[doc(hidden)]
 pub mod storage;
 #[cfg(feature = "http")]
+#[doc(hidden)]
 pub mod views;
 
+#[doc(no_inline)]
+pub use bytes::Bytes;
+#[doc(no_inline)]
+pub use futures_core::Stream;
+
+// The root has a `Found`, a `Written`, a `Change` and an `Event` of its own.
 #[cfg(feature = "client")]
-pub use client::{Client, ClientError};
-#[cfg(feature = "encryption")]
-pub use net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
-#[cfg(feature = "durable")]
-pub use node::StartError;
-pub use node::{
-    Claim, EventLog, Found, Logged, MemberEvents, Messages, Peer, PeerHandle, PeerStatus, Port,
-    Publisher, Received, Request, RequestError, Requests, Seed, SeedHandle, SeedStatus, Stopped,
-    Store, TagChanges, Written, bind,
+#[doc(no_inline)]
+pub use self::client::{
+    Attempt, Change as ClientChange, Event as ClientEvent, Events as ClientEvents,
+    Found as ClientFound, Watch, Written as ClientWritten,
 };
-pub use proto::base::address::Addr;
-pub use proto::base::version_vector::Seen;
-pub use proto::kv::condition::{Condition, ETag};
-pub use proto::kv::request::{KeyChange, StoreError};
-pub use proto::kv::store::Listing;
-pub use proto::kv::value::Value;
-pub use proto::kv::write::Edit;
-pub use proto::machine::claims::{ClaimError, ClaimRequest};
-pub use proto::machine::commands::{Delivery, MemberEvent, PublishError, TopicError};
-pub use proto::machine::config::{InvalidConfig, Membership, Overlay, PeerConfig, SeedConfig};
-pub use proto::machine::event::{Event, Severity};
-pub use proto::machine::network::Network;
-pub use proto::message::claims::NamedClaim;
+#[cfg(feature = "client")]
+#[doc(inline)]
+pub use self::client::{Client, ClientError};
+#[cfg(feature = "encryption")]
+#[doc(inline)]
+pub use self::net::secure::{
+    BadKeys, KnownSeeds, NetworkKey, NetworkKeys, NotKept, Secret, SecretError, Security,
+};
+// The parameters of `Node` and `Handle`.
+#[doc(hidden)]
+pub use self::proto::{peer::PeerMachine, seed::SeedMachine};
+#[doc(inline)]
+pub use self::{
+    logging::Sink,
+    node::{
+        Claim, EventLog, Follower, Found, Handle, Logged, MemberEvents, Messages, Missed, News,
+        Node, Peer, PeerHandle, PeerStatus, Port, Publisher, Received, Request, RequestError,
+        Requests, Seed, SeedHandle, SeedStatus, Stopped, Store, TagChanges, Written, bind,
+    },
+    proto::base::address::{Addr, BadAddr, Incarnation},
+    proto::base::identity::{Identity, NoIdentity},
+    proto::base::limits::Limit,
+    proto::base::replica_name::Replica,
+    proto::base::signature::Signature,
+    proto::base::time::Time,
+    proto::base::version_vector::{Dot, MetadataError, Seen, VersionVector},
+    proto::gossip::{Counters, SyncCounters},
+    proto::kv::condition::{Condition, ETag, NoTag, Tags},
+    proto::kv::request::{KeyChange, KeyError, StoreError},
+    proto::kv::store::{Entry, Listing},
+    proto::kv::value::{Cid, Value, ValueError},
+    proto::kv::write::{Edit, Edited, Version},
+    proto::machine::claims::{ClaimError, ClaimRequest},
+    proto::machine::commands::{ConfiguredSeeds, Delivery, MemberEvent, PublishError, TopicError},
+    proto::machine::config::{
+        BroadcastConfig, DetectionConfig, InvalidConfig, Membership, Overlay, PeerConfig,
+        SeedConfig, StoreConfig, SyncConfig, TopologyConfig,
+    },
+    proto::machine::event::{Event, Field, Named, Severity},
+    proto::machine::network::Network,
+    proto::machine::operator::{Arrival, Holding, OperatorCommand, OperatorReply, Topic},
+    proto::membership::change::{BootstrapStage, CastVote, Change, ChangeKind, Decision},
+    proto::membership::registry::{Facts, Record, SeedIndices, Status},
+    proto::membership::tags::TagMap,
+    proto::membership::topology::{Topology, TopologyNode},
+    proto::message::claims::NamedClaim,
+    proto::message::gossip::Gossip,
+    proto::message::id::MessageId,
+    proto::message::{Records, Role},
+};
 #[cfg(feature = "durable")]
-pub use storage::OpenReplica;
+#[doc(inline)]
+pub use self::{
+    node::StartError,
+    storage::{OpenReplica, OpenStore, StorageError},
+};

@@ -1,6 +1,8 @@
 //! The error of the client.
 
 /// Why a request failed.
+///
+/// Needs the feature `client`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {

@@ -20,6 +20,8 @@ const MAX_EVENT: usize = 64 << 20;
 const SILENCE: Duration = Duration::from_secs(45);
 
 /// A server-sent event.
+///
+/// Needs the feature `client`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
     /// The id with which to resume. It also identifies the run of the replica. Empty if there is
@@ -31,7 +33,9 @@ pub struct Event {
     pub data: String,
 }
 
-/// A stream of events.
+/// A [`Stream`] of server-sent events.
+///
+/// Needs the feature `client`.
 #[derive(Debug)]
 pub struct Events {
     body: Incoming,

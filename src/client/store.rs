@@ -23,6 +23,8 @@ const PAGE: usize = 10_000;
 pub(super) const METADATA: &str = "causal-metadata";
 
 /// The values of a key.
+///
+/// Needs the feature `client`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Found {
     /// The key's value. If there are siblings, this is the first of them.
@@ -35,6 +37,8 @@ pub struct Found {
 }
 
 /// The result of a write.
+///
+/// Needs the feature `client`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
     /// Whether the key is new.
@@ -47,6 +51,8 @@ pub struct Written {
 }
 
 /// The result of a conditional write.
+///
+/// Needs the feature `client`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Attempt {
     /// The write was made.
@@ -101,6 +107,23 @@ impl HttpAnswer {
 }
 
 /// A client of the store. A clone is a separate session that starts with what this one has seen.
+///
+/// Needs the feature `client`.
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// # use rumormill::http::{Gate, Source, over_limits_of, peer_routes, serve};
+/// # let listener = rumormill::bind("127.0.0.1:0".parse()?).await?;
+/// # let (http, routes) = (listener.local_addr()?, peer_routes(peer.handle(), Default::default()));
+/// # let (gate, counter) = (Gate::new(None, http.ip()), over_limits_of(&peer.handle()));
+/// # tokio::spawn(serve(Source::Own(listener), routes, gate, counter, std::future::pending()));
+/// // `http` is the address of a peer's HTTP API. With several addresses, the client fails over.
+/// let mut client = rumormill::Client::new([http.to_string()]);
+/// client.put("colour", "blue").await?;
+/// let found = client.get("colour").await?;
+/// assert_eq!(found.map(|found| found.value), Some("blue".into()));
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(super) servers: Servers,

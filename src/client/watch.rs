@@ -13,6 +13,8 @@ use super::events::{Event, Events};
 use super::store::{Client, METADATA, encoded, taken};
 
 /// A change of a key.
+///
+/// Needs the feature `client`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
     /// The key.
@@ -22,10 +24,12 @@ pub struct Change {
     metadata: Value,
 }
 
-/// A stream of the changes of keys.
+/// A [`Stream`] of the changes of keys.
 ///
 /// The stream reports missed changes, for example after a failover to another replica. This holds
 /// even if the caller cancels calls to `next`.
+///
+/// Needs the feature `client`.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
@@ -162,10 +166,9 @@ fn change_of(mut data: Value) -> Change {
     Change { key, values, metadata }
 }
 
-#[cfg(all(test, feature = "http"))]
+#[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio_stream::StreamExt;
 
     use super::*;
 
@@ -184,8 +187,12 @@ mod tests {
             answer("id: 2\ndata: {\"key\": \"b\"}\n\n").await;
         };
         let follow = async {
-            let changes = client.watch("").await.unwrap().take(3);
-            changes.map(|change| change.unwrap().map(|change| change.key)).collect::<Vec<_>>().await
+            let (mut changes, mut keys) = (client.watch("").await.unwrap(), Vec::new());
+            while keys.len() < 3 {
+                let change = poll_fn(|cx| Pin::new(&mut changes).poll_next(cx)).await;
+                keys.push(change.unwrap().unwrap().map(|change| change.key));
+            }
+            keys
         };
         let ((), keys) = tokio::join!(serve, follow);
         assert_eq!(keys, [Some("a".to_owned()), None, Some("b".to_owned())]);

@@ -4,6 +4,19 @@
 //! [`peer_routes`] and [`seed_routes`] return the routes of a node, and [`serve`] serves them behind a
 //! [`Gate`]. Routes decide nothing. Each copies data from a node or sends it a command, and formats the
 //! result.
+//!
+//! ```
+#![doc = include_str!("../example_setup.txt")]
+//! use rumormill::http::{Gate, Source, over_limits_of, peer_routes, serve};
+//!
+//! let listener = rumormill::bind("127.0.0.1:0".parse()?).await?;
+//! let gate = Gate::new(None, listener.local_addr()?.ip());
+//! // `GET /events` shows this log. `Port::with_log` connects a node to it.
+//! let routes = peer_routes(peer.handle(), rumormill::EventLog::default());
+//! let (over_limit, stop) = (over_limits_of(&peer.handle()), std::future::pending());
+//! tokio::spawn(serve(Source::Own(listener), routes, gate, over_limit, stop));
+//! # Ok(()) }
+//! ```
 
 // | module | job |
 // | --- | --- |

@@ -29,6 +29,18 @@ const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
 ///
 /// The name is released when this value is dropped. The peer loses it if no quorum of seeds has
 /// answered for most of the lease, or if it leaves.
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// let claim = peer.claim("leader").await?;
+/// let holder = peer.holder_of("leader").await?.ok_or("the name is free")?;
+/// assert_eq!((holder.holder, holder.token), (Some(peer.address()), claim.token()));
+/// tokio::select! {
+///     () = claim.lost() => println!("no longer the leader"),
+///     () = async { /* the leader's work */ } => {}
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Debug)]
 pub struct Claim {
     name: Arc<str>,

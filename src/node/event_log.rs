@@ -24,7 +24,22 @@ pub struct Logged {
     pub event: Event,
 }
 
-/// The latest lines, numbered. Cheap to clone.
+/// The latest lines of a node's log, numbered. Cheap to clone.
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// use rumormill::{EventLog, Peer, PeerConfig, Port, bind};
+///
+/// let listener = bind("127.0.0.1:0".parse()?).await?;
+/// let config = PeerConfig::new(listener.local_addr()?.into(), network.clone());
+/// let log = EventLog::default();
+/// let mut lines = log.follow(None);
+/// let _peer = Peer::start(Port::from(listener).with_log(log), config)?;
+/// for (_, line) in lines.next().await.ok_or("the log has ended")?.items {
+///     println!("{} {}", line.me, line.event);
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug)]
 pub struct EventLog {
     lines: Recent<Logged>,

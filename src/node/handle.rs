@@ -66,6 +66,8 @@ pub(super) use also_on_node;
 pub struct Stopped;
 
 /// Why a node cannot be started.
+///
+/// Needs the feature `durable`.
 #[cfg(feature = "durable")]
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -78,7 +80,7 @@ pub enum StartError {
     Storage(#[from] StorageError),
 }
 
-/// Queries a node from any task. Cheap to clone.
+/// The type behind [`PeerHandle`](crate::PeerHandle) and [`SeedHandle`](crate::SeedHandle).
 pub struct Handle<M: Hosted> {
     address: Addr,
     pub(super) inbox: mpsc::Sender<Inbound<M>>,
@@ -196,8 +198,9 @@ impl<M: Hosted> Handle<M> {
     }
 }
 
-/// A running node. If this value is dropped, the node continues until its runtime ends. Use a
-/// method of this type to stop it.
+/// The type behind [`Peer`](crate::Peer) and [`Seed`](crate::Seed).
+///
+/// If this value is dropped, the node continues until its runtime ends.
 pub struct Node<M: Hosted> {
     pub(super) handle: Handle<M>,
     task: JoinHandle<Result<(), String>>,
@@ -277,7 +280,7 @@ impl<M: Hosted> Node<M> {
         self.handle.clone()
     }
 
-    /// As [`Handle::look`].
+    /// As `Handle::look`.
     #[doc(hidden)]
     pub async fn look<T: Send + 'static>(
         &self,

@@ -106,7 +106,7 @@ impl Port {
         self
     }
 
-    /// Encrypts all links, incoming ones and those that the node opens.
+    /// Encrypts all links, incoming ones and those that the node opens. Needs the feature `encryption`.
     #[cfg(feature = "encryption")]
     #[must_use]
     pub fn with_security(mut self, security: Security) -> Self {

@@ -3,6 +3,10 @@
 //! `host` runs either machine, `connection` is one of its connections, and `listener` accepts new
 //! ones. Programs use a [`Peer`] or a [`Seed`].
 
+// These come first, so that rustdoc lists `start` before the other methods.
+mod peer;
+mod seed;
+
 mod backlog;
 mod claim;
 mod claim_waiters;
@@ -17,7 +21,6 @@ mod inbox;
 mod kept_neighbours;
 mod listener;
 mod log;
-mod peer;
 mod peer_status;
 mod peer_subscriptions;
 mod publisher;
@@ -26,7 +29,6 @@ mod recent;
 mod request_id;
 mod request_queue;
 mod requests;
-mod seed;
 mod store;
 mod subscription;
 #[cfg(test)]

@@ -18,9 +18,36 @@ use crate::storage::{NeighboursFile, OpenReplica};
 const LEAVE_LIMIT: Duration = Duration::from_secs(2);
 
 /// A running peer.
+///
+/// It has all methods of a [`PeerHandle`], and those that end the peer. If it is dropped, the peer
+/// continues until its runtime ends.
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// use rumormill::{Peer, PeerConfig, bind};
+///
+/// let listener = bind("127.0.0.1:0".parse()?).await?;
+/// let config = PeerConfig::new(listener.local_addr()?.into(), network.clone());
+/// // By default a peer publishes ten messages of its own.
+/// let peer = Peer::start(listener, config.gossip_count(0))?;
+/// peer.ready().await?;
+/// assert!(peer.status().await?.members.contains(&peer.address()));
+/// peer.leave().await;
+/// # Ok(()) }
+/// ```
 pub type Peer = Node<PeerMachine>;
 
-/// Queries a peer from any task. Cheap to clone.
+/// Uses a [`Peer`] from any task. Cheap to clone.
+///
+/// It has all methods of the peer, except those that start or end it.
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// let handle = peer.handle();
+/// let task = tokio::spawn(async move { handle.publish("from another task").await });
+/// task.await??;
+/// # Ok(()) }
+/// ```
 pub type PeerHandle = Handle<PeerMachine>;
 
 /// Makes a peer sign its messages if the links of this port are encrypted.
@@ -50,7 +77,7 @@ impl Peer {
     }
 
     /// Starts a peer that keeps its replica of the store on disk, and resumes from the stored
-    /// state.
+    /// state. Needs the feature `durable`.
     ///
     /// # Errors
     ///

@@ -17,10 +17,23 @@ use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::membership::tags::TagMap;
 
-/// The messages that a peer delivers.
+/// A [`Stream`] of the messages that a peer delivers.
 ///
 /// Up to 65,536 unread messages with 32 MiB in all are kept. Further ones are reported as
 /// [`Received::Missed`].
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// use rumormill::Received;
+///
+/// let mut alerts = peer.messages_of("alerts").await?;
+/// peer.publish_to("alerts", "disk full").await?;
+/// match alerts.next().await.ok_or("the peer has stopped")? {
+///     Received::Message(message) => assert_eq!(message.gossip.payload, "disk full"),
+///     Received::Missed(count) => println!("{count} messages were missed"),
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Debug)]
 pub struct Messages(Subscription<MessageBacklog>);
 
@@ -50,10 +63,24 @@ impl Stream for Messages {
     }
 }
 
-/// The membership events of a peer.
+/// A [`Stream`] of the membership events of a peer.
 ///
 /// Once 4,096 events are unread, a new one replaces the previous one of its kind about the same
 /// member. So the last events still show the present state. Beyond 32 MiB the oldest are dropped.
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// use rumormill::MemberEvent;
+///
+/// let mut events = peer.member_events().await?;
+/// let other = start_peer().await?;
+/// while let Some(event) = events.next().await {
+///     if matches!(event, MemberEvent::Joined(member, _) if member == other.address()) {
+///         break;
+///     }
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Debug)]
 pub struct MemberEvents(Subscription<ChangeBacklog<MemberEvent>>);
 
@@ -78,7 +105,16 @@ impl Stream for MemberEvents {
     }
 }
 
-/// The changes of members' tags. Unread ones are bounded like [`MemberEvents`].
+/// A [`Stream`] of the changes of members' tags. Unread ones are bounded like [`MemberEvents`].
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// let mut changes = peer.tag_changes().await?;
+/// peer.set_tags([("role".into(), "web".into())].into()).await?;
+/// let (member, tags) = changes.next().await.ok_or("the peer has stopped")?;
+/// assert_eq!((member, &*tags["role"]), (peer.address(), "web"));
+/// # Ok(()) }
+/// ```
 #[derive(Debug)]
 pub struct TagChanges(Subscription<ChangeBacklog<(Addr, TagMap)>>);
 

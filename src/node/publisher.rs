@@ -21,6 +21,16 @@ const BUSY_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::f
 const POSTED_BYTES: u32 = MAX_POSTED >> 14;
 
 /// Publishes messages through a peer from any task. Cheap to clone.
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// let publisher = peer.publisher();
+/// for number in 0..100 {
+///     // This waits while the network is slower than the loop.
+///     publisher.publish_waiting(format!("message {number}")).await?;
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Publisher(PeerHandle);
 

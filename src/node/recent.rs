@@ -158,7 +158,18 @@ pub struct News<T> {
     pub items: Vec<(u64, Arc<T>)>,
 }
 
-/// A follower of the items of a node.
+/// A [`Stream`] of the log lines or store changes of a node, in batches.
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// let store = peer.store();
+/// let mut changes = store.changes(None).await?;
+/// store.put("colour", rumormill::Value::new(&"blue".into())?, None).await?;
+/// let batch = changes.next().await.ok_or("the peer has stopped")?;
+/// assert_eq!(batch.missed, rumormill::Missed::Nothing);
+/// assert_eq!(&*batch.items[0].1.key, "colour");
+/// # Ok(()) }
+/// ```
 #[derive(Debug)]
 pub struct Follower<T> {
     kept: Arc<Mutex<RecentItems<T>>>,

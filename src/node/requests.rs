@@ -131,7 +131,20 @@ impl Request {
     }
 }
 
-/// A stream of incoming requests. Once it is dropped, unread and further requests are refused.
+/// A [`Stream`] of incoming requests. Once it is dropped, unread and further requests are refused.
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// let mut requests = peer.requests().await?;
+/// tokio::spawn(async move {
+///     while let Some(request) = requests.next().await {
+///         let reply = request.payload.to_ascii_uppercase();
+///         let _ = request.reply(reply).await;
+///     }
+/// });
+/// assert_eq!(peer.request(peer.address(), "hello").await?, "HELLO");
+/// # Ok(()) }
+/// ```
 #[derive(Debug)]
 pub struct Requests {
     queue: mpsc::Receiver<QueuedRequest>,

@@ -24,9 +24,36 @@ use crate::proto::seed::SeedMachine;
 use crate::storage::OpenStore;
 
 /// A running seed.
+///
+/// It has all methods of a [`SeedHandle`], and those that end the seed. If it is dropped, the seed
+/// continues until its runtime ends.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use rumormill::{Network, Seed, SeedConfig, bind};
+///
+/// let listener = bind("127.0.0.1:0".parse()?).await?;
+/// let address = listener.local_addr()?.into();
+/// let network = Network::new("example", [address]);
+/// let seed = Seed::start(listener, SeedConfig::new(address, network))?;
+/// assert_eq!(seed.status().await?.members, 0);
+/// seed.stop().await;
+/// # Ok(()) }
+/// ```
 pub type Seed = Node<SeedMachine>;
 
-/// Queries a seed from any task. Cheap to clone.
+/// Queries a [`Seed`] from any task. Cheap to clone.
+///
+/// It has all methods of the seed, except those that start or end it.
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// let handle = seed.handle();
+/// let (record, _decisions) = handle.member(peer.address()).await?.ok_or("unknown peer")?;
+/// assert_eq!(record.status, rumormill::Status::Alive);
+/// # Ok(()) }
+/// ```
 pub type SeedHandle = Handle<SeedMachine>;
 
 /// The state of a seed at one moment.
@@ -88,7 +115,8 @@ impl Seed {
         Ok(Self::run(machine, port, me, network))
     }
 
-    /// Starts a seed that keeps its registry on disk, and resumes from the stored state.
+    /// Starts a seed that keeps its registry on disk, and resumes from the stored state. Needs the
+    /// feature `durable`.
     ///
     /// # Errors
     ///

@@ -34,6 +34,19 @@ const MAX_LISTED: usize = 1_000;
 /// If the client has seen a write that has not reached this peer, the operation waits for it, at
 /// most for [`PeerConfig::causal_wait`](crate::proto::machine::config::PeerConfig::causal_wait). Then it
 /// fails with [`StoreError::Behind`].
+///
+/// ```
+#[doc = include_str!("../example_setup.txt")]
+/// use rumormill::Value;
+///
+/// let store = peer.store();
+/// let written = store.put("colour", Value::new(&"blue".into())?, None).await?;
+/// // With `seen`, another peer returns this value or a newer one.
+/// let other = start_peer().await?;
+/// let found = other.store().get("colour", Some(written.seen)).await?;
+/// assert_eq!(found.versions[0].value.json(), "blue");
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Store(PeerHandle);
 

@@ -38,6 +38,8 @@ const JOURNAL: &str = "store.journal";
 const CACHE: usize = 128 << 10;
 
 /// Why the state on disk cannot be opened or used.
+///
+/// Needs the feature `durable`.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The data directory cannot be created.

@@ -55,7 +55,9 @@ const CONFIG_KEY: &str = "config";
 /// The handle for the writer of the registry.
 pub type RegistryStore = Writer<SeedChange>;
 
-/// An open registry whose writer does not run yet.
+/// A seed's registry on disk, for [`Seed::start_durable`](crate::Seed::start_durable).
+///
+/// Needs the feature `durable`.
 #[derive(Debug)]
 pub struct OpenStore {
     database: OpenDatabase,
@@ -81,26 +83,31 @@ impl OpenStore {
     }
 
     /// The bootstrap stage that the seed has stored last.
+    #[doc(hidden)]
     pub fn standing(&self) -> BootstrapStage {
         self.standing
     }
 
     /// The founder marks: a unique number for each seed that founded this registry.
+    #[doc(hidden)]
     pub fn founders(&self) -> &[u64] {
         &self.founders
     }
 
     /// The stored seed lists, and the Paxos acceptor state for the next list.
+    #[doc(hidden)]
     pub fn lists(&self) -> &KeptLists {
         &self.lists
     }
 
     /// The stored votes on claims.
+    #[doc(hidden)]
     pub fn claims(&self) -> &[StoredClaim] {
         &self.claims
     }
 
     /// The stored records, in order of address.
+    #[doc(hidden)]
     pub fn records(&self) -> &[(Addr, Record)] {
         &self.records
     }
@@ -111,6 +118,7 @@ impl OpenStore {
     /// # Errors
     ///
     /// If the writer thread cannot be spawned.
+    #[doc(hidden)]
     pub fn start(
         self,
         durable: impl FnMut(u64) + Send + 'static,

@@ -19,6 +19,8 @@ pub(super) const HINT: usize = 16;
 pub const MAX_KEYS: usize = 16;
 
 /// One pre-shared key. It grants access to the network, so `Debug` hides it.
+///
+/// Needs the feature `encryption`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NetworkKey([u8; KEY]);
 
@@ -62,6 +64,8 @@ impl NetworkKey {
 }
 
 /// The text is not a list of keys.
+///
+/// Needs the feature `encryption`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadKeys {
     /// A line is not a key. The line itself is not shown, because it may be a key with a typing
@@ -79,6 +83,8 @@ pub enum BadKeys {
 }
 
 /// The keys of a network: the first is used to dial, all are accepted.
+///
+/// Needs the feature `encryption`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkKeys(Vec<NetworkKey>);
 

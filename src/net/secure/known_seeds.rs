@@ -9,6 +9,8 @@ use crate::proto::base::identity::Identity;
 use crate::proto::machine::network::Network;
 
 /// The identity of a seed could not be written to disk.
+///
+/// Needs the feature `encryption`.
 pub type NotKept = io::Error;
 
 /// Persists a seed's identity when it is first seen.
@@ -19,6 +21,8 @@ type PersistFn = Box<dyn FnMut(Addr, &Identity) -> Result<(), NotKept> + Send>;
 /// CONFIG may name the identity of a seed. Otherwise the first identity seen at the seed's address
 /// is remembered, as with SSH host keys (trust on first use). Once the identity of a seed is
 /// remembered, a process with another one is refused.
+///
+/// Needs the feature `encryption`.
 pub struct KnownSeeds(Mutex<KnownIdentities>);
 
 struct KnownIdentities {
@@ -68,6 +72,7 @@ impl KnownSeeds {
     /// Checks the identity that answered at a seed's address, and pins it if none is known yet.
     /// Returns false on a mismatch. Also returns false if a new identity cannot be persisted,
     /// because a restart could then accept a different one.
+    #[doc(hidden)]
     pub fn answered(&self, seed: Addr, identity: &Identity) -> bool {
         let mut known = self.lock();
         let KnownIdentities { of, keep } = &mut *known;

@@ -32,6 +32,27 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 ///
 /// Cheap to clone. Clones share the keys, so that a change applies to all links that are opened
 /// later.
+///
+/// Needs the feature `encryption`.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use rumormill::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
+/// # use rumormill::{Network, Peer, PeerConfig, Port, bind};
+///
+/// # let unused = bind("127.0.0.1:0".parse()?).await?;
+/// # let seed_address = unused.local_addr()?.into();
+/// let network = Network::new("example", [seed_address]);
+/// // All processes need the same key. `NetworkKeys::parse` reads a key file.
+/// let keys = NetworkKeys::of(NetworkKey::fresh()?);
+/// let security = Security::new(keys, Secret::fresh()?, KnownSeeds::of(&network));
+///
+/// let listener = bind("127.0.0.1:0".parse()?).await?;
+/// let config = PeerConfig::new(listener.local_addr()?.into(), network);
+/// let _peer = Peer::start(Port::from(listener).with_security(security), config)?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Security(Arc<Inner>);
 
@@ -70,6 +91,7 @@ impl Security {
 
     /// Whether `identity` belongs to the seed at this address. `called` means that the address was
     /// dialled as a seed. Only then is the identity pinned, if none is known yet.
+    #[doc(hidden)]
     pub fn is_the_seed(&self, address: Addr, identity: &Identity, called: bool) -> bool {
         if called {
             self.0.seeds.answered(address, identity)
@@ -81,6 +103,7 @@ impl Security {
     /// Refuses a caller that claims to be a seed but has the wrong identity. An unknown identity is
     /// refused only for seed-to-seed sessions, so probes pass. Identities are never learned from
     /// callers, because a member could impersonate a seed that was never reached.
+    #[doc(hidden)]
     pub fn objection_to(&self, hello: &Hello, identity: &Identity) -> Option<Refused> {
         if hello.role == Role::Peer {
             return None;

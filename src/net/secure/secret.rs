@@ -17,6 +17,8 @@ use crate::proto::base::signature::{Signature, Statement};
 /// It is an Ed25519 key (RFC 8032), so that the process can sign with it. Noise needs an X25519
 /// key. That is the same point in Montgomery form, so one key file and one identity are enough for
 /// both (as in libsodium's `crypto_sign_ed25519_pk_to_curve25519`).
+///
+/// Needs the feature `encryption`.
 #[derive(Clone)]
 pub struct Secret(SigningKey, FastKey);
 
@@ -27,6 +29,8 @@ impl fmt::Debug for Secret {
 }
 
 /// The text is not a secret.
+///
+/// Needs the feature `encryption`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it is not one line of 64 hexadecimal digits")]
 pub struct SecretError;
