@@ -93,7 +93,7 @@ async fn a_write_that_may_have_been_done_is_not_sent_again() {
 #[tokio::test]
 async fn nobody_there_is_told_in_time() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let mut store = client(&[free]).patience(Duration::from_millis(100));
+    let mut store = client(&[free]).retry_for(Duration::from_millis(100));
     let error = store.get("k").await.unwrap_err().to_string();
     assert_eq!(error, format!("no answer from {free}: connection refused"));
     assert!(Client::new([""; 0]).put("k", 1).await.is_err());
