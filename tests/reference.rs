@@ -132,7 +132,7 @@ fn constants_of(path: &str, text: &str) -> Vec<Constant> {
             continue;
         }
         if let Some((visibility, constant)) = line.split_once("const ")
-            && (visibility.is_empty() || visibility.starts_with("pub"))
+            && (["", "pub "].contains(&visibility) || visibility.ends_with(") "))
             && let Some((name, rest)) = constant.split_once(": ")
             && !name.contains(char::is_lowercase)
         {
