@@ -24,6 +24,7 @@ use tokio::task::JoinHandle;
 use self::exit_reason::{ExitReason, finish, parse, told, warn};
 use self::signals::{SignalRequest, Signals};
 use crate::client::Client;
+use crate::config::fleet_args::{AttachSyntax, FleetArgs};
 use crate::config::{
     AttachArgs, Common, LockArgs, LogLevel, PeerArgs, SeedArgs, Token, may_list, read_token,
     unknown_variables,
@@ -42,6 +43,9 @@ use crate::storage::{OpenReplica, OpenStore, has_secret, open_secret};
 
 mod descendants;
 mod exit_reason;
+mod feed;
+mod handlers;
+mod job;
 mod lock;
 mod own_seed;
 mod signals;
@@ -203,12 +207,20 @@ fn wants_to_attach(args: &[OsString]) -> bool {
 }
 
 fn attach(args: Vec<OsString>) -> Result<(), ExitReason> {
-    if LockArgs::is_wanted(&args) {
-        let lock: LockArgs = parse(args.clone())?;
-        let client = client_of(&lock.attach, lock.http_token_file.as_deref());
-        return lock::run(&lock, &args, client.map_err(ExitReason::of_failure)?);
+    match AttachSyntax::of(&args) {
+        AttachSyntax::Console => attached(&parse(args)?).map_err(ExitReason::of_failure),
+        AttachSyntax::Lock => {
+            let lock: LockArgs = parse(args.clone())?;
+            let client = client_of(&lock.attach, lock.http_token_file.as_deref());
+            lock::run(&lock, &args, client.map_err(ExitReason::of_failure)?)
+        }
+        AttachSyntax::Fleet => {
+            let fleet: FleetArgs = parse(args)?;
+            let address = fleet.attach.as_deref().unwrap_or_default();
+            let client = client_of(address, fleet.http_token_file.as_deref());
+            handlers::run(&fleet, client.map_err(ExitReason::of_failure)?)
+        }
     }
-    attached(&parse(args)?).map_err(ExitReason::of_failure)
 }
 
 /// The client for `peer --attach`.

@@ -12,6 +12,7 @@ use std::time::SystemTime;
 
 mod args;
 mod environment;
+pub(crate) mod fleet_args;
 mod lock_args;
 mod secret_files;
 mod values;

@@ -32,6 +32,19 @@ pub struct MemberView {
 }
 
 impl MemberView {
+    fn at_peer(
+        machine: &PeerMachine,
+        neighbours: &[Addr],
+        (address, record): (&Addr, &Record),
+    ) -> Self {
+        Self {
+            suspected: record.status == Status::Alive && machine.suspects(address),
+            neighbour: neighbours.binary_search(address).is_ok(),
+            tags: machine.last_tags_of(address).cloned().unwrap_or_default(),
+            ..Self::of_record((address, record))
+        }
+    }
+
     fn of_record((address, record): (&Addr, &Record)) -> Self {
         Self {
             address: *address,
@@ -57,7 +70,7 @@ pub struct MessageView {
 }
 
 impl MessageView {
-    fn of(machine: &PeerMachine, entry: HeldMessage<'_>) -> Self {
+    pub(crate) fn of(machine: &PeerMachine, entry: HeldMessage<'_>) -> Self {
         let whole = entry.payload();
         let (topic, payload) = match topic_of(&whole) {
             Some((topic, payload)) => (Some(topic.to_owned()), payload),
@@ -76,13 +89,13 @@ impl MessageView {
 /// Copies a peer's member list, including former members.
 pub fn members(machine: &PeerMachine) -> Vec<MemberView> {
     let neighbours = machine.neighbours();
-    let views = machine.members().iter().map(|(address, record)| MemberView {
-        suspected: record.status == Status::Alive && machine.suspects(address),
-        neighbour: neighbours.binary_search(address).is_ok(),
-        tags: machine.tags_of(address).cloned().unwrap_or_default(),
-        ..MemberView::of_record((address, record))
-    });
-    views.collect()
+    machine.members().iter().map(|entry| MemberView::at_peer(machine, &neighbours, entry)).collect()
+}
+
+/// Copies a peer's record of one member.
+pub(crate) fn member(machine: &PeerMachine, address: &Addr) -> Option<MemberView> {
+    let record = machine.members().get(address)?;
+    Some(MemberView::at_peer(machine, &machine.neighbours(), (address, record)))
 }
 
 /// Copies the newest messages of a peer, at most `most`, oldest first.

@@ -91,7 +91,10 @@ pub(super) fn told<A: Parser>(error: clap::Error) -> ExitReason {
         _ => {
             let name = A::command().get_name().to_owned();
             let mut what = condensed(&error.to_string());
-            if error.kind() == ErrorKind::MissingRequiredArgument && name == "peer" {
+            if error.kind() == ErrorKind::MissingRequiredArgument
+                && name == "peer"
+                && what.contains("CONFIG")
+            {
                 what.push_str(" (or --peers IP:PORT,... in place of CONFIG)");
             }
             ExitReason::Usage(format!("{what}; see {name} --help"))

@@ -49,7 +49,11 @@ pub(super) fn reread_keys(file: &Path, voice: &NodeLog) -> Option<NetworkKeys> {
     let read = read_keys(file);
     match &read {
         Ok(keys) => {
-            voice.note(Severity::Info, "keys reread", vec![("keys", keys.count().to_string())]);
+            let fields = vec![
+                ("keys", keys.count().to_string()),
+                ("fingerprints", keys.fingerprints().join(",")),
+            ];
+            voice.note(Severity::Info, "keys reread", fields);
         }
         Err(error) => not_reread("keys not reread", error, voice),
     }
@@ -122,7 +126,9 @@ impl Signals {
         };
         let security = Security::new(keys, secret, seeds);
         let identity = security.identity().to_string();
-        voice.note(Severity::Info, "links encrypted", vec![("identity", identity)]);
+        let fields =
+            vec![("identity", identity), ("fingerprints", security.fingerprints().join(","))];
+        voice.note(Severity::Info, "links encrypted", fields);
         self.keys = Some((file, security.clone()));
         Ok(port.with_security(security))
     }

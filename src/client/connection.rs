@@ -114,8 +114,9 @@ impl HttpConnection {
     pub async fn send(
         &mut self,
         request: Request<String>,
+        delay: Duration,
     ) -> Result<Response<Incoming>, ExchangeError> {
-        let answer = timeout(ANSWER_TIMEOUT, self.send_without_timeout(request)).await;
+        let answer = timeout(ANSWER_TIMEOUT + delay, self.send_without_timeout(request)).await;
         self.used = Instant::now();
         answer.unwrap_or_else(|_| Err(ExchangeError::Unanswered("no answer in time".to_owned())))
     }

@@ -42,13 +42,23 @@ pub(super) struct Servers {
     token: Option<HeaderValue>,
     /// How long a request is retried.
     pub retry_time: Duration,
+    /// Time for which the server may work on a request before it answers.
+    pub delay: Duration,
 }
 
 impl Clone for Servers {
     fn clone(&self) -> Self {
         let (all, token) = (self.all.clone(), self.token.clone());
         let (current, retry_time) = (self.current, self.retry_time);
-        Self { all, current, connection: None, unanswered: None, token, retry_time }
+        Self {
+            all,
+            current,
+            connection: None,
+            unanswered: None,
+            token,
+            retry_time,
+            delay: self.delay,
+        }
     }
 }
 
@@ -61,7 +71,15 @@ impl fmt::Debug for Servers {
 impl Servers {
     pub fn new(all: Vec<Server>) -> Self {
         let (connection, unanswered, token) = (None, None, None);
-        Self { all, current: 0, connection, unanswered, token, retry_time: DEFAULT_RETRY_TIME }
+        Self {
+            all,
+            current: 0,
+            connection,
+            unanswered,
+            token,
+            retry_time: DEFAULT_RETRY_TIME,
+            delay: Duration::ZERO,
+        }
     }
 
     pub fn set_token(&mut self, token: &str) -> Result<(), ClientError> {
@@ -128,7 +146,7 @@ impl Servers {
         };
         let error = |trouble| error_of(&server, asked.method, trouble);
         if let Some(mut kept) = self.connection.take().filter(HttpConnection::is_fresh) {
-            match kept.send(self.request(&server, asked)?).await {
+            match kept.send(self.request(&server, asked)?, self.delay).await {
                 // The server had closed the idle connection.
                 Err(ExchangeError::Unsent(_)) => {}
                 answer => {
@@ -138,7 +156,7 @@ impl Servers {
             }
         }
         let mut fresh = HttpConnection::open(&server).await.map_err(error)?;
-        let answer = fresh.send(self.request(&server, asked)?).await.map_err(error)?;
+        let answer = fresh.send(self.request(&server, asked)?, self.delay).await.map_err(error)?;
         self.connection = Some(fresh);
         Ok(answer)
     }

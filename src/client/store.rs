@@ -344,6 +344,14 @@ impl Client {
         Ok(self.send(asked).await?.done()?.body)
     }
 
+    /// A client for requests that the server may take this long to answer.
+    #[cfg(feature = "programs")]
+    pub(crate) fn waiting_for(&self, delay: Duration) -> Self {
+        let mut client = self.clone();
+        client.servers.delay = delay;
+        client
+    }
+
     /// Follows a stream of events, such as `/events`. `last` is the id of the last event that was
     /// received, to resume after it.
     ///

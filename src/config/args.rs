@@ -646,7 +646,8 @@ Examples:
   peer --attach 127.0.0.1:8000 put colour '\"blue\"'
   peer --attach 127.0.0.1:8000 get colour --json
   peer --attach 127.0.0.1:8000 publish -- --this begins like an option
-  peer --attach 127.0.0.1:8000 lock backup -- ./backup.sh     see lock --help";
+  peer --attach 127.0.0.1:8000 lock backup -- ./backup.sh     see lock --help
+  peer --attach 127.0.0.1:8000 on members -- ./reload.sh      see on, answer, query and tag with --help";
 
 /// Opens the console of a peer or a seed that runs elsewhere or in the background.
 #[derive(Parser, Clone, Debug)]

@@ -5,6 +5,9 @@ use std::ffi::OsStr;
 use clap::builder::Resettable;
 use clap::{Command, CommandFactory};
 
+use super::fleet_args::EVENT_VARIABLE;
+use super::lock_args::CLAIM_TOKEN;
+
 /// Prefix of all variables.
 const START: &str = "RUMORMILL_";
 /// Prefix of variables that only tests set.
@@ -36,7 +39,8 @@ fn unknown(commands: &[Command], set: impl Iterator<Item = (String, String)>) ->
     let known: Vec<&str> = options.filter_map(|option| option.get_env()?.to_str()).collect();
     let is_wrong = |(name, value): &(String, String)| {
         let is_of_tests = cfg!(feature = "planted") && name.starts_with(PLANTED);
-        let is_known = is_of_tests || name == super::CLAIM_TOKEN || known.contains(&name.as_str());
+        let is_for_command = name == CLAIM_TOKEN || name.starts_with(EVENT_VARIABLE);
+        let is_known = is_of_tests || is_for_command || known.contains(&name.as_str());
         name.starts_with(START) && !is_known && !is_of_kubernetes(name, value)
     };
     let mut wrong: Vec<String> = set.filter(is_wrong).map(|(name, _)| name).collect();

@@ -3,9 +3,8 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{CommandFactory, Parser};
+use clap::Parser;
 
-use super::args::AttachArgs;
 use super::values;
 use crate::proto::message::claims::LEASES;
 
@@ -66,23 +65,6 @@ impl LockArgs {
     /// The lease to request. It covers `--at-least`, which has to outlast a crash of the peer too.
     pub fn lease(&self) -> Duration {
         self.lease.max(self.at_least.min(LEASES.1))
-    }
-
-    /// Whether the command in the arguments of `peer --attach` is `lock`.
-    pub fn is_wanted(args: &[OsString]) -> bool {
-        let commands = [AttachArgs::command(), Self::command()];
-        let options = commands.iter().flat_map(clap::Command::get_opts);
-        let with_value = options.filter(|option| !option.is_require_equals_set());
-        let with_value: Vec<&str> = with_value.filter_map(clap::Arg::get_long).collect();
-        let mut words = args.iter().skip(1).map(|word| word.to_string_lossy());
-        while let Some(word) = words.next().filter(|word| word != "--") {
-            match word.strip_prefix("--") {
-                Some(option) if with_value.contains(&option) => drop(words.next()),
-                Some(_) => {}
-                None => return word == "lock",
-            }
-        }
-        false
     }
 }
 

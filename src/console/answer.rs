@@ -32,12 +32,15 @@ impl Failure {
     }
 
     fn of(command: &Command, error: &ClientError) -> Self {
-        match (error, command.asks_only()) {
-            (ClientError::Refused { status: 404, reason }, Some(who))
-                if reason == "no such path" =>
-            {
+        command.asks_only().map_or_else(|| error.into(), |role| Self::needing(role, error))
+    }
+
+    /// The failure of a command that only this kind of node supports.
+    pub(crate) fn needing(role: &str, error: &ClientError) -> Self {
+        match error {
+            ClientError::Refused { status: 404, reason } if reason == "no such path" => {
                 let text =
-                    format!("this needs a {who}; connect to one with peer --attach HTTP-ADDR");
+                    format!("this needs a {role}; connect to one with peer --attach HTTP-ADDR");
                 Self { text, is_mistake: false }
             }
             _ => error.into(),
@@ -124,9 +127,7 @@ async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>
         Command::Ready => ready(state_of(client).await?),
         Command::Topology => topology(get(client, "/topology").await?),
         Command::Publish(text) => {
-            let published = client.ask("POST", "/gossip", &json!({ "payload": text })).await?;
-            let id = published["id"].as_str().unwrap_or_default();
-            Output::said(format!("published id={id}"), published.clone())
+            published(client.ask("POST", "/gossip", &json!({ "payload": text })).await?)
         }
         Command::Messages(last) => {
             let last = last.map(|last| format!("?last={last}")).unwrap_or_default();
@@ -174,6 +175,10 @@ async fn state_of(client: &mut Client) -> Result<Value, ClientError> {
     }
 }
 
+pub fn published(answer: Value) -> Output {
+    Output::said(format!("published id={}", plain(&answer["id"])), answer)
+}
+
 fn ready(state: Value) -> Output {
     Output::said(state["reason"].as_str().unwrap_or_default(), state.clone())
 }
@@ -217,8 +222,15 @@ fn members(mut answer: Value) -> Output {
         }
     }
     fields.extend(used(&members, "tags"));
-    let text = table(all(&members), &fields);
-    Output { is_text_on_screen: true, ..Output::data(members, text) }
+    let mut rows = members.clone();
+    for row in rows.as_array_mut().into_iter().flatten() {
+        if let Some(name) = row.pointer("/tags/name").cloned() {
+            row["name"] = name;
+        }
+    }
+    fields.splice(1..1, used(&rows, "name"));
+    let text = table(all(&rows), &fields);
+    Output::text(members, text)
 }
 
 /// Passes on events until `show` returns false. Reconnects if the connection is lost.
@@ -279,6 +291,11 @@ impl Output {
     /// Creates an answer with data, and its text for people.
     pub fn data(data: Value, text: String) -> Self {
         Self { data, words: None, text, is_text_on_screen: false }
+    }
+
+    /// As [`Output::data`], but a peer's own terminal shows the text too.
+    pub fn text(data: Value, text: String) -> Self {
+        Self { is_text_on_screen: true, ..Self::data(data, text) }
     }
 
     /// Formats the answer. `None` if there is nothing to print.
@@ -344,7 +361,7 @@ fn aligned(lines: &[Vec<String>]) -> String {
 pub fn values(versions: Value) -> Output {
     let values = all(&versions).iter().map(|version| printable(&version["value"].to_string()));
     let text = values.collect::<Vec<_>>().join("\n");
-    Output { is_text_on_screen: true, ..Output::data(versions, text) }
+    Output::text(versions, text)
 }
 
 /// Formats the versions of a key.

@@ -16,7 +16,9 @@ keys [PREFIX]         the keys of this replica, or those that begin so
 getpeer IP:PORT KEY   the versions that that peer has
 getpeer IP:PORT       ask that peer for its keys
 peers, members        the members, which of them are neighbours, and when the gone went
-publish TEXT          gossip a text to everybody
+publish TEXT          gossip a text to everybody; publish --topic NAME TEXT gives it a topic
+tag                   the tags of this peer; tag set NAME=VALUE... and tag unset NAME... change them
+query NAME [TEXT]     ask all members; --tag NAME=VALUE selects them, --timeout DUR limits the wait
 messages [N]          the messages held, the newest last; with N the last N
 claim NAME            hold a name that no other member holds at the same time
 release NAME          give it up
@@ -25,6 +27,7 @@ sync                  one anti-entropy round now
 watch [PREFIX]        changes of keys as they come, until Ctrl-C
 events                the log as it comes, until Ctrl-C
 seeds                 the seed list in force
+fingerprints          the fingerprints of the network keys
 ready                 whether this process can be relied on, and why; waits a moment until it can
 member IP:PORT        at a seed: its record and history, with reasons
 topology              at a seed: the overlay as both ends of each link report it
@@ -116,6 +119,11 @@ impl Command {
                     "lock runs from a shell: peer --attach ADDR lock NAME -- COMMAND".to_owned()
                 );
             }
+            "on" | "answer" => {
+                return Err(format!(
+                    "{name} runs from a shell: see peer --attach ADDR {name} --help"
+                ));
+            }
             "publish" if rest.is_empty() => {
                 return Err("a TEXT is missing: publish TEXT".to_owned());
             }
@@ -170,7 +178,7 @@ impl Command {
 }
 
 /// Splits off the first word, which may be a JSON string.
-fn word(text: &str) -> Result<(String, &str), String> {
+pub(super) fn word(text: &str) -> Result<(String, &str), String> {
     let text = text.trim_start();
     if text.starts_with('"') {
         let mut words = serde_json::Deserializer::from_str(text).into_iter::<String>();

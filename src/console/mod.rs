@@ -12,6 +12,7 @@ mod above_prompt;
 mod answer;
 mod command;
 mod editor_signals;
+pub(crate) mod fleet;
 mod prompt;
 
 use std::fs;
@@ -30,11 +31,11 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use self::above_prompt::AbovePrompt;
-use self::answer::execute;
 pub use self::answer::{Failure, Style};
 pub use self::command::Command;
 use self::prompt::{Completion, Prompt, prompt};
 use crate::client::Client;
+use crate::config::fleet_args::FleetCommand;
 use crate::json::printable;
 use crate::logging::Screen;
 use crate::node::PeerHandle;
@@ -234,17 +235,56 @@ pub fn attached(runtime: Handle, client: Client, style: Style) -> io::Result<()>
     CommandLoop { runtime, client, style, foreground, peer: None, is_guest: true }.serve(commands)
 }
 
+/// A command of either kind. [`Command`] cannot gain variants, because programs may match on it.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum AnyCommand {
+    Basic(Command),
+    Fleet(FleetCommand),
+}
+
+impl AnyCommand {
+    fn parse(line: &str) -> Result<Self, String> {
+        match fleet::parse(line) {
+            Some(command) => command.map(Self::Fleet),
+            None => Command::parse(line).map(Self::Basic),
+        }
+    }
+
+    fn is_stream(&self) -> bool {
+        matches!(self, Self::Basic(command) if command.is_stream())
+    }
+
+    async fn execute(
+        &self,
+        client: &mut Client,
+        show: &mut (dyn FnMut(answer::Output) -> bool + Send),
+    ) -> Result<(), Failure> {
+        match self {
+            Self::Basic(command) => answer::execute(client, command, show).await,
+            Self::Fleet(command) => fleet::execute(client, command, show).await,
+        }
+    }
+}
+
 /// Runs one command at another process, and prints the answer.
 ///
 /// # Errors
 ///
 /// If the command fails.
 pub async fn run_one(client: &mut Client, command: &Command, style: Style) -> Result<(), Failure> {
+    run_any(client, &AnyCommand::Basic(command.clone()), style).await
+}
+
+pub(crate) async fn run_any(
+    client: &mut Client,
+    command: &AnyCommand,
+    style: Style,
+) -> Result<(), Failure> {
     let mut show = |answer: answer::Output| {
         // Stop when the reader has closed the pipe, as `head` does.
         answer.shown(style).is_none_or(|shown| writeln!(io::stdout(), "{shown}").is_ok())
     };
-    let done = execute(client, command, &mut show);
+    let done = command.execute(client, &mut show);
     if !command.is_stream() {
         return done.await;
     }
@@ -295,9 +335,9 @@ impl CommandLoop {
 
     /// Runs one line. Returns false if the console ends.
     fn serve_line(&mut self, line: &str) -> io::Result<bool> {
-        let done = match Command::parse(line) {
-            Ok(Command::Quit) => return Ok(false),
-            Ok(Command::Nothing) => return Ok(true),
+        let done = match AnyCommand::parse(line) {
+            Ok(AnyCommand::Basic(Command::Quit)) => return Ok(false),
+            Ok(AnyCommand::Basic(Command::Nothing)) => return Ok(true),
             Ok(command) => self.execute(&command)?,
             Err(mistake) => Err(Failure::mistake(mistake)),
         };
@@ -310,9 +350,9 @@ impl CommandLoop {
         Ok(true)
     }
 
-    fn execute(&mut self, command: &Command) -> io::Result<Result<(), Failure>> {
+    fn execute(&mut self, command: &AnyCommand) -> io::Result<Result<(), Failure>> {
         let Self { runtime, client, style, foreground, peer, is_guest } = self;
-        if *command != Command::Help
+        if *command != AnyCommand::Basic(Command::Help)
             && let Some(peer) = peer.take()
         {
             // Wait for the initial sync, so that a command right after startup does not see an
@@ -326,7 +366,7 @@ impl CommandLoop {
             }
             printed.is_ok()
         };
-        let work = execute(client, command, &mut show);
+        let work = command.execute(client, &mut show);
         let done = match *is_guest || command.is_stream() {
             true => runtime.block_on(foreground.run(work)).unwrap_or(Ok(())),
             false => runtime.block_on(work),

@@ -19,6 +19,7 @@ use super::above_prompt;
 use super::answer::all;
 use super::command::WORDS;
 use crate::client::{Client, encoded};
+use crate::config::fleet_args::FLEET_WORDS;
 
 /// Number of commands in the history.
 const REMEMBERED: usize = 1_000;
@@ -114,7 +115,7 @@ impl Completer for Completion {
         let begun = line.get(begins..).unwrap_or_default();
         let command = line.split_whitespace().next().unwrap_or_default();
         let mut words = match (index, command) {
-            (0, _) => WORDS.map(str::to_owned).to_vec(),
+            (0, _) => WORDS.iter().chain(&FLEET_WORDS).map(|word| (*word).to_owned()).collect(),
             (1, "get" | "put" | "delete" | "keys" | "watch") | (2, "getpeer") => self.keys(begun),
             (1, "getpeer" | "member") => self.members(),
             _ => Vec::new(),

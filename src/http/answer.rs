@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, Bytes, to_bytes};
 use axum::extract::rejection::PathRejection;
-use axum::extract::{MatchedPath, Path, Query, Request};
+use axum::extract::{MatchedPath, Path, Query, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -66,6 +66,13 @@ pub fn etag(tag: ETag) -> HeaderValue {
 /// The liveness check. It ignores parameters and body fields, which load balancers may add.
 pub async fn health() -> &'static str {
     "OK"
+}
+
+/// Answers with the fingerprints of a node's network keys.
+pub async fn fingerprints<M: Hosted>(State(node): State<Handle<M>>) -> Response {
+    let key = |(index, text)| serde_json::json!({ "fingerprint": text, "outgoing": index == 0 });
+    let keys: Value = node.key_fingerprints().into_iter().enumerate().map(key).collect();
+    ok(&serde_json::json!({ "keys": keys }))
 }
 
 /// Answers whether a node is ready, and why.
@@ -247,21 +254,30 @@ pub fn is_of_key(path: &str) -> bool {
     path.starts_with("/kvs/") && path != "/kvs/sync"
 }
 
+/// The only query parameter that may be given several times.
+pub const TAG: &str = "tag";
+
+/// Returns the query parameters in their order.
+///
+/// # Errors
+///
+/// 400 if the query is malformed.
+pub fn pairs_of(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
+    if uri.query().is_none() {
+        return Ok(Vec::new());
+    }
+    Query::try_from_uri(uri).map(|Query(all)| all).map_err(|_| bad("that is no query"))
+}
+
 /// Returns the query parameters by name.
 ///
 /// # Errors
 ///
 /// 400 if the query is malformed or has a name twice.
 pub fn parameters_of(uri: &Uri) -> Result<BTreeMap<String, String>, ApiError> {
-    if uri.query().is_none() {
-        return Ok(BTreeMap::new());
-    }
-    let Ok(Query(all)) = Query::<Vec<(String, String)>>::try_from_uri(uri) else {
-        return Err(bad("that is no query"));
-    };
     let mut parameters = BTreeMap::new();
-    for (name, value) in all {
-        if parameters.contains_key(&name) {
+    for (name, value) in pairs_of(uri)? {
+        if parameters.contains_key(&name) && name != TAG {
             return Err(bad(format!("query parameter {name:?} is there twice")));
         }
         parameters.insert(name, value);

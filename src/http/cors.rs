@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 /// Methods allowed in cross-origin requests.
-const METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, DELETE");
+const METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, DELETE, PATCH");
 const HEADERS: HeaderValue = HeaderValue::from_static(
     "authorization, causal-metadata, content-type, if-match, if-none-match, last-event-id",
 );

@@ -1,4 +1,4 @@
-//! Server-sent events for clients that follow the log or the store. Events are numbered, so that a
+//! Server-sent events for clients that follow the log, the store or members. Events are numbered, so that a
 //! client can resume after it lost its connection.
 //!
 //! A slow client delays neither the node nor other clients.
@@ -30,7 +30,7 @@ use crate::proto::message::Role;
 const WAITING: usize = 16;
 /// How long a client's queue may stay full before it is disconnected. The client can then resume.
 pub const SLOW: Duration = Duration::from_secs(10);
-/// Maximum number of clients that follow the log or the store. Streams stay open indefinitely, so
+/// Maximum number of open streams of all kinds. They stay open indefinitely, so
 /// without a limit they could use up all HTTP connections.
 const MAX_FOLLOWERS: usize = 128;
 /// Interval of keep-alive comments, which stop proxies from closing an idle stream. A disconnected
@@ -64,13 +64,27 @@ pub struct Followers {
 /// Parses the `Last-Event-ID` of a resuming client. A malformed id becomes `u64::MAX`, which
 /// matches no event, like an id from another run.
 pub fn last_of(headers: &HeaderMap) -> Option<u64> {
+    Some(last_id_of(headers)?.parse().unwrap_or(u64::MAX))
+}
+
+/// The `Last-Event-ID` of a resuming client. Empty if it is no text.
+pub fn last_id_of(headers: &HeaderMap) -> Option<&str> {
     let id = headers.get("last-event-id").filter(|id| !id.is_empty())?;
-    Some(id.to_str().ok().and_then(|id| id.parse().ok()).unwrap_or(u64::MAX))
+    Some(id.to_str().unwrap_or_default())
 }
 
 /// Builds a `missed` event. `count` is `None` if the number of missed events is unknown.
 pub fn missed_event(count: Option<u64>) -> Event {
     Event::default().event("missed").data(json!({ "missed": count }).to_string())
+}
+
+/// The `missed` event for a gap, if there is one.
+pub fn missed_event_of(missed: Missed) -> Option<Event> {
+    match missed {
+        Missed::Nothing => None,
+        Missed::Some(count) => Some(missed_event(Some(count))),
+        Missed::Unknown => Some(missed_event(None)),
+    }
 }
 
 pub fn numbered(number: u64, data: &Value) -> Event {
@@ -102,7 +116,7 @@ impl Followers {
         let over_limit = Arc::clone(&self.over_limit);
         let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
             over_limit(Limit::Followers);
-            let what = "too many follow the log or the store already";
+            let what = "too many follow the log or the store already, or another stream; close one";
             return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what));
         };
         let (client, answer) = open_stream();

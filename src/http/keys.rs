@@ -15,7 +15,7 @@ use super::metadata::{
     METADATA, RequestMetadata, answer, explained, seen_of, shown, told, wait_for_past,
 };
 use crate::json::{TTL, parse_value};
-use crate::node::{Missed, News, PeerHandle, Store};
+use crate::node::{News, PeerHandle, Store};
 use crate::proto::kv::condition::Condition;
 use crate::proto::kv::request::{KeyChange, Request};
 use crate::proto::kv::store::Listing;
@@ -113,11 +113,7 @@ async fn watch(
     }
     let first = first.into_iter().flatten().chain([start]);
     followers.answer(follower, first, move |News { missed, items }| {
-        let missed = match missed {
-            Missed::Nothing => None,
-            Missed::Some(count) => Some(event_stream::missed_event(Some(count))),
-            Missed::Unknown => Some(event_stream::missed_event(None)),
-        };
+        let missed = event_stream::missed_event_of(missed);
         let changes = items.iter().filter(|(_, change)| change.key.starts_with(&prefix));
         // The first changes may be older than the initial keys.
         let is_listed =

@@ -32,6 +32,7 @@
 
 mod accept;
 mod answer;
+mod answerers;
 mod auth;
 mod checked_routes;
 mod claims;
@@ -45,15 +46,21 @@ mod dashboard;
 mod dump;
 mod event_stream;
 mod export;
+mod gossip;
 mod import;
 mod keys;
+mod member_feed;
+mod members;
 mod metadata;
 mod metrics;
 mod openapi;
 mod peer;
+mod queries;
 mod seed;
 mod server;
+mod spread;
 mod store;
+mod tags;
 
 pub use answer::{OverLimit, over_limits_of};
 pub use auth::Gate;

@@ -10,8 +10,8 @@ use axum::routing::get;
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, Served, as_documented, bad, health, ok, over_limits_of, parameters_of, path_of,
-    readiness,
+    ApiError, Served, as_documented, bad, fingerprints, health, ok, over_limits_of, parameters_of,
+    path_of, readiness,
 };
 use super::event_stream::{self, Followers};
 use super::openapi::description;
@@ -38,6 +38,7 @@ pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
         .route("/topology", get(topology))
         .route("/votes", get(votes))
         .route("/seeds", get(seeds))
+        .route("/fingerprints", get(fingerprints))
         .route_layer(from_fn(as_documented))
         .route("/health", get(health))
         .with_state(seed)
@@ -73,8 +74,12 @@ async fn require_members(seed: &SeedHandle) -> Result<(), ApiError> {
 }
 
 async fn members(State(seed): State<SeedHandle>, uri: Uri) -> Served {
-    if parameters_of(&uri)?.contains_key("tag") {
+    let parameters = parameters_of(&uri)?;
+    if parameters.contains_key("tag") {
         return Err(bad("seeds do not know the tags of members; ask a peer"));
+    }
+    if let Some(name) = parameters.keys().next() {
+        return Err(bad(format!("a seed takes no {name} for its members; ask a peer")));
     }
     require_members(&seed).await?;
     let members = seed.look(views::registry).await?;

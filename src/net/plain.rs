@@ -36,6 +36,10 @@ impl Never {
         match self.0 {}
     }
 
+    pub fn fingerprints(&self) -> Vec<String> {
+        match self.0 {}
+    }
+
     pub(crate) fn known_seeds(&self) -> Vec<(Addr, Identity)> {
         match self.0 {}
     }

@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::{Delivery, MemberEvent};
@@ -44,9 +47,16 @@ pub enum Received {
 pub struct MessageBacklog {
     items: VecDeque<Received>,
     bytes: usize,
+    /// If set, messages that were published before this time are left out.
+    since: Option<Instant>,
 }
 
 impl MessageBacklog {
+    /// Leaves out the messages that were published before now.
+    pub fn skip_old(&mut self) {
+        self.since = Some(Instant::now());
+    }
+
     pub fn add_missed(&mut self, more: u64) {
         match self.items.back_mut() {
             Some(Received::Missed(count)) => *count = count.saturating_add(more),
@@ -60,6 +70,9 @@ impl Backlog for MessageBacklog {
     type Out = Received;
 
     fn push(&mut self, delivery: Delivery) {
+        if self.since.is_some_and(|it| it.elapsed() < Duration::from_millis(delivery.gossip.age)) {
+            return;
+        }
         let bytes = self.bytes + delivery.gossip.payload.len();
         if self.items.len() < MAX_UNTAKEN && bytes <= MAX_UNTAKEN_BYTES {
             self.bytes = bytes;

@@ -19,6 +19,7 @@ use super::host::Host;
 use super::inbox::{Hosted, Inbound};
 use super::listener::Port;
 use super::log::NodeLog;
+use crate::net::secure::Security;
 use crate::proto::base::address::Addr;
 #[cfg(feature = "http")]
 use crate::proto::machine::Conn;
@@ -87,12 +88,19 @@ pub struct Handle<M: Hosted> {
     /// The bytes that are left of `MAX_POSTED`.
     pub(super) post_room: Arc<Semaphore>,
     log: NodeLog,
+    security: Option<Security>,
 }
 
 impl<M: Hosted> Clone for Handle<M> {
     fn clone(&self) -> Self {
         let (inbox, post_room) = (self.inbox.clone(), Arc::clone(&self.post_room));
-        Self { address: self.address, inbox, post_room, log: self.log.clone() }
+        Self {
+            address: self.address,
+            inbox,
+            post_room,
+            log: self.log.clone(),
+            security: self.security.clone(),
+        }
     }
 }
 
@@ -106,6 +114,12 @@ impl<M: Hosted> Handle<M> {
     /// The address at which the node listens.
     pub fn address(&self) -> Addr {
         self.address
+    }
+
+    /// The fingerprints of the node's network keys, that of outgoing connections first. Empty if its
+    /// links are not encrypted.
+    pub fn key_fingerprints(&self) -> Vec<String> {
+        self.security.as_ref().map(Security::fingerprints).unwrap_or_default()
     }
 
     /// The node's log, for events outside of the node's own task.
@@ -234,9 +248,10 @@ impl<M: Hosted> Node<M> {
 
     fn prepare(machine: M, port: Port, address: Addr, network: Network) -> (Host<M>, Handle<M>) {
         let log = NodeLog::new(port.log.clone(), M::ROLE, address);
+        let security = port.security.clone();
         let (host, inbox) = Host::start(machine, port, (address, log.clone()), network);
         let post_room = Arc::new(Semaphore::new(MAX_POSTED as usize));
-        (host, Handle { address, inbox, post_room, log })
+        (host, Handle { address, inbox, post_room, log, security })
     }
 
     /// Like [`Node::run`], but each change is written to disk before the machine is notified that
@@ -273,6 +288,12 @@ impl<M: Hosted> Node<M> {
     /// The address at which the node listens.
     pub fn address(&self) -> Addr {
         self.handle.address
+    }
+
+    /// The fingerprints of the node's network keys, that of outgoing connections first. Empty if its
+    /// links are not encrypted.
+    pub fn key_fingerprints(&self) -> Vec<String> {
+        self.handle.key_fingerprints()
     }
 
     /// A handle, which queries the node from any task.

@@ -21,6 +21,8 @@ mod inbox;
 mod kept_neighbours;
 mod listener;
 mod log;
+#[cfg(feature = "http")]
+pub(crate) mod message_feed;
 mod peer_status;
 mod peer_subscriptions;
 mod publisher;
@@ -31,6 +33,8 @@ mod request_queue;
 mod requests;
 mod store;
 mod subscription;
+#[cfg(feature = "http")]
+pub(crate) mod tag_keeper;
 #[cfg(test)]
 mod tests;
 mod waiters;
@@ -61,6 +65,8 @@ pub use recent::{Follower, Missed, News};
 pub use requests::{Request, RequestError, Requests};
 pub use seed::{Seed, SeedHandle, SeedStatus};
 pub use store::{Found, Store, Written};
+#[cfg(feature = "http")]
+pub(crate) use {recent::Recent, request_queue::QUERY_MARK};
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 1_024;

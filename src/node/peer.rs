@@ -12,7 +12,7 @@ use super::listener::Port;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
 use crate::proto::peer::PeerMachine;
 #[cfg(feature = "durable")]
-use crate::storage::{NeighboursFile, OpenReplica};
+use crate::storage::{NeighboursFile, OpenReplica, TagsFile};
 
 /// Maximum time that leaving takes (docs/CONTRACT.md).
 const LEAVE_LIMIT: Duration = Duration::from_secs(2);
@@ -89,10 +89,12 @@ impl Peer {
     #[cfg(feature = "durable")]
     pub fn start_durable(
         port: impl Into<Port>,
-        config: PeerConfig,
+        mut config: PeerConfig,
         mut replica: OpenReplica,
     ) -> Result<Self, StartError> {
         config.check()?;
+        let tags = TagsFile::open(replica.directory(), config.tags)?;
+        config.tags = tags.tags().clone();
         let (me, network, port) = (config.me, config.network.clone(), port.into());
         let neighbours = (!network.has_seeds()).then(|| NeighboursFile::of(replica.directory()));
         let machine = signing(PeerMachine::new(config, super::random_seed()), &port);
@@ -102,6 +104,15 @@ impl Peer {
         let peer = Self::run_durable(machine, port, me, network, |(durable, failed)| {
             replica.start(durable, failed)
         })?;
+        // The inbox of a peer that has just started has room.
+        #[cfg(feature = "http")]
+        let _ = peer.handle.inbox.try_send(super::inbox::Inbound::Ask(Box::new(
+            |waiting: &mut super::waiters::PeerWaiters| {
+                let keeper = super::tag_keeper::TagKeeper { file: Some(tags) };
+                waiting.tag_keeper = Arc::new(keeper.into());
+                None
+            },
+        )));
         if let Some(neighbours) = neighbours {
             tokio::spawn(keep_neighbours(peer.handle(), neighbours));
         }

@@ -143,7 +143,8 @@ impl Stream for TagChanges {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Subscribes to future messages that have no topic.
+        /// Subscribes to the messages without a topic that arrive from now on. At a peer that has just
+        /// joined, they include those of the last hour, which it fetches from its neighbours.
         ///
         /// # Errors
         ///
@@ -152,13 +153,35 @@ also_on_node!(
             self.subscribe(None).await
         }
 
-        /// Subscribes to future messages with this topic.
+        /// As [`Peer::messages`], for the messages with this topic.
         ///
         /// # Errors
         ///
         /// If the peer has stopped.
         pub async fn messages_of(&self, topic: impl Into<Arc<str>>) -> Result<Messages, Stopped> {
             self.subscribe(Some(topic.into())).await
+        }
+
+        /// As [`Peer::messages`], but only for messages that are published from now on. No two clocks
+        /// have to agree for that.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn new_messages(&self) -> Result<Messages, Stopped> {
+            self.subscribe_to_new(None).await
+        }
+
+        /// As [`Peer::new_messages`], for the messages with this topic.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn new_messages_of(
+            &self,
+            topic: impl Into<Arc<str>>,
+        ) -> Result<Messages, Stopped> {
+            self.subscribe_to_new(Some(topic.into())).await
         }
 
         /// Subscribes to future membership events.
@@ -191,6 +214,15 @@ also_on_node!(
 );
 
 impl PeerHandle {
+    async fn subscribe_to_new(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
+        self.with_waiters(|waiting| {
+            let subscription = waiting.subscribers.subscribe(topic);
+            subscription.with_backlog(MessageBacklog::skip_old);
+            Messages(subscription)
+        })
+        .await
+    }
+
     async fn subscribe(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
         self.with_waiters(|waiting| Messages(waiting.subscribers.subscribe(topic))).await
     }

@@ -58,7 +58,7 @@ fn lock<T>(kept: &Mutex<RecentItems<T>>) -> MutexGuard<'_, RecentItems<T>> {
 
 /// The latest items. Cheap to clone.
 #[derive(Debug)]
-pub(super) struct Recent<T> {
+pub(crate) struct Recent<T> {
     kept: Arc<Mutex<RecentItems<T>>>,
     newest: watch::Sender<u64>,
     /// The number of the first item in this run of the node.

@@ -17,6 +17,10 @@ const MAX_REQUESTS: usize = 1_024;
 /// Maximum bytes of incoming requests queued for the program. Further requests are refused.
 const MAX_REQUEST_BYTES: usize = 256 << 20;
 
+/// The first bytes of a request that is a query. Queries have a queue of their own, so that they and
+/// a program's requests do not meet. The bytes are invalid UTF-8, and unlikely in binary payloads.
+pub const QUERY_MARK: &[u8] = b"\x00query\xff\x01";
+
 /// The reason for refusing a request that does not fit.
 const FULL: &str = "too many requests wait for the program at that peer; try again later";
 

@@ -266,17 +266,38 @@ also_on_node!(
         ///
         /// If the peer has stopped.
         pub async fn requests(&self) -> Result<Requests, Stopped> {
-            let (commands, inbox) = (CommandSender::new(self), self.inbox.clone());
-            let (sender, queue) = RequestQueue::new(move |to, why| {
-                // If the host is too busy for a refusal, the caller times out.
-                let _ = inbox.try_send(input_of(CallCommand::Refuse { requests: vec![to], why }));
-            });
-            let take = |waiting: &mut PeerWaiters| {
-                waiting.calls = Some(sender);
-                Some(PeerCommand::TakeCalls)
-            };
-            self.tell(take).await?;
-            Ok(Requests { queue, first: None, check: InFlight::default(), commands })
+            self.take_requests(|waiting| &mut waiting.calls).await
         }
     }
 );
+
+impl PeerHandle {
+    /// Subscribes to the requests that are queries.
+    #[cfg(feature = "http")]
+    pub(crate) async fn queries(&self) -> Result<Requests, Stopped> {
+        self.take_requests(|waiting| &mut waiting.queries).await
+    }
+
+    async fn take_requests(
+        &self,
+        slot: fn(&mut PeerWaiters) -> &mut Option<RequestQueue>,
+    ) -> Result<Requests, Stopped> {
+        let inbox = self.inbox.clone();
+        let refuse = move |to, why| {
+            // If the host is too busy for a refusal, the caller times out.
+            let _ = inbox.try_send(input_of(CallCommand::Refuse { requests: vec![to], why }));
+        };
+        let (sender, queue) = RequestQueue::new(refuse.clone());
+        let take = move |waiting: &mut PeerWaiters| {
+            // The machine now passes on both kinds. A queue without a receiver refuses the other one.
+            for other in [&mut waiting.calls, &mut waiting.queries] {
+                other.get_or_insert_with(|| RequestQueue::new(refuse.clone()).0);
+            }
+            *slot(waiting) = Some(sender);
+            Some(PeerCommand::TakeCalls)
+        };
+        self.tell(take).await?;
+        let commands = CommandSender::new(self);
+        Ok(Requests { queue, first: None, check: InFlight::default(), commands })
+    }
+}

@@ -7,7 +7,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
 use super::backlog::{ChangeBacklog, MessageBacklog};
 use super::claim_waiters::ClaimWaiters;
@@ -15,7 +15,7 @@ use super::inbox::Hosted;
 use super::log::HostLog;
 use super::recent::Recent;
 use super::request_id::RequestId;
-use super::request_queue::RequestQueue;
+use super::request_queue::{QUERY_MARK, RequestQueue};
 use super::subscription::Subscribers;
 use crate::clock::Clock;
 use crate::proto::base::address::Addr;
@@ -50,6 +50,12 @@ pub struct PeerWaiters {
     missed: u64,
     /// The program that takes requests of other programs.
     pub calls: Option<RequestQueue>,
+    /// The part of the HTTP API that takes queries.
+    pub queries: Option<RequestQueue>,
+    /// Wakes the streams that read messages from the peer's list.
+    pub arrivals: watch::Sender<()>,
+    #[cfg(feature = "http")]
+    pub(super) tag_keeper: std::sync::Arc<tokio::sync::Mutex<super::tag_keeper::TagKeeper>>,
     pub watchers: Subscribers<ChangeBacklog<MemberEvent>>,
     pub tag_watchers: Subscribers<ChangeBacklog<(Addr, TagMap)>>,
     /// The latest changes of the store, since it was first followed.
@@ -57,6 +63,12 @@ pub struct PeerWaiters {
 }
 
 impl PeerWaiters {
+    fn wake_streams(&self) {
+        if self.arrivals.receiver_count() > 0 {
+            self.arrivals.send_replace(());
+        }
+    }
+
     /// Numbers a new request.
     pub fn next_request(&mut self) -> RequestId {
         self.requests_made += 1;
@@ -110,6 +122,7 @@ impl Hosted for PeerMachine {
         let missed = self.rumors().missed() - waiting.missed;
         if missed > 0 {
             waiting.missed += missed;
+            waiting.wake_streams();
             waiting.subscribers.update_all(|backlog| backlog.add_missed(missed));
         }
     }
@@ -154,8 +167,9 @@ impl Hosted for PeerMachine {
             PeerReply::Operated { token, outcome } => {
                 answer(&mut waiting.operated, log, RequestId(token), outcome);
             }
-            PeerReply::Deliver(_) if waiting.subscribers.is_empty() => {}
+            PeerReply::Deliver(_) if waiting.subscribers.is_empty() => waiting.wake_streams(),
             PeerReply::Deliver(mut delivery) => {
+                waiting.wake_streams();
                 log.flush();
                 let whole = delivery.gossip.payload.clone();
                 let topic = topic_of(&whole).map(|(topic, payload)| {
@@ -168,8 +182,9 @@ impl Hosted for PeerMachine {
                 answer(&mut waiting.replied, log, RequestId(token), result)
             }
             PeerReply::Called { reply_to, from, payload } => {
-                if let Some(calls) = &waiting.calls {
-                    calls.offer(reply_to, from, payload);
+                let is_query = payload.starts_with(QUERY_MARK);
+                if let Some(queue) = if is_query { &waiting.queries } else { &waiting.calls } {
+                    queue.offer(reply_to, from, payload);
                 }
             }
             PeerReply::Tagged(member, tags) => waiting.tag_watchers.send(None, &(member, tags)),

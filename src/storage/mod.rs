@@ -10,6 +10,7 @@ mod journal;
 mod neighbours;
 mod registry;
 mod replica;
+mod tags;
 mod volume;
 
 use std::panic::{self, AssertUnwindSafe};
@@ -26,6 +27,7 @@ pub use identity::{has_secret, open_known_seeds, open_secret};
 pub(crate) use neighbours::NeighboursFile;
 pub use registry::{OpenStore, RegistryStore};
 pub use replica::{OpenReplica, ReplicaStore};
+pub(crate) use tags::TagsFile;
 
 /// The table that every file has, with the version of its format and other numbers.
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");

@@ -14,6 +14,9 @@ pub const KEY: usize = 32;
 /// Size in bytes of a key hint, long enough to avoid collisions between keys.
 pub(super) const HINT: usize = 16;
 
+/// Length of a fingerprint in bytes. It only has to tell the keys of one operator apart.
+const FINGERPRINT: usize = 8;
+
 /// Maximum number of keys in one file. Two are enough to rotate a key without downtime. Each extra
 /// key adds one hash per unauthenticated connection.
 pub const MAX_KEYS: usize = 16;
@@ -89,6 +92,19 @@ pub enum BadKeys {
 pub struct NetworkKeys(Vec<NetworkKey>);
 
 impl NetworkKeys {
+    /// A short text for each key, in the order of the file. Equal keys have equal fingerprints, and a
+    /// fingerprint does not reveal its key.
+    pub fn fingerprints(&self) -> Vec<String> {
+        let fingerprint = |key: &NetworkKey| {
+            let hash = Sha256::new()
+                .chain_update(b"rumormill key fingerprint")
+                .chain_update(key.0)
+                .finalize();
+            Hex(&hash[..FINGERPRINT]).to_string()
+        };
+        self.0.iter().map(fingerprint).collect()
+    }
+
     /// Reads keys, one per line. Blank lines are skipped, and `#` starts a comment.
     ///
     /// # Errors

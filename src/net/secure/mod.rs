@@ -75,6 +75,11 @@ impl Security {
         self.0.secret.identity()
     }
 
+    /// The fingerprints of the present network keys. The first key is that of outgoing connections.
+    pub fn fingerprints(&self) -> Vec<String> {
+        self.keys().fingerprints()
+    }
+
     /// Replaces the network keys. Links that are open stay open.
     pub fn replace_keys(&self, keys: NetworkKeys) {
         *self.0.keys.write().unwrap_or_else(PoisonError::into_inner) = keys;

@@ -2,7 +2,7 @@
 //! an hour.
 //!
 //! Each table and each queue has a limit, which is a constant beside the code that uses it.
-//! docs/reference/limits.md lists them all. Code that reaches its limit reports that with
+//! docs/reference/limits.md has those that users can meet. Code that reaches its limit reports that with
 //! [`Event::OverLimit`], and the host of the machine counts it. So everything that is dropped is
 //! counted, and a flood costs one line an hour for each kind.
 //!

@@ -94,6 +94,18 @@ impl HeldMessage<'_> {
         self.arrival.header.received
     }
 
+    /// Time of publication by the origin's wall clock. It is the same at every peer.
+    pub fn published(&self) -> Time {
+        crate::proto::message::id::published(self.origin.life, self.arrival.header.offset)
+    }
+
+    /// Time of publication, counted back from the arrival by the message's age. No other clock
+    /// influences it. It is late by the time that the message has spent on links.
+    pub fn published_by_age(&self) -> Time {
+        let header = self.arrival.header;
+        Time::from_micros(header.received.micros().saturating_sub(u64::from(header.age) * 1_000))
+    }
+
     /// Time of publication by this peer's clock.
     pub fn published_here(&self) -> Time {
         self.origin.published_here(self.arrival.header.offset)

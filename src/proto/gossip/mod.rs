@@ -37,9 +37,8 @@ use std::time::Duration;
 
 pub use crate::compat::proto::gossip::*;
 use crate::proto::machine::Conn;
+pub use crate::proto::message::gossip::MAX_PAYLOAD;
 
-/// Longest payload of a message in bytes: the same as the longest body of the HTTP API.
-pub const MAX_PAYLOAD: usize = 1 << 20;
 /// Maximum age of a message. Older ones are dropped and refused. An hour is long enough for a peer
 /// that was cut off for a while, and short enough to bound memory. Each holder measures its part of
 /// the age with its own monotonic clock.

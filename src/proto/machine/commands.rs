@@ -192,7 +192,7 @@ pub enum SeedChange {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum PublishError {
     /// The payload exceeds `MAX_PAYLOAD`.
-    #[error("payload of {0} bytes is over the limit of {limit}", limit = crate::proto::gossip::MAX_PAYLOAD)]
+    #[error("payload of {0} bytes is over the limit of {limit}", limit = crate::proto::message::gossip::MAX_PAYLOAD)]
     TooLong(usize),
     /// The peer is leaving.
     #[error("the peer is leaving the network")]

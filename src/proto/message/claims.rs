@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Breach;
+use super::breach::Breach;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::signature::Signature;
 
+/// Longest payload of a message in bytes: the same as the longest body of the HTTP API.
+pub const MAX_PAYLOAD: usize = 1 << 20;
+
 /// A gossip message as it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Gossip {

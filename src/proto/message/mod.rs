@@ -3,6 +3,7 @@
 //! A connection opens with a [`Hello`], and the other side returns an [`Answer`]. After a welcome,
 //! [`Message`]s flow both ways. Only `net::codec` converts them to bytes (docs/design/security.md).
 
+mod breach;
 pub mod claims;
 pub mod gossip;
 mod hello;
@@ -15,6 +16,7 @@ pub mod topic;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::breach::Breach;
 pub use self::claims::Claims;
 pub use self::gossip::{
     AntiEntropy, Broadcast, FANOUT, Gossip, Parts, Prefix, Print, Ranges, Runs, Salt, Tag,
@@ -63,11 +65,6 @@ pub enum Message {
     /// Members exchange their tags. Since protocol version 10.
     Tags(Tags),
 }
-
-/// A protocol violation: a malformed message, or one not allowed on this connection. The receiver
-/// closes the connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Breach;
 
 macro_rules! envelope {
     ($($protocol:ident)*) => {$(

@@ -142,6 +142,11 @@ impl PeerMachine {
         self.tags.of(&self.cx.members, member)
     }
 
+    /// As [`tags_of`](Self::tags_of), but a former member has the tags that it had at its end.
+    pub fn last_tags_of(&self, member: &Addr) -> Option<&TagMap> {
+        self.tags.last_of(&self.cx.members, member)
+    }
+
     /// Whether this peer has received the list of members and their tags since its start. Until then
     /// [`members`](Self::members) and [`tags_of`](Self::tags_of) may lack some.
     pub fn knows_members(&self) -> bool {
@@ -266,6 +271,11 @@ impl PeerMachine {
     pub fn linked_before(mut self, neighbours: Vec<Addr>) -> Self {
         self.seedless.set_earlier_neighbours(neighbours);
         self
+    }
+
+    /// When this run of the peer began. Unlike the incarnation, it never changes.
+    pub fn started(&self) -> Time {
+        self.lifecycle.started()
     }
 
     pub fn incarnation(&self) -> Incarnation {

@@ -41,6 +41,9 @@ pub(super) struct TagTable {
     /// Whether this table is empty and has already requested that of a neighbour.
     is_fetching: bool,
     fetch: TagFetch,
+    /// The last tags of former members, each with the incarnation that ended. They are not sent to
+    /// other peers, and are not part of the sum.
+    former: BTreeMap<Addr, (Incarnation, TagMap)>,
 }
 
 impl TagTable {
@@ -70,6 +73,15 @@ impl TagTable {
     pub fn of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
         let tagged = self.members.get(member).filter(|tagged| !is_outdated(members, tagged));
         tagged.map(|tagged| &tagged.tags).filter(|tags| !tags.is_empty())
+    }
+
+    /// The tags of a member's present run, or those with which it has left or died.
+    pub fn last_of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
+        let Some(record) = members.get(member).filter(|it| it.status != Status::Alive) else {
+            return self.of(members, member);
+        };
+        let (incarnation, tags) = self.former.get(member)?;
+        (*incarnation == record.incarnation).then_some(tags)
     }
 
     /// Checks whether a starting peer has the tags of all members. Call it once they are known.
@@ -214,11 +226,19 @@ impl TagTable {
         true
     }
 
-    /// Forgets the tags of a member that is gone, unless they belong to its next incarnation.
+    /// Takes the tags of a member that is gone out of the table, unless they belong to its next
+    /// incarnation.
     pub fn member_gone(&mut self, cx: &Context, member: &Addr) {
         let both = self.members.get(member).zip(cx.members.get(member));
-        if both.is_none_or(|(tagged, record)| tagged.incarnation <= record.incarnation) {
-            self.remove(member);
+        if both.is_some_and(|(tagged, record)| tagged.incarnation > record.incarnation) {
+            return;
+        }
+        if let Some((tags, record)) = self.of(&cx.members, member).zip(cx.members.get(member)) {
+            self.former.insert(*member, (record.incarnation, tags.clone()));
+        }
+        self.remove(member);
+        if self.former.len() > 2 * cx.members.len() {
+            self.former.retain(|member, _| cx.members.get(member).is_some());
         }
     }
 

@@ -24,6 +24,7 @@ enum Defence {
 /// This peer's own membership.
 #[derive(Debug, Default)]
 pub struct Lifecycle {
+    started: Time,
     last_refutation: Option<Time>,
     /// The last member that suspected this peer, and when.
     last_accuser: Option<(Addr, Time)>,
@@ -32,8 +33,13 @@ pub struct Lifecycle {
 impl Lifecycle {
     /// Takes the time of the wall clock as the first incarnation.
     pub fn start(&mut self, cx: &mut Context) {
+        self.started = cx.now();
         let incarnation = cx.wall().millis();
         cx.own.reach(incarnation);
+    }
+
+    pub fn started(&self) -> Time {
+        self.started
     }
 
     /// Joins a network whose members never change.

@@ -1,0 +1,205 @@
+//! The commands of `peer --attach ADDR` that have options of their own: handlers, queries and tags.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, CommandFactory, Parser, Subcommand};
+
+use super::args::AttachArgs;
+use super::lock_args::LockArgs;
+use super::values;
+
+/// The variable that has the kind of event for a command. Those with the details begin with it.
+pub(crate) const EVENT_VARIABLE: &str = "RUMORMILL_EVENT";
+
+/// Runs a command at a peer that runs elsewhere or in the background.
+#[derive(Parser, Clone, Debug)]
+#[command(
+    name = "peer",
+    bin_name = "peer --attach <HTTP-ADDR>",
+    args_override_self = true,
+    disable_help_subcommand = true
+)]
+pub(crate) struct FleetArgs {
+    /// HOST:PORT at which the peer serves HTTP, as in its --http
+    #[arg(long, global = true, env = "RUMORMILL_ATTACH", value_name = "HTTP-ADDR", value_parser = super::args::address)]
+    pub attach: Option<String>,
+
+    /// File with the token that the peer requires
+    #[arg(long, global = true, env = "RUMORMILL_HTTP_TOKEN_FILE", value_name = "FILE")]
+    pub http_token_file: Option<PathBuf>,
+
+    /// Answer in JSON
+    #[arg(long, global = true, env = "RUMORMILL_JSON", value_parser = clap::builder::BoolishValueParser::new())]
+    pub json: bool,
+
+    #[command(subcommand)]
+    pub command: ShellCommand,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum ShellCommand {
+    /// Runs a command at each event, one run at a time, until it is stopped
+    #[command(subcommand)]
+    On(Trigger),
+    /// Answers the queries of this name with the output of a command, until it is stopped
+    ///
+    /// The text of the query arrives on stdin. RUMORMILL_EVENT_ORIGIN has the member that asks. A command
+    /// that fails gives no answer.
+    Answer {
+        /// The name of the query
+        #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+        query: String,
+        #[command(flatten)]
+        program: Program,
+    },
+    #[command(flatten)]
+    Once(FleetCommand),
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub(crate) enum Trigger {
+    /// At the start, and when a member joins, leaves, dies or changes its tags
+    ///
+    /// The answer of GET /members arrives on stdin. RUMORMILL_EVENT has the kind of the last change, and
+    /// RUMORMILL_EVENT_MEMBER its member. Changes during a run lead to one more run.
+    Members {
+        #[command(flatten)]
+        filter: Filter,
+        #[command(flatten)]
+        program: Program,
+    },
+    /// For each message with this topic that is published from now on
+    ///
+    /// The payload arrives on stdin. RUMORMILL_EVENT_TOPIC, _ID, _ORIGIN and _PUBLISHED have the rest.
+    Topic {
+        /// The topic
+        #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+        topic: String,
+        #[command(flatten)]
+        program: Program,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Program {
+    /// The program and its arguments; no shell reads them
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub words: Vec<OsString>,
+}
+
+#[derive(Args, Clone, Debug, PartialEq)]
+pub(crate) struct Filter {
+    /// Only members with this tag; several must all match
+    #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = values::tag)]
+    pub tags: Vec<(String, String)>,
+}
+
+/// The commands that give one answer. They also work at a prompt.
+#[derive(Subcommand, Clone, Debug, PartialEq)]
+pub(crate) enum FleetCommand {
+    /// Asks all matching members, and prints their answers; exits with 1 if one gave none
+    Query {
+        /// The name of the query
+        #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+        query: String,
+        /// The text that each command gets on stdin
+        #[arg(value_name = "TEXT", allow_negative_numbers = true)]
+        text: Vec<String>,
+        #[command(flatten)]
+        filter: Filter,
+        /// Time for all answers
+        #[arg(long, value_name = "DUR", default_value = "5s", value_parser = values::duration)]
+        timeout: Duration,
+    },
+    /// Prints the tags of the peer, or changes them; changes outlast a restart
+    #[command(alias = "tags")]
+    Tag {
+        #[command(subcommand)]
+        change: Option<TagChange>,
+    },
+    /// Gossips a text with a topic
+    Publish {
+        /// The topic
+        #[arg(long, value_name = "NAME")]
+        topic: String,
+        /// The text
+        #[arg(value_name = "TEXT", required = true, allow_negative_numbers = true)]
+        text: Vec<String>,
+    },
+    /// Prints the fingerprints of the network keys that the node has
+    Fingerprints,
+}
+
+#[derive(Subcommand, Clone, Debug, PartialEq)]
+pub(crate) enum TagChange {
+    /// Sets these tags, and leaves the others
+    Set {
+        #[arg(value_name = "NAME=VALUE", required = true, value_parser = values::tag)]
+        tags: Vec<(String, String)>,
+    },
+    /// Removes these tags
+    Unset {
+        #[arg(value_name = "NAME", required = true)]
+        names: Vec<String>,
+    },
+}
+
+/// The first words of the commands in [`FleetCommand`], except `publish`.
+pub(crate) const FLEET_WORDS: [&str; 4] = ["fingerprints", "query", "tag", "tags"];
+
+impl FleetCommand {
+    /// Parses the words of a line at a prompt.
+    pub fn of_words(words: Vec<String>) -> Result<Self, String> {
+        #[derive(Parser)]
+        #[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
+        struct Line {
+            #[command(subcommand)]
+            command: FleetCommand,
+        }
+        Line::try_parse_from(words).map(|line| line.command).map_err(|error| {
+            let text = error.to_string();
+            let cause: Vec<&str> =
+                text.lines().take_while(|it| !it.is_empty()).map(str::trim).collect();
+            format!("{}; try help", cause.join(" ").trim_start_matches("error: "))
+        })
+    }
+}
+
+/// The definition that reads the arguments of `peer --attach`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AttachSyntax {
+    Console,
+    Lock,
+    Fleet,
+}
+
+impl AttachSyntax {
+    /// Decides by the first word that is no option.
+    pub fn of(args: &[OsString]) -> Self {
+        let commands = [AttachArgs::command(), LockArgs::command()];
+        let options = commands.iter().flat_map(clap::Command::get_opts);
+        let with_value = options.filter(|option| !option.is_require_equals_set());
+        let mut with_value: Vec<&str> = with_value.filter_map(clap::Arg::get_long).collect();
+        with_value.push("topic");
+        let own =
+            args.iter().skip(1).map(|word| word.to_string_lossy()).take_while(|it| it != "--");
+        let has_topic = own.clone().any(|word| word == "--topic" || word.starts_with("--topic="));
+        let mut words = own;
+        while let Some(word) = words.next() {
+            match word.strip_prefix("--") {
+                Some(option) if with_value.contains(&option) => drop(words.next()),
+                Some(_) => {}
+                None if word == "lock" => return Self::Lock,
+                None if word == "on" || word == "answer" || FLEET_WORDS.contains(&&*word) => {
+                    return Self::Fleet;
+                }
+                None if word == "publish" && has_topic => return Self::Fleet,
+                None => break,
+            }
+        }
+        Self::Console
+    }
+}

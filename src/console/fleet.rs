@@ -1,0 +1,163 @@
+//! Runs the commands for tags, queries, topics and keys, and formats their answers.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use super::answer::{Failure, Output, all, plain, published, table};
+use super::command::word;
+use crate::client::{Client, ClientError, encoded};
+use crate::config::fleet_args::{FLEET_WORDS, Filter, FleetCommand, TagChange};
+use crate::json::printable;
+
+/// Parses a line at a prompt. None if it is another kind of command.
+pub fn parse(line: &str) -> Option<Result<FleetCommand, String>> {
+    let (name, rest) = word(line.trim()).ok()?;
+    if name == "publish" {
+        let (topic, text) = match word(rest) {
+            Ok((option, rest)) if option == "--topic" => word(rest).unwrap_or_default(),
+            _ => return None,
+        };
+        if text.is_empty() {
+            return Some(Err("a TEXT is missing: publish --topic NAME TEXT".to_owned()));
+        }
+        return Some(Ok(FleetCommand::Publish { topic, text: vec![text.to_owned()] }));
+    }
+    FLEET_WORDS.contains(&name.as_str()).then(|| {
+        let (mut words, mut rest) = (vec![name], rest);
+        while !rest.is_empty() {
+            let (next, after) = word(rest)?;
+            words.push(next);
+            rest = after;
+        }
+        FleetCommand::of_words(words)
+    })
+}
+
+/// The query parameters that select members, each with a leading `&`.
+pub fn parameters_of(filter: &Filter) -> String {
+    let parameter =
+        |(name, value): &(String, String)| format!("&tag={}", encoded(&format!("{name}={value}")));
+    filter.tags.iter().map(parameter).collect()
+}
+
+/// Runs a command, and passes its answer to `show`.
+///
+/// # Errors
+///
+/// If the command fails, or a member gives no answer to a query.
+pub async fn execute(
+    client: &mut Client,
+    command: &FleetCommand,
+    show: &mut (dyn FnMut(Output) -> bool + Send),
+) -> Result<(), Failure> {
+    let answer =
+        request(client, command).await.map_err(|error| Failure::needing("peer", &error))?;
+    let (output, failure) = match command {
+        FleetCommand::Query { .. } => (answers(&answer), unanswered(&answer)),
+        FleetCommand::Tag { .. } => (tags(&answer["tags"]), None),
+        FleetCommand::Publish { .. } => (published(answer), None),
+        FleetCommand::Fingerprints => (fingerprints(&answer["keys"]), None),
+    };
+    show(output);
+    failure.map_or(Ok(()), |text| Err(Failure { text, is_mistake: false }))
+}
+
+async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, ClientError> {
+    let (method, path, body) = match command {
+        FleetCommand::Query { query, text, filter, timeout } => {
+            let (query, millis) = (encoded(query), timeout.as_millis());
+            let path = format!("/queries/{query}?timeout={millis}ms{}", parameters_of(filter));
+            let body = json!({ "payload": text.join(" ") });
+            return client.waiting_for(*timeout).ask("POST", &path, &body).await;
+        }
+        FleetCommand::Tag { change: None } => ("GET", "/tags", Value::Null),
+        FleetCommand::Tag { change: Some(TagChange::Set { tags }) } => {
+            let patch = tags.iter().map(|(name, value)| (name.clone(), json!(value)));
+            ("PATCH", "/tags", patch.collect::<Map<_, _>>().into())
+        }
+        FleetCommand::Tag { change: Some(TagChange::Unset { names }) } => {
+            let patch = names.iter().map(|name| (name.clone(), Value::Null));
+            ("PATCH", "/tags", patch.collect::<Map<_, _>>().into())
+        }
+        FleetCommand::Publish { topic, text } => {
+            ("POST", "/gossip", json!({ "topic": topic, "payload": text.join(" ") }))
+        }
+        FleetCommand::Fingerprints => ("GET", "/fingerprints", Value::Null),
+    };
+    client.ask(method, path, &body).await
+}
+
+fn tags(tags: &Value) -> Output {
+    let pairs = tags.as_object().into_iter().flatten();
+    let lines = pairs.map(|(name, value)| format!("{}={}", printable(name), plain(value)));
+    Output::text(tags.clone(), lines.collect::<Vec<_>>().join("\n"))
+}
+
+fn fingerprints(keys: &Value) -> Output {
+    let text = match all(keys) {
+        [] => "no key: links are not encrypted".to_owned(),
+        keys => table(keys, &["fingerprint", "outgoing"]),
+    };
+    Output::text(keys.clone(), text)
+}
+
+/// The address of the member in a result, and its tag `name`.
+fn member_of(result: &Value) -> String {
+    format!("{} {}", plain(&result["member"]), plain(&result["name"])).trim_end().to_owned()
+}
+
+/// Formats each line of each answer behind its member.
+fn answers(results: &Value) -> Output {
+    let lines = all(&results["answers"]).iter().flat_map(|result| {
+        let (member, text) = (member_of(result), result["answer"].as_str().unwrap_or_default());
+        let lines = text.strip_suffix('\n').unwrap_or(text).split('\n');
+        lines.map(move |line| format!("{member}: {}", printable(line)))
+    });
+    Output::text(results.clone(), lines.collect::<Vec<_>>().join("\n"))
+}
+
+/// Names the members without an answer, by reason. None if all have answered.
+fn unanswered(results: &Value) -> Option<String> {
+    let (answers, unanswered) = (all(&results["answers"]), all(&results["unanswered"]));
+    if unanswered.is_empty() {
+        return answers
+            .is_empty()
+            .then(|| "no member has these tags; members lists them".to_owned());
+    }
+    let mut by_reason: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for result in unanswered {
+        by_reason.entry(plain(&result["reason"])).or_default().push(member_of(result));
+    }
+    let groups =
+        by_reason.iter().map(|(reason, members)| format!("{} ({reason})", members.join(", ")));
+    Some(format!("no answer from {}", groups.collect::<Vec<_>>().join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_keeps_the_text_after_a_topic_and_leaves_other_commands_alone() {
+        let (topic, text) = ("a b".to_owned(), vec![r#"{"x":  "y"}"#.to_owned()]);
+        let line = r#"publish --topic "a b" {"x":  "y"}"#;
+        assert_eq!(parse(line), Some(Ok(FleetCommand::Publish { topic, text })));
+        assert_eq!((parse("publish --topical"), parse("members"), parse("")), (None, None, None));
+        let error = parse("tag set role").unwrap().unwrap_err();
+        assert!(error.contains("NAME=VALUE") && !error.contains('\n'), "{error}");
+    }
+
+    #[test]
+    fn answers_stay_text_and_missing_members_are_named() {
+        let results = json!({
+            "answers": [{ "member": "10.0.0.1:1", "name": "web1", "answer": "a\n\u{1b}[2Jb\n" }],
+            "unanswered": [{ "member": "10.0.0.2:1", "reason": "late" }, { "member": "10.0.0.3:1", "reason": "late" }],
+        });
+        let shown = answers(&results).shown(crate::console::answer::Style::People).unwrap();
+        assert!(
+            shown.starts_with("10.0.0.1:1 web1: a\n10.0.0.1:1 web1: ") && !shown.contains('\u{1b}')
+        );
+        assert_eq!(unanswered(&results).unwrap(), "no answer from 10.0.0.2:1, 10.0.0.3:1 (late)");
+    }
+}

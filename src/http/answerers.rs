@@ -1,0 +1,168 @@
+//! The programs that answer queries at this peer. Each gets its queries as a stream of events, and
+//! sends each answer as a request of its own.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::body::Bytes;
+use axum::http::StatusCode;
+use axum::response::sse::Event;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::sync::OnceCell;
+
+use super::answer::{ApiError, Served, bad, ok, without_mark};
+use super::event_stream::{EventSender, Followers};
+use crate::node::{PeerHandle, QUERY_MARK, Request, Requests, Stopped, random_seed};
+
+/// Maximum number of queries that wait for the answers of this peer's programs.
+const MAX_OPEN_QUERIES: usize = 1_024;
+
+/// A query between two peers: `QUERY_MARK`, and then this as JSON.
+#[derive(Serialize, Deserialize)]
+pub struct Query {
+    pub query: String,
+    pub payload: String,
+}
+
+impl Query {
+    pub fn encode(&self) -> Bytes {
+        // Writing texts to memory cannot fail.
+        [QUERY_MARK, &serde_json::to_vec(self).unwrap_or_default()].concat().into()
+    }
+}
+
+/// The answer of a program, or the reason why it has none. As JSON it is also the reply between peers.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Answer {
+    Answer(String),
+    Error(String),
+}
+
+pub fn not_served(query: &str) -> String {
+    format!("no program answers {query} there")
+}
+
+/// Returns whether the reply was sent.
+async fn reply(request: Request, answer: &Answer) -> bool {
+    request.reply(serde_json::to_vec(answer).unwrap_or_default()).await.is_ok()
+}
+
+#[derive(Default)]
+struct Programs {
+    /// The name of the query and the stream of each program, by its number. The newest one of a name
+    /// gets the queries, so that a restarted program need not wait until its old stream is found dead.
+    streams: BTreeMap<u64, (String, EventSender)>,
+    last_number: u64,
+    /// The queries without an answer, by their id, each with the number of its program.
+    open: BTreeMap<String, (u64, Request)>,
+}
+
+impl Programs {
+    /// Sends a query to its program. Returns the program's number, or why no program gets it.
+    fn offer(&mut self, id: &str, request: &Request) -> Result<u64, String> {
+        let json = request.payload.strip_prefix(QUERY_MARK).unwrap_or_default();
+        let Query { query, payload } =
+            serde_json::from_slice(json).map_err(|_| "the query is malformed")?;
+        let newest = self.streams.iter().rev().find(|(_, (name, _))| *name == query);
+        let (number, (_, stream)) = newest.ok_or_else(|| not_served(&query))?;
+        self.open.retain(|_, (_, request)| !request.time_left().is_zero());
+        let left = u64::try_from(request.time_left().as_millis()).unwrap_or(u64::MAX);
+        let data = json!({ "id": id, "from": request.from, "payload": payload, "left_ms": left });
+        let is_sent = self.open.len() < MAX_OPEN_QUERIES
+            && stream.try_send(Ok(Event::default().data(data.to_string()))).is_ok();
+        if is_sent { Ok(*number) } else { Err("too many queries wait for its program".to_owned()) }
+    }
+}
+
+/// Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Answerers {
+    programs: Arc<Mutex<Programs>>,
+    dispatcher: Arc<OnceCell<()>>,
+}
+
+impl Answerers {
+    fn lock(&self) -> MutexGuard<'_, Programs> {
+        // Poisoning is safe to ignore, because no update under this lock can panic halfway.
+        self.programs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Answers with the stream of the queries of this name.
+    pub async fn serve(&self, peer: &PeerHandle, followers: &Followers, query: String) -> Served {
+        let start = async || {
+            tokio::spawn(self.clone().dispatch(peer.queries().await?));
+            Ok::<_, Stopped>(())
+        };
+        self.dispatcher.get_or_try_init(start).await?;
+        followers.stream(|client| {
+            let _ = client.try_send(Ok(Event::default().event("serving").data("{}")));
+            let mut programs = self.lock();
+            programs.last_number += 1;
+            let number = programs.last_number;
+            programs.streams.insert(number, (query, client));
+            let registration = Registration(self.clone(), number);
+            async move {
+                let _registration = registration;
+                std::future::pending().await
+            }
+        })
+    }
+
+    async fn dispatch(self, mut requests: Requests) {
+        while let Some(mut request) = requests.next().await {
+            let id = format!("{:016x}", random_seed());
+            let refused = {
+                let mut programs = self.lock();
+                let offered = programs.offer(&id, &request);
+                request.payload = Bytes::new();
+                match offered {
+                    Ok(number) => {
+                        programs.open.insert(id, (number, request));
+                        continue;
+                    }
+                    Err(reason) => Answer::Error(reason),
+                }
+            };
+            reply(request, &refused).await;
+        }
+    }
+
+    /// Sends a program's answer to the member that has asked.
+    pub async fn answer(&self, id: &str, body: &Bytes) -> Served {
+        let answer: Answer = serde_json::from_slice(without_mark(body))
+            .map_err(|_| bad("the body has to be {\"answer\": TEXT} or {\"error\": TEXT}"))?;
+        let open =
+            self.lock().open.remove(id).filter(|(_, request)| !request.time_left().is_zero());
+        let Some((_, request)) = open else {
+            let what = "no query with this id waits for an answer; its time may be over";
+            return Err(ApiError::new(StatusCode::NOT_FOUND, what));
+        };
+        if reply(request, &answer).await {
+            Ok(ok(&json!({ "result": "sent" })))
+        } else {
+            Err(Stopped.into())
+        }
+    }
+}
+
+/// Removes a program once its stream has ended, and fails its open queries.
+struct Registration(Answerers, u64);
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let mut programs = self.0.lock();
+        programs.streams.remove(&self.1);
+        let (lost, open): (BTreeMap<_, _>, _) =
+            std::mem::take(&mut programs.open).into_iter().partition(|(_, (of, _))| *of == self.1);
+        programs.open = open;
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                for (_, request) in lost.into_values() {
+                    reply(request, &Answer::Error("its program has ended".to_owned())).await;
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! `GET /members` at a peer: the list, its stream of changes, and the targets for Prometheus.
+
+use std::net::SocketAddr;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::middleware::from_fn;
+use axum::response::sse::Event;
+use axum::routing::get;
+use serde_json::{Map, Value, json};
+
+use super::answer::{ApiError, Served, as_documented, bad, flag_of, ok, parameters_of};
+use super::event_stream::{Followers, SLOW, last_of, missed_event_of, numbered};
+use super::member_feed::MemberFeed;
+use super::tags::TagFilter;
+use crate::json;
+use crate::node::{Missed, News, PeerHandle, Stopped};
+use crate::proto::membership::registry::Status;
+use crate::proto::peer::PeerMachine;
+use crate::views::{self, MemberView};
+
+/// The start of the label of each tag, for Prometheus.
+const LABEL_PREFIX: &str = "__meta_rumormill_";
+
+pub fn routes(followers: Followers) -> Router<PeerHandle> {
+    let feed = MemberFeed::default();
+    let members = move |peer, uri, headers| members(peer, followers, feed, uri, headers);
+    Router::new().route("/members", get(members)).route_layer(from_fn(as_documented))
+}
+
+/// Answers 503 while the peer's list is incomplete. A load balancer would drop the missing members.
+pub async fn require_members(peer: &PeerHandle) -> Result<(), ApiError> {
+    let why =
+        |machine: &PeerMachine| (!machine.knows_members()).then(|| machine.readiness().reason);
+    let Some(why) = peer.look(why).await? else { return Ok(()) };
+    let what = format!("the members are not known yet: {why}; try again, or ask another peer");
+    Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what))
+}
+
+/// The members that a client wants.
+#[derive(Clone)]
+pub struct Selection {
+    pub tags: TagFilter,
+    /// Whether members that have left or died are listed too.
+    pub former: bool,
+}
+
+impl Selection {
+    pub async fn members(&self, peer: &PeerHandle) -> Result<Vec<MemberView>, Stopped> {
+        let mut members = peer.look(views::members).await?;
+        members.retain(|member| {
+            (self.former || member.record.status == Status::Alive)
+                && self.tags.matches(&member.tags)
+        });
+        Ok(members)
+    }
+}
+
+async fn members(
+    State(peer): State<PeerHandle>,
+    followers: Followers,
+    feed: MemberFeed,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Served {
+    let (mut parameters, tags) = (parameters_of(&uri)?, TagFilter::of(&uri)?);
+    let is_watch = flag_of(&mut parameters, "watch")?;
+    let is_for_prometheus = match parameters.remove("format").as_deref() {
+        None | Some("json") => false,
+        Some("prometheus") if !is_watch => true,
+        Some(_) => return Err(bad("format is json, or prometheus without watch=true")),
+    };
+    let port = parameters.remove("port");
+    if port.is_some() && !is_for_prometheus {
+        return Err(bad("port goes only with format=prometheus"));
+    }
+    // A client that selects members wants to send them work.
+    let by_default = tags.is_empty() && !is_for_prometheus;
+    let former = if parameters.contains_key("former") {
+        flag_of(&mut parameters, "former")?
+    } else {
+        by_default
+    };
+    let selection = Selection { tags, former };
+    require_members(&peer).await?;
+    if is_watch {
+        return watch(peer, &followers, &feed, selection, last_of(&headers)).await;
+    }
+    let members = selection.members(&peer).await?;
+    if is_for_prometheus {
+        return Ok(ok(&members.iter().filter_map(|it| target(it, port.as_deref())).collect()));
+    }
+    Ok(ok(&list(&members)))
+}
+
+fn list(members: &[MemberView]) -> Value {
+    let neighbours = members.iter().filter(|member| member.neighbour).map(|member| member.address);
+    let neighbours: Vec<_> = neighbours.collect();
+    json!({ "members": members.iter().map(json::member).collect::<Value>(), "neighbours": neighbours })
+}
+
+/// Formats a member for Prometheus's HTTP service discovery. None if it has no port in the tag `port`.
+fn target(member: &MemberView, port: Option<&str>) -> Option<Value> {
+    let port = match port {
+        Some(tag) => member.tags.get(tag)?.parse().ok().filter(|port| *port > 0)?,
+        None => member.address.port(),
+    };
+    let label = |name: &str| name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    let labels = member
+        .tags
+        .iter()
+        .map(|(name, value)| (LABEL_PREFIX.to_owned() + &label(name), json!(value)));
+    let target = SocketAddr::new(member.address.ip(), port);
+    Some(json!({ "targets": [target], "labels": labels.collect::<Map<_, _>>() }))
+}
+
+/// Answers with the list and then with each change. A client that has missed changes gets the list again.
+async fn watch(
+    peer: PeerHandle,
+    followers: &Followers,
+    feed: &MemberFeed,
+    selection: Selection,
+    last: Option<u64>,
+) -> Served {
+    let changes = feed.changes(&peer).await?.clone();
+    let mut follower = changes.follow(last);
+    followers.stream(|client| async move {
+        let mut needs_list = last.is_none();
+        loop {
+            if std::mem::take(&mut needs_list) {
+                // The list has all changes before this follower's first.
+                follower = changes.follow(None);
+                let Ok(members) = selection.members(&peer).await else { return Ok(()) };
+                let event: Event = numbered(follower.number() - 1, &list(&members)).event("list");
+                drop(members);
+                client.send_timeout(Ok(event), SLOW).await?;
+            }
+            let Some(News { missed, items }) = follower.next().await else { return Ok(()) };
+            needs_list = missed != Missed::Nothing;
+            if let Some(event) = missed_event_of(missed) {
+                client.send_timeout(Ok(event), SLOW).await?;
+                continue;
+            }
+            for (number, change) in items.iter().filter(|(_, it)| it.concerns(&selection.tags)) {
+                client.send_timeout(Ok(numbered(*number, &change.to_json())), SLOW).await?;
+            }
+        }
+    })
+}

@@ -1,0 +1,146 @@
+//! Queries: a text to many members at once, and the answer of a program at each (docs/protocol.md,
+//! section 2.13). This file asks. `answerers` passes the queries that arrive to their programs.
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, Uri};
+use axum::middleware::from_fn;
+use axum::routing::{get, put};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::answer::{ApiError, Served, as_documented, bad, body_of, ok, parameters_of, path_of};
+use super::answerers::{Answer, Answerers, Query, not_served};
+use super::event_stream::Followers;
+use super::members::{Selection, require_members};
+use super::tags::TagFilter;
+use crate::json::parse_duration;
+use crate::node::{PeerHandle, RequestError};
+use crate::proto::base::address::Addr;
+use crate::proto::gossip::MAX_PAYLOAD;
+use crate::proto::peer::calls::{NOT_DELIVERED, NOT_SERVED};
+
+/// Maximum length of a query's name in bytes.
+const MAX_QUERY_NAME: usize = 128;
+/// Time for all answers, unless the client names another.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest time for all answers. It is the longest that a direct request may take.
+const MAX_QUERY_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Maximum number of members that are asked at the same time. Each takes a connection.
+const AT_ONCE: usize = 512;
+/// Maximum bytes of all answers to one query. They are kept until the last one has arrived.
+const MAX_ANSWERS_BYTES: usize = 64 << 20;
+
+type Name = Result<Path<String>, PathRejection>;
+
+pub fn routes(followers: Followers) -> Router<PeerHandle> {
+    let answerers = Answerers::default();
+    let answer = {
+        let answerers = answerers.clone();
+        async move |id: Name, body: Bytes| answerers.answer(&path_of(id)?, &body).await
+    };
+    let serve = async move |State(peer): State<PeerHandle>, name: Name| {
+        answerers.serve(&peer, &followers, name_of(name)?).await
+    };
+    Router::new()
+        .route("/queries/{query}", get(serve).post(ask))
+        .route("/answers/{id}", put(answer))
+        .route_layer(from_fn(as_documented))
+}
+
+fn name_of(name: Name) -> Result<String, ApiError> {
+    let name = path_of(name)?;
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c));
+    let what =
+        || format!("the name of a query has up to {MAX_QUERY_NAME} letters, digits and -_.:");
+    if is_plain && name.len() <= MAX_QUERY_NAME { Ok(name) } else { Err(bad(what())) }
+}
+
+fn timeout_of(uri: &Uri) -> Result<Duration, ApiError> {
+    let Some(text) = parameters_of(uri)?.remove("timeout") else { return Ok(DEFAULT_TIMEOUT) };
+    let timeout = parse_duration(&text).ok().filter(|it| !it.is_zero() && *it <= MAX_QUERY_TIMEOUT);
+    timeout.ok_or_else(|| bad("timeout is a time of up to 1h, such as 500ms or 10s"))
+}
+
+/// Asks all matching members, and answers once each has answered or the timeout is over.
+async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) -> Served {
+    let (query, deadline) = (name_of(name)?, Instant::now() + timeout_of(&uri)?);
+    let selection = Selection { tags: TagFilter::of(&uri)?, former: false };
+    let payload = match body_of(&body, &["payload"])? {
+        Value::Null => String::new(),
+        Value::Object(mut body) => match body.remove("payload") {
+            None => String::new(),
+            Some(Value::String(text)) => text,
+            Some(_) => return Err(bad("payload has to be a text")),
+        },
+        _ => return Err(bad("the body has to be an object, such as {\"payload\": \"text\"}")),
+    };
+    let request = Query { query: query.clone(), payload }.encode();
+    if request.len() > MAX_PAYLOAD {
+        let what = format!("a query has at most {MAX_PAYLOAD} bytes as JSON, with its name");
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, what));
+    }
+    require_members(&peer).await?;
+    let members = selection.members(&peer).await?;
+    let mut results = vec![Err(String::new()); members.len()];
+    let (mut waiting, mut asking, mut bytes) = (members.iter().enumerate(), JoinSet::new(), 0);
+    loop {
+        for (index, member) in waiting.by_ref().take(AT_ONCE - asking.len()) {
+            let asked = ask_one(peer.clone(), member.address, request.clone(), deadline);
+            asking.spawn(async move { (index, asked.await) });
+        }
+        let Some(Ok((index, mut result))) = asking.join_next().await else { break };
+        bytes += result.as_ref().map_or(0, String::len);
+        if result.is_ok() && bytes > MAX_ANSWERS_BYTES {
+            result = Err(format!(
+                "all answers together exceed {MAX_ANSWERS_BYTES} bytes; ask fewer members"
+            ));
+        }
+        results[index] = result;
+    }
+    let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
+    for (member, result) in members.iter().zip(results) {
+        let (list, field, text) = match result {
+            Ok(answer) => (&mut answers, "answer", answer),
+            Err(reason) if reason.starts_with(NOT_SERVED) => {
+                (&mut unanswered, "reason", not_served(&query))
+            }
+            Err(reason) => (&mut unanswered, "reason", reason),
+        };
+        let mut shown = json!({ "member": member.address, field: text });
+        if let Some(name) = member.tags.get("name") {
+            shown["name"] = json!(name);
+        }
+        list.push(shown);
+    }
+    Ok(ok(&json!({ "answers": answers, "unanswered": unanswered })))
+}
+
+/// Returns the answer of one member, or the reason why there is none.
+async fn ask_one(
+    peer: PeerHandle,
+    member: Addr,
+    request: Bytes,
+    deadline: Instant,
+) -> Result<String, String> {
+    let left = deadline.saturating_duration_since(Instant::now());
+    if left.is_zero() {
+        return Err("the time was over before it was asked".to_owned());
+    }
+    match peer.request_within(member, request, left).await {
+        Ok(reply) => match serde_json::from_slice(&reply) {
+            Ok(Answer::Answer(text)) => Ok(text),
+            Ok(Answer::Error(reason)) => Err(reason),
+            Err(_) => Err("its reply is no answer to a query; upgrade that peer".to_owned()),
+        },
+        Err(RequestError::NoReply(reason)) => {
+            Err(reason.trim_end_matches(NOT_DELIVERED).to_owned())
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}

@@ -1,0 +1,124 @@
+//! The tags that an operator has given a running peer, in a JSON file in its data directory.
+//!
+//! The file also has the tags of the settings at that time. At a start, a tag whose setting has changed
+//! since takes the new setting, and every other tag stays as the operator left it. So the later
+//! decision wins, wherever it was made.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::{StorageError, UNFINISHED};
+use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
+
+/// Name of the file.
+const FILE: &str = "tags.json";
+/// Maximum bytes read from the file, enough for two sets of tags in which every byte is escaped.
+const MAX_FILE_BYTES: u64 = 64 << 10;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct KeptTags {
+    settings: TagMap,
+    tags: TagMap,
+}
+
+impl KeptTags {
+    fn with_settings(&self, settings: TagMap) -> Self {
+        let mut tags = self.tags.clone();
+        for name in settings.keys().chain(self.settings.keys()) {
+            match settings.get(name) {
+                same if same == self.settings.get(name) => None,
+                Some(value) => tags.insert(name.clone(), value.clone()),
+                None => tags.remove(name),
+            };
+        }
+        Self { settings, tags }
+    }
+}
+
+/// The file with the tags of one peer.
+#[derive(Clone, Debug)]
+pub(crate) struct TagsFile {
+    dir: PathBuf,
+    kept: KeptTags,
+}
+
+impl TagsFile {
+    /// Reads the file in this data directory, if there is one, and combines it with the tags in the
+    /// settings. A damaged file is an error, because a drained peer would otherwise serve again.
+    pub fn open(dir: &Path, settings: TagMap) -> Result<Self, StorageError> {
+        let (file, mut text) = (dir.join(FILE), Vec::new());
+        let damaged = |what| StorageError::Damaged { file: file.clone(), what };
+        let kept = match File::open(&file)
+            .and_then(|it| it.take(MAX_FILE_BYTES).read_to_end(&mut text))
+        {
+            Ok(_) => serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                KeptTags { tags: settings.clone(), settings: settings.clone() }
+            }
+            Err(source) => return Err(StorageError::Disk { file, source }),
+        };
+        let opened = Self { dir: dir.to_owned(), kept: kept.with_settings(settings) };
+        if size_of(opened.tags()) > MAX_TAGS {
+            return Err(damaged(format!("with --tag, the tags exceed {MAX_TAGS} bytes")));
+        }
+        if opened.kept != kept {
+            // A peer starts on a full disk too. The next start then comes to the same result.
+            let _ = opened.write();
+        }
+        Ok(opened)
+    }
+
+    pub fn tags(&self) -> &TagMap {
+        &self.kept.tags
+    }
+
+    /// Stores these tags, and returns once they are on disk.
+    #[cfg(any(test, feature = "http"))]
+    pub fn replaced(mut self, tags: TagMap) -> io::Result<Self> {
+        if self.kept.tags != tags {
+            self.kept.tags = tags;
+            self.write()?;
+        }
+        Ok(self)
+    }
+
+    fn write(&self) -> io::Result<()> {
+        let unfinished = self.dir.join(format!("{FILE}{UNFINISHED}"));
+        let mut file = File::create(&unfinished)?;
+        file.write_all(&serde_json::to_vec(&self.kept)?)?;
+        file.sync_all()?;
+        fs::rename(&unfinished, self.dir.join(FILE))?;
+        File::open(&self.dir)?.sync_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tags(text: &str) -> TagMap {
+        let pairs = text.split(' ').filter_map(|tag| tag.split_once('='));
+        pairs.map(|(name, value)| (name.into(), value.into())).collect()
+    }
+
+    #[test]
+    fn the_later_of_a_setting_and_an_operators_change_wins() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = |settings| TagsFile::open(dir.path(), tags(settings)).unwrap();
+        start("role=web state=up v=1").replaced(tags("state=drained v=1 rack=7")).unwrap();
+        assert_eq!(*start("role=web state=up v=1").tags(), tags("state=drained v=1 rack=7"));
+        assert_eq!(*start("role=db state=up").tags(), tags("role=db state=drained rack=7"));
+        assert_eq!(*start("role=web state=up").tags(), tags("role=web state=drained rack=7"));
+    }
+
+    #[test]
+    fn a_damaged_file_is_an_error_that_names_it() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(FILE), "{\"tags\"").unwrap();
+        let error = TagsFile::open(dir.path(), TagMap::new()).unwrap_err().to_string();
+        assert!(error.contains("tags.json is damaged"), "{error}");
+    }
+}
