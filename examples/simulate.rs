@@ -7,7 +7,7 @@
 //! The simulator is that of the tests (`tests/sim`).
 
 #[allow(dead_code, unreachable_pub)] // the tests use the rest
-#[path = "../tests/sim/mod.rs"]
+#[path = "../tests/sim/main.rs"]
 mod sim;
 
 use std::io::{self, Write};
@@ -24,7 +24,7 @@ use sim::large::{self, Reach};
 use sim::node::NodeId;
 use sim::overlay::{self, Graph};
 use sim::watch::Watch;
-use sim::wire::Weather;
+use sim::wire::Conditions;
 use sim::world::{START, World};
 
 /// Simulate a network of the real machines and print its measurements.
@@ -285,7 +285,7 @@ fn main() -> io::Result<()> {
     let out = &mut io::stdout().lock();
     let began = Instant::now();
     let mut run = Run::new(&options);
-    run.world.weather.far_apart = options.far_apart;
+    run.world.conditions.far_apart = options.far_apart;
     join(&mut run, out)?;
     run.world.watch.get_or_insert_default().sent = Some(0);
     let far_apart = options.far_apart;
@@ -295,7 +295,8 @@ fn main() -> io::Result<()> {
         let longest = options.latency_to.max(options.latency_from);
         (Duration::from_millis(options.latency_from), Duration::from_millis(longest))
     };
-    run.world.weather = Weather { loss: options.loss, latency, far_apart, ..Weather::default() };
+    run.world.conditions =
+        Conditions { loss: options.loss, latency, far_apart, ..Conditions::default() };
     publish(&mut run, &options, out)?;
     if far_apart {
         let up = run.up();

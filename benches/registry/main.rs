@@ -28,7 +28,7 @@ mod large;
 #[allow(dead_code)] // benches/scale uses the rest
 mod seeds;
 #[allow(dead_code)] // the tests use the rest
-#[path = "../../tests/network/stub.rs"]
+#[path = "../../tests/support/stub.rs"]
 mod stub;
 
 use std::time::{Duration, Instant};

@@ -12,7 +12,7 @@ mod plot;
 #[path = "../registry/seeds.rs"]
 mod seeds;
 #[allow(dead_code)] // the tests use the rest
-#[path = "../../tests/network/stub.rs"]
+#[path = "../../tests/support/stub.rs"]
 mod stub;
 
 use std::collections::BTreeMap;

@@ -9,8 +9,8 @@ use rumormill::proto::seed_list::SeedList;
 
 use super::ledger::entry;
 use super::scenario::{Fault, PEERS, SEEDS, Scenario};
-use super::seat::{Seat, peer_addr, peer_at, seed_at};
-use super::world::{Life, World};
+use super::seed_process::{SeedProcess, peer_addr, peer_at, seed_at};
+use super::world::{PeerProcess, World};
 
 /// Each record names a quorum of distinct seeds, and each of them accepted it after a probe of its
 /// own (invariant 1).
@@ -25,44 +25,52 @@ pub fn each_record_was_voted_for(world: &World) -> bool {
         };
         distinct && record.voters.len() >= list.quorum() && record.voters.iter().all(voted)
     };
-    world.seats.iter().filter_map(|seat| seat.registry()).all(|registry| registry.iter().all(voted))
+    world
+        .processes
+        .iter()
+        .filter_map(|process| process.registry())
+        .all(|registry| registry.iter().all(voted))
 }
 
 /// Every quorum of the seeds with a voting standing has each granted change. That still holds after
 /// all of them restart (invariant 2).
-pub fn what_was_granted_is_kept(world: &World) -> bool {
+pub fn granted_records_are_kept(world: &World) -> bool {
     (0..PEERS).all(|peer| {
         let granted = world.ledger.granted(peer);
-        let knows = |seat: &Seat| {
-            let kept = entry(&seat.disk.records(), peer_addr(peer)) >= granted;
-            let holds = seat.registry().is_none_or(|registry| {
+        let knows = |process: &SeedProcess| {
+            let kept = entry(&process.disk.records(), peer_addr(peer)) >= granted;
+            let holds = process.registry().is_none_or(|registry| {
                 let record = registry.get(&peer_addr(peer));
                 record.map(|record| (record.incarnation, record.status)) >= granted
             });
             kept && holds
         };
         let list = world.latest_list();
-        let seats = list.seeds.iter().filter_map(|seed| Some(&world.seats[seed_at(*seed)?]));
-        let ignorant = seats.filter(|seat| seat.is_relied_on() && !knows(seat)).count();
-        ignorant < list.quorum() && world.seats.iter().any(|seat| knows(seat))
+        let processes =
+            list.seeds.iter().filter_map(|seed| Some(&world.processes[seed_at(*seed)?]));
+        let ignorant =
+            processes.filter(|process| process.is_relied_on() && !knows(process)).count();
+        ignorant < list.quorum() && world.processes.iter().any(|process| knows(process))
     })
 }
 
 /// Before a seed list is in force anywhere, a quorum of its seeds and one of the list before have
 /// it on disk (docs/design/membership.md). A removed seed has dropped all its lists.
-pub fn a_list_in_force_is_agreed_on(world: &World) -> bool {
+pub fn the_current_list_is_agreed_on(world: &World) -> bool {
     // Without a list on disk, a voting seed would start as a new one after a restart.
-    let has_any = |seat: &Arc<Seat>| !seat.is_relied_on() || !seat.disk.lists.lists.is_empty();
-    if !world.seats.iter().all(has_any) {
+    let has_any = |process: &Arc<SeedProcess>| {
+        !process.is_relied_on() || !process.disk.lists.lists.is_empty()
+    };
+    if !world.processes.iter().all(has_any) {
         return false;
     }
-    world.seats.iter().filter_map(|seat| seat.machine.as_ref()).all(|machine| {
+    world.processes.iter().filter_map(|process| process.machine.as_ref()).all(|machine| {
         let list = machine.seed_list();
         let agreed = |of: &SeedList| {
             let has = |seed: &&Addr| {
-                let seat = seed_at(**seed).map(|seat| &world.seats[seat]);
+                let process = seed_at(**seed).map(|process| &world.processes[process]);
                 !world.latest_list().contains(seed)
-                    || seat.is_some_and(|seat| seat.has_list(list.number))
+                    || process.is_some_and(|process| process.has_list(list.number))
             };
             of.seeds.iter().filter(has).count() >= of.quorum()
         };
@@ -74,12 +82,12 @@ pub fn a_list_in_force_is_agreed_on(world: &World) -> bool {
 /// 3).
 pub fn same_commits_make_same_registries(world: &World) -> bool {
     // The seed has dropped these records from memory, and they are still on its disk.
-    let begins_anew = |seat: &&Seat| {
-        seat.disk.unsynced.iter().any(|(_, changes)| changes.contains(&SeedChange::Retire))
+    let begins_anew = |process: &&SeedProcess| {
+        process.disk.unsynced.iter().any(|(_, changes)| changes.contains(&SeedChange::Retire))
     };
-    let seats = world.seats.iter().map(AsRef::as_ref);
-    let running: Vec<&Seat> =
-        seats.filter(|seat| seat.machine.is_some() && !begins_anew(seat)).collect();
+    let processes = world.processes.iter().map(AsRef::as_ref);
+    let running: Vec<&SeedProcess> =
+        processes.filter(|process| process.machine.is_some() && !begins_anew(process)).collect();
     running.iter().enumerate().all(|(place, one)| {
         let others = running.iter().skip(place + 1);
         others
@@ -90,17 +98,17 @@ pub fn same_commits_make_same_registries(world: &World) -> bool {
 
 /// Once nothing is under way and nothing is broken, comparisons make all registries equal, with
 /// every granted change (invariant 3).
-pub fn all_are_alike_in_the_end(scenario: &Scenario, world: &World) -> bool {
+pub fn registries_converge(scenario: &Scenario, world: &World) -> bool {
     if !world.is_quiet() {
         return true;
     }
     let mut world = world.clone();
     world.settle(scenario);
-    let running = || (0..SEEDS).filter(|place| world.seats[*place].machine.is_some());
+    let running = || (0..SEEDS).filter(|place| world.processes[*place].machine.is_some());
     let Some(first) = running().next() else { return false };
     let granted = |peer| world.listed(first, peer) >= world.ledger.granted(peer);
     let of = |place: usize| {
-        let machine = world.seats[place].machine.as_ref();
+        let machine = world.processes[place].machine.as_ref();
         machine.map(|machine| (machine.registry(), machine.seed_list()))
     };
     running().all(|place| of(place) == of(first)) && (0..PEERS).all(granted)
@@ -108,12 +116,12 @@ pub fn all_are_alike_in_the_end(scenario: &Scenario, world: &World) -> bool {
 
 /// No peer that answers is committed dead. That is the half of invariant 4 that a single state can
 /// break. It does not hold in scenarios that lose probes of living peers.
-pub fn who_answers_is_not_dead(scenario: &Scenario, world: &World) -> bool {
+pub fn responsive_peers_are_alive(scenario: &Scenario, world: &World) -> bool {
     if scenario.faults.each[Fault::Blind as usize] > 0 {
         return true;
     }
     (0..PEERS).all(|peer| {
-        let Some(Life { incarnation, .. }) = world.peers[peer] else { return true };
+        let Some(PeerProcess { incarnation, .. }) = world.peers[peer] else { return true };
         let dead = Some((incarnation, Status::Dead));
         (0..SEEDS).all(|seed| world.listed(seed, peer) != dead)
     })

@@ -2,15 +2,15 @@
 
 use rumormill::proto::planted::{ClaimFlaw, Flaw};
 
-use super::council::{IN_ORDER, ONE_HOLDER, UNBLOCKED};
-use super::scenario::{Deed, Fault, Line, Scenario, faults, line, then};
-use super::verdict::{breaks, holds};
+use super::runner::{breaks, holds};
+use super::scenario::{Fault, Line, Scenario, Step, faults, line, then};
+use super::seed_model::{IN_ORDER, ONE_HOLDER, UNBLOCKED};
 
 /// A peer claims the name at these seeds, and confirms that at each of them.
 fn claims(peer: usize, seeds: &[usize], list: u64) -> Vec<Line> {
     let of = |seed: &usize| {
         let seed = *seed;
-        [Deed::Claim { peer, seed, list }, Deed::Confirm { peer, seed, list }].map(line)
+        [Step::Claim { peer, seed, list }, Step::Confirm { peer, seed, list }].map(line)
     };
     seeds.iter().flat_map(of).collect()
 }
@@ -21,7 +21,7 @@ fn rivals() -> Scenario {
         name: "two peers want a name",
         peers: [Some((7, true)), Some((5, true))],
         script: [claims(0, &[0, 2], 1), claims(1, &[0, 1], 1)].concat(),
-        frail: &[0],
+        may_crash: &[0],
         slow_probes: false,
         ..Scenario::default()
     }
@@ -40,7 +40,7 @@ fn with_a_lost_disk() -> Scenario {
 }
 
 #[test]
-fn a_name_has_one_holder_whatever_crashes() {
+fn a_name_has_one_holder_despite_any_crash() {
     let (name, crash) = ("a seed crashes", faults(1, &[(Fault::Crash, 1)]));
     holds(Scenario { name, faults: crash, slow_disks: true, ..with_a_lost_disk() }, 10_000);
     holds(with_a_lost_disk(), 50_000);
@@ -60,14 +60,14 @@ fn a_name_has_one_holder_while_the_seed_list_changes() {
 }
 
 #[test]
-fn a_seed_that_votes_for_two_holders_is_seen() {
+fn checker_finds_votes_for_two_holders() {
     breaks(rivals().with(Flaw::TwoHolders), &[ONE_HOLDER]);
 }
 
 /// Seed 0 votes, loses its disk, and reads the votes of seed 2 before that one has voted.
 #[test]
-fn a_holder_that_does_not_wait_for_a_confirmation_is_seen() {
-    breaks(Scenario { hasty_holders: true, ..with_a_lost_disk() }, &[ONE_HOLDER]);
+fn checker_finds_holder_without_confirmation() {
+    breaks(Scenario { unconfirmed_holders: true, ..with_a_lost_disk() }, &[ONE_HOLDER]);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_new_process_at_the_holders_address_is_no_second_holder() {
 
 /// A peer takes a ticket from these seeds, and enters their lines.
 fn waits(peer: usize, seeds: &[usize]) -> Vec<Line> {
-    let of = |&seed: &usize| [Deed::Read { peer, seed }, Deed::Wait { peer, seed }].map(line);
+    let of = |&seed: &usize| [Step::Read { peer, seed }, Step::Wait { peer, seed }].map(line);
     seeds.iter().flat_map(of).collect()
 }
 
@@ -95,10 +95,10 @@ fn waiters_get_their_turn_in_order() {
 
 /// The first peer reaches only seed 0, which may restart before or after the withdrawal is on its disk.
 #[test]
-fn a_candidate_blocks_no_other_seed_and_none_after_its_withdrawal() {
+fn a_candidate_blocks_only_its_own_seed_and_only_until_it_withdraws() {
     let candidate = [
-        line(Deed::Claim { peer: 0, seed: 0, list: 1 }),
-        then(&[0], Deed::Withdraw { peer: 0, seed: 0 }),
+        line(Step::Claim { peer: 0, seed: 0, list: 1 }),
+        then(&[0], Step::Withdraw { peer: 0, seed: 0 }),
     ];
     let scenario = Scenario {
         name: "a candidate without a quorum",

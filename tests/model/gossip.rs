@@ -19,7 +19,7 @@ use rumormill::proto::registry::{Record, Status};
 use rumormill::proto::time::Time;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use super::scenario::depth;
+use super::scenario::{depth, is_exhaustive};
 
 type Input = machine::Input<PeerCommand>;
 type Effect = EffectOf<PeerMachine>;
@@ -46,7 +46,7 @@ fn records() -> Vec<(Addr, Record)> {
 type End = (usize, Conn);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Circle {
+struct GossipState {
     inputs: [Vec<(Time, Input)>; PEERS],
     now: [Time; PEERS],
     incoming: [Conn; PEERS],
@@ -74,34 +74,34 @@ struct Gossip {
 }
 
 impl Gossip {
-    fn machine(&self, circle: &Circle, peer: usize) -> PeerMachine {
+    fn machine(&self, state: &GossipState, peer: usize) -> PeerMachine {
         let network = Network::new("model", [seed()]);
         let config = PeerConfig::new(addr(peer), network).gossip_count(0);
         let mut machine = PeerMachine::new(config.with_flaw(self.flaw), 1);
-        for (now, input) in &circle.inputs[peer] {
+        for (now, input) in &state.inputs[peer] {
             machine.handle(*now, input.clone(), &mut Vec::new());
         }
         machine
     }
 
     /// Hands a peer an input. Its messages to other peers wait for their delivery.
-    fn give(&self, circle: &mut Circle, peer: usize, input: Input) {
+    fn give(&self, state: &mut GossipState, peer: usize, input: Input) {
         let mut todo = VecDeque::from([(peer, input)]);
         while let Some((peer, input)) = todo.pop_front() {
-            let mut machine = self.machine(circle, peer);
+            let mut machine = self.machine(state, peer);
             let mut effects = Vec::new();
-            let now = circle.now[peer];
+            let now = state.now[peer];
             machine.handle(now, input.clone(), &mut effects);
-            circle.inputs[peer].push((now, input));
+            state.inputs[peer].push((now, input));
             for effect in effects {
-                circle.apply(peer, effect, &mut todo);
+                state.apply(peer, effect, &mut todo);
             }
         }
     }
 
     /// Three peers that are registered and linked, with nothing under way.
-    fn linked(&self) -> Circle {
-        let mut circle = Circle {
+    fn linked(&self) -> GossipState {
+        let mut state = GossipState {
             inputs: Default::default(),
             now: [NOW; PEERS],
             incoming: [1; PEERS],
@@ -113,23 +113,23 @@ impl Gossip {
             published: 0,
             ticks: 0,
         };
-        (0..PEERS).for_each(|peer| self.give(&mut circle, peer, Input::Start));
-        while let Some(to) = circle.waiting().first().copied() {
-            self.deliver(&mut circle, to);
+        (0..PEERS).for_each(|peer| self.give(&mut state, peer, Input::Start));
+        while let Some(to) = state.waiting().first().copied() {
+            self.deliver(&mut state, to);
         }
-        let links = |peer| self.machine(&circle, peer).neighbours().len();
+        let links = |peer| self.machine(&state, peer).neighbours().len();
         assert!((0..PEERS).all(|peer| links(peer) == PEERS - 1), "all are linked with all");
-        circle
+        state
     }
 
-    fn deliver(&self, circle: &mut Circle, to: End) {
-        if let Some(message) = circle.queues.get_mut(&to).and_then(VecDeque::pop_front) {
-            self.give(circle, to.0, Input::Received { conn: to.1, message });
+    fn deliver(&self, state: &mut GossipState, to: End) {
+        if let Some(message) = state.queues.get_mut(&to).and_then(VecDeque::pop_front) {
+            self.give(state, to.0, Input::Received { conn: to.1, message });
         }
     }
 }
 
-impl Circle {
+impl GossipState {
     /// Ends of connections with messages under way.
     fn waiting(&self) -> Vec<End> {
         let waiting = self.queues.iter().filter(|(_, queue)| !queue.is_empty());
@@ -222,48 +222,48 @@ impl Circle {
 }
 
 impl Model for Gossip {
-    type State = Circle;
+    type State = GossipState;
     type Action = Action;
 
-    fn init_states(&self) -> Vec<Circle> {
+    fn init_states(&self) -> Vec<GossipState> {
         vec![self.linked()]
     }
 
-    fn actions(&self, circle: &Circle, actions: &mut Vec<Action>) {
-        let next = self.publishers.get(usize::from(circle.published));
+    fn actions(&self, state: &GossipState, actions: &mut Vec<Action>) {
+        let next = self.publishers.get(usize::from(state.published));
         actions.extend(next.map(|peer| Action::Publish { peer: *peer }));
-        actions.extend(circle.waiting().into_iter().map(|to| Action::Deliver { to }));
-        if circle.ticks < self.ticks {
+        actions.extend(state.waiting().into_iter().map(|to| Action::Deliver { to }));
+        if state.ticks < self.ticks {
             actions.extend((0..PEERS).map(|peer| Action::Tick { peer }));
         }
     }
 
-    fn next_state(&self, before: &Circle, action: Action) -> Option<Circle> {
-        let mut circle = before.clone();
+    fn next_state(&self, before: &GossipState, action: Action) -> Option<GossipState> {
+        let mut state = before.clone();
         match action {
             Action::Publish { peer } => {
-                circle.published += 1;
+                state.published += 1;
                 let payload = Bytes::from_static(b"rumor");
                 let publish = PeerCommand::Publish { token: 0, payload };
-                self.give(&mut circle, peer, Input::Command(publish));
+                self.give(&mut state, peer, Input::Command(publish));
             }
-            Action::Deliver { to } => self.deliver(&mut circle, to),
+            Action::Deliver { to } => self.deliver(&mut state, to),
             Action::Tick { peer } => {
-                circle.ticks += 1;
-                let due = self.machine(&circle, peer).wake_at()?;
-                circle.now[peer] = circle.now[peer].max(due);
-                self.give(&mut circle, peer, Input::Tick);
+                state.ticks += 1;
+                let due = self.machine(&state, peer).wake_at()?;
+                state.now[peer] = state.now[peer].max(due);
+                self.give(&mut state, peer, Input::Tick);
             }
         }
-        Some(circle)
+        Some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(ONCE, |_, circle: &Circle| !circle.twice),
-            Property::sometimes(HEARD, |gossip: &Gossip, circle: &Circle| {
+            Property::always(ONCE, |_, state: &GossipState| !state.twice),
+            Property::sometimes(HEARD, |gossip: &Gossip, state: &GossipState| {
                 let all = gossip.publishers.len();
-                (0..PEERS).all(|peer| gossip.machine(circle, peer).rumors().list().len() == all)
+                (0..PEERS).all(|peer| gossip.machine(state, peer).rumors().list().len() == all)
             }),
         ]
     }
@@ -274,7 +274,7 @@ const HEARD: &str = "everybody has heard everything";
 
 /// Two messages of two peers, and timers that fire at any time.
 fn two_rumors(flaw: Flaw) -> Gossip {
-    Gossip { flaw, publishers: &[0, 2], ticks: 1 + depth() }
+    Gossip { flaw, publishers: &[0, 2], ticks: if is_exhaustive() { 1 + depth() } else { 1 } }
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn a_message_crosses_a_link_once_in_each_direction() {
 }
 
 #[test]
-fn a_peer_that_forwards_twice_is_seen() {
+fn checker_finds_double_forwarding() {
     let checker = two_rumors(Flaw::ForwardTwice)
         .checker()
         .finish_when(HasDiscoveries::AnyFailures)

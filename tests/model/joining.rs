@@ -1,10 +1,10 @@
 //! Registration: once, at two seeds at once, and repeated at the same seed.
 
-use super::scenario::{ANY_ORDER, Deed, Fault, SHUFFLED, Scenario, faults, line, then};
-use super::verdict::holds;
+use super::runner::holds;
+use super::scenario::{ANY_ORDER, Fault, SHUFFLED, Scenario, Step, faults, line, then};
 
-fn register(seed: usize) -> Deed {
-    Deed::Register { peer: 0, incarnation: 7, seed }
+fn register(seed: usize) -> Step {
+    Step::Register { peer: 0, incarnation: 7, seed }
 }
 
 fn registration() -> Scenario {
@@ -39,7 +39,7 @@ fn two_seeds_asked_at_once_agree() {
 }
 
 #[test]
-fn a_repeated_request_gets_a_true_answer() {
+fn a_repeated_request_gets_a_correct_answer() {
     let again = Scenario {
         name: "registration, asked again",
         script: vec![line(register(0)), then(&[0], register(0))],

@@ -6,8 +6,8 @@ use rumormill::proto::machine::OpenError;
 use rumormill::proto::message::{Addr, ChangeKind, Incarnation, Welcome};
 use rumormill::proto::registry::{Record, Status};
 
-use super::history::{Entry, History, Op, Ret};
-use super::scenario::{Deed, PEERS, Scenario};
+use super::scenario::{PEERS, Scenario, Step};
+use crate::support::history::{Entry, History, Op, Ret};
 
 /// The first number of a reader's requests. Requests of the script count from 1.
 pub const LISTS_FROM: u64 = 1_000;
@@ -16,12 +16,12 @@ const DEATHS_FROM: u64 = 1_000_000;
 
 /// The result of a seed's probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sight {
+pub struct ProbeResult {
     pub peer: usize,
     pub answer: Result<Welcome, OpenError>,
 }
 
-impl Sight {
+impl ProbeResult {
     /// Whether the result justifies accepting the change.
     fn supports(&self, kind: ChangeKind, incarnation: Incarnation) -> bool {
         match (kind, &self.answer) {
@@ -68,9 +68,11 @@ impl Ledger {
         kind: ChangeKind,
         peer: usize,
         incarnation: Incarnation,
-        sight: Option<&Sight>,
+        probe_result: Option<&ProbeResult>,
     ) {
-        if sight.is_some_and(|sight| sight.peer == peer && sight.supports(kind, incarnation)) {
+        if probe_result.is_some_and(|probe_result| {
+            probe_result.peer == peer && probe_result.supports(kind, incarnation)
+        }) {
             self.accepts.insert((kind, peer, incarnation, list, seed));
         }
     }
@@ -90,10 +92,10 @@ impl Ledger {
         self.granted[peer]
     }
 
-    pub fn asks(&mut self, place: usize, deed: &Deed) {
-        let (peer, op) = match *deed {
-            Deed::Register { peer, incarnation, .. } => (peer, Op::Register(incarnation)),
-            Deed::Leave { peer, incarnation, .. } => (peer, Op::Leave(incarnation)),
+    pub fn asks(&mut self, place: usize, step: &Step) {
+        let (peer, op) = match *step {
+            Step::Register { peer, incarnation, .. } => (peer, Op::Register(incarnation)),
+            Step::Leave { peer, incarnation, .. } => (peer, Op::Leave(incarnation)),
             _ => return,
         };
         self.histories[peer].ask(request_of(place), op);
@@ -107,9 +109,9 @@ impl Ledger {
     pub fn grants(&mut self, scenario: &Scenario, request: u64) {
         let place = request.checked_sub(1).and_then(|place| usize::try_from(place).ok());
         let line = place.and_then(|place| scenario.script.get(place));
-        let (peer, entry) = match line.map(|line| line.deed) {
-            Some(Deed::Register { peer, incarnation, .. }) => (peer, (incarnation, Status::Alive)),
-            Some(Deed::Leave { peer, incarnation, .. }) => (peer, (incarnation, Status::Left)),
+        let (peer, entry) = match line.map(|line| line.step) {
+            Some(Step::Register { peer, incarnation, .. }) => (peer, (incarnation, Status::Alive)),
+            Some(Step::Leave { peer, incarnation, .. }) => (peer, (incarnation, Status::Left)),
             _ => panic!("request {request} is granted, which nobody made"),
         };
         self.granted[peer] = self.granted[peer].max(Some(entry));

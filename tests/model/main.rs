@@ -6,7 +6,7 @@
 //! long.
 //!
 //! The model repeats none of the seeds' rules. [`world`] hands inputs to the machines and carries
-//! out their effects. [`council`] lists the possible next events. [`checks`] and [`history`] judge
+//! out their effects. [`seed_model`] lists the possible next events. [`checks`] and [`history`] judge
 //! each state by what [`ledger`] remembers of the run. These simplifications keep the states few
 //! enough:
 //!
@@ -18,7 +18,7 @@
 //!   late.
 //! - Disks and probes take no time, unless the scenario has `slow_disks` or `slow_probes`. Lists
 //!   are requested from two seeds at the same moment.
-//! - States do not contain the generator of the pauses before a redial. A seat is compared by a
+//! - States do not contain the generator of the pauses before a redial. A process is compared by a
 //!   fingerprint of 64 bits.
 //!
 //! No symmetry is used, because the seed with the lower address walks in a comparison.
@@ -27,10 +27,9 @@
 
 mod checks;
 mod claims;
-mod council;
-mod crashing;
+mod crashes;
+mod deaths;
 mod disk;
-mod dying;
 mod gossip;
 mod history;
 mod joining;
@@ -39,8 +38,11 @@ mod lines;
 mod peers;
 mod planted;
 mod reconfiguration;
+mod runner;
 mod scenario;
-mod seat;
+mod seed_model;
+mod seed_process;
 mod settling;
-mod verdict;
+#[path = "../support/mod.rs"]
+mod support;
 mod world;

@@ -7,11 +7,11 @@ use rumormill::proto::commands::{ConfiguredSeeds, SeedCommand};
 use rumormill::proto::machine::{Conn, Input};
 use rumormill::proto::message::{Message, Purpose, Role, ToPeer, ToSeed};
 
-use super::history::{Entry, Op, Ret};
 use super::ledger::{LISTS_FROM, entry, request_of};
-use super::scenario::{Deed, LISTS, SEEDS, Scenario};
-use super::seat::{network, peer_addr, seed_addr};
-use super::world::{Claimed, Life, Reading, World, quorum};
+use super::scenario::{LISTS, SEEDS, Scenario, Step};
+use super::seed_process::{network, peer_addr, seed_addr};
+use super::world::{Claimed, PeerProcess, Reading, World, quorum};
+use crate::support::history::{Entry, Op, Ret};
 
 /// The digest of no registry, so that the answer is always a list.
 const NO_DIGEST: [u8; 32] = [0xff; 32];
@@ -25,14 +25,14 @@ pub const READER: Conn = Conn::MAX;
 impl World {
     /// Sends a message of a peer to a seed. Opens a connection first if there is none.
     pub fn say(&mut self, scenario: &Scenario, place: usize, peer: usize, message: Message) {
-        if self.seats[place].machine.is_none() {
+        if self.processes[place].machine.is_none() {
             return;
         }
-        let conn = match self.seats[place].clients[peer] {
+        let conn = match self.processes[place].clients[peer] {
             Some(conn) => conn,
             None => {
-                let conn = self.seat(place).next_incoming();
-                self.seat(place).clients[peer] = Some(conn);
+                let conn = self.process(place).next_incoming();
+                self.process(place).clients[peer] = Some(conn);
                 self.call(scenario, place, peer, conn);
                 conn
             }
@@ -50,11 +50,11 @@ impl World {
     /// Takes a step of the script.
     pub fn perform(&mut self, scenario: &Scenario, line: usize) {
         self.said |= 1 << line;
-        let deed = scenario.script[line].deed;
+        let step = scenario.script[line].step;
         let request = request_of(line);
-        match deed {
-            Deed::Register { peer, incarnation, seed } => {
-                Arc::make_mut(&mut self.ledger).asks(line, &deed);
+        match step {
+            Step::Register { peer, incarnation, seed } => {
+                Arc::make_mut(&mut self.ledger).asks(line, &step);
                 self.say(
                     scenario,
                     seed,
@@ -62,8 +62,8 @@ impl World {
                     Message::ToSeed(ToSeed::Register { request, incarnation }),
                 );
             }
-            Deed::Leave { peer, incarnation, seed } => {
-                Arc::make_mut(&mut self.ledger).asks(line, &deed);
+            Step::Leave { peer, incarnation, seed } => {
+                Arc::make_mut(&mut self.ledger).asks(line, &step);
                 self.say(
                     scenario,
                     seed,
@@ -71,29 +71,29 @@ impl World {
                     Message::ToSeed(ToSeed::Leave { request, incarnation }),
                 );
             }
-            Deed::Report { accused, incarnation, seed } => {
+            Step::Report { accused, incarnation, seed } => {
                 let (peer, text) = (peer_addr(accused), String::new());
                 let message = Message::ToSeed(ToSeed::DeadNode { peer, incarnation, text });
                 self.say(scenario, seed, 1 - accused, message);
             }
-            Deed::Configure { seed, seeds } => {
+            Step::Configure { seed, seeds } => {
                 let read = ConfiguredSeeds {
                     seeds: seeds.iter().copied().map(seed_addr).collect(),
                     written: 1 + line as u64,
                 };
                 self.give(scenario, seed, Input::Command(SeedCommand::Configure(read)));
             }
-            Deed::Claim { peer, seed, list } => self.claim(scenario, (peer, seed), list, false),
-            Deed::Confirm { peer, seed, list } => self.claim(scenario, (peer, seed), list, true),
-            Deed::Read { peer, seed } => {
+            Step::Claim { peer, seed, list } => self.claim(scenario, (peer, seed), list, false),
+            Step::Confirm { peer, seed, list } => self.claim(scenario, (peer, seed), list, true),
+            Step::Read { peer, seed } => {
                 let read = self.lines.read(peer);
                 self.say(scenario, seed, peer, Message::Claims(read));
             }
-            Deed::Wait { peer, seed } => {
+            Step::Wait { peer, seed } => {
                 let wait = self.lines.wait(peer, scenario.claim_flaw);
                 self.say(scenario, seed, peer, Message::Claims(wait));
             }
-            Deed::Withdraw { peer, seed } => {
+            Step::Withdraw { peer, seed } => {
                 let (name, token) = ("leader".into(), 1 + peer as u64);
                 self.say(
                     scenario,
@@ -102,11 +102,11 @@ impl World {
                     Message::Claims(Claims::Release { name, token, held: false }),
                 );
             }
-            Deed::Dies { peer } => self.peers[peer] = None,
-            Deed::Starts { peer, incarnation } => {
-                self.peers[peer] = Some(Life { incarnation, leaving: false });
+            Step::Dies { peer } => self.peers[peer] = None,
+            Step::Starts { peer, incarnation } => {
+                self.peers[peer] = Some(PeerProcess { incarnation, leaving: false });
             }
-            Deed::Departs { peer } => {
+            Step::Departs { peer } => {
                 if let Some(life) = &mut self.peers[peer] {
                     life.leaving = true;
                 }
@@ -152,7 +152,7 @@ impl World {
         let Claimed { granted, confirmed } = self.claimed[peer][list as usize - 1];
         let has_quorum = |votes: u8| votes.count_ones() as usize >= seeds.quorum();
         let is_granted = has_quorum(granted);
-        (is_granted, if scenario.hasty_holders { is_granted } else { has_quorum(confirmed) })
+        (is_granted, if scenario.unconfirmed_holders { is_granted } else { has_quorum(confirmed) })
     }
 
     /// Whether a peer holds the name.
@@ -174,7 +174,7 @@ impl World {
         let request = LISTS_FROM + u64::from(self.reading.number);
         Arc::make_mut(&mut self.ledger).histories[0].ask(request, Op::List);
         self.reading.asked |= 1 << seed;
-        if self.seats[seed].machine.is_some() {
+        if self.processes[seed].machine.is_some() {
             // The reader disconnects afterwards. Otherwise each state would exist once for each
             // order of requests.
             let conn = READER;

@@ -3,20 +3,20 @@
 
 use rumormill::proto::planted::Flaw;
 
-use super::council::{HEALED, KEPT, LINEARIZABLE, LIVING, SAME, VOTED};
-use super::dying::two_lives;
-use super::scenario::{Deed, Fault, Scenario, faults, line};
-use super::verdict::{breaks, holds};
+use super::deaths::two_incarnations;
+use super::runner::{breaks, holds};
+use super::scenario::{Fault, Scenario, Step, faults, line};
+use super::seed_model::{HEALED, KEPT, LINEARIZABLE, LIVING, SAME, VOTED};
 
 #[test]
-fn a_seed_that_always_says_yes_is_seen() {
+fn checker_finds_seed_that_accepts_everything() {
     let accused = Scenario {
         name: "false accusation",
         peers: [Some((7, true)), Some((5, true))],
         script: vec![
-            line(Deed::Report { accused: 0, incarnation: 7, seed: 0 }),
-            line(Deed::Register { peer: 1, incarnation: 6, seed: 1 }),
-            line(Deed::Starts { peer: 1, incarnation: 6 }),
+            line(Step::Report { accused: 0, incarnation: 7, seed: 0 }),
+            line(Step::Register { peer: 1, incarnation: 6, seed: 1 }),
+            line(Step::Starts { peer: 1, incarnation: 6 }),
         ],
         slow_probes: false,
         ..Scenario::default()
@@ -26,11 +26,11 @@ fn a_seed_that_always_says_yes_is_seen() {
 }
 
 #[test]
-fn a_quorum_of_reachable_seeds_only_is_seen() {
+fn checker_finds_quorum_of_only_reachable_seeds() {
     let cut = Scenario {
         name: "cut off",
         peers: [Some((7, false)), None],
-        script: vec![line(Deed::Register { peer: 0, incarnation: 7, seed: 0 })],
+        script: vec![line(Step::Register { peer: 0, incarnation: 7, seed: 0 })],
         slow_probes: false,
         faults: faults(2, &[(Fault::Cut, 2)]),
         ..Scenario::default()
@@ -40,7 +40,7 @@ fn a_quorum_of_reachable_seeds_only_is_seen() {
 }
 
 #[test]
-fn a_registry_without_versions_is_seen() {
-    breaks(two_lives().with(Flaw::UnversionedRegistry), &[SAME, HEALED, LINEARIZABLE]);
-    holds(two_lives(), 5_000);
+fn checker_finds_unversioned_registry() {
+    breaks(two_incarnations().with(Flaw::UnversionedRegistry), &[SAME, HEALED, LINEARIZABLE]);
+    holds(two_incarnations(), 5_000);
 }

@@ -2,14 +2,14 @@
 
 use rumormill::proto::planted::Flaw;
 
-use super::council::{HEALED, KEPT, LISTED, VOTED};
-use super::scenario::{Deed, Fault, Scenario, faults, line};
-use super::verdict::{breaks, holds};
+use super::runner::{breaks, holds, holds_in_all_states};
+use super::scenario::{Fault, Scenario, Step, faults, line};
+use super::seed_model::{HEALED, KEPT, LISTED, VOTED};
 
 /// A peer registers at the first seed.
-const REGISTER: Deed = Deed::Register { peer: 0, incarnation: 7, seed: 0 };
+const REGISTER: Step = Step::Register { peer: 0, incarnation: 7, seed: 0 };
 /// An operator removes the first seed.
-const TAKE_OUT: Deed = Deed::Configure { seed: 1, seeds: &[1] };
+const TAKE_OUT: Step = Step::Configure { seed: 1, seeds: &[1] };
 
 /// A second seed joins the first. Two timers let it propose the list, and propose it again.
 fn growth() -> Scenario {
@@ -46,39 +46,39 @@ fn crashing(scenario: Scenario, ticks: u8) -> Scenario {
 }
 
 #[test]
-fn a_seed_is_added_whatever_crashes() {
+fn a_seed_is_added_despite_any_crash() {
     holds(crashing(registering(growth()), 2), 100_000);
     let one_tick = faults(1, &[(Fault::Tick, 1)]);
     holds(Scenario { slow_disks: true, faults: one_tick, ..growth() }, 10_000);
 }
 
 #[test]
-fn a_seed_is_removed_whatever_crashes() {
+fn a_seed_is_removed_despite_any_crash() {
     holds(crashing(registering(shrinkage()), 2), 30_000);
     holds(Scenario { slow_disks: true, ..crashing(shrinkage(), 2) }, 20_000);
 }
 
 #[test]
 #[ignore = "757,000 states take a minute: cargo test --test model -- --ignored"]
-fn a_seed_is_added_whatever_crashes_between_two_writes() {
-    holds(Scenario { slow_disks: true, ..crashing(growth(), 1) }, 500_000);
+fn a_seed_is_added_despite_a_crash_between_two_writes() {
+    holds_in_all_states(Scenario { slow_disks: true, ..crashing(growth(), 1) }, 500_000);
 }
 
 #[test]
-fn a_list_in_force_with_the_old_quorum_alone_is_seen() {
-    let add = Deed::Configure { seed: 0, seeds: &[0, 1] };
+fn checker_finds_seed_list_accepted_by_the_old_quorum_alone() {
+    let add = Step::Configure { seed: 0, seeds: &[0, 1] };
     let asked = Scenario { script: vec![line(add)], ..growth() };
     breaks(asked.with(Flaw::OldQuorumAlone), &[LISTED]);
 }
 
 #[test]
-fn a_new_seed_that_votes_before_it_has_caught_up_is_seen() {
+fn checker_finds_new_seed_that_votes_before_catching_up() {
     let replaced = Scenario { script: vec![line(TAKE_OUT)], ..growth() };
     breaks(replaced.with(Flaw::EmptyVoter), &[KEPT, HEALED]);
 }
 
 #[test]
-fn votes_that_count_under_the_next_list_are_seen() {
+fn checker_finds_stale_votes_under_the_next_seed_list() {
     let third = Scenario {
         name: "a third seed, and a ballot that is open",
         configs: [&[0, 1], &[0, 1], &[0, 1, 2]],

@@ -8,6 +8,7 @@ use rumormill::proto::message::Incarnation;
 use rumormill::proto::planted::{ClaimFlaw, Flaw};
 
 use super::world::World;
+use crate::support::depth::{from_env, is_deep};
 
 pub const SEEDS: usize = 3;
 pub const PEERS: usize = 2;
@@ -16,7 +17,7 @@ pub const LISTS: usize = 2;
 
 /// A step of a peer or of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum Step {
     /// The peer requests to be registered.
     Register { peer: usize, incarnation: Incarnation, seed: usize },
     /// The peer requests to leave.
@@ -47,19 +48,19 @@ pub enum Deed {
 /// A line of the script.
 #[derive(Clone, Copy, Debug)]
 pub struct Line {
-    pub deed: Deed,
+    pub step: Step,
     /// Places of the lines that come before this one.
     pub after: &'static [usize],
 }
 
 /// A line that happens at any time.
-pub const fn line(deed: Deed) -> Line {
-    Line { deed, after: &[] }
+pub const fn line(step: Step) -> Line {
+    Line { step, after: &[] }
 }
 
 /// A line that happens after others.
-pub const fn then(after: &'static [usize], deed: Deed) -> Line {
-    Line { deed, after }
+pub const fn then(after: &'static [usize], step: Step) -> Line {
+    Line { step, after }
 }
 
 /// Kinds of faults, each with a bound of its own. Messages are lost when their connection breaks.
@@ -129,7 +130,7 @@ pub struct Scenario {
     /// moment.
     pub slow_lists: bool,
     /// Seeds that may crash or lose their disks.
-    pub frail: &'static [usize],
+    pub may_crash: &'static [usize],
     /// Further steps before the model begins. The peers are registered already.
     pub before: fn(&mut World, &Scenario),
     pub faults: Faults,
@@ -138,7 +139,7 @@ pub struct Scenario {
     /// Whether probes end at any later time, and not at once.
     pub slow_probes: bool,
     /// Whether a peer holds a name before a quorum has confirmed its votes. This is a planted bug.
-    pub hasty_holders: bool,
+    pub unconfirmed_holders: bool,
 }
 
 impl Default for Scenario {
@@ -153,12 +154,12 @@ impl Default for Scenario {
             configs: [&[0, 1, 2]; SEEDS],
             lists: 0,
             slow_lists: false,
-            frail: &[0, 1, 2],
+            may_crash: &[0, 1, 2],
             before: |_, _| (),
             faults: Faults::default(),
             slow_disks: false,
             slow_probes: true,
-            hasty_holders: false,
+            unconfirmed_holders: false,
         }
     }
 }
@@ -166,7 +167,12 @@ impl Default for Scenario {
 /// The depth: 1, or the value of RUMORMILL_MODEL_DEPTH. Each step allows one more fault of each
 /// kind that a scenario has, one more in all, and lost messages where there were none.
 pub fn depth() -> u8 {
-    std::env::var("RUMORMILL_MODEL_DEPTH").map_or(1, |depth| depth.parse().expect("a number"))
+    from_env("RUMORMILL_MODEL_DEPTH").map_or(1, |depth| depth.try_into().expect("a small depth"))
+}
+
+/// Whether all states are visited: in the deep suite, and if RUMORMILL_MODEL_DEPTH is set.
+pub fn is_exhaustive() -> bool {
+    is_deep() || from_env("RUMORMILL_MODEL_DEPTH").is_some()
 }
 
 impl Scenario {

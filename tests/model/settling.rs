@@ -6,7 +6,7 @@ use rumormill::proto::machine::Input;
 use rumormill::proto::time::Time;
 
 use super::scenario::{SEEDS, Scenario};
-use super::seat::seed_addr;
+use super::seed_process::seed_addr;
 use super::world::World;
 
 /// Time that passes: longer than three comparisons of registries, and than any ballot.
@@ -18,8 +18,8 @@ impl World {
         let list = self.latest_list();
         let count = list.seeds.len();
         (0..SEEDS).all(|place| {
-            let (seat, is_seed) = (&self.seats[place], list.contains(&seed_addr(place)));
-            if is_seed { seat.is_quiet() } else { seat.machine.is_none() }
+            let (process, is_seed) = (&self.processes[place], list.contains(&seed_addr(place)));
+            if is_seed { process.is_quiet() } else { process.machine.is_none() }
         }) && self.links.len() == count * (count - 1)
             && self.links.values().all(|link| link.queue.is_empty())
     }
@@ -27,7 +27,7 @@ impl World {
     /// Delivers everything, and lets some time pass without any fault.
     pub fn settle(&mut self, scenario: &Scenario) {
         let faultless = Scenario { slow_disks: false, slow_probes: false, ..scenario.clone() };
-        let ends: Vec<Time> = self.seats.iter().map(|seat| seat.now + SETTLING).collect();
+        let ends: Vec<Time> = self.processes.iter().map(|process| process.now + SETTLING).collect();
         loop {
             self.deliver_all(&faultless);
             let next = (0..SEEDS)
@@ -47,10 +47,10 @@ impl World {
     pub fn deliver_all(&mut self, faultless: &Scenario) {
         loop {
             for place in 0..SEEDS {
-                while let Some(input) = self.seat(place).sync() {
+                while let Some(input) = self.process(place).sync() {
                     self.give(faultless, place, input);
                 }
-                while let Some((conn, peer)) = self.seats[place].probes.first_key_value() {
+                while let Some((conn, peer)) = self.processes[place].probes.first_key_value() {
                     let input = self.dial_back(*conn, *peer);
                     self.give(faultless, place, input);
                 }

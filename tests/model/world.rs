@@ -1,4 +1,4 @@
-//! One state of the model, and the consequences of an input: three seats, the connections between
+//! One state of the model, and the consequences of an input: three processes, the connections between
 //! them, and the peers.
 //!
 //! A connection between two seeds opens in one step, and delivers messages in order. A message of a
@@ -15,12 +15,12 @@ use rumormill::proto::seed::SeedMachine;
 use rumormill::proto::seed_list::SeedList;
 use rumormill::proto::time::Time;
 
-use super::history::Entry;
-use super::ledger::{Ledger, Sight};
+use super::ledger::{Ledger, ProbeResult};
 use super::lines::Lines;
 use super::peers::READER;
 use super::scenario::{FAULTS, LISTS, PEERS, SEEDS, Scenario};
-use super::seat::{Input, Seat, peer_addr, peer_at, seed_at};
+use super::seed_process::{Input, SeedProcess, peer_addr, peer_at, seed_at};
+use crate::support::history::Entry;
 
 type Effect = EffectOf<SeedMachine>;
 
@@ -37,7 +37,7 @@ pub struct Link {
 
 /// The process of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Life {
+pub struct PeerProcess {
     pub incarnation: Incarnation,
     pub leaving: bool,
 }
@@ -62,9 +62,9 @@ pub struct Reading {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
-    pub seats: [Arc<Seat>; SEEDS],
+    pub processes: [Arc<SeedProcess>; SEEDS],
     pub links: BTreeMap<LinkName, Link>,
-    pub peers: [Option<Life>; PEERS],
+    pub peers: [Option<PeerProcess>; PEERS],
     /// Lines of the script that have happened, as bits.
     pub said: u32,
     pub reading: Reading,
@@ -77,7 +77,7 @@ pub struct World {
 
 /// Whether an input had an effect outside the seed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Noticed(pub bool);
+pub struct HadEffect(pub bool);
 
 /// Maximum number of timers in one tick. It ends with the first one that has an effect.
 const IDLE_TIMERS: usize = 12;
@@ -85,10 +85,10 @@ const IDLE_TIMERS: usize = 12;
 impl World {
     /// Three seeds that have founded the network, with the members of the scenario.
     pub fn new(scenario: &Scenario) -> Self {
-        let life = |(incarnation, _)| Life { incarnation, leaving: false };
+        let life = |(incarnation, _)| PeerProcess { incarnation, leaving: false };
         let mut world = Self {
-            seats: [0, 1, 2].map(|place| {
-                Arc::new(Seat::new(
+            processes: [0, 1, 2].map(|place| {
+                Arc::new(SeedProcess::new(
                     place,
                     scenario.configs[place],
                     (scenario.flaw, scenario.claim_flaw),
@@ -128,49 +128,49 @@ impl World {
         world
     }
 
-    pub fn seat(&mut self, place: usize) -> &mut Seat {
-        Arc::make_mut(&mut self.seats[place]).open()
+    pub fn process(&mut self, place: usize) -> &mut SeedProcess {
+        Arc::make_mut(&mut self.processes[place]).open()
     }
 
-    /// Takes the fingerprints of the seats that have changed.
+    /// Takes the fingerprints of the processes that have changed.
     pub fn seal(&mut self) {
-        for seat in self.seats.iter_mut().filter(|seat| !seat.is_sealed()) {
-            Arc::make_mut(seat).seal();
+        for process in self.processes.iter_mut().filter(|process| !process.is_sealed()) {
+            Arc::make_mut(process).seal();
         }
     }
 
     /// The state of a peer in a seed's registry; none if the seed is down.
     pub fn listed(&self, seed: usize, peer: usize) -> Entry {
-        let record = self.seats[seed].registry()?.get(&peer_addr(peer))?;
+        let record = self.processes[seed].registry()?.get(&peer_addr(peer))?;
         Some((record.incarnation, record.status))
     }
 
     /// Hands a seed an input, and carries out all that follows from it at once.
-    pub fn give(&mut self, scenario: &Scenario, seed: usize, input: Input) -> Noticed {
-        let mut noticed = Noticed(false);
+    pub fn give(&mut self, scenario: &Scenario, seed: usize, input: Input) -> HadEffect {
+        let mut noticed = HadEffect(false);
         let mut todo = VecDeque::from([(seed, input)]);
         while let Some((place, input)) = todo.pop_front() {
-            let seat = self.seat(place);
-            let sight = match &input {
+            let process = self.process(place);
+            let probe_result = match &input {
                 Input::Opened { conn, welcome } => {
                     let answer = Ok(welcome.clone());
-                    seat.probes.remove(conn).map(|peer| Sight { peer, answer })
+                    process.probes.remove(conn).map(|peer| ProbeResult { peer, answer })
                 }
                 Input::OpenFailed { conn, error } => {
                     let answer = Err(error.clone());
-                    seat.probes.remove(conn).map(|peer| Sight { peer, answer })
+                    process.probes.remove(conn).map(|peer| ProbeResult { peer, answer })
                 }
                 _ => None,
             };
-            let now = seat.now;
-            let Some(machine) = &mut seat.machine else { continue };
+            let now = process.now;
+            let Some(machine) = &mut process.machine else { continue };
             let mut effects = Vec::new();
             machine.handle(now, input, &mut effects);
             for effect in effects {
-                noticed.0 |= self.apply(scenario, place, effect, sight.as_ref(), &mut todo);
+                noticed.0 |= self.apply(scenario, place, effect, probe_result.as_ref(), &mut todo);
             }
             if !scenario.slow_disks
-                && let Some(input) = self.seat(place).sync()
+                && let Some(input) = self.process(place).sync()
             {
                 todo.push_back((place, input));
             }
@@ -184,14 +184,14 @@ impl World {
         scenario: &Scenario,
         place: usize,
         effect: Effect,
-        sight: Option<&Sight>,
+        probe_result: Option<&ProbeResult>,
         todo: &mut VecDeque<(usize, Input)>,
     ) -> bool {
         match effect {
             Effect::Open { conn, to, hello, .. } => match (seed_at(to), peer_at(to)) {
                 (Some(other), _) => return self.connect(place, other, conn, hello, todo),
                 (None, Some(peer)) => {
-                    self.seat(place).probes.insert(conn, peer);
+                    self.process(place).probes.insert(conn, peer);
                     if !scenario.slow_probes {
                         todo.push_back((place, self.dial_back(conn, peer)));
                     }
@@ -217,33 +217,33 @@ impl World {
             }
             Effect::Close { conn } => self.hang_up(place, conn, todo),
             Effect::Persist { batch, changes } => {
-                let unsynced = &mut self.seat(place).disk.unsynced;
+                let unsynced = &mut self.process(place).disk.unsynced;
                 let nothing = changes.is_empty() && unsynced.is_empty();
                 unsynced.push_back((batch, changes));
                 if nothing {
-                    todo.extend(self.seat(place).sync().map(|input| (place, input)));
+                    todo.extend(self.process(place).sync().map(|input| (place, input)));
                 }
             }
-            Effect::Log(event) => self.hear_log(place, &event, sight),
+            Effect::Log(event) => self.hear_log(place, &event, probe_result),
             Effect::Reply(never) => match never {},
             Effect::Stopped => {
-                self.seat(place).halt();
-                self.seat(place).is_retired = true;
+                self.process(place).halt();
+                self.process(place).is_retired = true;
                 todo.extend(self.hung_up_by(place));
             }
         }
         true
     }
 
-    fn hear_log(&mut self, place: usize, event: &Event, sight: Option<&Sight>) {
+    fn hear_log(&mut self, place: usize, event: &Event, probe_result: Option<&ProbeResult>) {
         let event = if let Event::Aside(event) = event { &**event } else { event };
         match event {
             Event::Vote { on, peer, accept: true, incarnation, .. } => {
-                let machine = self.seats[place].machine.as_ref();
+                let machine = self.processes[place].machine.as_ref();
                 let list = machine.map_or(0, |machine| machine.seed_list().number);
                 if let Some(peer) = peer_at(*peer) {
                     let ledger = Arc::make_mut(&mut self.ledger);
-                    ledger.accepts((place, list), *on, peer, *incarnation, sight);
+                    ledger.accepts((place, list), *on, peer, *incarnation, probe_result);
                 }
             }
             Event::DeadNodeProposed { peer, incarnation, .. } => {
@@ -258,7 +258,7 @@ impl World {
     /// The answer to a probe: that of the peer's process, or of the kernel if there is no process.
     pub fn dial_back(&self, conn: Conn, peer: usize) -> Input {
         match self.peers[peer] {
-            Some(Life { incarnation, leaving }) => {
+            Some(PeerProcess { incarnation, leaving }) => {
                 let (role, from) = (Role::Peer, peer_addr(peer));
                 Input::Opened {
                     conn,
@@ -277,11 +277,11 @@ impl World {
         hello: Hello,
         todo: &mut VecDeque<(usize, Input)>,
     ) -> bool {
-        if self.seats[other].machine.is_none() {
+        if self.processes[other].machine.is_none() {
             todo.push_back((place, Input::OpenFailed { conn, error: OpenError::Unreachable }));
             return false;
         }
-        let theirs = self.seat(other).next_incoming();
+        let theirs = self.process(other).next_incoming();
         let link = Link { conns: (conn, theirs), queue: VecDeque::new() };
         self.links.insert((place, other), link);
         todo.push_back((other, Input::Incoming { conn: theirs, hello }));
@@ -319,11 +319,11 @@ impl World {
             link.queue.push_back(message);
             return true;
         }
-        let peer = self.seats[place].clients.iter().position(|client| *client == Some(conn));
+        let peer = self.processes[place].clients.iter().position(|client| *client == Some(conn));
         if let (Some(peer), Message::Claims(answer)) = (peer, &message) {
             self.lines.answered((peer, place), answer);
         }
-        if conn == READER || self.seats[place].clients.contains(&Some(conn)) {
+        if conn == READER || self.processes[place].clients.contains(&Some(conn)) {
             return self.hear_answer(scenario, message);
         }
         false
@@ -342,9 +342,9 @@ impl World {
                 if name.0 == place { (name.1, link.conns.1) } else { (name.0, link.conns.0) };
             todo.push_back((other, Input::Closed { conn: theirs }));
         }
-        let seat = self.seat(place);
-        seat.probes.remove(&conn);
-        seat.clients.iter_mut().filter(|it| **it == Some(conn)).for_each(|it| *it = None);
+        let process = self.process(place);
+        process.probes.remove(&conn);
+        process.clients.iter_mut().filter(|it| **it == Some(conn)).for_each(|it| *it = None);
     }
 
     /// Breaks a connection. Both ends receive its end.
@@ -368,12 +368,12 @@ impl World {
     }
 
     pub fn wait_until(&mut self, place: usize, due: Time) {
-        let seat = self.seat(place);
-        seat.now = seat.now.max(due);
+        let process = self.process(place);
+        process.now = process.now.max(due);
     }
 
     pub fn due(&self, place: usize) -> Option<Time> {
-        self.seats[place].machine.as_ref().and_then(Machine::wake_at)
+        self.processes[place].machine.as_ref().and_then(Machine::wake_at)
     }
 
     /// Lets timers of a seed fire until it dials another one again.
@@ -414,19 +414,19 @@ impl World {
 
     /// The seed list with this number, if it is or was in force anywhere.
     pub fn list(&self, number: u64) -> Option<&SeedList> {
-        let known = self.seats.iter().flat_map(|seat| {
-            let machine = seat.machine.as_ref().map(SeedMachine::seed_list);
-            seat.disk.lists.lists.iter().chain(machine)
+        let known = self.processes.iter().flat_map(|process| {
+            let machine = process.machine.as_ref().map(SeedMachine::seed_list);
+            process.disk.lists.lists.iter().chain(machine)
         });
         known.into_iter().find(|list| list.number == number)
     }
 
     /// The latest seed list in force anywhere.
     pub fn latest_list(&self) -> &SeedList {
-        let machines = self.seats.iter().filter_map(|seat| seat.machine.as_ref());
+        let machines = self.processes.iter().filter_map(|process| process.machine.as_ref());
         let told = |machine: &&SeedMachine| !machine.is_list_assumed();
         let in_force = machines.clone().filter(told).map(SeedMachine::seed_list);
-        let on_disk = self.seats.iter().filter_map(|seat| seat.disk.lists.lists.last());
+        let on_disk = self.processes.iter().filter_map(|process| process.disk.lists.lists.last());
         let latest = in_force.chain(on_disk).max_by_key(|list| list.number);
         latest
             .or_else(|| machines.map(SeedMachine::seed_list).next())
@@ -435,7 +435,7 @@ impl World {
 
     /// Starts a seed's process with the data on its disk.
     pub fn start(&mut self, scenario: &Scenario, place: usize) {
-        self.seat(place).boot();
+        self.process(place).boot();
         self.give(scenario, place, Input::Start);
     }
 

@@ -62,7 +62,7 @@ impl Rates {
         self.up.min(self.down)
     }
 
-    /// The time that so many bytes take at the lower rate.
+    /// The time to transfer `bytes` at the lower rate.
     pub fn link_time(self, bytes: usize) -> Duration {
         Duration::from_secs_f64(bytes as f64 / self.lower())
     }
@@ -186,7 +186,7 @@ impl Flow {
     }
 }
 
-/// What a flow causes outside of the model.
+/// An effect of a flow that the world has to carry out.
 enum Outcome {
     Sent(Message),
     Lost(Message),
@@ -468,7 +468,7 @@ mod tests {
     /// Node 0 has connection 2 to node 1, and connection 4 to node 2. There is no latency.
     fn three_nodes() -> (World, Inputs) {
         let (mut world, inputs) = (World::new(0), Inputs::default());
-        (world.weather.latency, world.weather.is_orderly) = (Default::default(), true);
+        (world.conditions.latency, world.conditions.is_orderly) = (Default::default(), true);
         for place in 0..3 {
             let id = usize::from(place);
             world.add_script(peer_addr(place), Box::new(Recorder(id, inputs.clone())));

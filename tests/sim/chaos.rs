@@ -18,21 +18,19 @@ use rumormill::proto::planted::Flaw;
 use rumormill::proto::time::Time;
 
 use super::check::{Checks, Violation};
-use super::lineup::Operator;
+use super::faults::FaultInjector;
 use super::node::{Kind, NodeId, seed_addr};
+use super::operator::Operator;
 use super::settle::unsettled;
 use super::tally::Tally;
-use super::trouble::Trouble;
 use super::world::{START, World};
+use crate::support::depth::{from_env, quick_or_deep};
 
 /// The longest that a network may take to heal after the last fault.
 const HEALS_WITHIN: Duration = Duration::from_secs(30);
 
 /// How long a healed network is watched for a relapse.
 const STAYS_HEALED: Duration = Duration::from_secs(3);
-
-/// Runs in the test suite, unless RUMORMILL_SIM_RUNS sets another number.
-const RUNS: u64 = 600;
 
 /// How membership is decided in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +58,7 @@ pub fn peer_addr(place: u8) -> Addr {
 }
 
 /// Settings of a peer with intervals and timeouts about ten times shorter than the defaults.
-pub fn brisk(me: Addr, network: &Network) -> PeerConfig {
+pub fn fast_config(me: Addr, network: &Network) -> PeerConfig {
     PeerConfig::new(me, network.clone())
         .probe_timeout(Duration::from_millis(300))
         .gossip_interval(Duration::from_millis(500))
@@ -127,7 +125,7 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
                 Membership::Open(named.map(peer_addr).collect())
             }
         };
-        let config = brisk(addr, &network)
+        let config = fast_config(addr, &network)
             .membership(contacts)
             .gossip_count(rng.random_range(0..=6))
             .fanout(rng.random_range(1..=2))
@@ -140,48 +138,48 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
             starts.push((START + Duration::from_millis(delay), id));
         }
     }
-    let mut trouble = Trouble::new(number, seeds);
-    trouble.anchor = starts.first().map(|(_, id)| *id).filter(|_| rule == Rule::Peers);
+    let mut injector = FaultInjector::new(number, seeds);
+    injector.anchor = starts.first().map(|(_, id)| *id).filter(|_| rule == Rule::Peers);
     starts.sort();
-    let trouble_ends = START + Duration::from_millis(rng.random_range(20_000..30_000));
+    let faults_end = START + Duration::from_millis(rng.random_range(20_000..30_000));
     for (at, id) in starts {
-        rage(&mut world, &mut trouble, &mut operator, at);
+        inject_until(&mut world, &mut injector, &mut operator, at);
         world.start(id);
     }
-    rage(&mut world, &mut trouble, &mut operator, trouble_ends);
+    inject_until(&mut world, &mut injector, &mut operator, faults_end);
     if let Some(operator) = &mut operator {
-        operator.put_in_order(&mut world, &mut trouble);
+        operator.finish_changes(&mut world, &mut injector);
     }
-    trouble.end(&mut world);
-    let healed_after = calm(&mut world, &mut trouble);
+    injector.end(&mut world);
+    let healed_after = calm(&mut world, &mut injector);
     finish(world, number, healed_after)
 }
 
 /// Injects faults until `until`. An operator, if there is one, changes the seeds meanwhile.
-pub fn rage(
+pub fn inject_until(
     world: &mut World,
-    trouble: &mut Trouble,
+    injector: &mut FaultInjector,
     operator: &mut Option<Operator>,
     until: Time,
 ) {
-    let Some(operator) = operator else { return trouble.rage(world, until) };
+    let Some(operator) = operator else { return injector.inject_until(world, until) };
     while world.now < until {
         let next = operator.next(world.now).min(until);
-        trouble.rage(world, next);
+        injector.inject_until(world, next);
         if world.now < until {
-            operator.change(world, trouble);
+            operator.change(world, injector);
         }
     }
 }
 
 /// Waits for the network to heal and returns how long it took, or `None` if it did not heal.
-fn calm(world: &mut World, trouble: &mut Trouble) -> Option<Duration> {
+fn calm(world: &mut World, injector: &mut FaultInjector) -> Option<Duration> {
     let since = world.now;
     if let Some(checks) = &mut world.checks {
         checks.calm_since = Some(since);
     }
     world.run_for(Duration::from_secs(3));
-    trouble.speak_all(world);
+    injector.publish_at_all(world);
     let mut healed: Option<Time> = None;
     while world.now < since + HEALS_WITHIN {
         world.run_for(Duration::from_millis(500));
@@ -198,7 +196,7 @@ fn calm(world: &mut World, trouble: &mut Trouble) -> Option<Duration> {
 /// Collects the result of a run.
 pub fn finish(mut world: World, number: u64, healed_after: Option<Duration>) -> Outcome {
     for id in 0..world.nodes.len() {
-        world.harvest(id);
+        world.tally_counters(id);
     }
     let mut violations = world
         .checks
@@ -217,20 +215,24 @@ pub fn finish(mut world: World, number: u64, healed_after: Option<Duration>) -> 
 }
 
 /// Runs a number and counts a panic as a violation too: no input may cause one.
-pub fn examine(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
+pub fn run_checked(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
     let outcome = catch_unwind(AssertUnwindSafe(|| run(number, rule, flaw, in_words)));
     outcome.unwrap_or_else(|panic| Outcome {
         number,
         hash: 0,
         tally: Tally::default(),
-        violations: vec![Violation { invariant: 8, whose: peer_addr(0), what: told(&*panic) }],
+        violations: vec![Violation {
+            invariant: 8,
+            whose: peer_addr(0),
+            what: panic_message(&*panic),
+        }],
         healed_after: None,
         words: String::new(),
     })
 }
 
 /// The message of a panic.
-pub fn told(panic: &(dyn Any + Send)) -> String {
+pub fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
     format!("panic: {}", text.unwrap_or("of an unknown kind"))
@@ -263,8 +265,8 @@ pub fn for_all<T: Send>(numbers: Range<u64>, work: impl Fn(u64) -> T + Sync) -> 
 
 /// Repeats a run with a full log and returns the end of the log and the command that prints all of
 /// it.
-fn story(number: u64, rule: Rule) -> String {
-    let outcome = examine(number, rule, Flaw::None, true);
+fn trace_tail(number: u64, rule: Rule) -> String {
+    let outcome = run_checked(number, rule, Flaw::None, true);
     let path = format!("{}/sim-{rule:?}-{number}.log", env!("CARGO_TARGET_TMPDIR"));
     let written = std::fs::write(&path, &outcome.words).map_or_else(|e| e.to_string(), |()| path);
     // Each line has the time, the node, and a mark for the kind of line.
@@ -282,21 +284,21 @@ fn story(number: u64, rule: Rule) -> String {
     )
 }
 
-/// Reads a number from an environment variable. Panics if the value is not a number.
-pub fn from_env(name: &str) -> Option<u64> {
-    let value = std::env::var(name).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{name} is no number: {value:?}")))
-}
-
-/// The numbers to run: RUMORMILL_SIM_RUNS of them, from RUMORMILL_SIM_SEED on. If only the second
-/// is set, that one number.
-pub fn numbers(by_default: u64) -> Range<u64> {
+/// The numbers to run: `quick` or `deep` of them, unless RUMORMILL_SIM_RUNS sets the count. They
+/// start at RUMORMILL_SIM_SEED. If only that is set, it is the only number.
+pub fn numbers(quick: u64, deep: u64) -> Range<u64> {
     let first = from_env("RUMORMILL_SIM_SEED");
-    let by_default = if first.is_some() { 1 } else { by_default };
+    let by_default = if first.is_some() { 1 } else { quick_or_deep(quick, deep) };
     let runs = from_env("RUMORMILL_SIM_RUNS").unwrap_or(by_default);
     let first = first.unwrap_or(0);
-    assert!(runs > 0, "no number, no test");
+    assert!(runs > 0, "RUMORMILL_SIM_RUNS must be at least 1");
     first..first + runs
+}
+
+/// Whether these numbers are known to cover each kind of event: they include those of the quick
+/// suite, or are as many as those of the deep one.
+pub fn must_cover(numbers: &Range<u64>, quick: u64, deep: u64) -> bool {
+    (numbers.start == 0 && numbers.end >= quick) || numbers.end - numbers.start >= deep
 }
 
 /// Kinds of events that must occur at least once in all runs together.
@@ -351,27 +353,28 @@ const OF_SEEDS: [&str; 9] = [
 ];
 
 #[test]
-fn networks_in_trouble_break_no_invariant_and_heal() {
-    survey(Rule::Seeds, RUNS);
+fn networks_with_seeds_keep_invariants_and_heal_after_faults() {
+    check_runs(Rule::Seeds, 30, 600);
 }
 
 #[test]
-fn networks_without_seeds_in_trouble_break_no_invariant_and_heal() {
-    survey(Rule::Peers, RUNS / 2);
+fn networks_without_seeds_keep_invariants_and_heal_after_faults() {
+    check_runs(Rule::Peers, 16, 300);
 }
 
 /// Kinds of events that must also occur in runs with changing seeds.
 const OF_CHANGES: [&str; 2] = ["seed lists", "seeds taken out"];
 
 #[test]
-fn networks_whose_seeds_change_in_trouble_break_no_invariant_and_heal() {
-    survey(Rule::Changing, RUNS / 3);
+fn networks_with_changing_seeds_keep_invariants_and_heal_after_faults() {
+    check_runs(Rule::Changing, 16, 200);
 }
 
-fn survey(rule: Rule, by_default: u64) {
-    let numbers = numbers(by_default);
+fn check_runs(rule: Rule, quick: u64, deep: u64) {
+    let numbers = numbers(quick, deep);
+    let must_cover = must_cover(&numbers, quick, deep);
     let (first, runs) = (numbers.start, numbers.end - numbers.start);
-    let outcomes = for_all(numbers, |number| examine(number, rule, Flaw::None, false));
+    let outcomes = for_all(numbers, |number| run_checked(number, rule, Flaw::None, false));
     let mut tally = Tally::default();
     let mut healing: Vec<Duration> = Vec::new();
     for outcome in &outcomes {
@@ -391,7 +394,7 @@ fn survey(rule: Rule, by_default: u64) {
     let bad: Vec<u64> =
         outcomes.iter().filter(|o| !o.violations.is_empty()).map(|o| o.number).collect();
     if runs == 1 {
-        println!("{}", story(first, rule));
+        println!("{}", trace_tail(first, rule));
     }
     let mut broken: BTreeMap<u8, u64> = BTreeMap::new();
     for violation in outcomes.iter().flat_map(|outcome| &outcome.violations) {
@@ -401,18 +404,20 @@ fn survey(rule: Rule, by_default: u64) {
         bad.is_empty(),
         "{} of {runs} runs broke an invariant: {bad:?}\nviolations by invariant: {broken:?}\n\n{}",
         bad.len(),
-        bad.iter().take(3).map(|number| story(*number, rule)).collect::<String>()
+        bad.iter().take(3).map(|number| trace_tail(*number, rule)).collect::<String>()
     );
     let possible = |what: &&&str| rule != Rule::Peers || !OF_SEEDS.contains(what);
     let of_changes = OF_CHANGES.iter().filter(|_| rule == Rule::Changing);
     let covered = COVERED.iter().filter(possible).chain(of_changes);
     let missing: Vec<_> = covered.filter(|what| tally.get(what) == 0).collect();
-    assert!(runs < by_default || missing.is_empty(), "never happened in {runs} runs: {missing:?}");
+    assert!(!must_cover || missing.is_empty(), "never happened in {runs} runs: {missing:?}");
 }
 
 #[test]
 fn one_number_replays_one_run() {
-    let hashes = |_| for_all(0..10, |number| examine(number, Rule::Seeds, Flaw::None, true).hash);
+    let runs = quick_or_deep(2, 10);
+    let hashes =
+        |_| for_all(0..runs, |number| run_checked(number, Rule::Seeds, Flaw::None, true).hash);
     let [first, second] = [0, 1].map(hashes);
     assert_eq!(first, second, "two runs of one number differ");
     let distinct: BTreeSet<u64> = first.iter().copied().collect();

@@ -54,14 +54,14 @@ impl fmt::Display for Violation {
 pub type Transition = (ChangeKind, Addr, Incarnation);
 
 /// One run of a process: the node, and how often it was started before.
-pub type Life = (NodeId, u32);
+pub type ProcessId = (NodeId, u32);
 
 /// One direction of a link: the link's number, and the end that sends.
 pub type Side = (usize, usize);
 
 /// The result of a seed's own connection to a peer.
 #[derive(Clone, Copy, Debug)]
-enum Sight {
+enum ProbeResult {
     Answered { incarnation: Incarnation, leaving: bool },
     Refused,
     Nothing,
@@ -98,10 +98,10 @@ pub struct Checks {
     /// The time of the last fault, once the run is calm.
     pub calm_since: Option<Time>,
     dials: BTreeMap<(NodeId, Conn), Addr>,
-    sights: HashMap<(NodeId, Addr), Vec<(Time, Sight)>>,
+    probe_results: HashMap<(NodeId, Addr), Vec<(Time, ProbeResult)>>,
     /// Seeds that voted for each change after a probe of their own.
     votes: HashMap<Transition, BTreeSet<NodeId>>,
-    logged: HashSet<(Life, Transition)>,
+    logged: HashSet<(ProcessId, Transition)>,
     committed: HashSet<Transition>,
     /// The last incarnation of each peer that a quorum of seeds confirmed.
     answered: BTreeMap<Addr, Incarnation>,
@@ -115,9 +115,9 @@ pub struct Checks {
     pub published: BTreeMap<MessageId, Publication>,
     /// Published messages that need not reach every peer.
     pub unpromised: BTreeSet<MessageId>,
-    pub delivered: HashMap<Life, BTreeSet<MessageId>>,
+    pub delivered: HashMap<ProcessId, BTreeSet<MessageId>>,
     /// When each process was first registered.
-    pub registered: HashMap<Life, Time>,
+    pub registered: HashMap<ProcessId, Time>,
     /// Writes to the store.
     pub stores: Stores,
 }
@@ -131,7 +131,7 @@ impl Checks {
             seen: 0,
             calm_since: None,
             dials: BTreeMap::new(),
-            sights: HashMap::new(),
+            probe_results: HashMap::new(),
             votes: HashMap::new(),
             logged: HashSet::new(),
             committed: HashSet::new(),
@@ -172,23 +172,25 @@ impl Checks {
         if !node.is_seed() {
             return;
         }
-        let (conn, sight) = match input {
+        let (conn, probe_result) = match input {
             Input::Start => {
                 self.dials.retain(|(seed, _), _| *seed != id);
                 return;
             }
             Input::Opened { conn, welcome } => {
                 let (incarnation, leaving) = (welcome.incarnation, welcome.leaving);
-                (conn, Sight::Answered { incarnation, leaving })
+                (conn, ProbeResult::Answered { incarnation, leaving })
             }
-            Input::OpenFailed { conn, error: OpenError::Refused(_) } => (conn, Sight::Refused),
-            Input::OpenFailed { conn, .. } => (conn, Sight::Nothing),
+            Input::OpenFailed { conn, error: OpenError::Refused(_) } => {
+                (conn, ProbeResult::Refused)
+            }
+            Input::OpenFailed { conn, .. } => (conn, ProbeResult::Nothing),
             _ => return,
         };
         if let Some(peer) = self.dials.remove(&(id, *conn)) {
-            let sights = self.sights.entry((id, peer)).or_default();
-            sights.retain(|(at, _)| now.since(*at) <= FRESH);
-            sights.push((now, sight));
+            let probe_results = self.probe_results.entry((id, peer)).or_default();
+            probe_results.retain(|(at, _)| now.since(*at) <= FRESH);
+            probe_results.push((now, probe_result));
         }
     }
 
@@ -339,34 +341,35 @@ impl Checks {
         if self.logged.contains(&((id, node.life), change)) {
             return; // it has been judged by a quorum already
         }
-        let sights: Vec<Sight> = self.sights.get(&(id, peer)).map_or_else(Vec::new, |sights| {
-            let fresh = sights.iter().filter(|(at, _)| now.since(*at) <= FRESH);
-            fresh.map(|(_, sight)| *sight).collect()
-        });
+        let probe_results: Vec<ProbeResult> =
+            self.probe_results.get(&(id, peer)).map_or_else(Vec::new, |probe_results| {
+                let fresh = probe_results.iter().filter(|(at, _)| now.since(*at) <= FRESH);
+                fresh.map(|(_, probe_result)| *probe_result).collect()
+            });
         let life = self.lives.get(&(peer, incarnation));
-        let supports = |sight: &Sight| match (kind, *sight) {
-            (ChangeKind::Join, Sight::Answered { incarnation: said, leaving }) => {
+        let supports = |probe_result: &ProbeResult| match (kind, *probe_result) {
+            (ChangeKind::Join, ProbeResult::Answered { incarnation: said, leaving }) => {
                 said == incarnation && !leaving
             }
-            (ChangeKind::Leave, Sight::Answered { incarnation: said, leaving }) => {
+            (ChangeKind::Leave, ProbeResult::Answered { incarnation: said, leaving }) => {
                 said == incarnation && leaving
             }
             // If another process answered at the peer's address, the reported one has ended.
-            (ChangeKind::Dead, Sight::Answered { incarnation: said, .. }) => {
+            (ChangeKind::Dead, ProbeResult::Answered { incarnation: said, .. }) => {
                 said != incarnation && self.lives.get(&(peer, said)) != life
             }
-            (ChangeKind::Dead, Sight::Nothing) => true,
-            (_, Sight::Nothing | Sight::Refused) => false,
+            (ChangeKind::Dead, ProbeResult::Nothing) => true,
+            (_, ProbeResult::Nothing | ProbeResult::Refused) => false,
         };
-        if sights.iter().any(supports) {
+        if probe_results.iter().any(supports) {
             self.votes.entry(change).or_default().insert(id);
             return;
         }
         // If the peer answered and the seed still voted for its death, that is reported first, as
         // the more serious violation.
-        let invariant = if kind == ChangeKind::Dead && !sights.is_empty() { 4 } else { 1 };
+        let invariant = if kind == ChangeKind::Dead && !probe_results.is_empty() { 4 } else { 1 };
         let what = format!(
-            "votes for the {} of {peer} in incarnation {incarnation}, having seen {sights:?}",
+            "votes for the {} of {peer} in incarnation {incarnation}, having seen {probe_results:?}",
             kind.words()
         );
         self.violate(invariant, node.addr, what);

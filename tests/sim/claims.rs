@@ -10,22 +10,22 @@ use rumormill::proto::claims::{ClaimCommand, ClaimRequest, ClaimTerm};
 use rumormill::proto::commands::PeerCommand;
 use rumormill::proto::planted::{ClaimFlaw, Flaw};
 
-use super::chaos::{brisk, for_all, numbers, peer_addr, rage, with_seeds};
-use super::lineup::Operator;
+use super::chaos::{fast_config, for_all, inject_until, numbers, peer_addr, with_seeds};
+use super::faults::FaultInjector;
 use super::node::{Kind, Node, NodeId};
+use super::operator::Operator;
 use super::programs::{ProgramId, Programs, Stage};
-use super::trouble::Trouble;
 use super::world::World;
 
 /// Makes a single run keep its log.
 pub fn keep_log(world: &mut World) {
-    if numbers(2).count() == 1 {
+    if numbers(2, 2).count() == 1 {
         world.trace.in_words();
     }
 }
 
 pub fn write_log(world: &World, kind: &str, number: u64) {
-    if numbers(2).count() == 1 {
+    if numbers(2, 2).count() == 1 {
         let path = format!("{}/sim-{kind}-{number}.log", env!("CARGO_TARGET_TMPDIR"));
         std::fs::write(&path, world.trace.words()).unwrap();
         println!("log: {path}");
@@ -54,18 +54,18 @@ fn run(number: u64, flaw: Flaw) -> Programs {
     (world.checks, world.disks_survive) = (None, true);
     keep_log(&mut world);
     // A seed that has lost its disk relies on the order of the messages of another one.
-    world.weather.is_orderly = true;
+    world.conditions.is_orderly = true;
     // In a third of the runs an operator adds, removes and replaces seeds.
     let mut operator = (number % 3 == 2).then(|| Operator::new(&mut world, number, flaw));
     for place in 0..5 {
-        let config = brisk(peer_addr(place), &network).with_flaw(flaw);
+        let config = fast_config(peer_addr(place), &network).with_flaw(flaw);
         let id = world.add(peer_addr(place), Kind::Peer(config));
         world.start(id);
     }
     for node in &mut world.nodes {
         node.fast = rng.random_range(-10..=10);
     }
-    let mut trouble = Trouble::new(number, seeds);
+    let mut injector = FaultInjector::new(number, seeds);
     let claim_all = |world: &mut World, rng: &mut SmallRng| {
         let mut names = BTreeSet::new();
         for id in world.peers_up() {
@@ -84,13 +84,13 @@ fn run(number: u64, flaw: Flaw) -> Programs {
     for _ in 0..40 {
         claim_all(&mut world, &mut rng);
         let until = world.now + Duration::from_millis(rng.random_range(100..1_500));
-        rage(&mut world, &mut trouble, &mut operator, until);
+        inject_until(&mut world, &mut injector, &mut operator, until);
         release_one(&mut world, &mut rng);
     }
     if let Some(operator) = &mut operator {
-        operator.put_in_order(&mut world, &mut trouble);
+        operator.finish_changes(&mut world, &mut injector);
     }
-    trouble.end(&mut world);
+    injector.end(&mut world);
     world.run_for(Duration::from_secs(15));
     world.programs().open().into_iter().for_each(|id| world.finish_program(id));
     let (before, wanted) = (world.programs().all.len(), claim_all(&mut world, &mut rng));
@@ -117,12 +117,12 @@ fn release_one(world: &mut World, rng: &mut SmallRng) {
 }
 
 #[test]
-fn a_name_has_at_most_one_holder_in_any_trouble_and_soon_one_after_it() {
-    assert_clean(&for_all(numbers(100), |number| (number, run(number, Flaw::None))));
+fn a_name_has_at_most_one_holder_during_faults_and_one_soon_after() {
+    assert_clean(&for_all(numbers(6, 100), |number| (number, run(number, Flaw::None))));
 }
 
 #[test]
-fn a_seed_that_votes_for_two_holders_is_seen() {
+fn checker_finds_votes_for_two_holders() {
     let is_double = |violation: &String| violation.contains("two holders");
     let is_found =
         (0..20).any(|number| run(number, Flaw::TwoHolders).violations.iter().any(is_double));
@@ -135,7 +135,7 @@ fn a_network_without_claims_and_tags_sends_no_messages_about_them() {
     let (mut world, network, _) = with_seeds(2, 3, Flaw::None);
     world.trace.in_words();
     for place in 0..5 {
-        let id = world.add(peer_addr(place), Kind::Peer(brisk(peer_addr(place), &network)));
+        let id = world.add(peer_addr(place), Kind::Peer(fast_config(peer_addr(place), &network)));
         world.start(id);
     }
     world.run_for(Duration::from_secs(60));
@@ -155,9 +155,10 @@ fn calm_network(number: u64, peers: usize) -> (World, Vec<NodeId>, Vec<NodeId>) 
 
 fn network_of(number: u64, seeds: u8, peers: usize) -> (World, Vec<NodeId>, Vec<NodeId>) {
     let (mut world, network, seeds) = with_seeds(number, seeds, Flaw::None);
-    (world.checks, world.disks_survive, world.weather.is_orderly) = (None, true, true);
+    (world.checks, world.disks_survive, world.conditions.is_orderly) = (None, true, true);
     for me in (0..).map(peer_addr).take(peers) {
-        let config = brisk(me, &network).sync_interval(Duration::from_secs(60)).tag("role", "web");
+        let config =
+            fast_config(me, &network).sync_interval(Duration::from_secs(60)).tag("role", "web");
         let id = world.add(me, Kind::Peer(config));
         world.start(id);
     }
@@ -326,16 +327,16 @@ fn a_replacement_at_the_holders_address_waits_for_the_lease() {
 }
 
 #[test]
-fn a_holder_gives_up_within_a_second_when_a_seed_without_a_disk_names_another() {
+fn a_holder_steps_down_within_a_second_when_a_diskless_seed_names_another() {
     holds_unless(ClaimFlaw::IgnoresRefusals, |flaw| {
         let (mut world, seeds, peers, holder) = with_holder(1, MINUTE, flaw);
-        world.weather.one_way.push((1 << peers[0], 1 << seeds[0]));
+        world.conditions.one_way.push((1 << peers[0], 1 << seeds[0]));
         world.crash(seeds[0]);
         world.lose_disk(seeds[0]);
         world.start(seeds[0]);
         let rival = wait(&mut world, peers[1], MINUTE);
         assert!(holds_after(&mut world, rival, LEASE));
-        world.weather.one_way.clear();
+        world.conditions.one_way.clear();
         while world.nodes[peers[0]].peer().unwrap().seeds_reachable() == 0 {
             world.run_for(Duration::from_millis(10));
         }
@@ -344,7 +345,7 @@ fn a_holder_gives_up_within_a_second_when_a_seed_without_a_disk_names_another() 
 }
 
 #[test]
-fn a_former_leader_that_reaches_one_seed_blocks_nobody() {
+fn a_former_leader_that_reaches_one_seed_blocks_no_rival() {
     holds_unless(ClaimFlaw::StandsWithoutQuorum, |flaw| {
         let (mut world, seeds, peers, holder) = with_holder(3, LEASE, flaw);
         wait(&mut world, peers[0], LEASE);
@@ -404,7 +405,7 @@ fn a_grant_after_stalled_disks_has_most_of_its_lease_left() {
 }
 
 #[test]
-fn rivals_in_a_loop_take_turns_and_waiters_keep_their_order_across_a_restart_of_the_seeds() {
+fn rivals_take_turns_and_keep_their_order_across_seed_restarts() {
     holds_unless(ClaimFlaw::JumpsTheLine, |flaw| {
         let (mut world, seeds, mut peers) = calm_network(0, 6);
         world.plant(flaw);
@@ -461,7 +462,7 @@ fn a_lookup_never_names_a_candidate_that_has_the_vote_of_one_seed() {
 }
 
 #[test]
-fn released_names_cost_nothing_at_rest_and_a_full_table_is_named_as_the_reason() {
+fn released_names_cost_nothing_and_a_full_table_is_reported() {
     let (mut world, seeds, peers) = calm_network(0, 1);
     world.crash(seeds[0]);
     let claim = |world: &mut World, number| {

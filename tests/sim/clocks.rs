@@ -9,7 +9,7 @@ use rumormill::proto::commands::PeerCommand;
 use rumormill::proto::config::{Membership, Network};
 use rumormill::proto::planted::Flaw;
 
-use super::chaos::{brisk, for_all, numbers, peer_addr, with_seeds};
+use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
 use super::node::{Kind, NodeId};
 use super::settle::lists;
 use super::world::World;
@@ -49,7 +49,7 @@ fn network(number: u64, open: bool) -> (World, Vec<NodeId>) {
     for place in 0..7 {
         let membership =
             if open { Membership::Open(vec![peer_addr(0)]) } else { Membership::Voted };
-        let config = brisk(peer_addr(place), &network).membership(membership);
+        let config = fast_config(peer_addr(place), &network).membership(membership);
         let id = world.add(peer_addr(place), Kind::Peer(config));
         world.nodes[id].ahead = offset(&mut world, number, id);
         world.start(id);
@@ -76,7 +76,7 @@ fn deliveries(world: &World) -> BTreeMap<(String, String), usize> {
     delivered
 }
 
-fn everybody_hears_everything(number: u64, open: bool) {
+fn assert_all_delivered(number: u64, open: bool) {
     let (mut world, peers) = network(number, open);
     let mut wrong = Vec::new();
     lists(&world, &mut wrong);
@@ -114,14 +114,14 @@ fn everybody_hears_everything(number: u64, open: bool) {
 }
 
 #[test]
-fn with_clocks_up_to_a_day_off_everybody_hears_everything_and_is_told() {
-    for_all(numbers(60), |number| everybody_hears_everything(number, false));
-    for_all(numbers(60), |number| everybody_hears_everything(number, true));
+fn peers_with_a_day_of_clock_skew_receive_all_messages_and_log_the_skew() {
+    for_all(numbers(4, 60), |number| assert_all_delivered(number, false));
+    for_all(numbers(4, 60), |number| assert_all_delivered(number, true));
 }
 
 #[test]
-fn messages_grow_old_together_whatever_the_clocks_say() {
-    for_all(numbers(3), |number| {
+fn messages_expire_together_despite_clock_skew() {
+    for_all(numbers(1, 3), |number| {
         let (mut world, peers) = network(number, false);
         world.trace.off();
         for (token, peer) in (0..).zip(&peers) {

@@ -13,12 +13,13 @@ use rumormill::proto::message::{
 };
 use rumormill::proto::time::Time;
 
-use super::chaos::from_env;
 use super::large;
 use super::node::{Change, Effect, Input, NodeId, seed_addr};
 use super::world::{START, World};
+use crate::support::depth::{from_env, quick_or_deep};
 
-/// Members that vanish. More would take long to simulate.
+/// Members that vanish, in the quick suite and in the deep one. More would take long to simulate.
+const QUICK_CROWD: u64 = 400;
 const CROWD: u64 = 2_500;
 /// Members that stay, and seeds.
 const STAY: u32 = 8;
@@ -27,14 +28,14 @@ const SEEDS: u8 = 3;
 const GONE: Duration = Duration::from_secs(60);
 
 /// A minimal peer: it registers and answers probes, and has no links.
-struct Ghost {
+struct StubPeer {
     me: Addr,
     seed: Addr,
     network: Network,
     incarnation: Incarnation,
 }
 
-impl Machine for Ghost {
+impl Machine for StubPeer {
     type Command = PeerCommand;
     type Reply = PeerReply;
     type Change = Change;
@@ -77,7 +78,7 @@ impl Machine for Ghost {
     }
 }
 
-fn ghost_addr(number: u64) -> Addr {
+fn stub_addr(number: u64) -> Addr {
     let [.., high, low] = number.to_be_bytes();
     ([10, 9, high, low], 7000 + u16::from(low)).into()
 }
@@ -86,10 +87,10 @@ fn ghost_addr(number: u64) -> Addr {
 fn join(world: &mut World, seeds: &[NodeId]) -> Vec<NodeId> {
     let network = Network::new("simulated", (0..SEEDS).map(seed_addr));
     let mut crowd = Vec::new();
-    for number in 0..from_env("RUMORMILL_CROWD").unwrap_or(CROWD) {
+    for number in 0..from_env("RUMORMILL_CROWD").unwrap_or(quick_or_deep(QUICK_CROWD, CROWD)) {
         let seed = seed_addr(u8::try_from(number % u64::from(SEEDS)).unwrap_or(0));
-        let me = ghost_addr(number);
-        let ghost = Ghost { me, seed, network: network.clone(), incarnation: 0 };
+        let me = stub_addr(number);
+        let ghost = StubPeer { me, seed, network: network.clone(), incarnation: 0 };
         crowd.push(world.add_script(me, Box::new(ghost)));
         if number % 20 == 0 {
             world.run_for(Duration::from_millis(10));
@@ -114,7 +115,7 @@ fn known(world: &World, peer: NodeId) -> usize {
 }
 
 #[test]
-fn thousands_that_vanish_at_once_are_gone_within_a_minute_and_the_rest_notice_nothing() {
+fn a_crowd_that_fails_at_once_is_removed_within_a_minute_without_disruption() {
     // Either the processes have ended, so that connections are refused, or the hosts are gone, so
     // that nothing answers.
     for silent in [false, true] {

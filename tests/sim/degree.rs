@@ -14,6 +14,7 @@ use super::large;
 use super::node::NodeId;
 use super::overlay::{self, Graph};
 use super::world::World;
+use crate::support::depth::quick_or_deep;
 
 const PEERS: u32 = 1_000;
 const RUNS: u64 = 10;
@@ -151,7 +152,8 @@ fn degrees_follow_a_power_law_and_the_overlay_survives_the_death_of_a_fifth() {
         defaults.topology.exponent,
         theory(defaults.topology.exponent, defaults.topology.max_links),
     );
-    let shapes = for_all(0..RUNS, look_at);
+    let (runs, must_win) = quick_or_deep((1, 1), (RUNS, RUNS_WON));
+    let shapes = for_all(0..runs, look_at);
     for shape in &shapes {
         println!(
             "{:>2}: exponent {:.2} from degree {} ({} peers, distance {:.3}), ratio {:.1} (p {:.4}), degrees {} to {}, {:?}, after deaths {:?}",
@@ -179,7 +181,7 @@ fn degrees_follow_a_power_law_and_the_overlay_survives_the_death_of_a_fifth() {
         }
     }
     let won = shapes.iter().filter(|shape| shape.comparison.power_law_wins()).count();
-    assert!(won >= RUNS_WON, "a power law is significantly better in {won} of {RUNS} runs only");
+    assert!(won >= must_win, "a power law is significantly better in {won} of {runs} runs only");
 }
 
 #[test]

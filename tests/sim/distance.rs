@@ -33,7 +33,7 @@ pub fn one_way(from: NodeId, to: NodeId) -> Duration {
 
 /// Median times until every peer had a message, over the real overlay and over ideal paths.
 #[derive(Clone, Copy)]
-pub struct Study {
+pub struct Latencies {
     pub took: Duration,
     /// Over all links of the overlay.
     pub flooded: Duration,
@@ -43,7 +43,7 @@ pub struct Study {
     pub straight: Duration,
 }
 
-impl std::fmt::Display for Study {
+impl std::fmt::Display for Latencies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { took, flooded, central_tree, straight } = self;
         write!(
@@ -55,7 +55,7 @@ impl std::fmt::Display for Study {
 
 /// Publishes messages one after another, each from another peer. Returns `None` if one does not
 /// reach every peer.
-pub fn study(world: &mut World, peers: &[NodeId], messages: usize) -> Option<Study> {
+pub fn study(world: &mut World, peers: &[NodeId], messages: usize) -> Option<Latencies> {
     world.watch.get_or_insert_default().messages.clear();
     let mut times: [Vec<Duration>; 4] = Default::default();
     for number in 0..messages {
@@ -77,7 +77,7 @@ pub fn study(world: &mut World, peers: &[NodeId], messages: usize) -> Option<Stu
         times.sort_unstable();
         times[times.len() / 2]
     });
-    Some(Study { took, flooded, central_tree, straight })
+    Some(Latencies { took, flooded, central_tree, straight })
 }
 
 /// The distance of every peer from one peer over the links of a graph, and the previous peer on the
@@ -114,10 +114,10 @@ fn tree(over: &[Option<usize>]) -> Graph {
 }
 
 #[test]
-fn round_the_world_a_message_takes_at_most_half_again_as_long_as_over_a_central_tree() {
-    let mut ratios = super::chaos::for_all(super::chaos::numbers(7), |number| {
+fn worldwide_latency_is_within_150_percent_of_a_central_tree() {
+    let mut ratios = super::chaos::for_all(super::chaos::numbers(3, 7), |number| {
         let mut world = World::new(number);
-        world.weather.far_apart = true;
+        world.conditions.far_apart = true;
         let (_, peers) = super::large::join(&mut world, 3, 100);
         world.run_for(Duration::from_secs(20));
         let study = study(&mut world, &peers, 40).expect("everybody has every message");

@@ -13,9 +13,9 @@ use rumormill::proto::config::{Network, SeedConfig};
 use rumormill::proto::message::Addr;
 use rumormill::proto::planted::Flaw;
 
-use super::chaos::{brisk, for_all, numbers, peer_addr, with_seeds};
+use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
 use super::node::{Kind, NodeId, seed_addr};
-use super::wire::Weather;
+use super::wire::Conditions;
 use super::world::World;
 
 const fn ms(millis: u64) -> Duration {
@@ -23,7 +23,7 @@ const fn ms(millis: u64) -> Duration {
 }
 
 fn add_peer(world: &mut World, network: &Network, place: u8) -> NodeId {
-    let config = brisk(peer_addr(place), network).gossip_count(0);
+    let config = fast_config(peer_addr(place), network).gossip_count(0);
     let id = world.add(peer_addr(place), Kind::Peer(config));
     world.start(id);
     id
@@ -51,7 +51,7 @@ fn forces(number: u64) -> bool {
     world.nodes[old[0]].kind = config(seeds[0], true);
     let new = [1, 2].map(|at| world.add(seeds[at], config(seeds[at], false)));
     let latency = ms(world.rng.random_range(1..200));
-    world.weather = Weather { latency: (ms(1), latency), ..Weather::default() };
+    world.conditions = Conditions { latency: (ms(1), latency), ..Conditions::default() };
     // At first the remaining seed cannot be reached by one of the others, or by both.
     let apart = match world.rng.random_range(0..3) {
         0 => vec![new[0]],
@@ -59,7 +59,7 @@ fn forces(number: u64) -> bool {
         _ => new.to_vec(),
     };
     let side = apart.iter().map(|id| 1 << id).sum();
-    world.weather.cuts = vec![(1 << old[0], side)];
+    world.conditions.cuts = vec![(1 << old[0], side)];
     let mut all = [old[0], new[0], new[1]];
     all.rotate_left(world.rng.random_range(0..3));
     for id in all {
@@ -73,7 +73,7 @@ fn forces(number: u64) -> bool {
     });
     let longer = ms(world.rng.random_range(0..3_000));
     world.run_for(longer);
-    world.weather.cuts.clear();
+    world.conditions.cuts.clear();
     world.run_for(ms(30_000));
 
     let newcomer = add_peer(&mut world, &network, 5);
@@ -94,9 +94,10 @@ fn forces(number: u64) -> bool {
 }
 
 #[test]
-fn a_network_that_an_operator_forces_is_the_one_that_all_its_seeds_join() {
-    let founded = for_all(numbers(200), forces);
+fn all_seeds_join_a_forced_network() {
+    let numbers = numbers(12, 200);
+    let founded = for_all(numbers.clone(), forces);
     let others = founded.iter().filter(|founded| **founded).count();
     println!("in {others} of {} runs empty seeds had founded another network", founded.len());
-    assert!(others > 0 || founded.len() < 100);
+    assert!(others > 0 || !must_cover(&numbers, 12, 100));
 }

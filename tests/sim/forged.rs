@@ -15,7 +15,7 @@ use rumormill::proto::planted::Flaw;
 use rumormill::proto::registry::{Record, Status};
 use rumormill::proto::time::Time;
 
-use super::chaos::{Outcome, brisk, finish, peer_addr, with_seeds};
+use super::chaos::{Outcome, fast_config, finish, peer_addr, with_seeds};
 use super::node::{Change, Effect, Input, Kind};
 use super::world::World;
 
@@ -24,7 +24,7 @@ const EVERY: Duration = Duration::from_millis(400);
 
 /// The identity that a malicious peer claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Guise {
+pub enum ClaimedIdentity {
     /// Its own: it is a registered member.
     Member,
     /// The identity of another member.
@@ -36,7 +36,7 @@ pub enum Guise {
 /// A malicious process that tries to have `victim` removed.
 pub struct Liar {
     me: Addr,
-    guise: Guise,
+    claimed: ClaimedIdentity,
     victim: Addr,
     network: Network,
     incarnation: Incarnation,
@@ -50,10 +50,10 @@ pub struct Liar {
 }
 
 impl Liar {
-    pub fn new(me: Addr, guise: Guise, victim: Addr, network: Network) -> Self {
+    pub fn new(me: Addr, claimed: ClaimedIdentity, victim: Addr, network: Network) -> Self {
         Self {
             me,
-            guise,
+            claimed,
             victim,
             network,
             incarnation: 0,
@@ -67,17 +67,17 @@ impl Liar {
     }
 
     fn name(&self) -> Addr {
-        match self.guise {
-            Guise::Member => self.me,
-            Guise::Posing(other) => other,
-            Guise::Victim => self.victim,
+        match self.claimed {
+            ClaimedIdentity::Member => self.me,
+            ClaimedIdentity::Posing(other) => other,
+            ClaimedIdentity::Victim => self.victim,
         }
     }
 
     fn open(&mut self, to: Addr, purpose: Purpose, effects: &mut Vec<Effect>) {
         self.used += 2;
-        let incarnation = match self.guise {
-            Guise::Member => self.incarnation,
+        let incarnation = match self.claimed {
+            ClaimedIdentity::Member => self.incarnation,
             _ => self.members.get(&self.name()).copied().unwrap_or(self.incarnation),
         };
         let hello = self.network.hello(Role::Peer, self.name(), incarnation, purpose);
@@ -112,7 +112,7 @@ impl Liar {
                 message: Message::ToSeed(ToSeed::Refresh { request, digest, list: 1 }),
             });
             let Some(incarnation) = self.accused else { continue };
-            let message = if self.guise == Guise::Victim {
+            let message = if self.claimed == ClaimedIdentity::Victim {
                 Message::ToSeed(ToSeed::Leave { request, incarnation })
             } else {
                 let text = format!("Dead Node:{}:0.000000:{}", self.victim, self.me.ip());
@@ -173,7 +173,7 @@ impl Machine for Liar {
                 effects.push(Effect::Answer { conn, answer });
             }
             Input::Opened { conn, .. } => match self.opened.get(&conn) {
-                Some((_, Purpose::Membership)) if self.guise == Guise::Member => {
+                Some((_, Purpose::Membership)) if self.claimed == ClaimedIdentity::Member => {
                     let incarnation = self.incarnation;
                     let message = Message::ToSeed(ToSeed::Register { request: 0, incarnation });
                     effects.push(Effect::Send { conn, message });
@@ -211,19 +211,23 @@ impl Machine for Liar {
 ///
 /// Also returns whether the victim was removed, and whether the seeds can recognise a malicious
 /// peer by its identity.
-pub fn slandered(number: u64, flaw: Flaw, guises: &[Guise]) -> (Outcome, bool, bool) {
+pub fn run_with_false_reports(
+    number: u64,
+    flaw: Flaw,
+    claimed_identities: &[ClaimedIdentity],
+) -> (Outcome, bool, bool) {
     let (mut world, network, _) = with_seeds(number, 3, flaw);
     if let Some(checks) = &mut world.checks {
         checks.calm_since = Some(world.now);
     }
     for place in 0..5 {
-        let id = world.add(peer_addr(place), Kind::Peer(brisk(peer_addr(place), &network)));
+        let id = world.add(peer_addr(place), Kind::Peer(fast_config(peer_addr(place), &network)));
         world.start(id);
     }
     world.run_for(Duration::from_secs(4));
     let victim = peer_addr(0);
-    for (place, guise) in (20..).zip(guises) {
-        let liar = Liar::new(peer_addr(place), *guise, victim, network.clone());
+    for (place, claimed) in (20..).zip(claimed_identities) {
+        let liar = Liar::new(peer_addr(place), *claimed, victim, network.clone());
         world.add_script(peer_addr(place), Box::new(liar));
     }
     world.run_for(Duration::from_secs(60));
@@ -239,9 +243,10 @@ fn was_removed(world: &World, peer: &Addr) -> bool {
     })
 }
 
-fn assert_harmless(what: &str, guises: &[Guise]) {
+fn assert_harmless(what: &str, claimed_identities: &[ClaimedIdentity]) {
     for number in 0..5 {
-        let (outcome, removed, keyed) = slandered(number, Flaw::None, guises);
+        let (outcome, removed, keyed) =
+            run_with_false_reports(number, Flaw::None, claimed_identities);
         println!("{what}, number {number}:\n{}", outcome.tally);
         assert!(!removed, "number {number}: {what} removed a healthy peer");
         let violations: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
@@ -249,7 +254,8 @@ fn assert_harmless(what: &str, guises: &[Guise]) {
         // On encrypted links a seed closes the connection if the sender's name does not match its
         // identity.
         let heard = outcome.tally.get("votes against");
-        let hung_up = keyed && guises.iter().any(|guise| *guise != Guise::Member);
+        let hung_up =
+            keyed && claimed_identities.iter().any(|claimed| *claimed != ClaimedIdentity::Member);
         assert!(
             heard > 0 || hung_up,
             "number {number}: no seed was ever asked, so nothing was shown"
@@ -259,16 +265,20 @@ fn assert_harmless(what: &str, guises: &[Guise]) {
 
 #[test]
 fn forged_reports_of_registered_liars_never_remove_a_healthy_peer() {
-    assert_harmless("three lying members", &[Guise::Member, Guise::Member, Guise::Member]);
+    assert_harmless(
+        "three lying members",
+        &[ClaimedIdentity::Member, ClaimedIdentity::Member, ClaimedIdentity::Member],
+    );
 }
 
 #[test]
 fn forged_reports_in_the_name_of_others_never_remove_a_healthy_peer() {
-    let guises = [Guise::Posing(peer_addr(1)), Guise::Posing(peer_addr(2))];
-    assert_harmless("two liars posing as members", &guises);
+    let claimed_identities =
+        [ClaimedIdentity::Posing(peer_addr(1)), ClaimedIdentity::Posing(peer_addr(2))];
+    assert_harmless("two liars posing as members", &claimed_identities);
 }
 
 #[test]
-fn a_leave_in_the_name_of_another_never_removes_it() {
-    assert_harmless("a liar posing as its victim", &[Guise::Victim]);
+fn a_forged_leave_never_removes_a_peer() {
+    assert_harmless("a liar posing as its victim", &[ClaimedIdentity::Victim]);
 }

@@ -14,7 +14,7 @@ use rumormill::proto::planted::Flaw;
 use super::chaos::{for_all, numbers, with_seeds};
 use super::node::{Kind, NodeId};
 use super::overlay;
-use super::wire::Weather;
+use super::wire::Conditions;
 use super::world::World;
 
 const fn ms(millis: u64) -> Duration {
@@ -123,9 +123,9 @@ fn heals_after(number: u64, scene: Seeds) -> Duration {
 }
 
 #[test]
-fn two_sides_cut_apart_for_a_minute_are_one_within_ten_seconds() {
+fn a_partition_of_one_minute_heals_within_ten_seconds() {
     for scene in [Seeds::OneSide, Seeds::Split, Seeds::Nobody, Seeds::Everybody] {
-        let mut took = for_all(numbers(10), |number| heals_after(number, scene));
+        let mut took = for_all(numbers(1, 10), |number| heals_after(number, scene));
         took.sort();
         let (median, slowest) = (took[took.len() / 2], took[took.len() - 1]);
         println!(
@@ -144,7 +144,7 @@ fn rounds_until_all_have_all(number: u64) -> u32 {
     // A peer that does not answer handshakes is voted dead and has no links for a while. This test
     // is about comparisons, so handshakes are not lost.
     let (loss, latency, loses_handshakes) = (0.2, (ms(1), ms(50)), false);
-    world.weather = Weather { loss, latency, loses_handshakes, ..Weather::default() };
+    world.conditions = Conditions { loss, latency, loses_handshakes, ..Conditions::default() };
     for token in 0..100 {
         publish(&mut world, peers[(token as usize * 37) % peers.len()], token);
         world.run_for(ms(50));
@@ -168,8 +168,8 @@ fn rounds_until_all_have_all(number: u64) -> u32 {
 }
 
 #[test]
-fn with_a_fifth_lost_everybody_has_everything_after_two_rounds() {
-    let rounds = for_all(numbers(12), rounds_until_all_have_all);
+fn two_anti_entropy_rounds_repair_twenty_percent_loss() {
+    let rounds = for_all(numbers(1, 12), rounds_until_all_have_all);
     let took = |many: u32| rounds.iter().filter(|rounds| **rounds == many).count();
     let table: Vec<(u32, usize)> = (0..10).map(|many| (many, took(many))).collect();
     println!("rounds until everybody has everything, and in how many runs: {table:?}");

@@ -15,7 +15,7 @@ use super::world::World;
 /// Signs for one identity. A signature only has to differ between identities here, since simulated
 /// nodes forge none. Real keys would be slower.
 #[derive(Debug)]
-struct Pen(Identity);
+struct FakeSigner(Identity);
 
 fn signature(who: &Identity, statement: &Statement) -> Signature {
     let mut bytes = [0; SIGNATURE];
@@ -31,7 +31,7 @@ fn signature(who: &Identity, statement: &Statement) -> Signature {
     Signature::from_bytes(&bytes)
 }
 
-impl Signer for Pen {
+impl Signer for FakeSigner {
     fn identity(&self) -> Identity {
         self.0
     }
@@ -88,7 +88,7 @@ impl World {
 
     /// The signer of a node, or `None` if links are not encrypted.
     pub fn signer(&self, id: NodeId) -> Option<Arc<dyn Signer>> {
-        let pen = Pen(self.identity(id)?);
+        let pen = FakeSigner(self.identity(id)?);
         Some(Arc::new(pen))
     }
 }

@@ -11,7 +11,7 @@ use rumormill::proto::peer::SharedMembers;
 use super::node::{Kind, NodeId, seed_addr};
 use super::overlay;
 use super::watch::Spread;
-use super::wire::Weather;
+use super::wire::Conditions;
 use super::world::World;
 
 /// The time between the starts of two peers.
@@ -33,7 +33,7 @@ pub fn peer_addr(place: u32) -> Addr {
 /// Adds seeds and default peers, and starts the seeds first.
 pub fn join(world: &mut World, seeds: u8, peers: u32) -> (Vec<NodeId>, Vec<NodeId>) {
     let (wave, pause) = if peers > ONE_BY_ONE {
-        world.weather = Weather { latency: EVEN, disk: EVEN, ..world.weather.clone() };
+        world.conditions = Conditions { latency: EVEN, disk: EVEN, ..world.conditions.clone() };
         (peers.div_ceil(WAVES), BETWEEN_WAVES)
     } else {
         (1, STAGGER)
@@ -86,7 +86,7 @@ pub struct Reach {
 /// Publishes messages one after another over links of equal latency.
 pub fn reach(world: &mut World, peers: &[NodeId], messages: usize) -> Reach {
     const HOP: Duration = Duration::from_millis(10);
-    world.weather = Weather { latency: (HOP, HOP), ..Weather::default() };
+    world.conditions = Conditions { latency: (HOP, HOP), ..Conditions::default() };
     world.watch.get_or_insert_default().messages.clear();
     let spreads: Vec<_> = (0..messages).filter_map(|number| spread(world, peers, number)).collect();
     let everywhere = spreads.iter().filter(|(_, spread)| spread.took.len() == peers.len()).count();
@@ -98,7 +98,7 @@ pub fn reach(world: &mut World, peers: &[NodeId], messages: usize) -> Reach {
 }
 
 #[test]
-fn a_message_goes_at_most_half_again_as_far_as_the_overlay_is_wide() {
+fn hop_counts_are_within_150_percent_of_the_overlay_diameter() {
     for number in 0..3 {
         let mut world = World::new(number);
         let (_, peers) = join(&mut world, 3, 400);
@@ -142,10 +142,10 @@ fn while_the_oldest_peer_hangs_others_forward_its_messages() {
 }
 
 #[test]
-fn a_cut_costs_a_peer_a_look_at_some_members_of_the_other_side_and_not_at_all() {
+fn a_partition_makes_a_peer_suspect_only_some_of_the_other_side() {
     let mut world = World::new(1);
     world.watch = Some(Box::default());
-    let (_, peers) = join(&mut world, 3, 800);
+    let (_, peers) = join(&mut world, 3, crate::support::depth::quick_or_deep(400, 800));
     world.run_for(Duration::from_secs(5));
     world.cut(EVERY_OTHER);
     world.run_for(Duration::from_secs(30));
@@ -158,13 +158,13 @@ fn a_cut_costs_a_peer_a_look_at_some_members_of_the_other_side_and_not_at_all() 
 }
 
 #[test]
-fn peers_that_share_what_they_know_do_what_each_would_do_alone() {
+fn shared_member_lists_do_not_change_behaviour() {
     let run = |number: u64, shared: Option<SharedMembers>| {
         let mut world = World::new(number);
         world.trace.hashed();
         (world.shared, world.keyed) = (shared, number % 2 == 1);
         let (_, peers) = join(&mut world, 3, 120);
-        world.weather.loss = 0.02;
+        world.conditions.loss = 0.02;
         world.run_for(Duration::from_secs(5));
         peers.iter().step_by(6).for_each(|id| world.crash(*id));
         world.run_for(Duration::from_secs(10));

@@ -12,9 +12,9 @@ use rumormill::proto::kv::value::Value;
 use rumormill::proto::planted::Flaw;
 use rumormill::proto::registry::Status;
 
-use super::chaos::{brisk, for_all, numbers, peer_addr, with_seeds};
+use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
 use super::node::{Kind, NodeId};
-use super::wire::Weather;
+use super::wire::Conditions;
 use super::world::World;
 
 const fn ms(millis: u64) -> Duration {
@@ -22,17 +22,17 @@ const fn ms(millis: u64) -> Duration {
 }
 
 /// The status that the seeds have of a peer that was stopped in its first moments.
-fn stops_young(number: u64) -> Option<Status> {
+fn stop_after_start(number: u64) -> Option<Status> {
     let (mut world, network, seeds) = with_seeds(number, 3, Flaw::None);
     let ids: Vec<_> = (0..5)
         .map(|place| {
-            let config = brisk(peer_addr(place), &network).gossip_count(0);
+            let config = fast_config(peer_addr(place), &network).gossip_count(0);
             world.add(peer_addr(place), Kind::Peer(config))
         })
         .collect();
     ids[..4].iter().for_each(|id| world.start(*id));
     world.run_for(ms(4_000));
-    world.weather = Weather { latency: (ms(1), ms(40)), ..Weather::default() };
+    world.conditions = Conditions { latency: (ms(1), ms(40)), ..Conditions::default() };
     if number % 4 == 1 {
         world.hang(seeds[number as usize / 4 % 3]);
     }
@@ -54,11 +54,12 @@ fn stops_young(number: u64) -> Option<Status> {
 }
 
 #[test]
-fn a_peer_that_is_told_to_stop_in_its_first_moments_leaves() {
-    let ended = for_all(numbers(300), stops_young);
+fn a_peer_stopped_right_after_its_start_leaves() {
+    let numbers = numbers(30, 300);
+    let ended = for_all(numbers.clone(), stop_after_start);
     let left = ended.iter().filter(|status| status.is_some()).count();
     println!("{left} of {} had been registered when they left", ended.len());
-    assert!(left > 0 || ended.len() < 100);
+    assert!(left > 0 || !must_cover(&numbers, 30, 100));
 }
 
 const PEERS: u8 = 5;
@@ -76,7 +77,7 @@ fn at_rest(number: u64) -> (World, Vec<NodeId>) {
             true => Membership::Voted,
             false => Membership::Open(vec![peer_addr(0)]),
         };
-        let config = brisk(peer_addr(place), &network).gossip_count(0).membership(membership);
+        let config = fast_config(peer_addr(place), &network).gossip_count(0).membership(membership);
         let id = world.add(peer_addr(place), Kind::Peer(config));
         world.start(id);
         world.run_for(ms(200));
@@ -94,12 +95,12 @@ fn store(world: &World, id: NodeId) -> &StoreState {
 /// One replica makes a durable write and is stopped. Its disk is never read again.
 fn writes_and_leaves(number: u64) {
     let (mut world, ids) = at_rest(number);
-    world.weather = Weather { latency: (ms(1), ms(60)), ..Weather::default() };
+    world.conditions = Conditions { latency: (ms(1), ms(60)), ..Conditions::default() };
     let goes = ids[world.rng.random_range(0..ids.len())];
     // A replica that joined a moment ago has links that the others have not accepted yet.
     if world.rng.random_bool(0.5) {
         world.crash(goes);
-        world.lose_shelf(goes);
+        world.lose_replica_disk(goes);
         world.run_for(ms(3_000));
         world.start(goes);
         let young = world.rng.random_range(50..600);
@@ -132,6 +133,6 @@ fn writes_and_leaves(number: u64) {
 }
 
 #[test]
-fn what_a_replica_wrote_before_it_left_stays() {
-    for_all(numbers(400), writes_and_leaves);
+fn writes_survive_the_leave_of_their_replica() {
+    for_all(numbers(20, 400), writes_and_leaves);
 }

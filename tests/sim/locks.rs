@@ -11,7 +11,7 @@ use rumormill::proto::commands::PeerCommand;
 use rumormill::proto::planted::{ClaimFlaw, Flaw};
 use rumormill::proto::time::Time;
 
-use super::chaos::{brisk, for_all, numbers, peer_addr, with_seeds};
+use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
 use super::claims::{assert_clean, keep_log, write_log};
 use super::node::{Kind, NodeId, State};
 use super::programs::{Programs, Stage};
@@ -27,7 +27,7 @@ const fn ms(millis: u64) -> Duration {
 
 /// A later step of a fault.
 #[derive(Clone, Copy, Debug)]
-enum Later {
+enum PendingStep {
     Start(NodeId),
     Resume(NodeId),
     Heal(u64, u64),
@@ -46,11 +46,11 @@ struct Run {
     /// The process that has each address now.
     peers: Vec<NodeId>,
     lease: Duration,
-    later: Vec<(Time, Later)>,
+    later: Vec<(Time, PendingStep)>,
 }
 
 impl Run {
-    fn after(&mut self, millis: std::ops::Range<u64>, step: Later) {
+    fn after(&mut self, millis: std::ops::Range<u64>, step: PendingStep) {
         self.later.push((self.world.now + ms(self.rng.random_range(millis)), step));
     }
 
@@ -64,8 +64,8 @@ impl Run {
         let ways = [[(one, other), (other, one)], [(one, other); 2], [(other, one); 2]];
         let until = self.world.now + ms(self.rng.random_range(300..15_000));
         for (from, to) in ways[self.rng.random_range(0..4) % 3] {
-            self.world.weather.one_way.push((from, to));
-            self.later.push((until, Later::Heal(from, to)));
+            self.world.conditions.one_way.push((from, to));
+            self.later.push((until, PendingStep::Heal(from, to)));
         }
     }
 
@@ -81,11 +81,11 @@ impl Run {
             3 => {
                 let (every, until) =
                     (ms(self.rng.random_range(300..4_000)), self.world.now + ms(20_000));
-                self.after(0..1, Later::Restart { seed, every, until });
+                self.after(0..1, PendingStep::Restart { seed, every, until });
             }
             4 => {
                 self.world.crash(seed);
-                self.after(100..15_000, Later::Start(seed));
+                self.after(100..15_000, PendingStep::Start(seed));
             }
             5 => {
                 let stall = ms(self.rng.random_range(300..8_000));
@@ -95,15 +95,15 @@ impl Run {
             6 => {
                 let node = if self.rng.random() { peer } else { seed };
                 self.world.hang(node);
-                self.after(200..6_000, Later::Resume(node));
+                self.after(200..6_000, PendingStep::Resume(node));
             }
             7 => {
                 self.world.crash(peer);
-                self.after(3..3_000, Later::Start(peer));
+                self.after(3..3_000, PendingStep::Start(peer));
             }
             8 => {
                 self.world.command(peer, PeerCommand::Leave);
-                self.after(2_000..4_000, Later::Start(peer));
+                self.after(2_000..4_000, PendingStep::Start(peer));
             }
             _ if self.world.nodes[peer].is_up() => {
                 // Its machine is cut off for good, and a replacement takes its address.
@@ -121,17 +121,19 @@ impl Run {
         let now = self.world.now;
         for (_, step) in self.later.extract_if(.., |(at, _)| *at <= now).collect::<Vec<_>>() {
             match step {
-                Later::Start(node) if self.seeds.contains(&node) || self.peers.contains(&node) => {
+                PendingStep::Start(node)
+                    if self.seeds.contains(&node) || self.peers.contains(&node) =>
+                {
                     self.world.start(node);
                 }
-                Later::Start(_) => {}
-                Later::Resume(node) => self.world.resume(node),
-                Later::Heal(from, to) => {
-                    self.world.weather.one_way.retain(|cut| *cut != (from, to))
+                PendingStep::Start(_) => {}
+                PendingStep::Resume(node) => self.world.resume(node),
+                PendingStep::Heal(from, to) => {
+                    self.world.conditions.one_way.retain(|cut| *cut != (from, to))
                 }
-                Later::Restart { seed, every, until } => {
+                PendingStep::Restart { seed, every, until } => {
                     self.world.crash(seed);
-                    self.after(1..200, Later::Start(seed));
+                    self.after(1..200, PendingStep::Start(seed));
                     self.later.extend((now < until).then_some((now + every, step)));
                 }
             }
@@ -166,12 +168,12 @@ fn run(number: u64, flaw: ClaimFlaw) -> Programs {
     let mut rng = SmallRng::seed_from_u64(number);
     let (mut world, network, seeds) =
         with_seeds(number, if rng.random_bool(0.8) { 3 } else { 5 }, Flaw::None);
-    (world.checks, world.disks_survive, world.weather.is_orderly) = (None, true, true);
+    (world.checks, world.disks_survive, world.conditions.is_orderly) = (None, true, true);
     world.plant(flaw);
     keep_log(&mut world);
     let mut peers = Vec::new();
     for me in (0..PEERS).map(peer_addr) {
-        let config = brisk(me, &network).sync_interval(Duration::from_secs(60));
+        let config = fast_config(me, &network).sync_interval(Duration::from_secs(60));
         peers.push(world.add(me, Kind::Peer(config)));
         world.start(peers[peers.len() - 1]);
     }
@@ -197,8 +199,8 @@ fn run(number: u64, flaw: ClaimFlaw) -> Programs {
 }
 
 #[test]
-fn waiters_get_a_name_alone_in_order_and_in_time_during_faults() {
-    assert_clean(&for_all(numbers(300), |number| (number, run(number, ClaimFlaw::None))));
+fn waiters_get_a_name_exclusively_in_order_and_in_time_during_faults() {
+    assert_clean(&for_all(numbers(12, 300), |number| (number, run(number, ClaimFlaw::None))));
 }
 
 #[test]

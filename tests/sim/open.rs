@@ -14,7 +14,7 @@ use rumormill::proto::operator::OperatorCommand;
 use rumormill::proto::registry::{Record, Status};
 use rumormill::proto::time::Time;
 
-use super::chaos::{brisk, for_all, peer_addr};
+use super::chaos::{fast_config, for_all, numbers, peer_addr};
 use super::check::Checks;
 use super::node::{Change, Effect, Input, Kind, NodeId};
 use super::world::World;
@@ -32,7 +32,7 @@ fn network(number: u64, peers: u8) -> (World, Vec<NodeId>) {
     let network = Network::without_seeds("simulated");
     let ids = (0..peers).map(|place| {
         let membership = Membership::Open(vec![peer_addr(0)]);
-        let config = brisk(peer_addr(place), &network).membership(membership);
+        let config = fast_config(peer_addr(place), &network).membership(membership);
         let id = world.add(peer_addr(place), Kind::Peer(config));
         world.start(id);
         id
@@ -170,8 +170,8 @@ impl Machine for Slanderer {
 }
 
 #[test]
-fn lies_of_members_never_drop_a_peer_that_answers() {
-    for_all(0..20, |number| {
+fn false_reports_never_remove_a_responsive_peer() {
+    for_all(numbers(2, 20), |number| {
         let (mut world, _) = network(number, 6);
         // From here on no peer may be removed.
         let since = world.now;
@@ -193,8 +193,8 @@ fn lies_of_members_never_drop_a_peer_that_answers() {
 }
 
 #[test]
-fn halves_that_took_each_other_for_dead_become_one() {
-    let took = for_all(0..50, |number| {
+fn halves_that_declared_each_other_dead_merge_again() {
+    let took = for_all(numbers(4, 50), |number| {
         let (mut world, ids) = network(number, 8);
         assert!(all_know(&world, &ids, &addrs(0..8)), "number {number}: not joined");
         let (left, right) = ids.split_at(3);
@@ -222,8 +222,8 @@ fn halves_that_took_each_other_for_dead_become_one() {
 }
 
 #[test]
-fn a_crash_is_dropped_everywhere_and_a_restart_is_back_everywhere() {
-    for_all(0..50, |number| {
+fn a_crashed_peer_is_removed_everywhere_and_rejoins_after_a_restart() {
+    for_all(numbers(4, 50), |number| {
         let (mut world, ids) = network(number, 8);
         world.crash(ids[0]); // the one that all named
         world.run_for(secs(2));
@@ -238,8 +238,8 @@ fn a_crash_is_dropped_everywhere_and_a_restart_is_back_everywhere() {
 }
 
 #[test]
-fn an_operator_removes_and_lets_in_from_anywhere() {
-    for_all(0..20, |number| {
+fn an_operator_can_remove_and_readmit_a_member_at_any_peer() {
+    for_all(numbers(2, 20), |number| {
         let (mut world, ids) = network(number, 6);
         let order = |world: &mut World, at: usize, order| {
             world.command(ids[at], PeerCommand::Operate { token: 1, order });

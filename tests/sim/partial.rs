@@ -17,14 +17,14 @@ const SUSPECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Six peers over TCP connections that no kernel gives up.
 fn six_peers(number: u64) -> (World, Vec<NodeId>, Vec<NodeId>) {
     let (mut world, seeds, peers) = network(number, 6);
-    (world.checks, world.weather.is_orderly) = (None, true);
+    (world.checks, world.conditions.is_orderly) = (None, true);
     world.run_for(SECOND * 20);
     world.trace.in_words();
     (world, seeds, peers)
 }
 
 fn drop_packets(world: &mut World, one: &[NodeId], other: &[NodeId]) {
-    world.weather.one_way.extend([(bits(one), bits(other)), (bits(other), bits(one))]);
+    world.conditions.one_way.extend([(bits(one), bits(other)), (bits(other), bits(one))]);
 }
 
 /// The reason, if a peer is not ready.
@@ -43,14 +43,14 @@ fn stay_ready(world: &mut World, peers: &[NodeId], time: Duration) {
 
 #[test]
 fn a_peer_whose_packets_are_all_dropped_is_not_ready_after_one_suspect_timeout() {
-    for_all(numbers(6), |number| {
+    for_all(numbers(2, 6), |number| {
         let (mut world, seeds, peers) = six_peers(number);
         let cut = peers[number as usize % peers.len()];
         drop_packets(&mut world, &[cut], &[seeds, peers].concat());
         world.run_for(SUSPECT_TIMEOUT);
         assert!(unready(&world, cut).is_some_and(|why| why.contains("no seed and no neighbour")));
         world.run_for(SECOND * 60);
-        world.weather.one_way.clear();
+        world.conditions.one_way.clear();
         world.run_for(SUSPECT_TIMEOUT);
         assert_eq!(unready(&world, cut), None);
     });
@@ -58,7 +58,7 @@ fn a_peer_whose_packets_are_all_dropped_is_not_ready_after_one_suspect_timeout()
 
 #[test]
 fn a_member_that_only_the_seeds_reach_is_not_ready_and_names_the_reason() {
-    for_all(numbers(6), |number| {
+    for_all(numbers(2, 6), |number| {
         let (mut world, _, mut peers) = six_peers(number);
         let cut = peers.remove(number as usize % peers.len());
         drop_packets(&mut world, &[cut], &peers);
@@ -68,7 +68,7 @@ fn a_member_that_only_the_seeds_reach_is_not_ready_and_names_the_reason() {
             stay_ready(&mut world, &peers, SECOND);
         }
         assert!(world.trace.words().contains("cut off from the members"));
-        world.weather.one_way.clear();
+        world.conditions.one_way.clear();
         world.run_for(SUSPECT_TIMEOUT);
         assert_eq!(unready(&world, cut), None);
     });
@@ -82,8 +82,8 @@ fn the_last_of_two_peers_stays_ready_while_the_other_one_is_voted_dead() {
 }
 
 #[test]
-fn one_broken_link_makes_its_ends_register_ever_more_rarely_and_both_stay_ready() {
-    for_all(numbers(4), |number| {
+fn both_ends_of_a_broken_link_stay_ready_and_back_off_registration() {
+    for_all(numbers(2, 4), |number| {
         let (mut world, _, peers) = six_peers(number);
         let other = world.places[&world.nodes[peers[5]].peer().unwrap().neighbours()[0]];
         drop_packets(&mut world, &[peers[5]], &[other]);
@@ -100,11 +100,11 @@ fn one_broken_link_makes_its_ends_register_ever_more_rarely_and_both_stay_ready(
 
 #[test]
 fn a_member_that_accepts_no_connections_stays_while_its_open_ones_work() {
-    for_all(numbers(4), |number| {
+    for_all(numbers(2, 4), |number| {
         let (mut world, seeds, peers) = six_peers(number);
         let member = peers[number as usize % peers.len()];
         let error = if number % 2 == 0 { OpenError::Unreachable } else { OpenError::TimedOut };
-        world.weather.unaccepting = Some((member, error));
+        world.conditions.unaccepting = Some((member, error));
         stay_ready(&mut world, &peers, SECOND * 120);
         let alive = |world: &World| -> Vec<Option<Incarnation>> {
             let record = |seed: &NodeId| {
@@ -120,13 +120,13 @@ fn a_member_that_accepts_no_connections_stays_while_its_open_ones_work() {
 }
 
 #[test]
-fn a_peer_logs_an_unreachable_quorum_and_takes_no_late_ping_for_a_wrong_clock() {
+fn a_peer_logs_an_unreachable_quorum_and_does_not_mistake_late_pings_for_skew() {
     let (mut world, seeds, peers) = six_peers(0);
     drop_packets(&mut world, &peers, &seeds[1..]);
     drop_packets(&mut world, &seeds, &seeds);
     drop_packets(&mut world, &peers[..3], &peers[3..]);
     world.run_for(SECOND * 40);
-    world.weather.one_way.clear();
+    world.conditions.one_way.clear();
     world.run_for(SECOND * 10);
     let (words, peer) = (world.trace.words(), world.nodes[peers[0]].addr.to_string());
     assert!(words.lines().any(|line| line.contains("no quorum of seeds") && line.contains(&peer)));

@@ -10,10 +10,12 @@ use rand::{RngExt, SeedableRng};
 use rumormill::proto::config::Network;
 use rumormill::proto::planted::Flaw;
 
-use super::chaos::{Outcome, Rule, brisk, examine, finish, for_all, peer_addr, with_seeds};
-use super::forged::{Guise, slandered};
+use super::chaos::{
+    Outcome, Rule, fast_config, finish, for_all, peer_addr, run_checked, with_seeds,
+};
+use super::forged::{ClaimedIdentity, run_with_false_reports};
 use super::node::{Kind, NodeId};
-use super::wire::Weather;
+use super::wire::Conditions;
 use super::world::World;
 
 /// The number of runs within which a bug must be found.
@@ -25,7 +27,7 @@ const fn ms(millis: u64) -> Duration {
 
 /// Runs `scenario` with one number after another until one of these invariants is reported as
 /// broken. Without the bug the same numbers must be clean.
-fn caught(flaw: Flaw, invariants: &[u8], scenario: impl Fn(u64, Flaw) -> Outcome + Sync) {
+fn assert_found(flaw: Flaw, invariants: &[u8], scenario: impl Fn(u64, Flaw) -> Outcome + Sync) {
     let mut others: Vec<String> = Vec::new();
     for first in (0..WITHIN).step_by(2) {
         let numbers = first..first + 2;
@@ -50,7 +52,7 @@ fn caught(flaw: Flaw, invariants: &[u8], scenario: impl Fn(u64, Flaw) -> Outcome
 
 fn peers(world: &mut World, network: &Network, count: u8) -> Vec<NodeId> {
     let add = |place| {
-        let id = world.add(peer_addr(place), Kind::Peer(brisk(peer_addr(place), network)));
+        let id = world.add(peer_addr(place), Kind::Peer(fast_config(peer_addr(place), network)));
         world.start(id);
         id
     };
@@ -58,10 +60,10 @@ fn peers(world: &mut World, network: &Network, count: u8) -> Vec<NodeId> {
 }
 
 /// One seed and a new peer are cut off from all others. One seed alone may decide nothing.
-fn lonely_seed(number: u64, flaw: Flaw) -> Outcome {
+fn isolated_seed(number: u64, flaw: Flaw) -> Outcome {
     let (mut world, network, seeds) = with_seeds(number, 3, flaw);
     peers(&mut world, &network, 4);
-    let newcomer = world.add(peer_addr(9), Kind::Peer(brisk(peer_addr(9), &network)));
+    let newcomer = world.add(peer_addr(9), Kind::Peer(fast_config(peer_addr(9), &network)));
     world.run_for(ms(4_000));
     world.cut((1 << seeds[0]) | (1 << newcomer));
     world.run_for(ms(14_000));
@@ -79,7 +81,7 @@ fn quick_restarts(number: u64, flaw: Flaw) -> Outcome {
     let (mut world, network, _) = with_seeds(number, 3, flaw);
     let peers = peers(&mut world, &network, 5);
     world.run_for(ms(4_000));
-    world.weather.latency = (ms(1), ms(200));
+    world.conditions.latency = (ms(1), ms(200));
     for _ in 0..20 {
         let id = peers[rng.random_range(0..peers.len())];
         world.crash(id);
@@ -87,38 +89,48 @@ fn quick_restarts(number: u64, flaw: Flaw) -> Outcome {
         world.start(id);
         world.run_for(ms(rng.random_range(1..500)));
     }
-    world.weather = Weather::default();
+    world.conditions = Conditions::default();
     world.run_for(ms(30_000));
     finish(world, number, None)
 }
 
 #[test]
-fn a_seed_that_always_says_yes_is_seen() {
-    caught(Flaw::AlwaysYes, &[1], |number, flaw| examine(number, Rule::Seeds, flaw, false));
-    let liars = [Guise::Member, Guise::Member];
-    caught(Flaw::AlwaysYes, &[4], |number, flaw| slandered(number, flaw, &liars).0);
-}
-
-#[test]
-fn a_quorum_of_reachable_seeds_only_is_seen() {
-    caught(Flaw::ReachableQuorum, &[1], |number, flaw| examine(number, Rule::Seeds, flaw, false));
-    caught(Flaw::ReachableQuorum, &[1], lonely_seed);
-}
-
-#[test]
-fn a_registry_without_versions_is_seen() {
-    caught(Flaw::UnversionedRegistry, &[3], |number, flaw| {
-        examine(number, Rule::Seeds, flaw, false)
+fn checker_finds_seed_that_accepts_everything() {
+    assert_found(Flaw::AlwaysYes, &[1], |number, flaw| {
+        run_checked(number, Rule::Seeds, flaw, false)
     });
-    caught(Flaw::UnversionedRegistry, &[3], quick_restarts);
+    let liars = [ClaimedIdentity::Member, ClaimedIdentity::Member];
+    assert_found(Flaw::AlwaysYes, &[4], |number, flaw| {
+        run_with_false_reports(number, flaw, &liars).0
+    });
 }
 
 #[test]
-fn a_seed_that_votes_with_an_empty_disk_is_seen() {
-    caught(Flaw::EmptyVoter, &[2], |number, flaw| examine(number, Rule::Seeds, flaw, false));
+fn checker_finds_quorum_of_only_reachable_seeds() {
+    assert_found(Flaw::ReachableQuorum, &[1], |number, flaw| {
+        run_checked(number, Rule::Seeds, flaw, false)
+    });
+    assert_found(Flaw::ReachableQuorum, &[1], isolated_seed);
 }
 
 #[test]
-fn a_peer_that_forwards_twice_is_seen() {
-    caught(Flaw::ForwardTwice, &[6], |number, flaw| examine(number, Rule::Seeds, flaw, false));
+fn checker_finds_unversioned_registry() {
+    assert_found(Flaw::UnversionedRegistry, &[3], |number, flaw| {
+        run_checked(number, Rule::Seeds, flaw, false)
+    });
+    assert_found(Flaw::UnversionedRegistry, &[3], quick_restarts);
+}
+
+#[test]
+fn checker_finds_vote_with_an_empty_disk() {
+    assert_found(Flaw::EmptyVoter, &[2], |number, flaw| {
+        run_checked(number, Rule::Seeds, flaw, false)
+    });
+}
+
+#[test]
+fn checker_finds_double_forwarding() {
+    assert_found(Flaw::ForwardTwice, &[6], |number, flaw| {
+        run_checked(number, Rule::Seeds, flaw, false)
+    });
 }

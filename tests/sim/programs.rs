@@ -278,10 +278,10 @@ impl World {
         let is_stalled = self
             .disks
             .get(&seed)
-            .is_some_and(|disk| disk.busy_until.since(self.now) > self.weather.disk.1 * 20);
+            .is_some_and(|disk| disk.busy_until.since(self.now) > self.conditions.disk.1 * 20);
         let is_possible = self.nodes[node].is_up()
             && self.nodes[seed].is_up()
-            && !self.weather.is_cut(node, seed)
+            && !self.conditions.is_cut(node, seed)
             && machine.is_voting()
             && in_force.count() >= list.quorum()
             && !is_stalled;

@@ -11,17 +11,18 @@ use rand::{RngExt, SeedableRng};
 use rumormill::proto::gossip::MAX_PAYLOAD;
 
 use super::bandwidth::{FULL_QUEUES_OF_READERS, Rates};
-use super::chaos::{for_all, numbers, told};
+use super::chaos::{for_all, must_cover, numbers, panic_message};
 use super::node::NodeId;
 use super::settle::unsettled_except;
 use super::tally::Tally;
 use super::workload::{Job, Workload, value};
 use super::world::World;
 
-/// Runs in the test suite, unless RUMORMILL_SIM_RUNS sets another number.
-const RUNS: u64 = 60;
+/// Runs in the quick suite and in the deep one.
+const QUICK_RUNS: u64 = 10;
+const DEEP_RUNS: u64 = 60;
 
-/// One number in so many has a flood. Hashing its payloads takes as long as ten other runs.
+/// Each multiple of this number has a flood. Hashing its payloads takes as long as ten other runs.
 const FLOOD_EVERY: u64 = 12;
 /// Bytes of a flood: more than the 16 MiB that a peer keeps of one origin.
 const FLOOD_BYTES: std::ops::Range<usize> = 18 << 20..24 << 20;
@@ -71,7 +72,7 @@ impl Run {
         let mut load = Workload::new(number, seeds, rng.random_range(4..=10));
         load.world.tally.add("runs without seeds", u64::from(seeds == 0));
         let latency = *[2, 2, 10, 40].choose(&mut rng).unwrap();
-        load.world.weather.latency.1 = Duration::from_millis(latency);
+        load.world.conditions.latency.1 = Duration::from_millis(latency);
         Self { rng, load, excused: BTreeSet::new(), undo: Vec::new() }
     }
 
@@ -260,21 +261,21 @@ fn run(number: u64) -> (Tally, Vec<String>) {
     if closed > 0 {
         broken.push(format!("full queue: {closed} links to reading neighbours were closed"));
     }
-    (0..world.nodes.len()).for_each(|id| world.harvest(id));
+    (0..world.nodes.len()).for_each(|id| world.tally_counters(id));
     (world.tally, broken)
 }
 
 #[test]
 fn networks_with_limited_links_lose_no_accepted_message() {
-    let numbers = numbers(RUNS);
+    let numbers = numbers(QUICK_RUNS, DEEP_RUNS);
     let outcomes = for_all(numbers.clone(), |number| {
         let outcome = catch_unwind(AssertUnwindSafe(|| run(number)));
-        outcome.unwrap_or_else(|panic| (Tally::default(), vec![told(&*panic)]))
+        outcome.unwrap_or_else(|panic| (Tally::default(), vec![panic_message(&*panic)]))
     });
     let (mut tally, mut failed) = (Tally::default(), Vec::new());
     for (number, (of_run, broken)) in numbers.clone().zip(&outcomes) {
         tally.merge(of_run);
-        // A promise is named before the first colon. Its first breach stands for the others.
+        // A promise is named before the first colon. Only its first breach is printed.
         let mut named = BTreeSet::new();
         for breach in broken.iter().filter(|breach| named.insert(breach.split(':').next())) {
             println!("RUMORMILL_SIM_SEED={number}: {breach:.300}");
@@ -285,5 +286,6 @@ fn networks_with_limited_links_lose_no_accepted_message() {
     println!("{runs} runs from number {}:\n{tally}", numbers.start);
     assert!(failed.is_empty(), "{} of {runs} runs broke a promise: {failed:?}", failed.len());
     let missing: Vec<_> = COVERED.iter().filter(|what| tally.get(what) == 0).collect();
-    assert!((runs as u64) < RUNS || missing.is_empty(), "never happened: {missing:?}");
+    let must_cover = must_cover(&numbers, QUICK_RUNS, DEEP_RUNS);
+    assert!(!must_cover || missing.is_empty(), "never happened: {missing:?}");
 }

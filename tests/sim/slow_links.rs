@@ -46,7 +46,7 @@ const ZERO: Goal = Goal::Always(0.0);
 
 /// Runs a scenario with each number, prints its figures, and asserts their goals and the invariants.
 fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Figure>) + Sync) {
-    let runs = for_all(numbers(runs), |number| {
+    let runs = for_all(numbers(1, runs), |number| {
         let (load, mut figures) = scenario(number);
         load.write_trace(&format!("{}-{number}", name.replace([' ', '/'], "-")));
         let violations = &load.world.checks.as_ref().unwrap().violations;
@@ -95,7 +95,7 @@ fn deliver(load: &mut Workload, peers: &[NodeId]) -> Option<Duration> {
     load.run_until(NEVER, |load| load.unaccepted() == 0 && load.undelivered(peers) == 0)
 }
 
-/// Runs until all requests are accepted and every replica has so many keys.
+/// Runs until all requests are accepted and every replica has `keys` keys.
 fn replicate(load: &mut Workload, keys: usize) -> Option<Duration> {
     load.run_until(NEVER, |load| {
         let mut peers = load.peers.iter().filter_map(|id| load.world.nodes[*id].peer());
@@ -242,7 +242,7 @@ fn a_large_message_reaches_a_very_slow_member_in_time_and_without_suspicions() {
 }
 
 #[test]
-fn the_others_do_not_notice_a_slow_oldest_member() {
+fn a_slow_oldest_member_does_not_delay_the_others() {
     judge("slow oldest member", TIMED_RUNS, |number| {
         let (load, mut figures) = stream(number, Some(Rates::mbit(0.25)));
         figures.push(suspicions(&load));
@@ -348,7 +348,7 @@ fn a_publisher_whose_only_neighbour_is_slow_loses_no_accepted_message() {
 }
 
 #[test]
-fn members_with_slow_uplinks_do_not_keep_each_other_from_fast_sources() {
+fn members_with_slow_uplinks_receive_a_whole_flood() {
     judge("slow uplinks", FLOOD_RUNS, |number| {
         let rates = Rates::mbit(16.0);
         let mut load = network(number, 5, rates);

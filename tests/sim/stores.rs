@@ -22,7 +22,7 @@ use super::disk::Content;
 
 /// The disk of a peer's replica.
 #[derive(Clone, Debug, Default)]
-pub struct Shelf {
+pub struct ReplicaDisk {
     name: Option<Replica>,
     context: BTreeMap<Replica, u64>,
     lamport: u64,
@@ -30,7 +30,7 @@ pub struct Shelf {
     versions: BTreeMap<Arc<str>, Vec<Version>>,
 }
 
-impl Content for Shelf {
+impl Content for ReplicaDisk {
     type Change = StoreChange;
 
     fn keep(&mut self, change: StoreChange) {
@@ -61,7 +61,7 @@ impl Content for Shelf {
     }
 }
 
-impl Shelf {
+impl ReplicaDisk {
     /// The replica as a process that starts now would load it.
     pub fn store(&self) -> StoreState {
         let name = self.name.clone().unwrap_or_else(|| "".into());

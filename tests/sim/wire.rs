@@ -21,7 +21,7 @@ const RESENT: Duration = Duration::from_millis(200);
 
 /// Conditions of the network.
 #[derive(Clone, Debug)]
-pub struct Weather {
+pub struct Conditions {
     pub latency: (Duration, Duration),
     /// True if the nodes are all over the world, so that [`one_way`] is added to each latency.
     pub far_apart: bool,
@@ -49,7 +49,7 @@ pub struct Weather {
     pub unaccepting: Option<(NodeId, OpenError)>,
 }
 
-impl Default for Weather {
+impl Default for Conditions {
     fn default() -> Self {
         Self {
             latency: (Duration::from_micros(200), Duration::from_millis(2)),
@@ -67,7 +67,7 @@ impl Default for Weather {
     }
 }
 
-impl Weather {
+impl Conditions {
     /// True if a partition separates two nodes, in either direction.
     pub fn is_cut(&self, a: NodeId, b: NodeId) -> bool {
         self.is_blocked(a, b) || self.is_blocked(b, a)
@@ -153,7 +153,8 @@ impl World {
         self.links.push(Link { ends, to, floor, last, disorderly: false, held });
         self.schedule(self.now + within, Action::GiveUp { link });
         let target = self.places.get(&to).copied();
-        if target.is_some_and(|target| self.weather.is_cut(id, target)) || self.is_handshake_lost()
+        if target.is_some_and(|target| self.conditions.is_cut(id, target))
+            || self.is_handshake_lost()
         {
             self.tally.one("lost frames");
             return;
@@ -169,7 +170,7 @@ impl World {
         }
         let caller = self.links[link].ends[0].node;
         let called = self.places.get(&self.links[link].to).copied();
-        let error = self.weather.unaccepting.as_ref().filter(|(node, _)| Some(*node) == called);
+        let error = self.conditions.unaccepting.as_ref().filter(|(node, _)| Some(*node) == called);
         if error.is_some_and(|(_, error)| *error == OpenError::TimedOut) {
             return;
         }
@@ -270,7 +271,7 @@ impl World {
         if let Some(watch) = &mut self.watch {
             watch.weigh(&message);
         }
-        let lost = !self.weather.is_orderly && (self.is_cut(link) || self.is_lost());
+        let lost = !self.conditions.is_orderly && (self.is_cut(link) || self.is_lost());
         if let Some(checks) = &mut self.checks {
             let excused = self.links[link].disorderly;
             checks.sent(&self.nodes[id], (link, from), &message, lost, excused);
@@ -280,7 +281,7 @@ impl World {
             return;
         }
         let end = 1 - from;
-        if !self.weather.is_orderly && self.chance(self.weather.twice) {
+        if !self.conditions.is_orderly && self.chance(self.conditions.twice) {
             self.tally.one("doubled frames");
             self.links[link].disorderly = true;
             self.post(link, end, message.clone());
@@ -298,7 +299,7 @@ impl World {
 
     /// Carries a message that has left its sender to an end of a link.
     pub(super) fn propagate(&mut self, link: usize, end: usize, message: Message) {
-        let held_back = !self.weather.is_orderly && self.chance(self.weather.overtaken);
+        let held_back = !self.conditions.is_orderly && self.chance(self.conditions.overtaken);
         let mut at = self.now + self.crosses(link);
         at = at.max(self.links[link].floor[end]);
         if held_back {
@@ -336,7 +337,7 @@ impl World {
 
     /// True if a partition stops the bytes in one direction of an orderly link.
     pub(super) fn is_stalled(&self, (link, from): Side) -> bool {
-        self.weather.is_orderly && self.is_blocked(link, 1 - from)
+        self.conditions.is_orderly && self.is_blocked(link, 1 - from)
     }
 
     pub(super) fn is_receiver_gone(&self, (link, from): Side) -> bool {
@@ -367,7 +368,7 @@ impl World {
 
     pub(super) fn arrive(&mut self, link: usize, end: usize, message: Message) {
         let is_behind = !self.links[link].held[end].is_empty();
-        if is_behind || self.weather.is_orderly && self.is_blocked(link, end) {
+        if is_behind || self.conditions.is_orderly && self.is_blocked(link, end) {
             self.links[link].held[end].push(message);
             if !is_behind {
                 self.schedule(self.now + RESENT, Action::Resend { link, end });
@@ -395,7 +396,7 @@ impl World {
     /// True if no message reaches this end of a link.
     fn is_blocked(&self, link: usize, end: usize) -> bool {
         let ends = &self.links[link].ends;
-        self.weather.is_blocked(ends[1 - end].node, ends[end].node)
+        self.conditions.is_blocked(ends[1 - end].node, ends[end].node)
     }
 
     /// Ends one side of a link, because its process has closed it or ended.
@@ -447,7 +448,7 @@ impl World {
     /// Separates the nodes in `one` from those in `other` until [`World::heal`].
     pub fn cut_between(&mut self, one: u64, other: u64) {
         self.tally.one("cuts");
-        self.weather.cuts.push((one, other));
+        self.conditions.cuts.push((one, other));
         for link in 0..self.links.len() {
             let open = self.links[link].ends.iter().any(|end| end.phase == Phase::Open);
             if open && self.is_cut(link) {
@@ -459,8 +460,8 @@ impl World {
 
     /// Ends the oldest partition.
     pub fn heal(&mut self) {
-        if !self.weather.cuts.is_empty() {
-            self.weather.cuts.remove(0);
+        if !self.conditions.cuts.is_empty() {
+            self.conditions.cuts.remove(0);
         }
     }
 
@@ -495,8 +496,8 @@ impl World {
 
     /// The latency of a message from one node to another.
     fn travels(&mut self, from: NodeId, to: NodeId) -> Duration {
-        let distance = if self.weather.far_apart { one_way(from, to) } else { Duration::ZERO };
-        distance + self.between(self.weather.latency)
+        let distance = if self.conditions.far_apart { one_way(from, to) } else { Duration::ZERO };
+        distance + self.between(self.conditions.latency)
     }
 
     fn crosses(&mut self, link: usize) -> Duration {
@@ -507,15 +508,15 @@ impl World {
     /// True if a partition separates the two ends of a link.
     fn is_cut(&self, link: usize) -> bool {
         let [a, b] = &self.links[link].ends;
-        self.weather.is_cut(a.node, b.node)
+        self.conditions.is_cut(a.node, b.node)
     }
 
     fn is_handshake_lost(&mut self) -> bool {
-        self.weather.loses_handshakes && self.is_lost()
+        self.conditions.loses_handshakes && self.is_lost()
     }
 
     fn is_lost(&mut self) -> bool {
-        self.chance(self.weather.loss)
+        self.chance(self.conditions.loss)
     }
 
     /// Draws a random number only if the outcome is open.

@@ -14,10 +14,11 @@ use rumormill::proto::peer::PeerMachine;
 use rumormill::proto::time::Time;
 
 use super::bandwidth::Rates;
-use super::chaos::{from_env, peer_addr};
+use super::chaos::peer_addr;
 use super::check::Checks;
 use super::node::{Kind, NodeId, seed_addr};
 use super::world::World;
+use crate::support::depth::from_env;
 
 /// Time after which a client repeats a refused request.
 const RETRY: Duration = Duration::from_millis(10);
@@ -30,7 +31,7 @@ pub fn missed(peer: &PeerMachine) -> u64 {
     peer.rumors().missed()
 }
 
-/// A value of about so many bytes.
+/// A JSON string with `bytes` characters.
 pub fn value(bytes: usize) -> Value {
     Value::new(&"x".repeat(bytes).into()).unwrap()
 }
@@ -38,7 +39,7 @@ pub fn value(bytes: usize) -> Value {
 /// A request of a client.
 #[derive(Clone)]
 pub enum Job {
-    /// Publish a payload of so many bytes.
+    /// Publish a payload of this size in bytes.
     Publish(usize),
     /// Write a value to a new key.
     Write(Value),
@@ -47,8 +48,7 @@ pub enum Job {
 /// The client of one peer. It sends its next request when the last one was accepted.
 #[derive(Default)]
 struct Client {
-    /// The requests that are not accepted yet, each with the time of its first attempt at the
-    /// earliest.
+    /// The requests that are not accepted yet, each with the earliest time of its first attempt.
     jobs: VecDeque<(Time, Job)>,
     /// The token of the request that waits for its answer.
     waiting: Option<u64>,
@@ -79,7 +79,7 @@ impl Workload {
     /// A settled network whose links have no limit yet. The first peer is the oldest.
     pub fn new(number: u64, seeds: u8, peers: usize) -> Self {
         let mut world = World::new(number);
-        (world.keyed, world.weather.is_orderly) = (seeds > 0 && number % 2 == 1, true);
+        (world.keyed, world.conditions.is_orderly) = (seeds > 0 && number % 2 == 1, true);
         let network = Network::new("simulated", (0..seeds).map(seed_addr));
         let mut checks = Checks::new(network.quorum());
         checks.open = seeds == 0;

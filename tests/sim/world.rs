@@ -22,11 +22,11 @@ use super::disk::{Disk, SeedState};
 use super::node::{Body, Change, Effect, Input, Kind, Node, NodeId, Script, State, of_peer};
 use super::programs::Programs;
 use super::queue::Queue;
-use super::stores::Shelf;
+use super::stores::ReplicaDisk;
 use super::tally::Tally;
 use super::trace::{Trace, shortened};
 use super::watch::Watch;
-use super::wire::{Link, Weather};
+use super::wire::{Conditions, Link};
 use rumormill::proto::claims::ClaimCommand;
 use rumormill::proto::planted::ClaimFlaw;
 
@@ -75,7 +75,7 @@ pub struct World {
     /// The disks of seeds.
     pub disks: BTreeMap<NodeId, Disk<SeedState>>,
     /// The disks of peers.
-    pub shelves: BTreeMap<NodeId, Disk<Shelf>>,
+    pub replica_disks: BTreeMap<NodeId, Disk<ReplicaDisk>>,
     /// True if disks survive crashes.
     pub disks_survive: bool,
     /// True if links are encrypted, so that every process has an identity.
@@ -87,7 +87,7 @@ pub struct World {
     pub(super) met: BTreeMap<NodeId, Vec<(Addr, Identity)>>,
     pub(super) places: HashMap<Addr, NodeId>,
     pub(super) links: Vec<Link>,
-    pub weather: Weather,
+    pub conditions: Conditions,
     /// The limits of the links, or `None` if messages take no time to send.
     pub(super) bandwidth: Option<Box<Bandwidth>>,
     pub rng: SmallRng,
@@ -118,14 +118,14 @@ impl World {
             queue: Queue::default(),
             nodes: Vec::new(),
             disks: BTreeMap::new(),
-            shelves: BTreeMap::new(),
+            replica_disks: BTreeMap::new(),
             disks_survive: false,
             keyed: false,
             keeps_identities: false,
             met: BTreeMap::new(),
             places: HashMap::new(),
             links: Vec::new(),
-            weather: Weather::default(),
+            conditions: Conditions::default(),
             bandwidth: None,
             rng: SmallRng::seed_from_u64(number),
             checks: None,
@@ -181,7 +181,7 @@ impl World {
                         self.disks.entry(node).or_default().sync(batch);
                         self.check_disks();
                     } else {
-                        self.shelves.entry(node).or_default().sync(batch);
+                        self.replica_disks.entry(node).or_default().sync(batch);
                     }
                     self.give(node, Input::Persisted { batch });
                 }
@@ -223,7 +223,7 @@ impl World {
                 Body::Seed(Box::new(seed.with_lists(disk.kept.lists.clone())))
             }
             Kind::Peer(config) => {
-                let store = self.shelves.entry(id).or_default().kept.store();
+                let store = self.replica_disks.entry(id).or_default().kept.store();
                 let mut peer =
                     PeerMachine::new(config.clone(), rng_seed).with_claim_flaw(self.claim_flaw);
                 if let Some(shared) = &self.shared {
@@ -301,23 +301,23 @@ impl World {
     }
 
     /// Replaces a peer's disk by an empty one. The peer must be down.
-    pub fn lose_shelf(&mut self, id: NodeId) {
+    pub fn lose_replica_disk(&mut self, id: NodeId) {
         assert!(self.nodes[id].state == State::Down, "nobody takes the disk out of a running peer");
         self.note(id, || "== loses its disk".to_owned());
         self.tally.one("replicas lost");
-        self.shelves.entry(id).or_default().lose();
+        self.replica_disks.entry(id).or_default().lose();
         self.another_disk(id);
     }
 
     fn end(&mut self, id: NodeId) {
-        self.harvest(id);
+        self.tally_counters(id);
         if self.nodes[id].is_seed() {
             self.disks.entry(id).or_default().crash(&mut self.rng);
         } else if self.nodes[id].is_peer() {
-            let shelf = self.shelves.entry(id).or_default();
-            shelf.crash(&mut self.rng);
-            if let (Some(checks), Some(name)) = (&mut self.checks, shelf.kept.name()) {
-                checks.stores.ends(name, &shelf.kept.context());
+            let replica_disk = self.replica_disks.entry(id).or_default();
+            replica_disk.crash(&mut self.rng);
+            if let (Some(checks), Some(name)) = (&mut self.checks, replica_disk.kept.name()) {
+                checks.stores.ends(name, &replica_disk.kept.context());
             }
         }
         if let Some(checks) = &mut self.checks {
@@ -416,7 +416,7 @@ impl World {
         let mut effects = std::mem::take(&mut self.effects);
         call(body, clock, &mut effects);
         if let Some(checks) = &mut self.checks {
-            let disk = self.shelves.get(&id).map(|shelf| shelf.kept.context());
+            let disk = self.replica_disks.get(&id).map(|replica_disk| replica_disk.kept.context());
             checks.after(now, id, node, &effects, disk.as_ref(), &mut self.tally);
         }
         self.trace_violations();
@@ -481,7 +481,7 @@ impl World {
             }
             Effect::Persist { batch, changes } => {
                 let life = self.nodes[id].life;
-                let done = self.now + self.between(self.weather.disk);
+                let done = self.now + self.between(self.conditions.disk);
                 let is_seed = self.nodes[id].is_seed();
                 let (mut records, mut writes) = (Vec::new(), Vec::new());
                 for change in changes {
@@ -495,9 +495,9 @@ impl World {
                     disk.write(batch, records);
                     &mut disk.busy_until
                 } else {
-                    let shelf = self.shelves.entry(id).or_default();
-                    shelf.write(batch, writes);
-                    &mut shelf.busy_until
+                    let replica_disk = self.replica_disks.entry(id).or_default();
+                    replica_disk.write(batch, writes);
+                    &mut replica_disk.busy_until
                 };
                 let done = done.max(*busy_until);
                 *busy_until = done;
@@ -574,7 +574,7 @@ impl World {
     }
 
     /// Adds the counters of a peer's process to the tally.
-    pub fn harvest(&mut self, id: NodeId) {
+    pub fn tally_counters(&mut self, id: NodeId) {
         let Some(counters) = self.nodes[id].peer().map(|peer| peer.counters().clone()) else {
             return;
         };

@@ -1,0 +1,286 @@
+//! Checks the imports between modules against docs/architecture.md, and the references between
+//! code and docs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::sources::{files, is_test, root};
+
+/// The imports of each module, by paths such as `proto::gossip::list`.
+type Imports = BTreeMap<String, BTreeSet<String>>;
+
+/// The module path of a file in `src`.
+fn module_of(file: &Path) -> String {
+    let path = file.strip_prefix(root().join("src")).unwrap().with_extension("");
+    let parts: Vec<&str> = path.iter().map(|part| part.to_str().unwrap()).collect();
+    let parts = match parts.as_slice() {
+        [parts @ .., "mod"] => parts,
+        parts => parts,
+    };
+    parts.join("::")
+}
+
+/// The code of a file without comments, tests and visibility, which imports nothing.
+fn code(text: &str) -> String {
+    let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let uncommented = text.lines().map(|line| line.split("//").next().unwrap());
+    uncommented.collect::<Vec<_>>().join("\n").replace("pub(in super::super) ", "pub ")
+}
+
+/// `a::{b, c::{d, e}}` as `a::b`, `a::c::d`, `a::c::e`.
+fn expand(tree: &str, found: &mut Vec<String>) {
+    let tree = tree.trim();
+    let Some((start, rest)) = tree.split_once('{') else {
+        let name = tree.split(" as ").next().unwrap().trim();
+        if !name.is_empty() {
+            found.push(name.to_owned());
+        }
+        return;
+    };
+    let inner = rest.strip_suffix('}').unwrap_or(rest);
+    let (mut depth, mut from) = (0, 0);
+    for (at, letter) in inner.char_indices().chain([(inner.len(), ',')]) {
+        match letter {
+            '{' => depth += 1,
+            '}' => depth -= 1,
+            ',' if depth == 0 => {
+                let branch = inner[from..at].trim();
+                if !branch.is_empty() {
+                    expand(&format!("{start}{branch}"), found);
+                }
+                from = at + 1;
+            }
+            _ => {}
+        }
+    }
+}
+
+/// All paths into this crate that the code uses without importing them.
+fn inline_paths(code: &str) -> Vec<String> {
+    let is_path = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == ':';
+    let words = code.split(|letter| !is_path(letter));
+    let starts = ["crate::", "super::", "rumormill::"];
+    let named = words.filter(|word| starts.iter().any(|start| word.starts_with(start)));
+    named.map(|word| word.trim_end_matches(':').to_owned()).collect()
+}
+
+/// The imports of a module from this crate.
+fn imports_of(module: &str, text: &str, modules: &BTreeSet<String>) -> BTreeSet<String> {
+    let code = code(text);
+    let mut paths = inline_paths(&code);
+    for used in code.split("use ").skip(1) {
+        expand(used.split(';').next().unwrap(), &mut paths);
+    }
+    let here: Vec<&str> = module.split("::").collect();
+    let mut imports = BTreeSet::new();
+    for path in paths {
+        let mut parts: Vec<&str> = path.split("::").collect();
+        let mut base: Vec<&str> = match parts[0] {
+            "crate" | "rumormill" => Vec::new(),
+            "super" | "self" => here.clone(),
+            _ => continue,
+        };
+        while let Some(first) = parts.first().copied() {
+            match first {
+                "crate" | "rumormill" | "self" => {}
+                "super" => {
+                    base.pop();
+                }
+                _ => break,
+            }
+            parts.remove(0);
+        }
+        base.extend(parts);
+        while !base.is_empty() && !modules.contains(&base.join("::")) {
+            base.pop();
+        }
+        let found = base.join("::");
+        if !found.is_empty() && found != module {
+            imports.insert(found);
+        }
+    }
+    imports
+}
+
+fn imports() -> Imports {
+    let mut found = Vec::new();
+    files(&root().join("src"), ".rs", &mut found);
+    found.retain(|file| !is_test(file));
+    let modules: BTreeSet<String> = found.iter().map(|file| module_of(file)).collect();
+    let of = |file: PathBuf| {
+        let module = module_of(&file);
+        let imports = imports_of(&module, &fs::read_to_string(file).unwrap(), &modules);
+        (module, imports)
+    };
+    found.into_iter().map(of).collect()
+}
+
+/// The first part of a module's path.
+fn top(module: &str) -> &str {
+    module.split("::").next().unwrap()
+}
+
+/// The rows of the table in docs/architecture.md with the allowed imports.
+fn table() -> BTreeMap<String, BTreeSet<String>> {
+    let design = fs::read_to_string(root().join("docs/architecture.md")).unwrap();
+    let (_, table) = design.split_once("| module | imports |").expect("the table is there");
+    let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
+    let names = |cell: &str| -> BTreeSet<String> {
+        cell.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+    };
+    let mut allowed = BTreeMap::new();
+    for row in rows {
+        let cells: Vec<&str> = row.split('|').collect();
+        for module in names(cells[1]) {
+            allowed.insert(module, names(cells[2]));
+        }
+    }
+    allowed
+}
+
+#[test]
+fn modules_import_what_the_design_says_and_nothing_else() {
+    let allowed = table();
+    let mut real: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (module, imports) in imports() {
+        let from = top(&module);
+        if from == "lib" {
+            continue;
+        }
+        let of = real.entry(from.to_owned()).or_default();
+        of.extend(imports.iter().map(|other| top(other).to_owned()).filter(|other| other != from));
+    }
+    assert!(real.len() > 8, "the modules were found: {real:?}");
+    for (module, imports) in &real {
+        let row = allowed
+            .get(module)
+            .unwrap_or_else(|| panic!("docs/architecture.md has no row for {module}"));
+        assert_eq!(imports, row, "{module}");
+    }
+}
+
+/// Whether the first module is the second one or inside it.
+fn is_in(module: &str, other: &str) -> bool {
+    module.strip_prefix(other).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+}
+
+/// All modules that can be reached from a module by following imports.
+fn reachable<'a>(imports: &'a Imports, from: &'a str) -> BTreeSet<&'a str> {
+    let (mut reached, mut next) = (BTreeSet::new(), vec![from]);
+    while let Some(module) = next.pop() {
+        for other in imports.get(module).into_iter().flatten() {
+            if reached.insert(other.as_str()) {
+                next.push(other);
+            }
+        }
+    }
+    reached
+}
+
+#[test]
+fn no_files_import_each_other_in_a_circle() {
+    let imports = imports();
+    for module in imports.keys() {
+        let itself = reachable(&imports, module).contains(module.as_str());
+        assert!(!itself, "{module} imports itself over {:?}", imports[module]);
+    }
+    let of_machines = |from: &str, to: &str| {
+        let mut modules = imports.keys().filter(|module| is_in(module, from));
+        modules.any(|module| reachable(&imports, module).iter().any(|other| is_in(other, to)))
+    };
+    assert!(!of_machines("proto::peer", "proto::seed"), "a peer knows no seed's machine");
+    assert!(!of_machines("proto::seed", "proto::peer"), "and a seed no peer's");
+    assert!(!of_machines("proto::gossip", "proto::peer"), "what spreads knows no peer");
+    assert!(!of_machines("proto::kv", "proto::peer"), "and what is replicated none");
+}
+
+/// The paths of documentation in a text, each with the position after it.
+fn pages_named(text: &str) -> impl Iterator<Item = (&str, usize)> {
+    let is_part = |c: char| c.is_alphanumeric() || "_-./".contains(c);
+    text.match_indices(".md").map(move |(at, _)| {
+        let start = text[..at].rfind(|c| !is_part(c)).map_or(0, |before| before + 1);
+        (&text[start..at + 3], at + 3)
+    })
+}
+
+#[test]
+fn what_the_code_names_as_its_documentation_is_in_the_tree() {
+    let mut found = Vec::new();
+    for dir in ["src", "tests", "benches", "examples", "docs"] {
+        files(&root().join(dir), if dir == "docs" { ".md" } else { ".rs" }, &mut found);
+    }
+    found.retain(|file| !file.ends_with("tests/api/architecture.rs"));
+    let pages = ["README.md", "CONTRIBUTING.md", "SECURITY.md"];
+    found.extend(pages.map(|name| root().join(name)));
+    let mut named = 0;
+    for file in found {
+        let text = fs::read_to_string(&file).unwrap();
+        // A reference may continue on the next line.
+        let text = text.replace("\n///", "").replace("\n//!", "").replace("\n    //", "");
+        for (name, after) in pages_named(&text) {
+            let page = [root().join(name), file.parent().unwrap().join(name)];
+            let page = page.iter().find(|page| page.is_file());
+            let Some(page) = page else { panic!("{} names {name}", file.display()) };
+            named += 1;
+            let Some(rest) = text[after..].strip_prefix(", section ") else { continue };
+            let number: String = rest.chars().take_while(char::is_ascii_digit).collect();
+            let has = fs::read_to_string(page).unwrap().contains(&format!("\n## {number}. "));
+            assert!(has, "{} names section {number} of {name}", file.display());
+        }
+    }
+    assert!(named > 40, "references were found: {named}");
+}
+
+/// The texts between backticks, outside of code blocks.
+fn quoted(text: &str) -> impl Iterator<Item = &str> {
+    let prose = text.lines().filter(|line| !line.starts_with("    "));
+    prose.flat_map(|line| line.split('`').skip(1).step_by(2))
+}
+
+#[test]
+fn what_the_documentation_names_is_in_the_code() {
+    let mut found = Vec::new();
+    for dir in ["src", "tests", "benches", "examples"] {
+        files(&root().join(dir), ".rs", &mut found);
+    }
+    let read = |file: &PathBuf| fs::read_to_string(file).unwrap();
+    let code: Vec<(String, String)> =
+        found.iter().map(|file| (file.display().to_string(), read(file))).collect();
+    let mut docs = vec![root().join("README.md"), root().join("CONTRIBUTING.md")];
+    files(&root().join("docs"), ".md", &mut docs);
+    let mut named = [0; 3];
+    for doc in docs {
+        let (text, doc) = (fs::read_to_string(&doc).unwrap(), doc.display().to_string());
+        for name in quoted(&text) {
+            let lower = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+            let upper = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
+            let is_path = |c: char| lower(c) || c == '/';
+            if name.strip_suffix(".rs").is_some_and(|path| path.chars().all(is_path)) {
+                let ending = format!("/{name}");
+                assert!(code.iter().any(|(file, _)| file.ends_with(&ending)), "{doc}: {name}");
+                named[0] += 1;
+            } else if let Some((module, constant)) = name.split_once("::")
+                && module.chars().all(lower)
+                && constant.contains('_')
+                && constant.chars().all(upper)
+            {
+                let of = [format!("/{module}.rs"), format!("/{module}/mod.rs")];
+                let is_there = |(file, text): &(String, String)| {
+                    of.iter().any(|ending| file.ends_with(ending))
+                        && text.contains(&format!("const {constant}: "))
+                };
+                assert!(code.iter().any(is_there), "{doc}: {name}");
+                named[1] += 1;
+            } else if name.contains('_') && name.chars().all(upper) && name != "PROPTEST_CASES" {
+                assert!(code.iter().any(|(_, text)| text.contains(name)), "{doc}: {name}");
+                named[1] += 1;
+            } else if name.matches('_').count() > 3 && name.chars().all(lower) {
+                let function = format!("fn {name}(");
+                assert!(code.iter().any(|(_, text)| text.contains(&function)), "{doc}: {name}");
+                named[2] += 1;
+            }
+        }
+    }
+    assert!(named.iter().all(|named| *named > 10), "files, constants, tests: {named:?}");
+}

@@ -1,0 +1,37 @@
+//! Subscribers that do not read.
+
+use tokio::time::timeout;
+
+use super::*;
+
+#[tokio::test]
+async fn unread_messages_are_bounded_in_bytes_and_losses_are_reported_at_once() {
+    let peer = start_alone().await;
+    let mut messages = peer.messages().await.unwrap();
+    for _ in 0..40 {
+        peer.publish(vec![7; 1 << 20]).await.unwrap();
+    }
+    let mut all = Vec::new();
+    assert_eq!(timeout(TIMEOUT, messages.next_many(&mut all, 100)).await, Ok(33));
+    assert_eq!(all.pop(), Some(Received::Missed(8)));
+    peer.publish("later").await.unwrap();
+    assert!(matches!(messages.next().await, Some(Received::Message(_))));
+    peer.leave().await;
+    assert_eq!(messages.next().await, None);
+}
+
+#[tokio::test]
+async fn unread_tag_changes_are_bounded_and_end_with_the_present_tags() {
+    let peer = start_alone().await;
+    let mut changes = peer.handle().tag_changes().await.unwrap();
+    for number in 1..=10_000 {
+        peer.set_tags([("load".into(), number.to_string().into())].into()).await.unwrap();
+    }
+    peer.leave().await;
+    let mut read = Vec::new();
+    while let Some((_, tags)) = changes.next().await {
+        read.push(tags["load"].to_string());
+    }
+    assert_eq!((read.len(), read.last().unwrap().as_str()), (4_096, "10000"));
+    assert_eq!(changes.missed(), 10_000 - 4_096); // new API
+}

@@ -1,0 +1,12 @@
+//! Tests that start no process: the library inside a program, its released names, the wire format,
+//! and the agreement of code and docs.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+mod architecture;
+mod library;
+mod reference;
+mod released_api;
+mod sources;
+#[path = "../support/mod.rs"]
+mod support;
+mod wire;

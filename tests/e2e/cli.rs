@@ -1,0 +1,687 @@
+//! Tests the two programs as a user runs them: docs/CONTRACT.md, with real processes.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read};
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::{Child, ChildStdout, Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::support::ports::Reserved;
+use crate::support::process::{
+    PEER, SEED, clean_command, kill_and_reap, send_signal, wait_for_exit,
+};
+use crate::support::wait::until;
+
+/// A directory with a CONFIG of one seed, in which the programs run.
+struct Sandbox {
+    dir: tempfile::TempDir,
+    seed: SocketAddr,
+    _reserved: Reserved,
+}
+
+impl Sandbox {
+    fn new() -> Self {
+        let reserved = Reserved::new();
+        let dir = tempfile::tempdir().unwrap();
+        let sandbox = Self { dir, seed: reserved.addr, _reserved: reserved };
+        sandbox.write("c", &format!("# the seeds\n{} # the only one\n", sandbox.seed));
+        sandbox
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.path(name), text).unwrap();
+    }
+
+    fn write_token(&self, name: &str, text: &str, mode: u32) {
+        self.write(name, text);
+        let permissions = fs::Permissions::from_mode(mode);
+        fs::set_permissions(self.path(name), permissions).unwrap();
+    }
+
+    fn command(&self, program: &str, args: &[&str]) -> Command {
+        let mut command = clean_command(program);
+        command.args(args).current_dir(self.dir.path()).stdin(Stdio::null());
+        command
+    }
+
+    fn run(&self, program: &str, args: &[&str]) -> Output {
+        output(&mut self.command(program, args))
+    }
+
+    fn seed_args(&self) -> [String; 3] {
+        [self.seed.ip().to_string(), self.seed.port().to_string(), "c".into()]
+    }
+
+    /// Starts the seed of CONFIG and waits until it listens.
+    fn start_seed(&self, options: &[&str], env: &[(&str, &str)]) -> Running {
+        let args = self.seed_args();
+        let args: Vec<&str> =
+            args.iter().map(String::as_str).chain(options.iter().copied()).collect();
+        let mut command = self.command(SEED, &args);
+        Running::start(command.envs(env.iter().copied()))
+    }
+
+    fn start_peer(&self, options: &[&str]) -> Running {
+        let args = [&["127.0.0.1", "0", "c"], options].concat();
+        Running::start(&mut self.command(PEER, &args))
+    }
+}
+
+/// Runs a program that should end by itself.
+fn output(command: &mut Command) -> Output {
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    wait_for_exit(&mut child, "a program that was to end by itself");
+    child.wait_with_output().unwrap()
+}
+
+/// A process that listens. It is killed at the end of the test.
+struct Running {
+    child: Child,
+    out: BufReader<ChildStdout>,
+    first_lines: Vec<String>,
+}
+
+impl Running {
+    fn start(command: &mut Command) -> Self {
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let out = BufReader::new(child.stdout.take().unwrap());
+        let mut running = Self { child, out, first_lines: Vec::new() };
+        running.read_until(" listening ");
+        running
+    }
+
+    fn read_until(&mut self, what: &str) -> String {
+        loop {
+            let mut line = String::new();
+            if self.out.read_line(&mut line).unwrap() == 0 {
+                let mut error = String::new();
+                let _ = self.child.stderr.take().unwrap().read_to_string(&mut error);
+                panic!("no {what:?} before the end: {:?}, stderr {error:?}", self.first_lines);
+            }
+            self.first_lines.push(line.clone());
+            if line.contains(what) {
+                return line;
+            }
+        }
+    }
+
+    fn signal(&self, name: &str) {
+        send_signal(&self.child, name);
+    }
+
+    /// Sends a signal. Returns the exit code and the time until the process ended.
+    fn end(&mut self, signal: &str) -> (Option<i32>, Duration) {
+        let asked = Instant::now();
+        self.signal(signal);
+        let code = wait_for_exit(&mut self.child, signal);
+        (code, asked.elapsed())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        kill_and_reap(&mut self.child);
+    }
+}
+
+/// Checks the exit code, an empty stdout, and one line on stderr that contains all of these texts.
+fn assert_refused(output: &Output, code: i32, says: &[&str]) {
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "stderr: {error}");
+    assert_eq!(error.matches('\n').count(), 1, "one line on stderr: {error:?}");
+    assert!(error.ends_with('\n') && error.trim().len() > 10, "{error:?}");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "", "errors go to stderr");
+    for part in says {
+        assert!(error.contains(part), "{part:?} is not in {error:?}");
+    }
+}
+
+#[test]
+fn a_seed_listed_by_address_and_by_name_is_refused_with_the_line_number() {
+    let sandbox = Sandbox::new();
+    let port = sandbox.seed.port();
+    sandbox.write("c", &format!("{}\n# the same\nlocalhost:{port}\n", sandbox.seed));
+    let args = sandbox.seed_args();
+    let ended = sandbox.run(SEED, &args.each_ref().map(String::as_str));
+    let said = String::from_utf8_lossy(&ended.stderr).into_owned();
+    assert_eq!((ended.status.code(), said.lines().count()), (Some(2), 1), "{said}");
+    assert!(said.contains("c:3: ") && said.contains("one and the same"), "{said}");
+}
+
+#[test]
+fn a_mistake_in_the_arguments_is_one_line_and_exit_code_2() {
+    let sandbox = Sandbox::new();
+    for program in [SEED, PEER] {
+        let refused = |args: &[&str], says: &[&str]| {
+            assert_refused(&sandbox.run(program, args), 2, says);
+        };
+        refused(&[], &["<IP>", "<PORT>", "<CONFIG>", "--help"]);
+        refused(&["127.0.0.1"], &["<PORT>"]);
+        refused(&["localhost", "5000", "c"], &["'localhost'", "127.0.0.1"]);
+        refused(&["127.0.0.1", "70000", "c"], &["'70000'", "PORT"]);
+        refused(&["127.0.0.1", "port", "c"], &["'port'", "PORT"]);
+        refused(&["127.0.0.1", "5000", "c", "surplus"], &["'surplus'"]);
+        refused(&["127.0.0.1", "5000", "c", "--no\nsuch"], &["--no such"]);
+        for (option, value, says) in [
+            ("--log-level", "loud", "possible values: error, warn, info, debug, trace"),
+            ("--probe-timeout", "5", "unit"),
+            ("--probe-timeout", "0s", "too short"),
+            ("--probe-timeout", "100y", "too long"),
+            ("--probe-timeout", "soon", "500ms"),
+            ("--probe-timeout", "-1s", "500ms"),
+            ("--http", "8000", "127.0.0.1:8000"),
+            ("--advertise", "here", "not an IP address"),
+            ("--advertise", "0.0.0.0", "--advertise 0.0.0.0"),
+        ] {
+            refused(&["127.0.0.1", "5000", "c", option, value], &[option, says]);
+        }
+        refused(&["127.0.0.1", "5000", "c", "--ephemeral=perhaps"], &["--ephemeral"]);
+    }
+}
+
+#[test]
+fn a_mistake_in_a_peers_options_is_one_line_and_exit_code_2() {
+    let sandbox = Sandbox::new();
+    let refused = |args: &[&str], says: &[&str]| {
+        let args = [&["127.0.0.1", "0", "c"], args].concat();
+        assert_refused(&sandbox.run(PEER, &args), 2, says);
+    };
+    for option in ["--gossip-interval", "--ping-interval", "--suspect-timeout", "--sync-interval"] {
+        refused(&[option, "3"], &[option, "unit"]);
+        refused(&[option, "0ms"], &[option, "too short"]);
+    }
+    for option in ["--fanout", "--links", "--max-links"] {
+        refused(&[option, "0"], &[option]);
+        refused(&[option, "many"], &[option, "'many'"]);
+    }
+    for (value, says) in
+        [("many", "512MiB"), ("1GB", "512MiB"), ("-1", "512MiB"), ("0", "at least 1")]
+    {
+        refused(&["--max-store-bytes", value], &["--max-store-bytes", says]);
+    }
+    for value in ["0", "1025", "-1", "1KiB"] {
+        refused(&["--max-key-bytes", value], &["--max-key-bytes", &format!("'{value}'")]);
+    }
+    for exponent in ["2", "3.1", "NaN", "-1"] {
+        refused(&["--exponent", exponent], &["2"]);
+    }
+    refused(&["--gossip-count", "1.5"], &["--gossip-count"]);
+    refused(&["--gossip-count", "-1"], &["--gossip-count", "'-1'"]);
+    refused(&["--links", "9", "--max-links", "8"], &["--max-links 8", "--links 9"]);
+    refused(&["--links", "65"], &["--max-links 64", "--links 65"]);
+}
+
+#[test]
+fn a_seed_refuses_peer_only_options() {
+    let sandbox = Sandbox::new();
+    for option in ["--links", "--console", "--causal-wait", "--peers", "--maelstrom"] {
+        let args = ["127.0.0.1", "5000", "c", option];
+        assert_refused(&sandbox.run(SEED, &args), 2, &[option]);
+    }
+}
+
+#[test]
+fn a_mistake_in_the_key_file_is_one_line_that_shows_no_key() {
+    let sandbox = Sandbox::new();
+    let key = String::from_utf8(sandbox.run(PEER, &["--generate-key"]).stdout).unwrap();
+    assert_refused(&sandbox.run(PEER, &["--generate-key", "x"]), 2, &["nothing else"]);
+    sandbox.write("bad", &format!("{key}{}\n", key.trim().get(1..).unwrap()));
+    sandbox.write("empty", "# no key\n");
+    sandbox.write("open", &key);
+    for (file, mode, says) in [
+        ("bad", 0o600, "line 2 is no key"),
+        ("empty", 0o600, "--generate-key"),
+        ("open", 0o644, "chmod 600"),
+        ("absent", 0o600, "cannot read"),
+    ] {
+        let path = sandbox.path(file);
+        if path.exists() {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let seed = sandbox.seed_args();
+        let seed: Vec<&str> = seed.iter().map(String::as_str).collect();
+        for (program, args) in [(SEED, &seed[..]), (PEER, &["127.0.0.1", "0", "c"][..])] {
+            let output = sandbox.run(program, &[args, &["--key-file", file]].concat());
+            assert_refused(&output, 2, &[file, says]);
+            assert!(!String::from_utf8_lossy(&output.stderr).contains(&key.trim()[1..]));
+        }
+    }
+}
+
+#[test]
+fn files_with_a_byte_order_mark_are_read_and_utf_16_is_named() {
+    let sandbox = Sandbox::new();
+    let key = String::from_utf8(sandbox.run(PEER, &["--generate-key"]).stdout).unwrap();
+    let config = fs::read_to_string(sandbox.path("c")).unwrap();
+    let texts = [("key", key.as_str()), ("token", "0123456789abcdef\r\n"), ("c", config.as_str())];
+    for (name, text) in texts {
+        sandbox.write_token(name, &format!("\u{feff}{text}"), 0o600);
+    }
+    let options = ["--key-file", "key", "--http", "127.0.0.1:0", "--http-token-file", "token"];
+    drop(sandbox.start_seed(&options, &[]));
+    let args = sandbox.seed_args();
+    let args: Vec<&str> = args.iter().map(String::as_str).chain(options).collect();
+    for (name, text) in texts {
+        let wide = |mark: u16, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            [mark].into_iter().chain(text.encode_utf16()).flat_map(bytes).collect()
+        };
+        let without_mark = wide(0xfeff, u16::to_le_bytes).split_off(2);
+        let saved = [wide(0xfeff, u16::to_le_bytes), wide(0xfeff, u16::to_be_bytes), without_mark];
+        for bytes in saved {
+            fs::write(sandbox.path(name), bytes).unwrap();
+            assert_refused(
+                &sandbox.run(SEED, &args),
+                2,
+                &[&format!("{name}: "), "UTF-16", "UTF-8"],
+            );
+        }
+        sandbox.write(name, text);
+    }
+}
+
+#[test]
+fn container_names_and_names_with_a_trailing_dot_are_accepted() {
+    let sandbox = Sandbox::new();
+    sandbox.write("names", "my_host:5000\ndb1.example.:5000\n_db.example:5001\n");
+    let args = ["127.0.0.1", "0", "names", "--ephemeral"];
+    drop(Running::start(&mut sandbox.command(PEER, &args)));
+    for name in ["b\u{fc}cher.example", "\u{4f8b}\u{3048}.test"] {
+        sandbox.write("bad", &format!("{name}:5000\n"));
+        assert_refused(&sandbox.run(PEER, &["127.0.0.1", "0", "bad"]), 2, &["bad:1: ", "xn--"]);
+    }
+}
+
+#[test]
+fn an_unknown_variable_is_a_warning_that_names_the_nearest_option() {
+    let sandbox = Sandbox::new();
+    let said = |env: &[(&str, &str)]| {
+        let mut seed = sandbox.start_seed(&["--ephemeral"], env);
+        assert_eq!(seed.end("TERM").0, Some(0));
+        let mut error = String::new();
+        seed.child.stderr.take().unwrap().read_to_string(&mut error).unwrap();
+        error
+    };
+    let warning = said(&[("RUMORMILL_PROBE_TIMOUT", "3s"), ("RUMORMILL_HTPP", "127.0.0.1:0")]);
+    assert_eq!(warning.lines().count(), 2, "{warning}");
+    for words in ["RUMORMILL_PROBE_TIMOUT", "RUMORMILL_PROBE_TIMEOUT", "RUMORMILL_HTTP "] {
+        assert!(warning.contains(words), "{words}: {warning}");
+    }
+    // One environment file may serve both programs, and Kubernetes sets some variables for a
+    // service of that name.
+    let known = [
+        ("RUMORMILL_GOSSIP_COUNT", "0"),
+        ("RUMORMILL_SERVICE_HOST", "10.0.0.1"),
+        ("RUMORMILL_SERVICE_PORT_LINKS", "5000"),
+        ("RUMORMILL_PORT", "tcp://10.0.0.1:5000"),
+        ("RUMORMILL_PORT_5000_TCP_ADDR", "10.0.0.1"),
+    ];
+    assert_eq!(said(&known), "");
+}
+
+#[test]
+fn an_empty_variable_counts_as_unset() {
+    let sandbox = Sandbox::new();
+    let options =
+        ["HTTP", "HTTP_TOKEN_FILE", "KEY_FILE", "EPHEMERAL", "PROBE_TIMEOUT", "ADVERTISE"];
+    let names: Vec<String> = options.iter().map(|name| format!("RUMORMILL_{name}")).collect();
+    let env: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "")).collect();
+    let mut seed = sandbox.start_seed(&[], &env);
+    assert_eq!(seed.end("TERM").0, Some(0));
+    let peer = ["ATTACH", "MAELSTROM", "GENERATE_KEY", "PEERS", "WORKLOAD", "PING_INTERVAL"];
+    let names: Vec<String> = peer.iter().map(|name| format!("RUMORMILL_{name}")).collect();
+    let mut peer = sandbox.command(PEER, &["127.0.0.1", "0", "c"]);
+    drop(Running::start(peer.envs(names.iter().map(|name| (name, "")))));
+    let mut node = sandbox.command(PEER, &["--maelstrom"]);
+    let ended = output(node.envs(names.iter().map(|name| (name, ""))));
+    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+}
+
+#[test]
+fn http_may_be_served_on_localhost() {
+    let sandbox = Sandbox::new();
+    let mut seed = sandbox.start_seed(&["--ephemeral", "--http", "LocalHost:0"], &[]);
+    if !seed.first_lines.concat().contains("http listening http=127.0.0.1:") {
+        seed.read_until("http listening http=127.0.0.1:");
+    }
+}
+
+#[test]
+fn a_seed_prints_a_stable_identity() {
+    let sandbox = Sandbox::new();
+    let args = sandbox.seed_args();
+    let args: Vec<&str> = args.iter().map(String::as_str).chain(["--print-identity"]).collect();
+    let shown = sandbox.run(SEED, &args);
+    let identity = String::from_utf8(shown.stdout).unwrap();
+    assert_eq!((shown.status.code(), identity.trim_end().len()), (Some(0), 64), "{identity}");
+    // An identity that was created in the wrong directory is not that of the seed.
+    let told = String::from_utf8(shown.stderr).unwrap();
+    let dir = format!("data/seed-127.0.0.1-{}", sandbox.seed.port());
+    assert!(
+        told.lines().count() == 1 && told.contains("new identity") && told.contains(&dir),
+        "{told}"
+    );
+    let again = sandbox.run(SEED, &args);
+    assert_eq!(String::from_utf8(again.stdout).unwrap(), identity);
+    assert_eq!(String::from_utf8(again.stderr).unwrap(), "");
+    // CONFIG may contain the identity.
+    sandbox.write("c", &format!("{} {identity}", sandbox.seed));
+    assert_eq!(String::from_utf8(sandbox.run(SEED, &args).stdout).unwrap(), identity);
+    sandbox.write("c", &format!("{} {}", sandbox.seed, &identity[..63]));
+    assert_refused(&sandbox.run(SEED, &args), 2, &["c:1", "--print-identity"]);
+}
+
+#[test]
+fn a_peer_needs_either_seeds_or_valid_contacts() {
+    let sandbox = Sandbox::new();
+    let refused = |args: &[&str], says: &[&str]| {
+        let args = [&["127.0.0.1", "0"], args].concat();
+        assert_refused(&sandbox.run(PEER, &args), 2, says);
+    };
+    refused(&[], &["<CONFIG", "--peers"]);
+    refused(&["c", "--peers", "127.0.0.1:7000"], &["CONFIG", "--peers"]);
+    refused(&["--peers", "127.0.0.1"], &["--peers", "has no port"]);
+    refused(&["--peers", "127.0.0.1:7000,0.0.0.0:1"], &["--peers", "0.0.0.0:1"]);
+    refused(&["--peers", ""], &["--peers"]);
+    let implied = |address: &str, view: &str| {
+        let mut command = sandbox.command(PEER, &[]);
+        output(command.env("SOCKET_ADDRESS", address).env("VIEW", view))
+    };
+    assert_refused(&implied("127.0.0.1", "127.0.0.1:7000"), 2, &["SOCKET_ADDRESS", "IP:PORT"]);
+    assert_refused(&implied("127.0.0.1:7000", "127.0.0.1:7001,nobody"), 2, &["VIEW", "\"nobody\""]);
+    assert_refused(&implied("127.0.0.1:0", ""), 2, &["SOCKET_ADDRESS", "127.0.0.1:0"]);
+    let half = output(sandbox.command(PEER, &[]).env("SOCKET_ADDRESS", "127.0.0.1:7000"));
+    assert_refused(&half, 2, &["<IP>", "VIEW"]);
+}
+
+#[test]
+fn listening_beyond_loopback_requires_insecure() {
+    let sandbox = Sandbox::new();
+    for program in [SEED, PEER] {
+        for ip in ["10.0.0.1", "0.0.0.0", "::", "[2001:db8::1]"] {
+            let args = [ip, "5000", "c", "--advertise", "127.0.0.1"];
+            assert_refused(&sandbox.run(program, &args), 2, &["--insecure", "loopback"]);
+        }
+        for ip in ["0.0.0.0", "::"] {
+            let args = [ip, "5000", "c", "--insecure"];
+            assert_refused(&sandbox.run(program, &args), 2, &["--advertise", ip]);
+        }
+    }
+}
+
+#[test]
+fn http_beyond_loopback_requires_a_token_or_insecure() {
+    let sandbox = Sandbox::new();
+    sandbox.write_token("token", "0123456789abcdef\n", 0o600);
+    for program in [SEED, PEER] {
+        let open = |options: &[&str]| {
+            let args = ["127.0.0.1", "5000", "absent", "--http", "0.0.0.0:0"];
+            sandbox.run(program, &[&args, options].concat())
+        };
+        assert_refused(&open(&[]), 2, &["--http", "--http-token-file", "--insecure"]);
+        // With either of these options, only CONFIG is missing.
+        assert_refused(&open(&["--http-token-file", "token"]), 2, &["absent: "]);
+        assert_refused(&open(&["--insecure"]), 2, &["absent: "]);
+        let listening = ["0.0.0.0", "5000", "absent", "--http-token-file", "token"];
+        let links = sandbox.run(program, &[&listening[..], &["--advertise", "127.0.0.1"]].concat());
+        assert_refused(&links, 2, &["links are not encrypted", "--insecure"]);
+    }
+}
+
+#[test]
+fn a_mistake_in_the_file_of_the_token_is_one_line_and_exit_code_2() {
+    let sandbox = Sandbox::new();
+    for (text, mode, says) in [
+        ("0123456789abcdef", 0o640, "chmod 600"),
+        ("0123456789abcdef", 0o604, "chmod 600"),
+        ("", 0o600, "holds no HTTP token"),
+        ("0123456789abcde\n", 0o600, "too short"),
+        ("0123456789abcdef\n0123456789abcdef\n", 0o600, "several lines"),
+        ("0123456789abcdef x", 0o600, "blank"),
+        (&"x".repeat(1_025), 0o600, "too long"),
+    ] {
+        sandbox.write_token("token", text, mode);
+        for program in [SEED, PEER] {
+            let [ip, port, config] = sandbox.seed_args();
+            let port = if program == SEED { port.as_str() } else { "0" };
+            let refused = sandbox.run(program, &[&ip, port, &config, "--http-token-file", "token"]);
+            assert_refused(&refused, 2, &["token: ", says]);
+            let error = String::from_utf8_lossy(&refused.stderr);
+            assert!(!error.contains("0123456789"), "the token is not shown: {error}");
+        }
+    }
+    let mut absent = sandbox.command(PEER, &["127.0.0.1", "0", "c"]);
+    let refused = output(absent.env("RUMORMILL_HTTP_TOKEN_FILE", "absent"));
+    assert_refused(&refused, 2, &["absent: ", "cannot read the HTTP token"]);
+}
+
+#[test]
+fn a_mistake_in_config_names_file_and_line() {
+    let sandbox = Sandbox::new();
+    for (text, line, says) in [
+        ("127.0.0.1:5000\n\nlocal host:5001\n", 3, "name:port"),
+        ("127.0.0.1\n", 1, "port"),
+        ("127.0.0.1:0\n", 1, "port 0"),
+        ("# x\n0.0.0.0:5000\n", 2, "own IP"),
+        ("127.0.0.1:5000\n[::1]:5000\n127.0.0.1:5000 # again\n", 3, "line 1"),
+        ("", 1, "without any seed"),
+        ("# a\n# b\n", 2, "without any seed"),
+    ] {
+        sandbox.write("bad", text);
+        for program in [SEED, PEER] {
+            let refused = sandbox.run(program, &["127.0.0.1", "5000", "bad"]);
+            assert_refused(&refused, 2, &[&format!("bad:{line}: "), says]);
+        }
+    }
+    for name in ["absent", "."] {
+        for program in [SEED, PEER] {
+            let refused = sandbox.run(program, &["127.0.0.1", "5000", name]);
+            assert_refused(&refused, 2, &[&format!("{name}: "), "cannot read"]);
+        }
+    }
+}
+
+#[test]
+fn a_seed_must_be_in_the_list_and_a_peer_must_not() {
+    let sandbox = Sandbox::new();
+    let port = sandbox.seed.port().to_string();
+    assert_refused(&sandbox.run(SEED, &["127.0.0.2", &port, "c"]), 2, &["c: ", "127.0.0.2"]);
+    assert_refused(&sandbox.run(SEED, &["127.0.0.1", "0", "c"]), 2, &["port 0"]);
+    let elsewhere = ["127.0.0.1", port.as_str(), "c", "--advertise", "10.0.0.1"];
+    assert_refused(&sandbox.run(SEED, &elsewhere), 2, &[&format!("10.0.0.1:{port}")]);
+    assert_refused(&sandbox.run(PEER, &["127.0.0.1", &port, "c"]), 2, &["is a seed"]);
+}
+
+#[test]
+fn a_failure_while_starting_is_one_line_and_exit_code_1() {
+    let sandbox = Sandbox::new();
+    let taken = TcpListener::bind(sandbox.seed).unwrap();
+    let [ip, port, config] = sandbox.seed_args();
+    let refused = sandbox.run(SEED, &[&ip, &port, &config]);
+    assert_refused(&refused, 1, &["cannot listen", &sandbox.seed.to_string()]);
+    drop(taken);
+
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = other.local_addr().unwrap().port().to_string();
+    assert_refused(&sandbox.run(PEER, &["127.0.0.1", &port, "c"]), 1, &["cannot listen", &port]);
+
+    let args = ["127.0.0.1", "0", "c", "--log-file", "no/such/dir/log"];
+    assert_refused(&sandbox.run(PEER, &args), 1, &["no/such/dir/log", "--log-file"]);
+    assert_refused(&sandbox.run(PEER, &["127.0.0.1", "0", "c", "--log-file", "."]), 1, &["log"]);
+}
+
+#[test]
+fn help_and_version_go_to_stdout() {
+    let sandbox = Sandbox::new();
+    for (program, name) in [(SEED, "seed"), (PEER, "peer")] {
+        let version = sandbox.run(program, &["--version"]);
+        assert_eq!(version.status.code(), Some(0));
+        let expected = format!("{name} {}\n", env!("CARGO_PKG_VERSION"));
+        assert_eq!(String::from_utf8_lossy(&version.stdout), expected);
+
+        let help = sandbox.run(program, &["--help"]);
+        assert_eq!(help.status.code(), Some(0));
+        assert!(help.stderr.is_empty());
+        let text = String::from_utf8_lossy(&help.stdout).into_owned();
+        for part in [
+            "<IP>",
+            "<PORT>",
+            "<CONFIG>",
+            "--http",
+            "--log-file",
+            "RUMORMILL_LOG_FILE",
+            "--data-dir",
+            "--http-token-file",
+        ] {
+            assert!(text.contains(part), "{part} is not in the help of {name}:\n{text}");
+        }
+        for part in ["--max-members ", "--max-members-per-source"] {
+            assert_eq!(text.contains(part), name == "seed", "{part} in the help of {name}");
+        }
+        for part in [
+            "--links",
+            "--peers",
+            "--console",
+            "SOCKET_ADDRESS",
+            "--causal-wait",
+            "--max-store-bytes",
+            "--max-key-bytes",
+        ] {
+            assert_eq!(text.contains(part), name == "peer", "{part} in the help of {name}");
+        }
+    }
+}
+
+#[test]
+fn console_and_file_carry_the_same_lines() {
+    let sandbox = Sandbox::new();
+    let mut seed = sandbox.start_seed(&[], &[]);
+    let line = seed.first_lines[0].clone();
+    let (time, rest) = line.split_once(' ').unwrap();
+    assert_eq!(time.len(), "2026-11-21T08:15:00.123456Z".len(), "{line:?}");
+    assert!(time.ends_with('Z') && time.as_bytes()[19] == b'.', "{line:?}");
+    let expected = format!("INFO seed {} listening quorum=1 of=1", sandbox.seed);
+    assert!(rest.starts_with(&expected), "{line:?}");
+    let (code, _) = seed.end("TERM");
+    assert_eq!(code, Some(0));
+    seed.out.read_to_string(seed.first_lines.last_mut().unwrap()).unwrap();
+    let file = fs::read_to_string(sandbox.path("outputfile.txt")).unwrap();
+    assert_eq!(file, seed.first_lines.concat());
+}
+
+#[test]
+fn sigint_and_sigterm_are_a_clean_stop() {
+    let sandbox = Sandbox::new();
+    for signal in ["INT", "TERM"] {
+        let mut seed = sandbox.start_seed(&[], &[]);
+        let mut peer = sandbox.start_peer(&["--gossip-count", "0"]);
+        let limit = Duration::from_millis(2_500); // 2 s to leave, and the process around it
+        for running in [&mut peer, &mut seed] {
+            let (code, took) = running.end(signal);
+            assert_eq!(code, Some(0), "after SIG{signal}");
+            assert!(took < limit, "SIG{signal} took {took:?}");
+            let mut error = String::new();
+            running.child.stderr.take().unwrap().read_to_string(&mut error).unwrap();
+            assert_eq!(error, "");
+        }
+    }
+}
+
+#[test]
+fn a_peer_leaves_in_time_while_all_seeds_are_down() {
+    let sandbox = Sandbox::new();
+    let (code, took) = sandbox.start_peer(&[]).end("INT");
+    assert_eq!(code, Some(0));
+    assert!(took < Duration::from_millis(2_500), "{took:?}");
+}
+
+#[test]
+fn the_command_line_overrides_the_environment() {
+    let sandbox = Sandbox::new();
+    let env = [("RUMORMILL_LOG_FILE", "from-env"), ("RUMORMILL_EPHEMERAL", "1")];
+    sandbox.start_seed(&[], &env).end("TERM");
+    assert!(sandbox.path("from-env").exists());
+    sandbox.start_seed(&["--log-file", "from-args"], &env).end("TERM");
+    assert!(sandbox.path("from-args").exists());
+
+    // This includes options without a value. Each of them would be refused if the environment took
+    // precedence.
+    let open = |env: &str, option: &[&str]| {
+        let args = [&["0.0.0.0", "5000", "c"], option].concat();
+        let mut command = sandbox.command(SEED, &args);
+        output(command.env("RUMORMILL_INSECURE", env))
+    };
+    for yes in ["true", "1"] {
+        assert_refused(&open(yes, &[]), 2, &["--advertise"]);
+        assert_refused(&open(yes, &["--insecure=false"]), 2, &["--insecure"]);
+    }
+    for no in ["false", "0"] {
+        assert_refused(&open(no, &[]), 2, &["--insecure"]);
+        assert_refused(&open(no, &["--insecure"]), 2, &["--advertise"]);
+    }
+    assert_refused(&open("perhaps", &[]), 2, &["--insecure"]);
+
+    let mut peer = sandbox.command(PEER, &["127.0.0.1", "0", "c"]);
+    let refused = output(peer.env("RUMORMILL_SUSPECT_TIMEOUT", "3"));
+    assert_refused(&refused, 2, &["--suspect-timeout", "unit"]);
+}
+
+#[test]
+fn a_seed_stores_its_registry_in_the_data_directory_by_default() {
+    let sandbox = Sandbox::new();
+    sandbox.start_seed(&["--data-dir", "d", "--ephemeral"], &[]).end("TERM");
+    assert!(!sandbox.path("d").exists(), "nothing on disk");
+    sandbox.start_seed(&["--data-dir", "d"], &[]).end("TERM");
+    let dirs: Vec<PathBuf> =
+        fs::read_dir(sandbox.path("d")).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert_eq!(dirs.len(), 1, "{dirs:?}");
+    let name = dirs[0].file_name().unwrap().to_string_lossy().into_owned();
+    assert!(name.starts_with("seed-127.0.0.1-"), "{name}");
+    assert!(dirs[0].join("registry.redb").is_file());
+}
+
+#[test]
+fn sigusr1_reopens_the_log() {
+    let sandbox = Sandbox::new();
+    let mut seed = sandbox.start_seed(&[], &[]);
+    let (log, moved) = (sandbox.path("outputfile.txt"), sandbox.path("outputfile.txt.1"));
+    fs::rename(&log, &moved).unwrap();
+    seed.signal("USR1");
+    until("the log is reopened", || log.exists().then_some(()));
+    assert!(fs::read_to_string(&moved).unwrap().contains(" listening "));
+    // The log cannot be opened under its name any more. The seed reports that and keeps running.
+    fs::remove_file(&log).unwrap();
+    fs::create_dir(&log).unwrap();
+    seed.signal("USR1");
+    assert!(seed.read_until("log not reopened").contains(" WARN seed "));
+    assert_eq!(seed.end("TERM").0, Some(0));
+}
+
+#[test]
+fn a_closed_stdout_does_not_stop_a_seed() {
+    let sandbox = Sandbox::new();
+    let args = sandbox.seed_args();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let mut command = sandbox.command(SEED, &args);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    drop(child.stdout.take());
+    let log = sandbox.path("outputfile.txt");
+    until("the seed listens", || {
+        assert_eq!(child.try_wait().unwrap(), None, "the seed has ended");
+        fs::read_to_string(&log).ok().filter(|text| text.contains(" listening "))
+    });
+    send_signal(&child, "TERM");
+    assert_eq!(wait_for_exit(&mut child, "a seed without a console"), Some(0));
+}
+
+#[test]
+fn no_colour_gets_into_a_pipe() {
+    let sandbox = Sandbox::new();
+    let seed = sandbox.start_seed(&[], &[]);
+    assert!(!seed.first_lines.concat().contains('\u{1b}'));
+}

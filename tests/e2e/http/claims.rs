@@ -1,0 +1,227 @@
+//! Claims over HTTP.
+
+use super::*;
+
+/// Claims the name `job`. Returns the status, and the holder if it is refused.
+fn claim(peer: &Node, query: &str) -> (u16, Value) {
+    let (status, mut body) = ask(peer, "PUT", &format!("/claims/job{query}"), &Value::Null);
+    (status, body["holder"].take())
+}
+
+fn release(peer: &Node) -> u16 {
+    raw(peer, "DELETE", "/claims/job", b"").0
+}
+
+/// Sends a claim that waits, without reading its answer.
+fn start_waiting(peer: &Node) -> TcpStream {
+    let mut stream = TcpStream::connect(peer.http).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(b"PUT /claims/job?wait=1h HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    stream
+}
+
+fn status_of(stream: &mut TcpStream) -> String {
+    let mut start = [0; 12];
+    stream.read_exact(&mut start).unwrap();
+    String::from_utf8_lossy(&start[9..]).into_owned()
+}
+
+#[test]
+fn a_refusal_names_the_holder_after_a_wait_and_behind_another_claim() {
+    let network = Network::with_peers(2);
+    let [holder, other] = &network.peers[..] else { panic!("two peers") };
+    let refused = (409, json!(holder.addr));
+    assert_eq!(claim(holder, "?wait=10s").0, 200);
+    assert_eq!(claim(other, "?wait=100ms"), refused);
+    let mut waiting = start_waiting(other);
+    assert_eq!(claim(other, "?wait=100ms"), refused);
+    assert_eq!(claim(other, ""), refused);
+    assert_eq!((release(other), release(holder)), (404, 200));
+    assert_eq!(status_of(&mut waiting), "200");
+    assert_eq!(get(holder, "/claims").1["claims"][0]["holder"], json!(other.addr));
+}
+
+#[test]
+fn clients_of_one_peer_take_turns() {
+    let network = Network::with_peers(1);
+    let peer = &network.peers[0];
+    assert_eq!(claim(peer, "?wait=10s").0, 200);
+    let mut waiting = start_waiting(peer);
+    assert_eq!(claim(peer, "?wait=100ms"), (409, json!(peer.addr)));
+    assert_eq!(release(peer), 200);
+    assert_eq!(status_of(&mut waiting), "200");
+}
+
+#[test]
+fn a_client_that_hangs_up_no_longer_waits() {
+    let network = Network::with_peers(2);
+    let [holder, other] = &network.peers[..] else { panic!("two peers") };
+    assert_eq!(claim(holder, "?wait=10s").0, 200);
+    let mut waiting = start_waiting(other);
+    assert_eq!(claim(other, "?wait=100ms").0, 409);
+    waiting.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(status_of(&mut waiting), "400");
+    assert_eq!(release(holder), 200);
+    assert_eq!(claim(holder, "").0, 200);
+}
+
+#[test]
+fn without_a_quorum_the_list_is_an_error_and_not_empty() {
+    let Network { peers, seed, dir: _dir, _reserved } = Network::with_peers(1);
+    drop(seed);
+    assert_eq!(get(&peers[0], "/claims").0, 503);
+}
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Claims the name `job`, and returns the token.
+fn take(peer: &Node, query: &str) -> u64 {
+    let (status, body) = ask(peer, "PUT", &format!("/claims/job{query}"), &Value::Null);
+    assert_eq!(status, 200, "{body}");
+    body["token"].as_u64().unwrap()
+}
+
+fn status(peer: &Node, method: &str, query: &str) -> u16 {
+    raw(peer, method, &format!("/claims/job{query}"), b"").0
+}
+
+/// A stream of events.
+struct Stream(BufReader<TcpStream>);
+
+impl Stream {
+    fn open(peer: &Node, method: &str, query: &str) -> Self {
+        let mut stream = TcpStream::connect(peer.http).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        write!(stream, "{method} /claims/job?{query} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        assert_eq!(status_of(&mut stream), "200");
+        Self(BufReader::new(stream))
+    }
+
+    /// The kind and the data of the next event.
+    fn next(&mut self) -> (String, Value) {
+        let mut kind = String::new();
+        for line in self.0.by_ref().lines().map(Result::unwrap) {
+            match line.split_once(": ") {
+                Some(("event", name)) => kind = name.to_owned(),
+                Some(("data", data)) => return (kind, serde_json::from_str(data).unwrap()),
+                _ => {}
+            }
+        }
+        panic!("the stream has ended");
+    }
+
+    /// Skips the renewals, and returns the time that the loss leaves.
+    fn lost(&mut self) -> Duration {
+        let lost = std::iter::repeat_with(|| self.next()).find(|(kind, _)| kind == "lost");
+        Duration::from_millis(lost.unwrap().1["left_ms"].as_u64().unwrap())
+    }
+}
+
+#[test]
+fn a_token_releases_and_renews_only_its_own_grant() {
+    let network = Network::with_peers(2);
+    let [peer, other] = &network.peers[..] else { panic!("two peers") };
+    // The first client dies, and a second one at the same peer gets the name.
+    let (began, first) = (Instant::now(), take(peer, "?ttl=500ms&wait=10s"));
+    let second = take(peer, "?ttl=1m&wait=10s");
+    assert!(second > first && began.elapsed() >= SECOND / 2);
+    assert_eq!(status(peer, "DELETE", &format!("?token={first}")), 412);
+    assert_eq!(status(peer, "PUT", &format!("?ttl=1m&token={first}")), 412);
+    assert_eq!(status(other, "DELETE", &format!("?token={second}")), 412);
+    assert_eq!(claim(other, ""), (409, json!(peer.addr)));
+    assert_eq!(take(peer, &format!("?ttl=10m&token={second}")), second);
+    assert_eq!(status(peer, "DELETE", &format!("?token={second}")), 200);
+    assert_eq!(claim(other, "").0, 200);
+    for query in
+        ["ttl=11m", "ttl=0s", "token=1", "ttl=1s&token=x", "hold=x", "hold=connection&ttl=1s"]
+    {
+        assert_eq!(status(peer, "PUT", &format!("?{query}")), 400, "{query}");
+    }
+}
+
+#[test]
+fn a_renewed_time_to_live_outlasts_its_peer() {
+    for end in ["KILL", "TERM"] {
+        let network = Network::with_peers(2);
+        let [peer, other] = &network.peers[..] else { panic!("two peers") };
+        let token = take(peer, "?ttl=1s&wait=10s");
+        let renewed = Instant::now();
+        take(peer, &format!("?ttl=2s&token={token}"));
+        send_signal(&peer.child, end);
+        assert!(take(other, "?wait=20s") > token);
+        assert!(renewed.elapsed() >= SECOND * 2, "{end}: {:?}", renewed.elapsed());
+    }
+}
+
+#[test]
+fn a_request_that_timed_out_leaves_no_claim() {
+    let network = Network::with_peers(1);
+    let peer = &network.peers[0];
+    let waiting = || raw(peer, "GET", "/metrics", b"").2.contains("rumormill_claims_waiting 1");
+    send_signal(&network.seed.child, "STOP");
+    let mut stream = TcpStream::connect(peer.http).unwrap();
+    stream.write_all(b"PUT /claims/job HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    stream.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(status_of(&mut stream), "400");
+    until(|| !waiting());
+    send_signal(&network.seed.child, "CONT");
+    take(peer, "?wait=10s");
+}
+
+#[test]
+fn a_connection_holds_a_name_until_it_closes() {
+    let network = Network::with_peers(2);
+    let [peer, other] = &network.peers[..] else { panic!("two peers") };
+    let mut stream = Stream::open(peer, "PUT", "hold=connection&lease=1m&wait=10s");
+    let ((first, grant), (second, renewal)) = (stream.next(), stream.next());
+    assert_eq!((&*first, &*second, &renewal["token"]), ("granted", "renewed", &grant["token"]));
+    assert!((30_000..60_000).contains(&renewal["left_ms"].as_u64().unwrap()), "{renewal}");
+    assert_eq!(
+        get(other, "/claims/job"),
+        (200, json!({"holder": peer.addr, "token": grant["token"]}))
+    );
+    // An operator takes the name away, but the client may still be at work.
+    assert_eq!(release(peer), 200);
+    assert!(stream.lost() > SECOND * 30);
+    assert_eq!(claim(other, "?wait=100ms").0, 409);
+    drop(stream);
+    take(other, "?wait=10s");
+    let log = fs::read_to_string(network.dir.path().join("outputfile.txt")).unwrap();
+    assert!(log.contains(&format!("claim granted name=job token={}", grant["token"])), "{log}");
+}
+
+#[test]
+fn a_connection_reports_the_loss_of_the_seeds() {
+    let Network { peers, seed, dir: _dir, _reserved } = Network::with_peers(1);
+    let mut stream = Stream::open(&peers[0], "PUT", "hold=connection&lease=1s&wait=10s");
+    drop(seed);
+    assert_eq!(stream.lost(), Duration::ZERO);
+}
+
+#[test]
+fn a_watch_shows_each_holder() {
+    let network = Network::with_peers(2);
+    let [peer, other] = &network.peers[..] else { panic!("two peers") };
+    let (mut watch, free) =
+        (Stream::open(other, "GET", "watch=true"), json!({"holder": null, "token": null}));
+    assert_eq!((watch.next().1, status(other, "GET", "")), (free.clone(), 404));
+    for holder in [peer, other] {
+        let token = take(holder, "?wait=10s");
+        assert_eq!(watch.next().1, json!({"holder": holder.addr, "token": token}));
+        for node in [holder, &network.seed] {
+            assert!(raw(node, "GET", "/metrics", b"").2.contains("rumormill_claims_held 1"));
+        }
+        assert_eq!((release(holder), watch.next().1), (200, free.clone()));
+    }
+    let log = fs::read_to_string(network.dir.path().join("outputfile.txt")).unwrap();
+    assert_eq!(log.matches("claim released name=job").count(), 2, "{log}");
+}
+
+#[test]
+fn a_name_may_have_slashes() {
+    let network = Network::with_peers(1);
+    let peer = &network.peers[0];
+    assert_eq!(raw(peer, "PUT", "/claims/jobs/eu/1?wait=10s", b"").0, 200);
+    assert_eq!(get(peer, "/claims").1["claims"][0]["name"], "jobs/eu/1");
+    assert_eq!(raw(peer, "DELETE", "/claims/jobs%2Feu%2F1", b"").0, 200);
+}

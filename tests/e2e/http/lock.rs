@@ -1,0 +1,126 @@
+//! `peer --attach ADDR lock`: a command under a lock.
+
+use std::process::Output;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::*;
+
+/// A command that ignores SIGTERM, with a child in a session of its own. Each prints its pid.
+const STUBBORN: &str =
+    "trap '' TERM; (setsid sh -c 'echo $$; exec sleep 60' &); echo $$ $PPID; exec sleep 60";
+
+fn lock(peer: &Node, options: &[&str], script: &str) -> Command {
+    let mut command = clean_command(PEER);
+    command.args(["--attach", &peer.http.to_string(), "lock", "job"]).args(options);
+    command
+        .args(["--", "sh", "-c", script])
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    command
+}
+
+fn code_and_text(output: Output) -> (Option<i32>, String) {
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+fn runs(pid: Pid) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+#[test]
+fn the_command_gets_the_token_and_its_exit_code_is_passed_on() {
+    let network = Network::with_peers(1);
+    let (peer, program) = (&network.peers[0], PEER);
+    let script = format!(
+        "echo $RUMORMILL_CLAIM_TOKEN; {program} --attach {} --json claims; exit 7",
+        peer.http
+    );
+    let (code, text) = code_and_text(lock(peer, &["--wait", "10s"], &script).output().unwrap());
+    let [token, claims] = text.lines().collect::<Vec<_>>()[..] else { panic!("{text}") };
+    assert!(code == Some(7) && claims.contains(&format!("\"token\":{token}")), "{text}");
+    assert_eq!(get(peer, "/claims/job").0, 404);
+    assert_eq!(lock(peer, &[], "kill -9 $$").status().unwrap().code(), Some(137));
+    assert_eq!(lock(peer, &["--lease", "1h"], "true").status().unwrap().code(), Some(2));
+}
+
+#[test]
+fn at_least_runs_a_command_once_across_three_peers() {
+    let network = Network::with_peers(3);
+    let start = |peer| lock(peer, &["--at-least", "1m"], "echo ran").spawn().unwrap();
+    let started: Vec<Child> = network.peers.iter().map(start).collect();
+    let mut ends: Vec<_> =
+        started.into_iter().map(|it| code_and_text(it.wait_with_output().unwrap())).collect();
+    ends.push(code_and_text(start(&network.peers[0]).wait_with_output().unwrap()));
+    ends.sort();
+    assert_eq!(ends[0], (Some(0), "ran\n".to_owned()));
+    assert!(
+        ends[1..].iter().all(|(code, text)| *code == Some(1) && text.contains("holds it")),
+        "{ends:?}"
+    );
+}
+
+/// Runs a stubborn command, and checks that it has ended when another peer gets the name. `strike` gets
+/// the process of `lock`, and its guard. Returns the exit code of `lock`.
+fn ends_before_the_next_holder(strike: impl FnOnce(&Network, &Child, Pid)) -> Option<i32> {
+    let network = Network::with_peers(2);
+    let mut running =
+        lock(&network.peers[0], &["--wait", "10s", "--lease", "2s"], STUBBORN).spawn().unwrap();
+    let lines = BufReader::new(running.stdout.take().unwrap()).lines().take(2);
+    let mut lines: Vec<String> = lines.map(Result::unwrap).collect();
+    lines.sort_by_key(String::len);
+    let pids: Vec<Pid> =
+        lines.join(" ").split(' ').map(|pid| Pid::from_raw(pid.parse().unwrap())).collect();
+    let [child, command, guard] = pids[..] else { panic!("{lines:?}") };
+    assert!(runs(child) && runs(command));
+    strike(&network, &running, guard);
+    assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=20s", b"").0, 200);
+    // The connection closes a moment before the last process that had it is gone.
+    let is_ending =
+        |pid| fs::read_dir(format!("/proc/{pid}/fd")).map_or(true, |open| open.count() == 0);
+    assert!([child, command].into_iter().all(|pid| !runs(pid) || is_ending(pid)));
+    running.wait().unwrap().code()
+}
+
+#[test]
+fn the_command_and_its_children_end_first_when_the_name_is_lost() {
+    let revoke = |network: &Network, _: &Child, _| {
+        assert_eq!(raw(&network.peers[0], "DELETE", "/claims/job", b"").0, 200);
+    };
+    assert_eq!(ends_before_the_next_holder(revoke), Some(1));
+}
+
+#[test]
+fn the_command_and_its_children_end_first_when_the_peer_dies_hangs_or_leaves() {
+    for end in ["KILL", "STOP", "TERM"] {
+        let strike = |network: &Network, _: &Child, _| send_signal(&network.peers[0].child, end);
+        assert_eq!(ends_before_the_next_holder(strike), Some(1), "{end}");
+    }
+}
+
+#[test]
+fn the_command_and_its_children_end_first_when_lock_or_its_guard_is_killed() {
+    assert_eq!(ends_before_the_next_holder(|_, lock, _| send_signal(lock, "KILL")), None);
+    let kill_guard = |_: &Network, _: &Child, guard| kill(guard, Signal::SIGKILL).unwrap();
+    assert_eq!(ends_before_the_next_holder(kill_guard), Some(137));
+}
+
+#[test]
+fn a_stopped_guard_still_ends_the_command_first() {
+    let strike = |network: &Network, _: &Child, guard| {
+        kill(guard, Signal::SIGSTOP).unwrap();
+        send_signal(&network.peers[0].child, "KILL");
+    };
+    assert_eq!(ends_before_the_next_holder(strike), Some(1));
+}
+
+#[test]
+fn at_least_outlasts_a_crash_of_the_peer() {
+    let network = Network::with_peers(2);
+    let options = ["--wait", "10s", "--lease", "500ms", "--at-least", "1m"];
+    let script = format!("kill -9 {}; sleep 60", network.peers[0].child.id());
+    assert_eq!(lock(&network.peers[0], &options, &script).status().unwrap().code(), Some(1));
+    assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=2s", b"").0, 409);
+}

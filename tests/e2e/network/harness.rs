@@ -1,0 +1,293 @@
+//! Runs real seeds and peers in a directory of their own, and reads their shared log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs::{self, File, OpenOptions};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+
+use super::log::{Line, Log};
+use crate::support::http;
+use crate::support::ports::Reserved;
+use crate::support::process::{
+    PEER, SEED, clean_command, kill_and_reap, send_signal, wait_for_exit,
+};
+use crate::support::wait::{TIMEOUT, poll};
+
+/// Size of a memory page in bytes, on Linux with every tested architecture.
+const PAGE: u64 = 4_096;
+
+/// Log lines that a failure shows.
+const SHOWN_LINES: usize = 60;
+
+/// Some seeds, the peers that a test starts, and their shared log.
+pub struct Network {
+    pub log: Log,
+    dir: tempfile::TempDir,
+    seeds: Vec<Reserved>,
+    running: BTreeMap<SocketAddr, Child>,
+    started: usize,
+    /// Environment variables for the processes that start from here on.
+    pub env: Vec<(&'static str, String)>,
+}
+
+impl Network {
+    /// A network in which nothing runs yet.
+    pub fn of_seeds(count: usize) -> Self {
+        let seeds: Vec<Reserved> = (0..count).map(|_| Reserved::new()).collect();
+        let dir = tempfile::tempdir().unwrap();
+        let lines: Vec<String> = seeds.iter().map(|seed| format!("{}\n", seed.addr)).collect();
+        fs::write(dir.path().join("config.txt"), lines.concat()).unwrap();
+        let log = Log::of(dir.path().join("outputfile.txt"));
+        Self { log, dir, seeds, running: BTreeMap::new(), started: 0, env: Vec::new() }
+    }
+
+    /// Three running seeds that are connected and vote. A seed that is killed earlier has nothing
+    /// on disk, and does not vote without both others.
+    pub fn with_three_seeds() -> Self {
+        let mut network = Self::of_seeds(3);
+        network.start_three_seeds();
+        network.wait_for("three seeds that vote", |log| {
+            (log.events("voting from now on").count() == 3).then_some(())
+        });
+        network
+    }
+
+    /// Starts the three seeds and waits until they are connected.
+    pub fn start_three_seeds(&mut self) {
+        for seed in self.seeds() {
+            self.start_seed(seed);
+        }
+        self.wait_for("three connected seeds", |log| {
+            (log.events("seed connected").count() == 6).then_some(())
+        });
+    }
+
+    /// Three seeds, and peers that are registered at every seed.
+    pub fn with_peers(count: usize, options: &[&str]) -> (Self, Vec<SocketAddr>) {
+        let mut network = Self::with_three_seeds();
+        let peers = network.start_peers(count, options);
+        network.wait_for_members(&peers);
+        (network, peers)
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub fn seeds(&self) -> Vec<SocketAddr> {
+        self.seeds.iter().map(|seed| seed.addr).collect()
+    }
+
+    /// Reserves the address of another seed, which CONFIG does not list yet.
+    pub fn one_more_seed(&mut self) -> SocketAddr {
+        self.seeds.push(Reserved::new());
+        self.seeds.last().unwrap().addr
+    }
+
+    /// Writes the seeds into CONFIG.
+    pub fn write_config(&self, seeds: &[SocketAddr]) {
+        let lines: Vec<String> = seeds.iter().map(|seed| format!("{seed}\n")).collect();
+        fs::write(self.path("config.txt"), lines.concat()).unwrap();
+    }
+
+    pub fn start_seed(&mut self, seed: SocketAddr) {
+        let console = self.spawn(SEED, seed, &[]);
+        assert_eq!(self.wait_for_address(console), seed);
+    }
+
+    /// Starts a peer on any free port, and returns its address.
+    pub fn start_peer(&mut self, options: &[&str]) -> SocketAddr {
+        self.start_peers(1, options)[0]
+    }
+
+    /// Starts peers at the same time.
+    pub fn start_peers(&mut self, count: usize, options: &[&str]) -> Vec<SocketAddr> {
+        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let consoles: Vec<_> = (0..count).map(|_| self.spawn(PEER, any, options)).collect();
+        consoles.into_iter().map(|console| self.wait_for_address(console)).collect()
+    }
+
+    pub fn start_peer_on(&mut self, addr: SocketAddr, options: &[&str]) {
+        let console = self.spawn(PEER, addr, options);
+        assert_eq!(self.wait_for_address(console), addr);
+    }
+
+    fn spawn(&mut self, program: &str, addr: SocketAddr, options: &[&str]) -> (Child, PathBuf) {
+        self.started += 1;
+        let console = self.path(&format!("console-{}", self.started));
+        let stderr = OpenOptions::new().create(true).append(true).open(self.path("stderr"));
+        let mut command = clean_command(program);
+        command
+            .args([&addr.ip().to_string(), &addr.port().to_string(), "config.txt"])
+            .args(options)
+            .current_dir(self.dir.path())
+            .stdin(Stdio::null())
+            .stdout(File::create(&console).unwrap())
+            .stderr(stderr.unwrap());
+        command.envs(self.env.iter().map(|(name, value)| (name, value)));
+        (command.spawn().unwrap(), console)
+    }
+
+    /// Waits until a process prints its address.
+    fn wait_for_address(&mut self, (child, console): (Child, PathBuf)) -> SocketAddr {
+        let addr = poll(|| {
+            let text = fs::read_to_string(&console).unwrap();
+            let (whole, _) = text.rsplit_once('\n')?;
+            let mut lines = whole.lines().filter_map(|line| Line::parse(line).ok());
+            lines.find(|line| line.event == "listening").map(|line| line.addr)
+        });
+        let addr = addr.unwrap_or_else(|| {
+            panic!("a process does not listen; its stderr: {:?}", self.errors());
+        });
+        self.running.insert(addr, child);
+        addr
+    }
+
+    fn errors(&self) -> String {
+        fs::read_to_string(self.path("stderr")).unwrap_or_default()
+    }
+
+    /// The programs print only failures and panics on stderr.
+    pub fn assert_no_errors(&self) {
+        assert_eq!(self.errors(), "", "nothing is to be on stderr");
+    }
+
+    pub fn pid(&self, addr: SocketAddr) -> u32 {
+        self.running[&addr].id()
+    }
+
+    /// Memory of a process in bytes.
+    pub fn resident(&self, addr: SocketAddr) -> u64 {
+        let statm = fs::read_to_string(format!("/proc/{}/statm", self.pid(addr))).unwrap();
+        statm.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * PAGE
+    }
+
+    /// The HTTP address of a process.
+    pub fn http_of(&mut self, addr: SocketAddr) -> SocketAddr {
+        self.wait_for("where HTTP is", |log| {
+            let mut lines = log.events("http listening").filter(|line| line.addr == addr);
+            lines.next()?.get("http")?.parse().ok()
+        })
+    }
+
+    pub fn is_running(&mut self, addr: SocketAddr) -> bool {
+        self.running.get_mut(&addr).is_some_and(|child| child.try_wait().unwrap().is_none())
+    }
+
+    pub fn signal(&self, addr: SocketAddr, name: &str) {
+        send_signal(&self.running[&addr], name);
+    }
+
+    /// Kills a process with `kill -9` and waits for its end. Returns a time just before.
+    pub fn kill(&mut self, addr: SocketAddr) -> i64 {
+        let mut child = self.running.remove(&addr).unwrap();
+        let time = chrono::Utc::now().timestamp_micros();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        time
+    }
+
+    /// Ends a process with a signal that it handles. Returns its exit code and how long that took.
+    pub fn stop(&mut self, addr: SocketAddr, signal: &str) -> (Option<i32>, Duration) {
+        let asked = Instant::now();
+        self.signal(addr, signal);
+        let mut child = self.running.remove(&addr).unwrap();
+        (wait_for_exit(&mut child, &format!("{addr} after SIG{signal}")), asked.elapsed())
+    }
+
+    /// Waits until `seen` finds something in the log.
+    pub fn wait_for<T>(&mut self, what: &str, mut seen: impl FnMut(&Log) -> Option<T>) -> T {
+        let found = poll(|| {
+            self.log.read_more();
+            seen(&self.log)
+        });
+        found.unwrap_or_else(|| {
+            let lines = self.log.lines();
+            let mut end = String::new();
+            for line in &lines[lines.len().saturating_sub(SHOWN_LINES)..] {
+                let _ = writeln!(end, "{}", line.raw);
+            }
+            panic!("{what}: not within {TIMEOUT:?}; stderr {:?}; log:\n{end}", self.errors())
+        })
+    }
+
+    /// Waits until these peers are registered, and every seed lists exactly them.
+    pub fn wait_for_members(&mut self, peers: &[SocketAddr]) {
+        let (seeds, size) = (self.seeds(), u64::try_from(peers.len()).unwrap());
+        self.wait_for(&format!("{size} registered peers at every seed"), |log| {
+            let registered = peers.iter().all(|peer| log.is_registered(*peer));
+            (registered && seeds.iter().all(|seed| log.size_at(*seed) == size)).then_some(())
+        });
+    }
+
+    /// Waits until each of these peers has enough links, both ends list each link, and the overlay
+    /// is connected.
+    pub fn wait_for_overlay(
+        &mut self,
+        peers: &[SocketAddr],
+    ) -> BTreeMap<SocketAddr, BTreeSet<SocketAddr>> {
+        let enough = 3.min(peers.len() - 1);
+        self.wait_for("a connected overlay of links known at both ends", |log| {
+            let overlay = log.overlay(peers);
+            let sound = overlay.iter().all(|(peer, neighbours)| {
+                let agreed = |other| overlay.get(other).is_some_and(|of| of.contains(peer));
+                neighbours.len() >= enough && neighbours.iter().all(agreed)
+            });
+            (sound && is_connected(&overlay)).then_some(overlay)
+        })
+    }
+
+    /// Waits until these peers have published `count` messages in all, and each peer has received
+    /// each message once. Two peers of one IP may publish the same text in the same microsecond.
+    /// That text then has to arrive twice.
+    pub fn wait_for_messages(&mut self, peers: &[SocketAddr], count: usize) -> Vec<String> {
+        self.wait_for(&format!("{count} messages at every peer"), |log| {
+            let had = |peer: &SocketAddr| log.messages_at(*peer).values().sum::<usize>();
+            peers.iter().all(|peer| had(peer) >= count).then_some(())
+        });
+        let sent = self.log.messages_sent();
+        assert_eq!(sent.values().sum::<usize>(), count, "messages sent: {sent:#?}");
+        for peer in peers {
+            assert_eq!(self.log.messages_at(*peer), sent, "each message once, at {peer}");
+        }
+        sent.into_keys().map(str::to_owned).collect()
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        self.running.values_mut().for_each(kill_and_reap);
+        if !std::thread::panicking() {
+            self.assert_no_errors();
+            return;
+        }
+        // Keeps the log of a failed test.
+        let name = format!("network-{}.log", self.seeds[0].addr.port());
+        let kept = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
+        if fs::copy(self.path("outputfile.txt"), &kept).is_ok() {
+            eprintln!("the log is kept in {}", kept.display());
+        }
+    }
+}
+
+fn is_connected(overlay: &BTreeMap<SocketAddr, BTreeSet<SocketAddr>>) -> bool {
+    let mut reached = BTreeSet::new();
+    let mut open: Vec<SocketAddr> = overlay.keys().next().copied().into_iter().collect();
+    while let Some(peer) = open.pop() {
+        if reached.insert(peer) {
+            open.extend(overlay.get(&peer).into_iter().flatten());
+        }
+    }
+    reached.len() == overlay.len()
+}
+
+/// Sends an HTTP request. Returns the head of the answer in lower case, and its body.
+pub fn ask(to: SocketAddr, request: &str, body: &str) -> (String, String) {
+    let headers = [&format!("Host: {to}"), "Content-Type: application/json"];
+    let response = http::send(to, request, &headers, body.as_bytes(), TIMEOUT).unwrap();
+    assert!(response.is_complete, "{request}: no whole answer from {to}");
+    (response.head, response.body)
+}

@@ -1,0 +1,29 @@
+//! Tests whole networks as a user runs them, with real processes, real sockets and one log:
+//! docs/CONTRACT.md. The simulator covers rare cases, and lost or reordered messages.
+
+mod absent_seeds;
+mod claims;
+mod clocks;
+mod cluster;
+mod crowd;
+mod death;
+mod durable;
+mod flood;
+mod harness;
+mod hostile;
+mod impostors;
+mod joining;
+mod keys;
+mod leaving;
+mod liars;
+mod linearizability;
+mod log;
+mod moving;
+mod reconfiguration;
+mod registrations;
+mod replay;
+mod routes;
+mod seed_kills;
+mod slow;
+mod strangers;
+mod versions;

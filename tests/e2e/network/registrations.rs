@@ -1,0 +1,95 @@
+//! A flood of valid registrations from one host, which answers at each registered address.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use rumormill::net::secure::Security;
+use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name};
+
+use super::harness::Network;
+use super::keys::{fresh_key, give_keys};
+use crate::support::stub::{Behaviour, Failure, Stub, fresh_security};
+use crate::support::wait::TIMEOUT;
+
+/// The host of the flood. All others are at 127.0.0.1.
+const SOURCE: [u8; 4] = [127, 0, 0, 2];
+/// The members that one host may have here, and the number that it tries to get.
+const ALLOWED: usize = 120;
+const WANTED: usize = 300;
+/// Registrations at the same time.
+const AT_ONCE: usize = 20;
+/// The greatest growth of a seed in bytes.
+const GROWTH: u64 = 10 << 20;
+
+/// Registers until enough attempts have been refused. Returns the accepted members and the
+/// refusals.
+async fn flood(name: Name, security: Security, seed: SocketAddr) -> (Vec<Stub>, Vec<String>) {
+    let (mut members, mut refused) = (Vec::new(), Vec::new());
+    for _ in 0..WANTED / AT_ONCE {
+        // These members refuse links. A new peer with links only to them would get its messages
+        // late.
+        let (any, security, behaviour) =
+            ((SOURCE, 0).into(), Some(security.clone()), Behaviour::without_links());
+        let stub = Stub::start_with(&name, any, security, behaviour).await;
+        let mut line = stub.call(seed).await.unwrap();
+        match line.register(stub.incarnation).await {
+            Ok(()) => members.push(stub),
+            Err(Failure::Denied(reason)) => refused.push(reason),
+            Err(Failure::Gone) => panic!("the seed hung up"),
+        }
+    }
+    (members, refused)
+}
+
+#[test]
+fn a_flood_of_registrations_is_rate_limited_and_delays_no_other_peer() {
+    let mut network = Network::of_seeds(3);
+    let key = fresh_key();
+    give_keys(&mut network, "key", &[&key]);
+    network.env.push(("RUMORMILL_MAX_MEMBERS_PER_SOURCE", ALLOWED.to_string()));
+    network.start_three_seeds();
+    network.env.pop();
+    let options = ["--gossip-count", "20", "--gossip-interval", "50ms"];
+    let mut peers = network.start_peers(3, &options);
+    network.wait_for_members(&peers);
+    let seeds = network.seeds();
+    let before: Vec<u64> = seeds.iter().map(|seed| network.resident(*seed)).collect();
+    let name = Name::new(DEFAULT_NETWORK, seeds.iter().copied().map(Into::into));
+    let security = fresh_security(&name, &key);
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    let floods: Vec<_> = (0..AT_ONCE)
+        .map(|place| runtime.spawn(flood(name.clone(), security.clone(), seeds[place % 3])))
+        .collect();
+    network.wait_for("the flood", |log| {
+        (log.events("registration committed").count() > 100).then_some(())
+    });
+    let newcomer = network.start_peer(&options);
+    peers.push(newcomer);
+    let took = network.wait_for("the newcomer", |log| {
+        log.is_registered(newcomer).then(|| log.registration_time(newcomer))
+    });
+    assert!(took < Duration::from_secs(1), "{took:?}");
+    let (mut members, mut refused) = (Vec::new(), Vec::new());
+    for flood in floods {
+        let ended = async { tokio::time::timeout(TIMEOUT, flood).await };
+        let (let_in, sent_away) = runtime.block_on(ended).expect("it ends").unwrap();
+        members.extend(let_in);
+        refused.extend(sent_away);
+    }
+    // Seeds count a registration only once it is decided. So the limit may be exceeded by those
+    // that were in progress.
+    println!("{} let in, {} refused; the newcomer took {took:?}", members.len(), refused.len());
+    assert!((ALLOWED..ALLOWED + 3 * AT_ONCE).contains(&members.len()), "{}", members.len());
+    let reason = format!("127.0.0.2 has {ALLOWED} members already");
+    assert!(refused.iter().any(|why| why.contains(&reason)), "{refused:?}");
+    network.wait_for_messages(&peers, 20 * peers.len());
+    for (seed, before) in seeds.iter().zip(before) {
+        let grown = network.resident(*seed).saturating_sub(before);
+        println!("{seed} grew by {} KiB", grown >> 10);
+        assert!(grown < GROWTH, "{seed} grew by {grown} bytes");
+    }
+    for event in ["suspected", "dead-node proposed"] {
+        let ours = network.log.events(event).filter(|line| peers.contains(&line.peer()));
+        assert_eq!(ours.count(), 0, "{event}");
+    }
+}

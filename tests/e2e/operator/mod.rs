@@ -1,0 +1,15 @@
+//! Failures that an operator has to deal with, with real processes: signals, full disks, damaged
+//! files, too many clients, strangers at a port.
+
+mod attach;
+mod console;
+mod contrib;
+mod crowds;
+mod diagnostics;
+mod disks;
+mod follow;
+mod hangup;
+mod names;
+mod restarts;
+mod sandbox;
+mod signals;

@@ -1,0 +1,236 @@
+//! Host names in CONFIG, in `--peers` and in `VIEW`. Each process has a mount namespace in which a
+//! file of the test maps names to addresses. Making one takes root.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::sandbox::{Running, Sandbox, free_address};
+use crate::support::http;
+use crate::support::process::{PEER, SEED};
+use crate::support::require::require;
+use crate::support::wait::until;
+
+/// Local addresses that no other test uses.
+fn ip(last: u8) -> String {
+    format!("127.0.77.{last}")
+}
+
+/// A directory, a port that is the same at all addresses, and the map of names.
+struct Hosts {
+    sandbox: Sandbox,
+    port: u16,
+}
+
+impl Hosts {
+    /// Lists seeds of these names in CONFIG.
+    fn new(seeds: &[&str]) -> Self {
+        let hosts = Self { sandbox: Sandbox::new(), port: free_address().port() };
+        // Names that the file lacks are not looked up anywhere else.
+        fs::write(hosts.sandbox.path("resolv"), "nameserver 127.0.0.1\noptions attempts:1\n")
+            .unwrap();
+        let list: String = seeds.iter().map(|name| format!("{name}:{}\n", hosts.port)).collect();
+        fs::write(hosts.sandbox.path("c"), list).unwrap();
+        let key = format!("umask 077; exec {PEER} --generate-key > key");
+        assert!(hosts.sandbox.sh(&key).status().unwrap().success());
+        hosts.lead(&[]);
+        hosts
+    }
+
+    /// From now on these names have these addresses, and all other names have none.
+    fn lead(&self, names: &[(&str, u8)]) {
+        let mut text = String::new();
+        for (name, last) in names {
+            writeln!(text, "{} {name}", ip(*last)).unwrap();
+        }
+        // The file is changed in place, because the file itself is mounted.
+        fs::write(self.sandbox.path("hosts"), text).unwrap();
+    }
+
+    /// Runs a command line that resolves names with the file.
+    fn run(&self, line: &str) -> Running {
+        let mount = "mount --bind hosts /etc/hosts && mount --bind resolv /etc/resolv.conf";
+        let line = format!("exec unshare -m sh -c '{mount} && {line}'");
+        Running(self.sandbox.sh(&line).spawn().unwrap())
+    }
+
+    fn seed(&self, last: u8) -> Running {
+        self.run(&format!("exec {SEED} {} {} c --key-file key", ip(last), self.port))
+    }
+
+    fn wait_for_line(&self, line: &str) {
+        until(line, || self.sandbox.log().contains(line).then_some(()));
+    }
+
+    /// Starts a peer and waits until the seeds have registered it.
+    fn register(&self, last: u8) -> Running {
+        let peer = self.run(&format!("exec {PEER} {} {} c --key-file key", ip(last), self.port));
+        self.wait_for_line(&format!("peer {}:{} registered ", ip(last), self.port));
+        self.wait_for_line(&format!("registration committed peer={}:{} ", ip(last), self.port));
+        peer
+    }
+
+    /// A peer without seeds that is configured by its environment.
+    fn replica(&self, last: u8, view: &str) -> Running {
+        let (ip, port) = (ip(last), self.port);
+        self.run(&format!("SOCKET_ADDRESS={ip}:{port} VIEW={view} exec {PEER}"))
+    }
+
+    fn at(&self, last: u8) -> SocketAddr {
+        format!("{}:{}", ip(last), self.port).parse().unwrap()
+    }
+}
+
+/// The answer to a request, if there is one.
+fn ask(to: SocketAddr, request: &str, body: &str) -> Option<Value> {
+    let headers = [&format!("Host: {to}"), "Content-Type: application/json"];
+    let response = http::send(to, request, &headers, body.as_bytes(), Duration::from_secs(5));
+    serde_json::from_str(&response.ok()?.body).ok()
+}
+
+#[test]
+fn seeds_are_found_when_their_names_resolve_late_or_change() {
+    let names = ["one.test", "two.test", "three.test"];
+    require!(Mounts);
+    let hosts = Hosts::new(&names);
+    hosts.lead(&[("one.test", 1), ("two.test", 2)]);
+    let port = hosts.port;
+    let (one, two, _three) = (hosts.seed(1), hosts.seed(2), hosts.seed(3));
+    for name in ["one.test", "two.test"] {
+        hosts.wait_for_line(&format!("seed {name}:{port} listening quorum=2 of=3"));
+    }
+    // The third name has no address yet. That seed logs that it waits, and the others log it too.
+    hosts.wait_for_line(&format!("waiting for a name that leads here names=three.test:{port}"));
+    hosts.wait_for_line(&format!("seed not reached seed=three.test:{port} reason="));
+    let _first = hosts.register(11);
+    hosts.lead(&[("one.test", 1), ("two.test", 2), ("three.test", 3)]);
+    hosts.wait_for_line(&format!("seed three.test:{port} listening"));
+    hosts.wait_for_line(&format!("seed three.test:{port} voting from now on"));
+    // The first seed moves to another machine with its disk. Then the second one is lost.
+    drop(one);
+    hosts.lead(&[("one.test", 9), ("two.test", 2), ("three.test", 3)]);
+    let dir = |last| hosts.sandbox.path(&format!("data/seed-{}-{port}", ip(last)));
+    fs::rename(dir(1), dir(9)).unwrap();
+    let before = hosts.sandbox.log().len();
+    let _one = hosts.seed(9);
+    let again = format!("seed three.test:{port} seed connected seed=one.test:{port}");
+    until(&again, || hosts.sandbox.log()[before..].contains(&again).then_some(()));
+    drop(two);
+    let _second = hosts.register(12);
+    let known = fs::read_to_string(dir(3).join("known-seeds")).unwrap();
+    assert!(known.contains(&format!("one.test:{port} ")), "{known}");
+    let log = hosts.sandbox.log();
+    assert!(!log.contains(" suspected "), "a name says nothing of any peer: {log}");
+}
+
+#[test]
+fn a_seed_whose_name_resolves_elsewhere_waits_and_logs_the_address() {
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test", "two.test"]);
+    // The old address, which a name server may still return for a while, and which a line of
+    // /etc/hosts may have.
+    hosts.lead(&[("one.test", 1), ("two.test", 8)]);
+    let (_one, _two) = (hosts.seed(1), hosts.seed(2));
+    hosts.wait_for_line(&format!("seed one.test:{} listening", hosts.port));
+    hosts.wait_for_line("waiting for a name that leads here");
+    let log = hosts.sandbox.log();
+    let line = log.lines().find(|line| line.contains("waiting for a name")).unwrap();
+    for part in [" WARN ", &ip(8), &ip(2), "/etc/hosts", "two.test"] {
+        assert!(line.contains(part), "{part}: {line}");
+    }
+    hosts.lead(&[("one.test", 1), ("two.test", 2)]);
+    hosts.wait_for_line(&format!("seed two.test:{} listening", hosts.port));
+    hosts.wait_for_line(&format!("seed two.test:{} voting from now on", hosts.port));
+}
+
+#[test]
+fn a_seed_that_waits_for_its_name_rereads_config_and_the_key_file() {
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test", "two.test"]);
+    hosts.lead(&[("one.test", 1)]);
+    let _one = hosts.seed(1);
+    hosts.wait_for_line(&format!("seed one.test:{} listening", hosts.port));
+    let key = fs::read_to_string(hosts.sandbox.path("key")).unwrap();
+    let make = format!("umask 077; {PEER} --generate-key > other");
+    assert!(hosts.sandbox.sh(&make).status().unwrap().success());
+    let line = format!("exec {SEED} {} {} d --key-file other", ip(2), hosts.port);
+    fs::write(hosts.sandbox.path("d"), format!("one.test:{0}\nwrong.test:{0}\n", hosts.port))
+        .unwrap();
+    let two = hosts.run(&line);
+    hosts.wait_for_line("waiting for a name that leads here");
+    // A mistake in the file changes nothing.
+    fs::write(hosts.sandbox.path("d"), "nobody\n").unwrap();
+    two.signal(&["HUP"]);
+    hosts.wait_for_line("CONFIG not reread");
+    hosts.lead(&[("one.test", 1), ("two.test", 2)]);
+    fs::copy(hosts.sandbox.path("c"), hosts.sandbox.path("d")).unwrap();
+    fs::write(hosts.sandbox.path("other"), key).unwrap();
+    two.signal(&["HUP"]);
+    hosts.wait_for_line("CONFIG reread");
+    hosts.wait_for_line(&format!("seed two.test:{} voting from now on", hosts.port));
+}
+
+#[test]
+fn a_seed_whose_port_is_not_listed_is_refused() {
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test", "two.test"]);
+    // No name in the list has this seed's port, so the seed does not wait.
+    let (code, said, _) = hosts.run(&format!("exec {SEED} {} 1 c --ephemeral", ip(1))).end();
+    assert_eq!((code, said.lines().count()), (Some(2), 1), "{said}");
+    assert!(said.contains("c: does not list"), "{said}");
+    // The identity can be printed without an address.
+    let line = format!("exec {SEED} {} {} c --print-identity > identity", ip(1), hosts.port);
+    assert_eq!(hosts.run(&line).end().0, Some(0));
+    assert_eq!(fs::read_to_string(hosts.sandbox.path("identity")).unwrap().trim().len(), 64);
+    // A waiting seed can be stopped.
+    let mut waiting = hosts.seed(1);
+    hosts.wait_for_line("waiting for a name that leads here");
+    waiting.signal(&["TERM"]);
+    assert_eq!(waiting.end().0, Some(0));
+}
+
+#[test]
+fn a_silent_address_of_a_name_does_not_block_the_next() {
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test"]);
+    // The system accepts connections to these addresses, but no process answers them.
+    let _silent = [7, 8].map(|last| TcpListener::bind(hosts.at(last)).unwrap());
+    hosts.lead(&[("one.test", 7), ("one.test", 1), ("one.test", 8)]);
+    let _seed = hosts.seed(1);
+    hosts.wait_for_line(&format!("seed one.test:{} listening", hosts.port));
+    let _peer = hosts.register(11);
+}
+
+#[test]
+fn replicas_find_each_other_by_name_after_address_changes() {
+    require!(Mounts);
+    let hosts = Hosts::new(&["unused.test"]);
+    hosts.lead(&[("a.test", 1)]);
+    let port = hosts.port;
+    let view = format!("a.test:{port},b.test:{port}");
+    let _a = hosts.replica(1, &view);
+    let (one, other, third) = (hosts.at(1), hosts.at(2), hosts.at(3));
+    until("it answers", || ask(one, "PUT /kvs/k", r#"{"value": 7}"#));
+    let sees = |at: SocketAddr, wanted: &[SocketAddr]| {
+        let view = ask(at, "GET /view", "")?;
+        let mut view: Vec<SocketAddr> = serde_json::from_value(view["view"].clone()).ok()?;
+        view.sort();
+        (view == wanted).then_some(())
+    };
+    until("a name is no replica", || sees(one, &[one]));
+    // The second replica has no contact. The first finds it by name, once the name has an address.
+    let b = hosts.replica(2, "");
+    hosts.wait_for_line(&format!("peer {other} listening"));
+    hosts.lead(&[("a.test", 1), ("b.test", 2)]);
+    until("it is found", || sees(one, &[one, other]));
+    let has = |at| ask(at, "GET /kvs/k", "").filter(|answer| answer["value"] == 7);
+    until("it has what the first one had", || has(other));
+    drop(b);
+    hosts.lead(&[("a.test", 1), ("b.test", 3)]);
+    let _c = hosts.replica(3, "");
+    until("the one that took its name is found", || sees(one, &[one, third]));
+    until("it has what the first one had", || has(third));
+}

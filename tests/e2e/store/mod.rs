@@ -1,0 +1,12 @@
+//! Tests the replicated store as its users see it: replicas without seeds, over HTTP and at the
+//! console, as real processes (docs/CONTRACT.md).
+
+mod backup;
+mod causal;
+mod client;
+mod console;
+mod disk;
+mod history;
+mod replicas;
+mod terminal;
+mod view;

@@ -1,0 +1,75 @@
+//! Seeds that crash, with their disks or with one disk lost.
+
+use rumormill::proto::planted::Flaw;
+
+use super::runner::{breaks, holds, holds_in_all_states};
+use super::scenario::{Fault, SEEDS, Scenario, Step, faults, line};
+use super::seed_model::{KEPT, LINEARIZABLE};
+
+fn registration() -> Scenario {
+    Scenario {
+        peers: [Some((7, false)), None],
+        script: vec![line(Step::Register { peer: 0, incarnation: 7, seed: 0 })],
+        slow_probes: false,
+        ..Scenario::default()
+    }
+}
+
+/// The proposer or a voter crashes. Afterwards all, some or none of its pending writes are on its
+/// disk.
+#[test]
+fn a_granted_registration_survives_a_crash() {
+    let crash = faults(1, &[(Fault::Crash, 1)]);
+    let crash = Scenario { faults: crash, slow_disks: true, ..registration() };
+    holds(Scenario { name: "proposer crashes", may_crash: &[0], ..crash.clone() }, 10_000);
+    holds(Scenario { name: "voter crashes", may_crash: &[1], ..crash }, 40_000);
+}
+
+/// Seeds 0 and 1 have granted a registration while seed 2 was cut off.
+fn granted_by_two() -> Scenario {
+    Scenario {
+        name: "lost disk of the proposer",
+        before: |world, scenario| {
+            world.break_link(scenario, (2, 0));
+            world.break_link(scenario, (2, 1));
+            world.perform(scenario, 0);
+            for _ in 0..4 {
+                world.deliver(scenario, (1, 0), 0);
+                world.deliver(scenario, (0, 1), 0);
+            }
+        },
+        lists: 1,
+        may_crash: &[0],
+        faults: faults(1, &[(Fault::DiskLost, 1)]),
+        ..registration()
+    }
+}
+
+#[test]
+fn a_granted_registration_survives_the_loss_of_a_disk() {
+    holds(granted_by_two(), 100_000);
+    holds(Scenario { name: "lost disk of a voter", may_crash: &[1], ..granted_by_two() }, 50_000);
+}
+
+/// A new network: all disks are empty, and the seeds start in any order.
+#[test]
+#[ignore = "1.9 million states take minutes: cargo test --test model -- --ignored"]
+fn a_registration_granted_during_founding_is_kept() {
+    let founding = Scenario {
+        name: "founding",
+        before: |world, scenario| {
+            for seed in 0..SEEDS {
+                world.process(seed).crash(0);
+                world.process(seed).lose_disk();
+                world.end(scenario, seed);
+            }
+        },
+        ..registration()
+    };
+    holds_in_all_states(founding, 1_500_000);
+}
+
+#[test]
+fn checker_finds_vote_with_an_empty_disk() {
+    breaks(granted_by_two().with(Flaw::EmptyVoter), &[KEPT, LINEARIZABLE]);
+}

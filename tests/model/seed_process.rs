@@ -1,0 +1,214 @@
+//! One seed in the model: its process, its clock, its disk and its connections.
+//!
+//! Each process has a clock of its own, which moves only when a timer fires. So two orders of the same
+//! inputs end in the same state. After each step a fingerprint is taken over all of it, which
+//! stands for the process in the hash of the whole state. The fingerprint leaves out only the
+//! generator of the pauses before a redial.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, Hash, Hasher};
+use std::time::Duration;
+
+use ahash::RandomState;
+use rumormill::proto::commands::{KeptLists, SeedChange, SeedCommand};
+use rumormill::proto::config::{Network, SeedConfig};
+use rumormill::proto::machine::{self, Conn};
+use rumormill::proto::message::{Addr, Incarnation, Standing};
+use rumormill::proto::planted::{ClaimFlaw, Flaw};
+use rumormill::proto::registry::{Facts, Registry, Status};
+use rumormill::proto::seed::SeedMachine;
+use rumormill::proto::time::Time;
+
+use super::disk::Disk;
+use super::scenario::{PEERS, SEEDS};
+
+/// An input of a seed.
+pub type Input = machine::Input<SeedCommand>;
+
+/// Start of every model: some day in 2026.
+const BEGINNING: Time = Time::from_millis(1_795_206_851_000);
+/// Minimum time between two runs of a process. It keeps the numbers of their ballots apart.
+const RESTART: Duration = Duration::from_secs(1);
+
+pub fn seed_addr(seed: usize) -> Addr {
+    ([127, 0, 0, 1], 5000 + seed as u16).into()
+}
+
+pub fn peer_addr(peer: usize) -> Addr {
+    ([127, 0, 0, 1], 6000 + peer as u16).into()
+}
+
+pub fn seed_at(addr: Addr) -> Option<usize> {
+    (0..SEEDS).find(|seed| seed_addr(*seed) == addr)
+}
+
+pub fn peer_at(addr: Addr) -> Option<usize> {
+    (0..PEERS).find(|peer| peer_addr(*peer) == addr)
+}
+
+/// The network with these seeds as its first list.
+pub fn network(seeds: &[usize]) -> Network {
+    Network::new("model", seeds.iter().copied().map(seed_addr))
+}
+
+/// A record that became durable.
+type DurableRecord = (Addr, Incarnation, Status, u64, Vec<u16>);
+
+#[derive(Clone, Debug)]
+pub struct SeedProcess {
+    config: SeedConfig,
+    claim_flaw: ClaimFlaw,
+    /// The running process; none if the seed is down.
+    pub machine: Option<SeedMachine>,
+    pub now: Time,
+    pub disk: Disk,
+    /// Probes under way, each with its peer.
+    pub probes: BTreeMap<Conn, usize>,
+    /// The connection of each peer to this seed.
+    pub clients: [Option<Conn>; PEERS],
+    incoming: Conn,
+    /// Every record that became durable since the disk was new.
+    pub heard: BTreeSet<DurableRecord>,
+    /// Whether the process is no seed any more, and has stopped for good.
+    pub is_retired: bool,
+    fingerprint: u64,
+}
+
+impl SeedProcess {
+    pub fn new(place: usize, config: &[usize], (flaw, claim_flaw): (Flaw, ClaimFlaw)) -> Self {
+        let config = SeedConfig::new(seed_addr(place), network(config));
+        Self {
+            config: config.with_flaw(flaw),
+            claim_flaw,
+            machine: None,
+            now: BEGINNING,
+            disk: Disk::default(),
+            probes: BTreeMap::new(),
+            clients: [None; PEERS],
+            incoming: 1,
+            heard: BTreeSet::new(),
+            is_retired: false,
+            fingerprint: 0,
+        }
+    }
+
+    /// Makes a new process with the data on the disk. It does not start yet.
+    pub fn boot(&mut self) {
+        self.now = self.now + RESTART;
+        let machine = SeedMachine::new(self.config.clone(), 1);
+        let founders = self.disk.founders.iter().copied();
+        let records = self.disk.records();
+        self.machine = Some(
+            machine
+                .recovered(self.disk.standing, founders, records)
+                .with_lists(self.disk.lists.clone())
+                .with_claims(self.disk.claims.values().cloned())
+                .with_claim_flaw(self.claim_flaw),
+        );
+    }
+
+    /// Ends the process.
+    pub fn halt(&mut self) {
+        self.machine = None;
+        self.probes.clear();
+        self.clients = [None; PEERS];
+        self.incoming = 1;
+    }
+
+    /// Replaces the disk by an empty one.
+    pub fn lose_disk(&mut self) {
+        self.disk = Disk::default();
+        self.heard.clear();
+    }
+
+    /// A number for an incoming connection.
+    pub fn next_incoming(&mut self) -> Conn {
+        self.incoming += 2;
+        self.incoming
+    }
+
+    /// Makes the first pending write durable.
+    pub fn sync(&mut self) -> Option<Input> {
+        let (batch, changes) = self.disk.sync()?;
+        self.hear(&changes);
+        Some(Input::Persisted { batch })
+    }
+
+    fn hear(&mut self, changes: &[SeedChange]) {
+        for change in changes {
+            if *change == SeedChange::Retire {
+                self.heard.clear();
+            }
+            if let SeedChange::Record(peer, record) = change {
+                let Facts { incarnation, status, at, voters, .. } = Facts::clone(record);
+                self.heard.insert((*peer, incarnation, status, at, voters.to_vec()));
+            }
+        }
+    }
+
+    /// Ends the process. The first `survive` pending writes are on disk.
+    pub fn crash(&mut self, survive: usize) {
+        let surviving: Vec<_> = self.disk.unsynced.iter().take(survive).cloned().collect();
+        for (_, changes) in surviving {
+            self.hear(&changes);
+        }
+        self.disk.crash(survive);
+        self.halt();
+    }
+
+    pub fn registry(&self) -> Option<&Registry> {
+        self.machine.as_ref().map(SeedMachine::registry)
+    }
+
+    /// Whether the seed has a voting standing on its disk.
+    pub fn is_relied_on(&self) -> bool {
+        self.disk.standing == Standing::Voting
+    }
+
+    /// Whether the disk has a seed list with this number or a later one, in force or accepted.
+    pub fn has_list(&self, number: u64) -> bool {
+        let KeptLists { lists, vow, .. } = &self.disk.lists;
+        let accepted = vow.accepted.iter().map(|(_, list)| list);
+        lists.iter().chain(accepted).any(|list| list.number >= number)
+    }
+
+    /// Whether the process runs, and nothing is under way inside it.
+    pub fn is_quiet(&self) -> bool {
+        self.machine.is_some() && self.probes.is_empty() && self.disk.unsynced.is_empty()
+    }
+
+    /// Gives access for a change. [`Seat::seal`] has to follow before states are compared.
+    pub fn open(&mut self) -> &mut Self {
+        self.fingerprint = 0;
+        self
+    }
+
+    /// Takes the fingerprint.
+    pub fn seal(&mut self) {
+        if self.fingerprint == 0 {
+            // The hasher of stateright, with fixed keys. Hashing is a large part of a model's cost.
+            let mut hash = RandomState::with_seeds(1, 2, 3, 4).build_hasher();
+            (&self.machine, self.now, &self.disk, &self.probes).hash(&mut hash);
+            (&self.clients, self.incoming, &self.heard, self.is_retired).hash(&mut hash);
+            self.fingerprint = hash.finish().max(1);
+        }
+    }
+
+    pub fn is_sealed(&self) -> bool {
+        self.fingerprint != 0
+    }
+}
+
+impl PartialEq for SeedProcess {
+    fn eq(&self, other: &Self) -> bool {
+        self.fingerprint == other.fingerprint
+    }
+}
+
+impl Eq for SeedProcess {}
+
+impl Hash for SeedProcess {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.fingerprint);
+    }
+}

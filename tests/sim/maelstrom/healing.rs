@@ -1,0 +1,80 @@
+//! Measures in simulated time how quickly a network heals after a partition.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rumormill::maelstrom::{DEFAULT_BATCH, Options, Workload};
+use serde_json::json;
+
+use super::network::{Network, large, ms};
+use crate::support::depth::quick_or_deep;
+
+/// The time from the end of a partition until every node has everything, without further requests:
+/// five nodes, as in Maelstrom's default, and some additions a second.
+fn healing(workload: Workload, batch: Duration, many: usize, number: u64) -> Duration {
+    let options = Options { workload: Some(workload), ..Options::new(batch) };
+    let mut network = Network::with(many, options, number);
+    let mut said = 0;
+    let mut load = |network: &mut Network, time: Duration| {
+        let end = network.now + time;
+        while network.now < end {
+            let place = network.rng.random_range(0..many);
+            let body = match workload {
+                Workload::Broadcast => json!({"type": "broadcast", "message": said}),
+                _ => json!({"type": "add", "element": said}),
+            };
+            network.ask(place, body);
+            said += 1;
+            network.run_for(ms(200));
+        }
+        said
+    };
+    load(&mut network, ms(5_000));
+    let sides = 2;
+    let mut groups: Vec<usize> = (0..many).map(|_| network.rng.random_range(0..sides)).collect();
+    groups[0] = 0;
+    groups[1] = 1;
+    network.groups = Some(groups);
+    let all = load(&mut network, ms(8_000 + 1_000 * number));
+    network.groups = None;
+    let healed = network.now;
+    while network.nodes.iter().any(|node| node.known() < all) {
+        network.run_for(ms(20));
+        assert!(network.now.since(healed) < ms(20_000), "never whole");
+    }
+    network.now.since(healed)
+}
+
+/// Other nodes accept 5,000 messages of one node in a second.
+#[test]
+fn a_burst_of_additions_is_queued_and_sent_later() {
+    let mut network = Network::new(3, DEFAULT_BATCH, 1);
+    let messages: Vec<u64> = (0..8_000).collect();
+    let reply = network.ask(0, json!({"type": "gossip_sync", "messages": messages}));
+    assert_eq!(reply["new_count"], json!(8_000));
+    assert!(network.nodes[0].has_unsaid());
+    network.run_for(ms(5_000));
+    assert!(!network.nodes[0].has_unsaid());
+    assert_eq!(network.nodes.iter().map(|node| node.known()).collect::<Vec<_>>(), [8_000; 3]);
+}
+
+#[test]
+fn a_set_converges_as_fast_as_a_broadcast_after_a_partition() {
+    let mut late = Vec::new();
+    for workload in [Workload::Broadcast, Workload::GSet] {
+        for batch in [DEFAULT_BATCH, Duration::ZERO, ms(500)] {
+            for many in [5, large()] {
+                let took =
+                    (0..quick_or_deep(1, 6)).map(|number| healing(workload, batch, many, number));
+                let mut took: Vec<Duration> = took.collect();
+                took.sort();
+                println!("{workload:?}, batch {batch:?}, {many} nodes: whole after {took:?}");
+                let most = took[took.len() - 1];
+                if most > ms(2_500) {
+                    late.push(format!("{workload:?}, batch {batch:?}, {many} nodes: {most:?}"));
+                }
+            }
+        }
+    }
+    assert!(late.is_empty(), "{late:#?}");
+}

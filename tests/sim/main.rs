@@ -1,0 +1,89 @@
+//! The simulator: it owns time and the network, and runs the real machines (docs/architecture.md).
+//!
+//! A run follows from one number. So no clock is read, no loop iterates over a hash map, and every
+//! random generator is seeded with that number.
+//!
+//! - [`world`] holds time, the nodes and the queue of events; [`wire`] is its network.
+//! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with
+//!   the clients of [`workload`]. [`slow_chaos`] does so in random networks with faults.
+//! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
+//!   network that had time to heal.
+//! - [`watch`] records what `examples/simulate.rs` shows. [`large`] is a network that grows.
+//! - [`keys`] gives every process an identity, in half of the worlds with seeds.
+//! - [`stores`] knows what each replica of the store must show.
+//! - [`chaos`] injects faults and lets the network heal, [`open`] does so without seeds.
+//! - [`planted`] shows that the checkers find planted bugs.
+//! - [`heal`] partitions a network for a minute, or loses a fifth of its messages.
+//! - [`forged`] has malicious peers, [`member_lists`] seeds that lose their data or lie.
+//! - [`operator`] has an operator who replaces seeds, [`forced`] one who forces a new network.
+//! - [`clocks`] has clocks that differ, [`leaving`] peers that stop right after their start,
+//!   [`restarts`] replicas without a disk.
+//! - [`claims`] has peers that want to hold the same name, and [`holders`] checks that only one does.
+//! - [`degree`] measures the shape of large overlays, [`distance`] the latency between peers all over
+//!   the world, [`crowds`] the cost of a crowd that joins and vanishes.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+pub(crate) mod bandwidth;
+#[cfg(test)]
+mod chaos;
+mod check;
+#[cfg(test)]
+mod claims;
+#[cfg(test)]
+mod clocks;
+#[cfg(test)]
+mod crowds;
+#[cfg(test)]
+mod degree;
+mod disk;
+pub(crate) mod distance;
+#[cfg(test)]
+mod faults;
+pub(crate) mod fit;
+#[cfg(test)]
+mod forced;
+#[cfg(test)]
+mod forged;
+#[cfg(test)]
+mod heal;
+mod keys;
+pub(crate) mod large;
+#[cfg(test)]
+mod leaving;
+#[cfg(test)]
+mod locks;
+#[cfg(test)]
+mod maelstrom;
+#[cfg(test)]
+mod member_lists;
+pub(crate) mod node;
+#[cfg(test)]
+mod open;
+#[cfg(test)]
+mod operator;
+pub(crate) mod overlay;
+#[cfg(test)]
+mod partial;
+#[cfg(test)]
+mod planted;
+mod programs;
+mod queue;
+#[cfg(test)]
+mod restarts;
+#[cfg(test)]
+mod settle;
+#[cfg(test)]
+mod slow_chaos;
+#[cfg(test)]
+mod slow_links;
+mod stores;
+#[cfg(test)]
+#[path = "../support/mod.rs"]
+mod support;
+mod tally;
+mod trace;
+pub(crate) mod watch;
+pub(crate) mod wire;
+#[cfg(test)]
+mod workload;
+pub(crate) mod world;

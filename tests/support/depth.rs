@@ -1,0 +1,17 @@
+//! The switch between the quick suite and the deep one. Both run the same tests.
+
+/// Whether `RUMORMILL_DEEP=1` is set.
+pub fn is_deep() -> bool {
+    from_env("RUMORMILL_DEEP").is_some_and(|value| value > 0)
+}
+
+/// The size of a test in the suite that runs: a number of runs, rounds or seconds.
+pub fn quick_or_deep<T>(quick: T, deep: T) -> T {
+    if is_deep() { deep } else { quick }
+}
+
+/// Reads a number from an environment variable. Panics if the value is not a number.
+pub fn from_env(name: &str) -> Option<u64> {
+    let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
+    Some(value.parse().unwrap_or_else(|_| panic!("{name} is not a number: {value:?}")))
+}

@@ -1,0 +1,13 @@
+//! Helpers that the four test programs share (docs/testing.md).
+#![allow(dead_code)] // each program uses only some of them
+
+pub mod depth;
+pub mod fixtures;
+pub mod history;
+pub mod http;
+pub mod namespaces;
+pub mod ports;
+pub mod process;
+pub mod require;
+pub mod stub;
+pub mod wait;

@@ -1,0 +1,124 @@
+//! Network namespaces: each process has a host of its own on a bridge, and the clients are on the
+//! bridge's host. In a partition two hosts lose all packets to each other without any error, and the
+//! clients still reach both. Making namespaces takes root.
+
+use std::fs::File;
+use std::net::IpAddr;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use nix::sched::{CloneFlags, setns};
+
+use super::process::clean_command;
+use super::require::{Need, available};
+
+/// The number of sets made, since several tests of one process may each have one.
+static MADE: AtomicU32 = AtomicU32::new(0);
+
+fn ip(args: &str) -> bool {
+    let done = Command::new("ip").args(args.split(' ')).stderr(Stdio::null()).status();
+    done.is_ok_and(|status| status.success())
+}
+
+/// Some hosts, and the namespace of their clients.
+pub struct Namespaces {
+    hosts: Vec<String>,
+    hub: String,
+}
+
+impl Namespaces {
+    /// Makes hosts, or returns `None` after a notice if this machine does not allow it. With `CI=true`
+    /// that is a failure.
+    pub fn make(count: u8) -> Option<Self> {
+        if !available(&[Need::Namespaces], "the partitions") {
+            return None;
+        }
+        let set = MADE.fetch_add(1, Ordering::Relaxed);
+        let name = |what: &str| format!("rumormill-{}-{set}-{what}", std::process::id());
+        let made = Self {
+            hosts: (1..=count).map(|place| name(&place.to_string())).collect(),
+            hub: name("hub"),
+        };
+        let hub = &made.hub;
+        // If a step fails, dropping this value removes the finished parts.
+        let mut done = ip(&format!("netns add {hub}"))
+            && ip(&format!("-n {hub} link add bridge type bridge"))
+            && ip(&format!("-n {hub} addr add 10.77.0.254/24 dev bridge"))
+            && ip(&format!("-n {hub} link set bridge up"))
+            && ip(&format!("-n {hub} link set lo up"));
+        for (place, space) in (1..).zip(&made.hosts) {
+            done = done
+                && ip(&format!("netns add {space}"))
+                && ip(&format!(
+                    "-n {hub} link add v{place} type veth peer name eth0 netns {space}"
+                ))
+                && ip(&format!("-n {hub} link set v{place} master bridge up"))
+                && ip(&format!("-n {space} addr add {}/24 dev eth0", Self::host(place - 1)))
+                && ip(&format!("-n {space} link set eth0 up"))
+                && ip(&format!("-n {space} link set lo up"));
+        }
+        assert!(done, "`ip netns` works where namespaces can be made");
+        Some(made)
+    }
+
+    /// The address of a host.
+    pub fn host(place: usize) -> IpAddr {
+        let last = u8::try_from(place + 1).unwrap();
+        [10, 77, 0, last].into()
+    }
+
+    /// The address of the clients.
+    pub const fn clients() -> IpAddr {
+        IpAddr::V4(std::net::Ipv4Addr::new(10, 77, 0, 254))
+    }
+
+    /// A command that runs a program on a host.
+    pub fn command(&self, place: usize, program: &str) -> Command {
+        let mut command = clean_command("ip");
+        command.args(["netns", "exec", &self.hosts[place], program]);
+        command
+    }
+
+    /// A function that moves its thread into the clients' namespace.
+    pub fn entry(&self) -> impl Fn() + Send + 'static {
+        let hub = self.hub.clone();
+        move || {
+            let space = File::open(format!("/run/netns/{hub}")).unwrap();
+            setns(space, CloneFlags::CLONE_NEWNET).unwrap();
+        }
+    }
+
+    /// Disconnects a host from all others.
+    pub fn unplug(&self, place: usize) {
+        let done = ip(&format!("-n {} link set v{} down", self.hub, place + 1));
+        assert!(done, "links can be cut where hosts were made");
+    }
+
+    /// Separates two hosts, or connects them again. Each sends its packets for the other to a MAC
+    /// address that no host has. A route would make `connect` fail at once, unlike a real cut.
+    pub fn cut(&self, one: usize, other: usize, apart: bool) {
+        let (what, mac) = if apart {
+            ("replace", " lladdr 02:00:00:00:00:01 nud permanent")
+        } else {
+            ("del", "")
+        };
+        let set = |from: usize, to: usize| {
+            ip(&format!("-n {} neigh {what} {} dev eth0{mac}", self.hosts[from], Self::host(to)))
+        };
+        assert!(set(one, other) & set(other, one), "neighbours can be set where hosts were made");
+    }
+
+    /// Gives a host a route of this kind to another, such as `blackhole`.
+    pub fn route(&self, from: usize, to: usize, kind: &str) {
+        let done = ip(&format!("-n {} route add {kind} {}/32", self.hosts[from], Self::host(to)));
+        assert!(done, "routes can be set where hosts were made");
+    }
+}
+
+impl Drop for Namespaces {
+    fn drop(&mut self) {
+        self.hosts.iter().chain([&self.hub]).for_each(|space| {
+            ip(&format!("netns del {space}"));
+        });
+    }
+}

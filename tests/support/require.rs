@@ -1,0 +1,118 @@
+//! `require!`, for tests that need a right or a tool that not every machine has.
+//!
+//! ```ignore
+//! use crate::support::require::require;
+//!
+//! require!(Mounts, Program("nginx"));
+//! ```
+//!
+//! With `CI=true` a missing need fails the test. Elsewhere the test returns, after a notice on the
+//! terminal.
+
+#![allow(unused_imports, unused_macros)] // not every test program has needs
+
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+/// Paths at which Debian and other distributions install libfaketime.
+const FAKETIME_PATHS: [&str; 4] = [
+    "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
+    "/usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
+    "/usr/lib64/faketime/libfaketime.so.1",
+    "/usr/lib/faketime/libfaketime.so.1",
+];
+
+/// A right or a tool that a test needs.
+#[derive(Clone, Copy, Debug)]
+pub enum Need {
+    /// Root, with the right to run a program as another user (`setpriv`).
+    Root,
+    /// Mounts in a namespace of the test (`unshare -m`).
+    Mounts,
+    /// Network namespaces with a bridge and veth pairs (`ip`).
+    Namespaces,
+    /// libfaketime. [`faketime`] returns its path.
+    Faketime,
+    /// A program on `PATH`.
+    Program(&'static str),
+}
+
+impl Need {
+    fn is_met(self) -> bool {
+        match self {
+            Self::Root => succeeds("setpriv --reuid 10001 --regid 10001 --clear-groups true"),
+            Self::Mounts => succeeds("unshare -m mount -t tmpfs tmpfs /tmp"),
+            Self::Namespaces => succeeds(
+                "unshare -nm sh -c 'ip link add name br0 type bridge && \
+                 ip link add name v0 type veth peer name v1'",
+            ),
+            Self::Faketime => find_faketime().is_some(),
+            Self::Program(name) => is_on_path(name),
+        }
+    }
+
+    fn description(self) -> String {
+        match self {
+            Self::Root => "root (run as root, with setpriv of util-linux)".into(),
+            Self::Mounts => "the right to mount (run as root, with unshare of util-linux)".into(),
+            Self::Namespaces => "network namespaces (run as root, with ip of iproute2)".into(),
+            Self::Faketime => "libfaketime (install that package)".into(),
+            Self::Program(name) => format!("the program {name} (install it on PATH)"),
+        }
+    }
+}
+
+fn succeeds(line: &str) -> bool {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", line]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    shell.status().is_ok_and(|status| status.success())
+}
+
+fn is_on_path(name: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|dir| {
+        let file = dir.join(name).metadata();
+        file.is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    })
+}
+
+fn find_faketime() -> Option<&'static str> {
+    FAKETIME_PATHS.into_iter().find(|library| Path::new(library).exists())
+}
+
+/// The path of libfaketime, for `LD_PRELOAD`. Call it after `require!(Faketime)`.
+pub fn faketime() -> &'static str {
+    find_faketime().expect("the test starts with require!(Faketime)")
+}
+
+/// Whether this machine meets all `needs`. If not, it panics with `CI=true`, and elsewhere prints a
+/// notice that names `skipped`: the whole test, or the part that is left out.
+#[track_caller]
+pub fn available(needs: &[Need], skipped: &str) -> bool {
+    let missing: Vec<String> =
+        needs.iter().filter(|need| !need.is_met()).map(|need| need.description()).collect();
+    if missing.is_empty() {
+        return true;
+    }
+    let thread = std::thread::current();
+    let (test, missing) = (thread.name().unwrap_or("a test"), missing.join(" and "));
+    let in_ci = std::env::var("CI").is_ok_and(|value| value == "true" || value == "1");
+    assert!(!in_ci, "{test} needs {missing}; with CI=true nothing is skipped");
+    // The test harness hides what `eprintln!` prints in a test that passes, but not a direct write.
+    let notice = format!("SKIPPED {skipped}: {test} needs {missing}\n");
+    std::io::stderr().write_all(notice.as_bytes()).expect("stderr is open");
+    false
+}
+
+/// Returns from the test unless this machine meets each [`Need`]. See [`available`].
+macro_rules! require {
+    ($($need:ident $(($name:expr))?),+ $(,)?) => {{
+        use $crate::support::require::{Need, available};
+        if !available(&[$(Need::$need $(($name))?),+], "the test") {
+            return;
+        }
+    }};
+}
+pub(crate) use require;

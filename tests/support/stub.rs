@@ -1,0 +1,325 @@
+//! A minimal peer that seeds accept: it answers probes, exchanges messages with seeds, and decides
+//! nothing itself. A thousand of them fit into one process.
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::BytesMut;
+use rumormill::net::codec::{self, ProtocolVersion};
+use rumormill::net::handshake::{self, Opened};
+use rumormill::net::secure::{KnownSeeds, MAX_RECORD, NetworkKeys, Secret, Security, Session};
+use rumormill::proto::config::Network;
+use rumormill::proto::machine::OpenError;
+use rumormill::proto::message::{
+    Addr, Answer, Hello, Message, Purpose, Refusal, Refused, Role, ToPeer, ToSeed, Welcome,
+};
+use rumormill::proto::registry::Record;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
+
+/// The longest time for opening a connection.
+const OPENING: Duration = Duration::from_secs(5);
+
+/// The reason why a request failed.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The seed refused, for this reason.
+    Denied(String),
+    /// There was no connection, or it ended. The request may have been carried out.
+    Gone,
+}
+
+/// A listener that answers probes with its incarnation until it is dropped.
+pub struct Stub {
+    pub addr: Addr,
+    pub incarnation: u64,
+    network: Network,
+    /// Key and identity, if its links are encrypted.
+    pub security: Option<Security>,
+    leaving: Arc<AtomicBool>,
+    task: JoinHandle<()>,
+}
+
+impl Stub {
+    pub async fn start(network: &Network) -> Self {
+        Self::start_on(network, ([127, 0, 0, 1], 0).into()).await
+    }
+
+    pub async fn start_on(network: &Network, addr: SocketAddr) -> Self {
+        Self::start_as(network, addr, None).await
+    }
+
+    /// Starts a stub, with encrypted links if there is `security`.
+    pub async fn start_as(network: &Network, addr: SocketAddr, security: Option<Security>) -> Self {
+        Self::start_with(network, addr, security, Behaviour::default()).await
+    }
+
+    /// Starts a stub with special behaviour.
+    pub async fn start_with(
+        network: &Network,
+        addr: SocketAddr,
+        security: Option<Security>,
+        behaviour: Behaviour,
+    ) -> Self {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        let incarnation = u64::try_from(now.as_millis()).unwrap();
+        let listener = rumormill::node::bind(addr).await.unwrap();
+        let addr = Addr::from(listener.local_addr().unwrap());
+        let leaving = Arc::new(AtomicBool::new(false));
+        let (of, gone, who) = (network.clone(), leaving.clone(), security.clone());
+        let behaviour = Arc::new(behaviour);
+        let task = tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let leaving = gone.load(Ordering::Relaxed);
+                let welcome = Welcome {
+                    role: behaviour.role,
+                    from: addr,
+                    incarnation,
+                    leaving,
+                    clock: 0,
+                    identity: None,
+                };
+                tokio::spawn(answer(stream, of.clone(), who.clone(), welcome, behaviour.clone()));
+            }
+        });
+        Self { addr, incarnation, network: network.clone(), security, leaving, task }
+    }
+
+    /// A member of an encrypted network: a registered stub with the network's key and an identity
+    /// of its own.
+    pub async fn member(network: &Network, key: &str, behaviour: Behaviour) -> Self {
+        let (any, security) = (([127, 0, 0, 1], 0).into(), fresh_security(network, key));
+        let stub = Self::start_with(network, any, Some(security), behaviour).await;
+        let mut line = stub.call(network.seeds()[0]).await.unwrap();
+        line.register(stub.incarnation).await.unwrap();
+        stub
+    }
+
+    /// Opens a connection to a seed, as a peer does.
+    pub async fn call(&self, seed: impl Into<Addr>) -> Result<Line, Failure> {
+        self.dial(seed, Purpose::Membership).await.map_err(|_| Failure::Gone)
+    }
+
+    /// Opens a connection of any kind.
+    pub async fn dial(&self, to: impl Into<Addr>, purpose: Purpose) -> Result<Line, OpenError> {
+        let hello = self.network.hello(Role::Peer, self.addr, self.incarnation, purpose);
+        let opened = handshake::open(to.into(), &hello, OPENING, self.security.as_ref()).await;
+        opened.map(|(opened, _)| Line::of(opened))
+    }
+
+    /// Answers from now on that it is leaving.
+    pub fn leave(&self) {
+        self.leaving.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Stub {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The key of a network with a new identity.
+pub fn fresh_security(network: &Network, key: &str) -> Security {
+    let keys = NetworkKeys::parse(key).unwrap();
+    Security::new(keys, Secret::fresh().unwrap(), KnownSeeds::of(network))
+}
+
+type Talk = Pin<Box<dyn Future<Output = ()> + Send>>;
+type Answers = Box<dyn Fn(&Hello, Welcome) -> Answer + Send + Sync>;
+
+/// How a stub treats incoming connections.
+pub struct Behaviour {
+    /// The role that it claims.
+    role: Role,
+    /// Its answer to a hello. Real processes answer `Welcome`.
+    pub answer: Answers,
+    /// Its behaviour on an accepted connection.
+    talk: Box<dyn Fn(Hello, Line) -> Talk + Send + Sync>,
+}
+
+impl Default for Behaviour {
+    /// Accepts every connection and sends nothing.
+    fn default() -> Self {
+        Self::of(Role::Peer, |_, mut line| async move {
+            // The caller closes the connection.
+            line.ended().await;
+        })
+    }
+}
+
+impl Behaviour {
+    /// Refuses links, and answers probes.
+    pub fn without_links() -> Self {
+        let answer = |hello: &Hello, welcome| match hello.purpose {
+            Purpose::Link => Answer::Refused(Refusal { reason: Refused::Full, others: Vec::new() }),
+            _ => Answer::Welcome(welcome),
+        };
+        Self { answer: Box::new(answer), ..Self::default() }
+    }
+
+    /// Accepts every connection and then runs `talk`.
+    pub fn of<F>(role: Role, talk: impl Fn(Hello, Line) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let talk = move |hello, line| -> Talk { Box::pin(talk(hello, line)) };
+        let answer = |_: &Hello, welcome| Answer::Welcome(welcome);
+        Self { role, answer: Box::new(answer), talk: Box::new(talk) }
+    }
+}
+
+async fn answer(
+    stream: TcpStream,
+    network: Network,
+    security: Option<Security>,
+    welcome: Welcome,
+    behaviour: Arc<Behaviour>,
+) {
+    let accepted = handshake::accept(stream, &network, security.as_ref()).await;
+    let Ok((mut opened, hello)) = accepted else { return };
+    let me = security.as_ref().map(Security::identity);
+    let answer = (behaviour.answer)(&hello, welcome);
+    let bytes = handshake::answer_bytes(me.as_ref(), &answer, opened.version).unwrap();
+    let bytes = sealed(&mut opened.session, bytes);
+    let written = opened.stream.write_all(&bytes).await;
+    if written.is_ok() && matches!(answer, Answer::Welcome(_)) {
+        (behaviour.talk)(hello, Line::of(opened)).await;
+    }
+}
+
+/// An open connection.
+pub struct Line {
+    stream: TcpStream,
+    rest: BytesMut,
+    session: Option<Box<(Session, BytesMut)>>,
+    requests: u64,
+    version: ProtocolVersion,
+}
+
+/// The bytes to send, encrypted if the link is.
+fn sealed(session: &mut Option<Box<(Session, BytesMut)>>, plain: Vec<u8>) -> Vec<u8> {
+    let Some((session, _)) = session.as_deref_mut() else { return plain };
+    let mut sealed = Vec::new();
+    for record in plain.chunks(MAX_RECORD) {
+        session.sealer.seal(record, &mut sealed).unwrap();
+    }
+    sealed
+}
+
+impl Line {
+    fn of(opened: Opened) -> Self {
+        let Opened { stream, rest, session, version } = opened;
+        Self { stream, rest, session, requests: 0, version }
+    }
+
+    pub async fn say(&mut self, message: &Message) -> Result<(), Failure> {
+        self.say_all(std::slice::from_ref(message)).await
+    }
+
+    /// Sends all of these messages in one write.
+    pub async fn say_all(&mut self, messages: &[Message]) -> Result<(), Failure> {
+        let mut bytes = Vec::new();
+        for message in messages {
+            codec::encode(message, self.version, &mut bytes).unwrap();
+        }
+        let bytes = sealed(&mut self.session, bytes);
+        self.stream.write_all(&bytes).await.map_err(|_| Failure::Gone)
+    }
+
+    /// The next message that is not an update of members.
+    pub async fn hear(&mut self) -> Result<Message, Failure> {
+        let mut frames = codec::frames();
+        loop {
+            while let Some(frame) = codec::next_frame(&mut frames, &mut self.rest).unwrap() {
+                match codec::decode(&frame, self.version).unwrap() {
+                    Message::ToPeer(
+                        ToPeer::Update(_) | ToPeer::News { .. } | ToPeer::Told { .. },
+                    ) => {}
+                    message => return Ok(message),
+                }
+            }
+            let Some((session, sealed)) = self.session.as_deref_mut() else {
+                read(&mut self.stream, &mut self.rest).await?;
+                continue;
+            };
+            while !session.opener.open(sealed, &mut self.rest).unwrap() {
+                read(&mut self.stream, sealed).await?;
+            }
+        }
+    }
+
+    /// Waits until the other side closes the connection.
+    pub async fn ended(&mut self) -> Failure {
+        loop {
+            if let Err(failure) = self.hear().await {
+                return failure;
+            }
+        }
+    }
+
+    fn next_request(&mut self) -> u64 {
+        self.requests += 1;
+        self.requests
+    }
+
+    /// Registers and waits for the seed's confirmation. The list that follows is not read.
+    pub async fn register(&mut self, incarnation: u64) -> Result<(), Failure> {
+        let request = self.next_request();
+        self.say(&Message::ToSeed(ToSeed::Register { request, incarnation })).await?;
+        self.granted(request).await
+    }
+
+    pub async fn leave(&mut self, incarnation: u64) -> Result<(), Failure> {
+        let request = self.next_request();
+        self.say(&Message::ToSeed(ToSeed::Leave { request, incarnation })).await?;
+        self.granted(request).await
+    }
+
+    async fn granted(&mut self, wanted: u64) -> Result<(), Failure> {
+        loop {
+            match self.hear().await? {
+                Message::ToPeer(ToPeer::Granted { request, .. }) if request == wanted => {
+                    return Ok(());
+                }
+                Message::ToPeer(ToPeer::Denied { request, reason, .. }) if request == wanted => {
+                    return Err(Failure::Denied(reason));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Requests all records of the seed.
+    pub async fn list(&mut self) -> Result<Vec<(Addr, Record)>, Failure> {
+        let wanted = self.next_request();
+        self.say(&Message::ToSeed(ToSeed::Refresh { request: wanted, digest: [0; 32], list: 1 }))
+            .await?;
+        let mut all = Vec::new();
+        loop {
+            match self.hear().await? {
+                Message::ToPeer(ToPeer::List { request, records, more }) if request == wanted => {
+                    all.extend_from_slice(&records);
+                    if !more {
+                        return Ok(all);
+                    }
+                }
+                Message::ToPeer(ToPeer::Denied { request, reason, .. }) if request == wanted => {
+                    return Err(Failure::Denied(reason));
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+async fn read(stream: &mut TcpStream, into: &mut BytesMut) -> Result<(), Failure> {
+    match stream.read_buf(into).await {
+        Ok(0) | Err(_) => Err(Failure::Gone),
+        Ok(_) => Ok(()),
+    }
+}

@@ -1,0 +1,47 @@
+//! Polling, for conditions that no event announces: a line in a file, the end of a process.
+
+use std::time::{Duration, Instant};
+
+/// The longest wait for an expected event before a test fails. It allows for a machine that
+/// compiles at the same time. Tests of speed have bounds of their own.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The pause between two checks of a condition.
+const INTERVAL: Duration = Duration::from_millis(5);
+
+/// Calls `check` until it returns a value, or returns `None` after [`TIMEOUT`].
+pub fn poll<T>(mut check: impl FnMut() -> Option<T>) -> Option<T> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let found = check();
+        if found.is_some() || Instant::now() >= deadline {
+            return found;
+        }
+        std::thread::sleep(INTERVAL);
+    }
+}
+
+/// Like [`poll`], but fails the test after [`TIMEOUT`].
+#[track_caller]
+pub fn until<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
+    let Some(found) = poll(check) else { panic!("{what}: not within {TIMEOUT:?}") };
+    found
+}
+
+/// Repeats `query` until its answer is wanted, and returns that answer. Fails the test after
+/// [`TIMEOUT`].
+pub async fn until_async<T, F: Future<Output = T>>(
+    what: &str,
+    query: impl Fn() -> F,
+    is_wanted: impl Fn(&T) -> bool,
+) -> T {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let answer = query().await;
+        if is_wanted(&answer) {
+            return answer;
+        }
+        assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
