@@ -78,26 +78,16 @@ impl PeerMachine {
                 self.overlay.link_up(&mut self.cx, conn, member, false);
             }
             Purpose::Errand => {
-                self.cx.connections.insert_short(
-                    since,
-                    conn,
-                    Session::NoticeReceived { from, since },
-                );
+                let session = Session::NoticeReceived { from, since };
+                self.cx.connections.insert_short(since, conn, session);
             }
             Purpose::Sync => {
-                SyncRounds::visit(
-                    &mut self.cx,
-                    &mut self.gossip,
-                    Remote { conn, addr: from },
-                    false,
-                );
+                let visitor = Remote { conn, addr: from };
+                SyncRounds::visit(&mut self.cx, &mut self.gossip, visitor, false);
             }
             Purpose::Ask => {
-                self.cx.connections.insert_short(
-                    since,
-                    conn,
-                    Session::QuestionReceived { from, since },
-                );
+                let session = Session::QuestionReceived { from, since };
+                self.cx.connections.insert_short(since, conn, session);
             }
             _ => {
                 self.seedless.mark_probed();

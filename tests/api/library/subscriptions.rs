@@ -35,3 +35,22 @@ async fn unread_tag_changes_are_bounded_and_end_with_the_present_tags() {
     assert_eq!((read.len(), read.last().unwrap().as_str()), (4_096, "10000"));
     assert_eq!(changes.missed(), 10_000 - 4_096); // new API
 }
+
+#[tokio::test]
+async fn new_messages_leave_out_those_that_a_newcomer_fetches() {
+    let (network, _seeds) = super::start_seeds(1).await;
+    let first = super::start_peer(&network).await;
+    first.ready().await.unwrap();
+    first.publish("old").await.unwrap();
+    // The message has to be older than the subscriptions, and its age counts whole milliseconds.
+    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    let second = super::start_peer(&network).await;
+    let (all, new) = tokio::join!(second.messages(), second.new_messages());
+    let payload = |received| match received {
+        Some(rumormill::Received::Message(message)) => message.gossip.payload,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(payload(all.unwrap().next().await), "old");
+    first.publish("new").await.unwrap();
+    assert_eq!(payload(new.unwrap().next().await), "new");
+}

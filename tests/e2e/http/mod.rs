@@ -21,7 +21,7 @@ mod clients;
 mod keys;
 mod limits;
 mod lock;
-mod openapi;
+pub mod openapi;
 
 /// A process with an API.
 struct Node {

@@ -90,6 +90,10 @@ fn fits(document: &Value, schema: &Value, value: &Value) -> Result<(), String> {
                 all.try_for_each(|schema| fits(document, schema, value))?;
                 true
             }
+            "oneOf" => {
+                let all = rule.as_array().unwrap().iter();
+                all.filter(|schema| fits(document, schema, value).is_ok()).count() == 1
+            }
             "required" => {
                 let names = rule.as_array().unwrap().iter().map(|name| name.as_str().unwrap());
                 names.into_iter().all(|name| value.get(name).is_some())
@@ -154,7 +158,8 @@ fn routes() -> BTreeSet<String> {
 /// True if a process has this method at this path, whatever its answer.
 fn is_served(node: &Node, method: &str, path: &str) -> bool {
     // A stream does not end, so only its head is requested.
-    let method = if (method, path) == ("GET", "/events") { "HEAD" } else { method };
+    let is_stream = method == "GET" && ["/events", "/queries/q"].contains(&path);
+    let method = if is_stream { "HEAD" } else { method };
     let (status, _, body) = raw(node, method, path, b"");
     assert!(status > 0, "{method} {path}");
     status != 405 && !(status == 404 && body.contains("no such path"))
@@ -178,6 +183,7 @@ fn openapi_describes_exactly_the_served_routes() {
             let parts = [
                 ("{address}", address.as_str()),
                 ("{key}", "k"),
+                ("{query}", "q"),
                 ("{file}", "main.js"),
                 ("{id}", &id),
             ];

@@ -11,5 +11,5 @@ mod follow;
 mod hangup;
 mod names;
 mod restarts;
-mod sandbox;
+pub mod sandbox;
 mod signals;

@@ -1,0 +1,150 @@
+//! A seed and some peers with HTTP, and the commands and streams that an operator uses at them.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use crate::operator::sandbox::{Running, Sandbox, free_address};
+use crate::support::http::send;
+use crate::support::process::PEER;
+use crate::support::wait::{TIMEOUT, until};
+
+pub struct Fleet {
+    _seed: Running,
+    pub sandbox: Sandbox,
+}
+
+/// A peer that serves HTTP at its own address.
+pub struct Member {
+    pub addr: SocketAddr,
+    pub process: Running,
+}
+
+impl Fleet {
+    pub fn new() -> Self {
+        let sandbox = Sandbox::new();
+        Self { _seed: sandbox.start_seed(""), sandbox }
+    }
+
+    pub fn start(&self, options: &str) -> Member {
+        self.start_at(free_address(), options)
+    }
+
+    /// Starts a peer, and waits until it is ready.
+    pub fn start_at(&self, addr: SocketAddr, options: &str) -> Member {
+        let process = self.sandbox.start_peer(addr, &format!("--http {addr} {options}"));
+        let is_ready = || {
+            send(addr, "GET /ready", &["Host: localhost"], b"", TIMEOUT)
+                .is_ok_and(|it| it.status == 200)
+        };
+        until("the peer is ready", || is_ready().then_some(()));
+        Member { addr, process }
+    }
+
+    /// Runs `peer --attach` to its end. Returns the exit code, stdout and stderr.
+    pub fn attach(&self, member: &Member, words: &str) -> (i32, String, String) {
+        let mut command = self.sandbox.sh(&format!("exec {PEER} --attach {} {words}", member.addr));
+        let output = command.stdout(Stdio::piped()).output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+    }
+
+    /// Starts a handler with its stderr in the file `log`, and waits until it has connected.
+    pub fn handler(&self, member: &Member, log: &str, words: &str) -> Running {
+        let line = format!("exec {PEER} --attach {} {words} 2> {log}", member.addr);
+        let running = Running(self.sandbox.sh(&line).spawn().unwrap());
+        self.until_file(log, |text| text.contains("following") || text.contains("answering"));
+        running
+    }
+
+    /// Waits until a file has the wanted content, and returns that.
+    #[track_caller]
+    pub fn until_file(&self, name: &str, is_wanted: impl Fn(&str) -> bool) -> String {
+        let read = || {
+            fs::read(self.sandbox.path(name))
+                .ok()
+                .map(|it| String::from_utf8_lossy(&it).into_owned())
+        };
+        until(name, || read().filter(|text| is_wanted(text)))
+    }
+}
+
+impl Member {
+    /// Sends a request such as "GET /tags". Returns the status and the JSON of the answer.
+    pub fn ask(&self, request: &str, body: &Value) -> (u16, Value) {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let headers = ["Host: localhost", "Content-Type: application/json"];
+        let answer = send(self.addr, request, &headers, body.as_bytes(), TIMEOUT).unwrap();
+        crate::http::openapi::judge(
+            request.split_once(' ').unwrap(),
+            answer.status,
+            &answer.head,
+            &answer.body,
+        );
+        (answer.status, serde_json::from_str(&answer.body).unwrap())
+    }
+
+    pub fn get(&self, path: &str) -> Value {
+        let (status, body) = self.ask(&format!("GET {path}"), &Value::Null);
+        assert_eq!(status, 200, "{body}");
+        body
+    }
+
+    /// Waits until this peer lists that many members for the query.
+    pub fn until_listed(&self, query: &str, count: usize) {
+        let listed = || self.get(&format!("/members?{query}"))["members"].as_array().unwrap().len();
+        until(query, || (listed() == count).then_some(()));
+    }
+
+    pub fn publish(&self, topic: &str, payload: &str) {
+        let body = serde_json::json!({ "topic": topic, "payload": payload });
+        until("the message is accepted", || {
+            (self.ask("POST /gossip", &body).0 == 202).then_some(())
+        });
+    }
+
+    /// Opens a stream. HTTP/1.0 keeps its body free of chunks.
+    pub fn follow(&self, path: &str, last: Option<&str>) -> Stream {
+        let mut socket = TcpStream::connect(self.addr).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let last = last.map(|id| format!("Last-Event-ID: {id}\r\n")).unwrap_or_default();
+        write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n{last}\r\n").unwrap();
+        let mut stream = Stream { reader: BufReader::new(socket), last_id: String::new() };
+        let status = stream.line();
+        assert!(status.contains(" 200 "), "{status}");
+        while !stream.line().is_empty() {}
+        stream
+    }
+}
+
+pub struct Stream {
+    reader: BufReader<TcpStream>,
+    pub last_id: String,
+}
+
+impl Stream {
+    fn line(&mut self) -> String {
+        let mut line = String::new();
+        assert!(self.reader.read_line(&mut line).unwrap() > 0, "the stream has ended");
+        line.trim_end_matches(['\r', '\n']).to_owned()
+    }
+
+    /// The type and the data of the next event that has data.
+    pub fn event(&mut self) -> (String, Value) {
+        let (mut kind, mut data) = (String::new(), Value::Null);
+        let start = std::time::Instant::now();
+        loop {
+            assert!(start.elapsed() < TIMEOUT, "no event arrives");
+            match self.line().split_once(": ") {
+                Some(("id", id)) => id.clone_into(&mut self.last_id),
+                Some(("event", name)) => name.clone_into(&mut kind),
+                Some(("data", json)) => data = serde_json::from_str(json).unwrap(),
+                None if !data.is_null() => return (kind, data),
+                _ => {}
+            }
+        }
+    }
+}

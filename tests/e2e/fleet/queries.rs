@@ -1,0 +1,65 @@
+//! `answer` and `query`, and their routes.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::harness::Fleet;
+
+#[test]
+fn a_query_prints_the_answers_of_matching_members_and_names_the_silent_ones() {
+    let fleet = Fleet::new();
+    let (asker, web) = (fleet.start(""), fleet.start("--tag role=web --tag name=web1"));
+    let _answer = fleet.handler(&web, "log", "answer shout -- tr a-z A-Z");
+    asker.until_listed("tag=role=web", 1);
+    let start = Instant::now();
+    let answered = fleet.attach(&asker, "query shout 'a; b' --tag role=web --timeout 1m");
+    assert_eq!(answered, (0, format!("{} web1: A; B\n", web.addr), String::new()));
+    assert!(start.elapsed() < Duration::from_secs(30), "it ends with the last answer");
+    let (code, answers, error) = fleet.attach(&asker, "query shout x");
+    assert_eq!((code, answers), (1, format!("{} web1: X\n", web.addr)));
+    assert!(error.contains(&format!("{} (no program answers shout there)", asker.addr)), "{error}");
+    let (code, _, error) = fleet.attach(&asker, "query shout --tag role=db");
+    assert!(code == 1 && error.contains("no member has these tags"), "{error}");
+}
+
+#[test]
+fn a_command_that_fails_hangs_or_prints_too_much_gives_no_answer() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let _answer = fleet.handler(&peer, "log", "answer run -- sh");
+    for (script, timeout, reason) in [
+        ("exit 3", "20s", "exit status: 3"),
+        ("yes", "20s", "longer than"),
+        ("sleep 60", "300ms", "in time"),
+    ] {
+        let request = format!("POST /queries/run?timeout={timeout}");
+        let (_, results) = peer.ask(&request, &json!({ "payload": script }));
+        assert_eq!(results["answers"], json!([]));
+        assert!(results["unanswered"][0]["reason"].as_str().unwrap().contains(reason), "{results}");
+    }
+    fleet.until_file("log", |text| text.contains("was killed"));
+    assert_eq!(fleet.attach(&peer, "query run 'echo ok'").0, 0);
+}
+
+#[test]
+fn a_plain_http_client_answers_a_query() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let mut queries = peer.follow("/queries/load", None);
+    assert_eq!(queries.event().0, "serving");
+    let results = std::thread::scope(|scope| {
+        let asking = scope.spawn(|| peer.ask("POST /queries/load?timeout=20s", &Value::Null).1);
+        let query = queries.event().1;
+        assert_eq!((&query["from"], &query["payload"]), (&json!(peer.addr), &json!("")));
+        let request = format!("PUT /answers/{}", query["id"].as_str().unwrap());
+        assert_eq!(peer.ask(&request, &json!({ "answer": 1 })).0, 400);
+        assert_eq!(peer.ask(&request, &json!({ "answer": "0.5" })).0, 200);
+        assert_eq!(peer.ask(&request, &json!({ "answer": "again" })).0, 404);
+        asking.join().unwrap()
+    });
+    assert_eq!(
+        results,
+        json!({ "answers": [{ "member": peer.addr, "answer": "0.5" }], "unanswered": [] })
+    );
+}

@@ -1,0 +1,101 @@
+//! The streams of members and of messages.
+
+use serde_json::{Value, json};
+
+use super::harness::{Fleet, Stream};
+use crate::support::wait::until;
+
+/// Reads up to the next change of this kind, and returns it.
+fn next_change(stream: &mut Stream, kind: &str) -> Value {
+    std::iter::repeat_with(|| stream.event().1).find(|event| event["change"] == kind).unwrap()
+}
+
+#[test]
+fn every_peer_streams_joins_tags_leaves_and_deaths() {
+    let fleet = Fleet::new();
+    let peers: Vec<_> = (0..6).map(|_| fleet.start("--links 1")).collect();
+    let mut streams = Vec::new();
+    for peer in &peers {
+        peer.until_listed("", 6);
+        let mut stream = peer.follow("/members?watch=true", None);
+        let (kind, list) = stream.event();
+        assert_eq!((kind.as_str(), list["members"].as_array().unwrap().len()), ("list", 6));
+        streams.push(stream);
+    }
+    let mut expect = |kind, addr: std::net::SocketAddr, tags: Value| {
+        for stream in &mut streams {
+            let change = next_change(stream, kind);
+            assert_eq!((&change["address"], &change["tags"]), (&json!(addr), &tags), "{kind}");
+        }
+    };
+    let (dying, web) = (fleet.start(""), json!({ "role": "web" }));
+    expect("join", dying.addr, Value::Null);
+    peers.iter().for_each(|peer| peer.until_listed("", 7));
+    dying.ask("PATCH /tags", &web);
+    expect("tags", dying.addr, web.clone());
+    dying.process.signal(&["KILL"]);
+    expect("death", dying.addr, web);
+    let leaving = fleet.start("");
+    expect("join", leaving.addr, Value::Null);
+    leaving.process.signal(&["TERM"]);
+    expect("leave", leaving.addr, Value::Null);
+}
+
+#[test]
+fn a_stream_of_members_resumes_and_shows_a_member_that_stops_matching() {
+    let fleet = Fleet::new();
+    let (peer, path) = (fleet.start("--tag role=web"), "/members?watch=true&tag=role=web");
+    let mut stream = peer.follow(path, None);
+    stream.event();
+    for tags in [json!({ "role": "db" }), json!({ "role": "cache" }), json!({ "role": "web" })] {
+        peer.ask("PUT /tags", &tags);
+    }
+    let mut resumed = peer.follow(path, Some(&stream.last_id));
+    assert_ne!(resumed.event().1["tags"]["role"], "web");
+    assert_eq!(resumed.event().1["tags"]["role"], "web");
+    let mut stranger = peer.follow(path, Some("7"));
+    assert_eq!(stranger.event(), ("missed".to_owned(), json!({ "missed": null })));
+    assert_eq!(stranger.event().0, "list");
+}
+
+#[test]
+fn a_stream_has_whole_new_messages_also_at_a_peer_that_fetches_old_ones() {
+    let fleet = Fleet::new();
+    let first = fleet.start("");
+    first.publish("deploy", "old");
+    // The newcomer can fetch the old message only after its stream has begun.
+    first.process.signal(&["STOP"]);
+    let second = fleet.start("");
+    let mut stream = second.follow("/gossip?watch=true&topic=deploy", None);
+    let mut with_old = second.follow("/gossip?watch=true&old=true", None);
+    first.process.signal(&["CONT"]);
+    assert_eq!(with_old.event().1["message"], "old");
+    let long = "line\n".repeat(100_000);
+    first.publish("other", "not wanted");
+    first.publish("deploy", &long);
+    let message = stream.event().1;
+    assert!(message["message"] == long, "the old message and the other topic are left out");
+    assert_eq!((&message["origin"], &message["topic"]), (&json!(first.addr), &json!("deploy")));
+    assert!(message["published"].is_string() && message["id"].is_string());
+    first.publish("deploy", "while away");
+    let mut resumed = second.follow("/gossip?watch=true&topic=deploy", Some(&stream.last_id));
+    assert_eq!(resumed.event().1["message"], "while away");
+}
+
+#[test]
+fn a_client_that_does_not_read_delays_nobody_and_learns_how_many_it_missed() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let mut reading = peer.follow("/gossip?watch=true", None);
+    let _stalled = peer.follow("/gossip?watch=true", None);
+    peer.publish("t", "first");
+    reading.event();
+    let (start, payload, count) = (reading.last_id.clone(), "x".repeat(1_000_000), 24);
+    for _ in 0..count {
+        peer.publish("t", &payload);
+        assert_eq!(reading.event().0, "");
+    }
+    let held = until("the list", || Some(peer.get("/gossip")["messages"].as_array()?.len()));
+    let mut resumed = peer.follow("/gossip?watch=true", Some(&start));
+    assert_eq!(resumed.event(), ("missed".to_owned(), json!({ "missed": count - held })));
+}

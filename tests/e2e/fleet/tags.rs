@@ -1,0 +1,81 @@
+//! Tags that last, the selection of members by them, and the fingerprints of keys.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::harness::Fleet;
+use crate::support::process::PEER;
+use crate::support::wait::until;
+
+#[test]
+fn changed_tags_outlast_a_kill_until_their_option_changes() {
+    let fleet = Fleet::new();
+    let (other, peer) = (fleet.start(""), fleet.start("--tag state=up --tag v=1 --tag old=1"));
+    assert_eq!(fleet.attach(&peer, "tag set state=drained v=9 name=web1").0, 0);
+    assert_eq!(fleet.attach(&peer, "tag unset old").1, "name=web1\nstate=drained\nv=9\n");
+    let (code, _, error) = fleet.attach(&peer, &format!("tag set long={}", "x".repeat(512)));
+    assert!(code == 2 && error.contains("512"), "{error}");
+    let addr = peer.addr;
+    drop(peer);
+    let peer = fleet.start_at(addr, "--tag state=up --tag v=2 --tag old=1");
+    assert_eq!(peer.get("/tags")["tags"], json!({ "name": "web1", "state": "drained", "v": "2" }));
+    other.until_listed("tag=state=drained&tag=v=2", 1);
+    other.until_listed("tag=state=drained&tag=v=9", 0);
+    let table = fleet.attach(&other, "members").1;
+    let is_beside =
+        |line: &str| line.split_whitespace().take(2).eq([addr.to_string().as_str(), "web1"]);
+    assert!(table.lines().any(is_beside), "{table}");
+}
+
+#[test]
+fn tags_that_cannot_be_stored_are_refused() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("--tag state=up");
+    let dir = fleet.sandbox.path(&format!("data/peer-127.0.0.1-{}", peer.addr.port()));
+    std::os::unix::fs::symlink("/dev/full", dir.join("tags.json.new")).unwrap();
+    assert_eq!(peer.ask("PATCH /tags", &json!({ "state": "drained" })).0, 507);
+    assert_eq!(peer.get("/tags")["tags"], json!({ "state": "up" }));
+}
+
+#[test]
+fn a_dead_member_keeps_its_tags_and_is_no_target() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("--tag metrics=none");
+    let web = fleet.start("--tag role=web --tag metrics=9100 --tag data-centre=a");
+    peer.until_listed("tag=role=web", 1);
+    let labels = json!({
+        "__meta_rumormill_role": "web", "__meta_rumormill_metrics": "9100", "__meta_rumormill_data_centre": "a",
+    });
+    let targets = || peer.get("/members?format=prometheus&port=metrics");
+    assert_eq!(targets(), json!([{ "targets": ["127.0.0.1:9100"], "labels": labels }]));
+    drop(web);
+    peer.until_listed("tag=role=web", 0);
+    let dead = &peer.get("/members?tag=role=web&former=true")["members"][0];
+    assert_eq!((&dead["status"], &dead["tags"]["metrics"]), (&json!("dead"), &json!("9100")));
+    assert_eq!(targets(), json!([]));
+}
+
+#[test]
+fn fingerprints_follow_the_key_file() {
+    let fleet = Fleet::new();
+    let generate = format!("umask 077; {PEER} --generate-key > key; {PEER} --generate-key > new");
+    assert!(fleet.sandbox.sh(&generate).status().unwrap().success());
+    let addr = crate::operator::sandbox::free_address();
+    let line = format!(
+        "exec {PEER} 127.0.0.1 {} --peers {addr} --http {addr} --key-file key",
+        addr.port()
+    );
+    let process = crate::operator::sandbox::Running(fleet.sandbox.sh(&line).spawn().unwrap());
+    let peer = super::harness::Member { addr, process };
+    let log = fleet.until_file("outputfile.txt", |log| log.contains("caught up"));
+    let old = peer.get("/fingerprints")["keys"][0]["fingerprint"].as_str().unwrap().to_owned();
+    let [key, new] =
+        ["key", "new"].map(|name| fs::read_to_string(fleet.sandbox.path(name)).unwrap());
+    assert!(log.contains(&format!("fingerprints={old}")) && !key.contains(&old));
+    fs::write(fleet.sandbox.path("key"), new + &key).unwrap();
+    peer.process.signal(&["HUP"]);
+    let second: Value = until("two keys", || peer.get("/fingerprints")["keys"].get(1).cloned());
+    assert_eq!(second, json!({ "fingerprint": old, "outgoing": false }));
+    assert!(fleet.attach(&peer, "fingerprints").1.contains(&format!("{old}  no")));
+}
