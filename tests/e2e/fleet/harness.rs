@@ -35,12 +35,14 @@ impl Fleet {
 
     /// Starts a peer, and waits until it is ready.
     pub fn start_at(&self, addr: SocketAddr, options: &str) -> Member {
+        self.start_until("GET /ready", addr, options)
+    }
+
+    /// Starts a peer, and waits until it answers this request with 200.
+    pub fn start_until(&self, request: &str, addr: SocketAddr, options: &str) -> Member {
         let process = self.sandbox.start_peer(addr, &format!("--http {addr} {options}"));
-        let is_ready = || {
-            send(addr, "GET /ready", &["Host: localhost"], b"", TIMEOUT)
-                .is_ok_and(|it| it.status == 200)
-        };
-        until("the peer is ready", || is_ready().then_some(()));
+        let answer = || send(addr, request, &["Host: localhost"], b"", TIMEOUT).ok();
+        until(request, || answer().filter(|answer| answer.status == 200));
         Member { addr, process }
     }
 

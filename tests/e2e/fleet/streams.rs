@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::harness::{Fleet, Stream};
-use crate::support::wait::until;
+use crate::operator::sandbox::free_address;
 
 /// Reads up to the next change of this kind, and returns it.
 fn next_change(stream: &mut Stream, kind: &str) -> Value {
@@ -65,7 +65,7 @@ fn a_stream_has_whole_new_messages_also_at_a_peer_that_fetches_old_ones() {
     first.publish("deploy", "old");
     // The newcomer can fetch the old message only after its stream has begun.
     first.process.signal(&["STOP"]);
-    let second = fleet.start("");
+    let second = fleet.start_until("GET /health", free_address(), "");
     let mut stream = second.follow("/gossip?watch=true&topic=deploy", None);
     let mut with_old = second.follow("/gossip?watch=true&old=true", None);
     first.process.signal(&["CONT"]);
@@ -95,7 +95,7 @@ fn a_client_that_does_not_read_delays_nobody_and_learns_how_many_it_missed() {
         peer.publish("t", &payload);
         assert_eq!(reading.event().0, "");
     }
-    let held = until("the list", || Some(peer.get("/gossip")["messages"].as_array()?.len()));
+    let held = peer.get("/gossip")["messages"].as_array().unwrap().len();
     let mut resumed = peer.follow("/gossip?watch=true", Some(&start));
     assert_eq!(resumed.event(), ("missed".to_owned(), json!({ "missed": count - held })));
 }

@@ -36,6 +36,11 @@ fn resolved<'a>(document: &'a Value, mut what: &'a Value) -> &'a Value {
     what
 }
 
+/// The answer to HEAD has no body.
+fn is_unknown_path(status: u16, body: &str) -> bool {
+    status == 404 && (body.contains("no such path") || body.is_empty())
+}
+
 /// Checks an answer against the description.
 pub fn judge((method, path): (&str, &str), status: u16, head: &str, body: &str) {
     let method = if method == "HEAD" { "get" } else { &method.to_lowercase() };
@@ -45,7 +50,7 @@ pub fn judge((method, path): (&str, &str), status: u16, head: &str, body: &str) 
     let Some(document) = DOCUMENTS.iter().find(document) else { return };
     let operation = &document["paths"][described(document, path).unwrap()][method];
     // The path exists only at the other kind of process.
-    let is_elsewhere = status == 404 && body.contains("no such path") || status == 405;
+    let is_elsewhere = is_unknown_path(status, body) || status == 405;
     if status == 0 || status == 431 || is_elsewhere {
         return;
     }
@@ -162,7 +167,7 @@ fn is_served(node: &Node, method: &str, path: &str) -> bool {
     let method = if is_stream { "HEAD" } else { method };
     let (status, _, body) = raw(node, method, path, b"");
     assert!(status > 0, "{method} {path}");
-    status != 405 && !(status == 404 && body.contains("no such path"))
+    status != 405 && !is_unknown_path(status, &body)
 }
 
 #[test]
