@@ -1,7 +1,7 @@
 //! The reference pages that follow from the code: docs/reference/limits.md and
 //! docs/reference/options.md.
 //!
-//! `RUMORMILL_WRITE_REFERENCE=1 cargo test --test reference` writes them.
+//! `RUMORMILL_WRITE_REFERENCE=1 cargo test --test api reference` writes them.
 
 use std::fs;
 

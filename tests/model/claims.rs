@@ -3,7 +3,7 @@
 use rumormill::proto::planted::{ClaimFlaw, Flaw};
 
 use super::runner::{breaks, holds};
-use super::scenario::{Fault, Line, Scenario, Step, faults, line, then};
+use super::scenario::{Fault, Line, Scenario, Step, faults, is_exhaustive, line, then};
 use super::seed_model::{IN_ORDER, ONE_HOLDER, UNBLOCKED};
 
 /// A peer claims the name at these seeds, and confirms that at each of them.
@@ -67,7 +67,23 @@ fn checker_finds_votes_for_two_holders() {
 /// Seed 0 votes, loses its disk, and reads the votes of seed 2 before that one has voted.
 #[test]
 fn checker_finds_holder_without_confirmation() {
-    breaks(Scenario { unconfirmed_holders: true, ..with_a_lost_disk() }, &[ONE_HOLDER]);
+    // The quick suite starts after the first steps of the known counterexample.
+    let disk_is_lost = Scenario {
+        name: "a vote was lost",
+        before: |world, scenario| {
+            world.perform(scenario, 0);
+            world.process(0).crash(0);
+            world.process(0).lose_disk();
+            world.end(scenario, 0);
+            world.start(scenario, 0);
+            world.perform(scenario, 2);
+            world.perform(scenario, 6);
+        },
+        ..rivals()
+    };
+    holds(disk_is_lost.clone(), 100);
+    let scenario = if is_exhaustive() { with_a_lost_disk() } else { disk_is_lost };
+    breaks(Scenario { unconfirmed_holders: true, ..scenario }, &[ONE_HOLDER]);
 }
 
 #[test]

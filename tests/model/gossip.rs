@@ -288,7 +288,7 @@ fn a_message_crosses_a_link_once_in_each_direction() {
         checker.discovery(ONCE).map(|it| it.into_actions())
     );
     assert!(checker.discovery(HEARD).is_some(), "nobody hears anything");
-    assert!(states >= 1_000, "only {states} states");
+    assert!(states >= if is_exhaustive() { 1_000 } else { 200 }, "only {states} states");
 }
 
 #[test]

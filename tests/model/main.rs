@@ -1,9 +1,9 @@
 //! The real seed machine in a model checker (docs/testing.md). The checker visits every
 //! order of events at three seeds and two peers, within a bound on faults.
 //!
-//! `cargo test --test model -- --nocapture` prints the number of states. `RUMORMILL_MODEL_DEPTH=2`
-//! allows one more fault of each kind in each model that has faults, and so on. Greater depths take
-//! long.
+//! The quick suite only samples the states ([`runner`]). With `RUMORMILL_DEEP=1` all are visited, and
+//! `--nocapture` prints their number. `RUMORMILL_MODEL_DEPTH=2` allows one more fault of each kind in
+//! each model that has faults, and so on. Greater depths take long.
 //!
 //! The model repeats none of the seeds' rules. [`world`] hands inputs to the machines and carries
 //! out their effects. [`seed_model`] lists the possible next events. [`checks`] and [`history`] judge

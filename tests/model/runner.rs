@@ -17,7 +17,7 @@ const THREADS: usize = 2;
 /// The least number of steps of all random walks through one scenario, in the quick suite.
 const MIN_STEPS: usize = 2_000;
 /// The number of steps after which random walks stop searching for a rare state.
-const MAX_STEPS: usize = 60_000;
+const MAX_STEPS: usize = 20_000;
 
 /// Checks that no state of a scenario breaks a property. The deep suite visits all states, which
 /// must be at least `states`. The quick suite visits a sample.

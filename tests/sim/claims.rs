@@ -1,4 +1,4 @@
-//! Names of which each has at most one holder, in all kinds of trouble.
+//! Claims: a name has at most one holder under all kinds of faults.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -102,7 +102,7 @@ fn run(number: u64, flaw: Flaw) -> Programs {
     if granted != wanted {
         programs
             .violations
-            .push(format!("after the trouble only {granted:?} of {wanted:?} were granted"));
+            .push(format!("after the faults only {granted:?} of {wanted:?} were granted"));
     }
     programs
 }
@@ -148,7 +148,7 @@ fn a_network_without_claims_and_tags_sends_no_messages_about_them() {
 
 const LEASE: Duration = Duration::from_secs(5);
 
-/// Three seeds and some registered peers, without any trouble.
+/// Three seeds and some registered peers, without faults.
 fn calm_network(number: u64, peers: usize) -> (World, Vec<NodeId>, Vec<NodeId>) {
     network_of(number, 3, peers)
 }

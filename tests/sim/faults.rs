@@ -39,7 +39,7 @@ enum Undo {
 /// The generator of faults.
 pub struct FaultInjector {
     rng: SmallRng,
-    /// The weight of each kind of fault, in the order of [`Trouble::strike`].
+    /// The weight of each kind of fault, in the order of [`FaultInjector::strike`].
     weights: Vec<u32>,
     undo: Vec<(Time, Undo)>,
     pub seeds: Vec<NodeId>,

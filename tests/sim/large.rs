@@ -13,6 +13,8 @@ use super::overlay;
 use super::watch::Spread;
 use super::wire::Conditions;
 use super::world::World;
+#[cfg(test)]
+use crate::support::depth::quick_or_deep;
 
 /// The time between the starts of two peers.
 const STAGGER: Duration = Duration::from_millis(5);
@@ -99,7 +101,7 @@ pub fn reach(world: &mut World, peers: &[NodeId], messages: usize) -> Reach {
 
 #[test]
 fn hop_counts_are_within_150_percent_of_the_overlay_diameter() {
-    for number in 0..3 {
+    for number in 0..quick_or_deep(1, 3) {
         let mut world = World::new(number);
         let (_, peers) = join(&mut world, 3, 400);
         world.run_for(Duration::from_secs(5));
@@ -112,7 +114,7 @@ fn hop_counts_are_within_150_percent_of_the_overlay_diameter() {
 /// The oldest peer is the root of the tree, so nearly all messages pass it.
 #[test]
 fn while_the_oldest_peer_hangs_others_forward_its_messages() {
-    for number in 0..10 {
+    for number in 0..quick_or_deep(2, 10) {
         let mut world = World::new(number);
         world.watch = Some(Box::default());
         let (_, peers) = join(&mut world, 3, 30);
@@ -145,7 +147,7 @@ fn while_the_oldest_peer_hangs_others_forward_its_messages() {
 fn a_partition_makes_a_peer_suspect_only_some_of_the_other_side() {
     let mut world = World::new(1);
     world.watch = Some(Box::default());
-    let (_, peers) = join(&mut world, 3, crate::support::depth::quick_or_deep(400, 800));
+    let (_, peers) = join(&mut world, 3, quick_or_deep(400, 800));
     world.run_for(Duration::from_secs(5));
     world.cut(EVERY_OTHER);
     world.run_for(Duration::from_secs(30));
@@ -172,7 +174,7 @@ fn shared_member_lists_do_not_change_behaviour() {
         world.run_for(Duration::from_secs(10));
         world.trace.hash()
     };
-    for number in 0..4 {
+    for number in 0..quick_or_deep(2, 4) {
         assert_eq!(run(number, Some(SharedMembers::default())), run(number, None), "{number}");
     }
 }

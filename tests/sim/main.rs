@@ -1,7 +1,8 @@
 //! The simulator: it owns time and the network, and runs the real machines (docs/architecture.md).
 //!
 //! A run follows from one number. So no clock is read, no loop iterates over a hash map, and every
-//! random generator is seeded with that number.
+//! random generator is seeded with that number. `RUMORMILL_SIM_SEED=N` replays one number and writes
+//! its whole trace into a file. `examples/simulate.rs` includes this file without the tests.
 //!
 //! - [`world`] holds time, the nodes and the queue of events; [`wire`] is its network.
 //! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with

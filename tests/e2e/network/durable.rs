@@ -50,8 +50,8 @@ fn a_damaged_registry_is_refused_and_left_as_it_is() {
     network.kill(seed);
     let dir = network.path(&format!("data/seed-{}-{}", seed.ip(), seed.port()));
     let file = dir.join("registry.redb");
-    let recorder = b"somebody's diary ".repeat(1_000);
-    fs::write(&file, &recorder).unwrap();
+    let foreign = b"this is no registry ".repeat(1_000);
+    fs::write(&file, &foreign).unwrap();
     let output = clean_command(SEED)
         .args([&seed.ip().to_string(), &seed.port().to_string(), "config.txt"])
         .current_dir(network.path("."))
@@ -61,5 +61,5 @@ fn a_damaged_registry_is_refused_and_left_as_it_is() {
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert_eq!(stderr.lines().count(), 1, "{stderr}");
     assert!(stderr.contains("registry.redb") && stderr.contains("--data-dir"), "{stderr}");
-    assert_eq!(fs::read(&file).unwrap(), recorder);
+    assert_eq!(fs::read(&file).unwrap(), foreign);
 }

@@ -44,7 +44,7 @@ const A_STEP: usize = 10;
 const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
 /// The log events that version conflicts, deaths and refusals leave.
-const TROUBLE: [&str; 8] = [
+const FAILURE_EVENTS: [&str; 8] = [
     "suspected",
     "dead-node proposed",
     "dead-node committed",
@@ -254,7 +254,7 @@ fn check_log(network: &mut Network, everybody: &BTreeSet<SocketAddr>) -> BTreeMa
     });
     let is_trouble = |line: &&Line| {
         let misunderstood = line.event == "link closed" && line.level == "WARN";
-        misunderstood || TROUBLE.contains(&line.event.as_str())
+        misunderstood || FAILURE_EVENTS.contains(&line.event.as_str())
     };
     let lines = network.log.lines().iter().filter(is_trouble);
     let inject_faults: Vec<&str> = lines.map(|line| line.raw.as_str()).collect();

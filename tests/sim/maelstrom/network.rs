@@ -384,9 +384,11 @@ fn latencies_in_partition(many: usize, batch: Duration, number: u64) -> (Duratio
 #[test]
 fn an_unacknowledged_message_is_rerouted_after_a_second() {
     let mut late = Vec::new();
-    for many in [5, large()] {
+    for many in [5, 25] {
         for batch in [DEFAULT_BATCH, Duration::ZERO] {
-            for number in 0..quick_or_deep(1, 6) {
+            // A large network without a batch takes long to simulate.
+            let quick = u64::from(many == 5 || batch == DEFAULT_BATCH);
+            for number in 0..quick_or_deep(quick, 6) {
                 let (first, later) = latencies_in_partition(many, batch, number);
                 let what = format!("{many} nodes, batch {batch:?}, number {number}");
                 println!("{what}: {first:?} at first, then {later:?}");
