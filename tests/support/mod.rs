@@ -1,6 +1,7 @@
 //! Helpers that the four test programs share (docs/testing.md).
 #![allow(dead_code)] // each program uses only some of them
 
+pub mod cpu;
 pub mod depth;
 pub mod fixtures;
 pub mod history;

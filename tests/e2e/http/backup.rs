@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use serde_json::{Value, json};
 
 use super::{Network, Node, ask, get, raw, raw_with};
+use crate::support::cpu::heavy_load;
 use crate::support::wait::TIMEOUT;
 
 fn import(peer: &Node, headers: &[&str], lines: &str) -> (u16, Value) {
@@ -132,6 +133,7 @@ fn a_truncated_framed_export_is_refused() {
 
 #[test]
 fn a_long_line_is_refused_before_it_is_parsed() {
+    let _load = heavy_load();
     let network = Network::with_peers(1);
     let peer = &network.peers[0];
     let before = memory(peer, "VmHWM");
@@ -152,6 +154,7 @@ fn a_long_line_is_refused_before_it_is_parsed() {
 
 #[test]
 fn open_exports_and_watches_share_the_memory_of_the_store() {
+    let _load = heavy_load();
     let network = Network::with_peers(1);
     let peer = &network.peers[0];
     let value = "x".repeat(200);

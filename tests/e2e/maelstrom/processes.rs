@@ -15,6 +15,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
+use crate::support::cpu::without_heavy_load;
 use crate::support::depth::quick_or_deep;
 use crate::support::process::{PEER, clean_command};
 
@@ -244,10 +245,13 @@ impl Driver {
 
 #[test]
 fn twenty_five_processes_receive_every_broadcast_at_two_messages_per_operation() {
+    // Nodes that wait for a processor acknowledge late, which causes more messages.
+    let measuring = without_heavy_load();
     let mut driver = Driver::start(25, &[]);
     let operations = driver.load(Duration::from_secs(10));
     let (median, most) = driver.latencies();
     let whole = driver.time_to_converge();
+    drop(measuring);
     driver.play_until(Instant::now() + QUIET);
     // Counted as in Maelstrom: from `init` to the end of the quiet time.
     let each = driver.messages as f64 / operations as f64;

@@ -11,11 +11,11 @@ use rumormill::{ClaimRequest, Peer, PeerConfig, bind};
 use tokio::time::sleep;
 
 use super::cluster::SeedCluster;
-use crate::support::depth::{from_env, quick_or_deep};
+use crate::support::depth::from_env;
 
-/// Seconds with faults in the quick suite and in the deep one, unless RUMORMILL_CLAIMS is set.
-const QUICK_SECONDS: u64 = 4;
-const DEEP_SECONDS: u64 = 8;
+/// Seconds with faults, unless RUMORMILL_CLAIMS is set. The quick suite needs as many: on a busy
+/// machine too little happens in fewer.
+const SECONDS: u64 = 8;
 const PEERS: u16 = 4;
 
 /// A time in which a peer held the name for certain.
@@ -48,8 +48,7 @@ async fn claims(peer: Peer, number: u16, end: Instant) -> Vec<Hold> {
 #[test]
 fn a_name_has_one_holder_at_a_time_while_real_seeds_fail() {
     let mut cluster = SeedCluster::start();
-    let seconds =
-        from_env("RUMORMILL_CLAIMS").unwrap_or(quick_or_deep(QUICK_SECONDS, DEEP_SECONDS));
+    let seconds = from_env("RUMORMILL_CLAIMS").unwrap_or(SECONDS);
     let end = Instant::now() + Duration::from_secs(seconds);
     let net = Net::new(DEFAULT_NETWORK, cluster.seeds.iter().copied().map(Into::into));
     let clients = cluster.clients(move |host| async move {

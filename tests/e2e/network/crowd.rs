@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use super::harness::Network;
 use super::joining::assert_each_committed_once;
+use crate::support::cpu::heavy_load;
 
 #[test]
 fn twenty_simultaneous_peers_all_register_and_receive_every_message() {
+    let _load = heavy_load();
     let mut network = Network::with_three_seeds();
     let seeds = network.seeds();
     let peers = network.start_peers(20, &["--gossip-count", "1"]);
@@ -29,6 +31,7 @@ fn twenty_simultaneous_peers_all_register_and_receive_every_message() {
 /// and would fail on any broken one.
 #[test]
 fn no_line_is_torn_with_twenty_processes_on_one_log() {
+    let _load = heavy_load();
     let options = ["--gossip-interval", "5ms", "--gossip-count", "70", "--log-level", "trace"];
     let (mut network, peers) = Network::with_peers(17, &options);
     network.wait_for_messages(&peers, 17 * 70);

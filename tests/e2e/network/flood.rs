@@ -13,6 +13,7 @@ use rumormill::{Addr, Delivery, Messages, Peer, PeerConfig, Port, Received};
 
 use super::harness::Network;
 use super::keys::{fresh_key, give_keys};
+use crate::support::cpu::heavy_load;
 use crate::support::stub::{Behaviour, Line, Stub, fresh_security};
 use crate::support::wait::{TIMEOUT, until_async};
 
@@ -158,6 +159,7 @@ async fn wait_for_members(peer: &Peer, members: usize) {
 
 #[test]
 fn a_flooding_member_neither_exhausts_memory_nor_displaces_other_messages() {
+    let _load = heavy_load();
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
     give_keys(&mut network, "key", &[&key]);

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 
 use super::harness::Network;
 use super::keys::{fresh_key, give_keys};
+use crate::support::cpu::heavy_load;
 use crate::support::stub::fresh_security;
 use crate::support::wait::TIMEOUT;
 
@@ -86,6 +87,7 @@ fn kinds(name: &Name, key: &str) -> Vec<(Vec<u8>, bool, After)> {
 
 #[test]
 fn a_thousand_bad_connections_neither_exhaust_memory_nor_delay_others() {
+    let _load = heavy_load();
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
     give_keys(&mut network, "key", &[&key]);

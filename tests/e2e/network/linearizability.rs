@@ -19,13 +19,13 @@ use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 use tokio::time::{sleep, timeout};
 
 use super::cluster::SeedCluster;
-use crate::support::depth::{from_env, quick_or_deep};
+use crate::support::depth::from_env;
 use crate::support::history::{Entry, Membership, Op, Requester, Ret};
 use crate::support::stub::Stub;
 
-/// Seconds with faults in the quick suite and in the deep one, unless RUMORMILL_LINEAR is set.
-const QUICK_SECONDS: u64 = 5;
-const DEEP_SECONDS: u64 = 10;
+/// Seconds with faults, unless RUMORMILL_LINEAR is set. The quick suite needs as many: on a busy
+/// machine too little happens in fewer.
+const SECONDS: u64 = 10;
 /// Peers that join and end, and clients that read.
 const PEERS: usize = 6;
 const READERS: usize = 4;
@@ -238,8 +238,7 @@ async fn reads(net: Net, host: SocketAddr, recorder: Recorder, number: u64, end:
 #[test]
 fn real_seeds_are_linearizable_under_faults() {
     let mut cluster = SeedCluster::start();
-    let seconds =
-        from_env("RUMORMILL_LINEAR").unwrap_or(quick_or_deep(QUICK_SECONDS, DEEP_SECONDS));
+    let seconds = from_env("RUMORMILL_LINEAR").unwrap_or(SECONDS);
     let end = Instant::now() + Duration::from_secs(seconds);
     let net = Net::new(DEFAULT_NETWORK, cluster.seeds.iter().copied().map(Into::into));
     let recorder = Recorder::default();

@@ -8,6 +8,7 @@ use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name};
 
 use super::harness::Network;
 use super::keys::{fresh_key, give_keys};
+use crate::support::cpu::heavy_load;
 use crate::support::stub::{Behaviour, Failure, Stub, fresh_security};
 use crate::support::wait::TIMEOUT;
 
@@ -43,6 +44,7 @@ async fn flood(name: Name, security: Security, seed: SocketAddr) -> (Vec<Stub>, 
 
 #[test]
 fn a_flood_of_registrations_is_rate_limited_and_delays_no_other_peer() {
+    let _load = heavy_load();
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
     give_keys(&mut network, "key", &[&key]);

@@ -15,6 +15,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
 use super::harness::Network;
+use crate::support::cpu::heavy_load;
 use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::stub::Stub;
 use crate::support::wait::poll;
@@ -47,6 +48,7 @@ async fn lists(stub: &Stub, seeds: &[SocketAddr]) -> Option<Vec<BTreeMap<Addr, R
 
 #[test]
 fn no_answered_registration_is_lost_when_all_seeds_are_killed_under_load() {
+    let _load = heavy_load();
     let mut network = Network::with_three_seeds();
     let (seeds, net) = (network.seeds(), net(&network));
     let runtime = Runtime::new().unwrap();
@@ -140,6 +142,7 @@ async fn join_and_leave(net: Net, number: u64, end: Instant) -> Option<Peer> {
 
 #[test]
 fn seeds_killed_at_random_converge_to_the_correct_registry() {
+    let _load = heavy_load();
     let mut network = Network::with_three_seeds();
     let (seeds, net) = (network.seeds(), net(&network));
     let runtime = Runtime::new().unwrap();

@@ -9,6 +9,7 @@ use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name};
 use rumormill::proto::message::{Purpose, Role};
 
 use super::harness::Network;
+use crate::support::cpu::heavy_load;
 use crate::support::wait::TIMEOUT;
 
 /// Connections of each kind to each process.
@@ -82,6 +83,7 @@ fn wait_for_close(stream: &mut TcpStream) {
 
 #[test]
 fn foreign_connections_cost_one_log_line_each_and_no_memory() {
+    let _load = heavy_load();
     let (mut network, peers) = Network::with_peers(3, &["--gossip-count", "0"]);
     network.wait_for_overlay(&peers);
     let name = Name::new(DEFAULT_NETWORK, network.seeds().into_iter().map(Into::into));
