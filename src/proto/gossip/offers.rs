@@ -236,17 +236,23 @@ impl Plumtree {
         let mut loads: Vec<(usize, Conn)> = links.map(|conn| (0, *conn)).collect();
         let is_known = |position: &u64| self.links.values().any(|link| link.known.get(*position));
         let own = self.author.positions.iter().copied().filter(|position| !is_known(position));
-        let (mut count, mut bytes) = (0, 0);
-        for entry in own.filter_map(|position| self.list.entry(position)) {
-            let Some((load, conn)) = loads.iter_mut().min() else { return };
+        let own: Vec<u64> = own.filter(|_| !self.creditors.is_empty()).collect();
+        let (mut count, mut bytes, mut is_unsent) = (0, 0, false);
+        for (position, entry) in own.iter().filter_map(|at| Some((*at, self.list.entry(*at)?))) {
             (count, bytes) = (count + 1, bytes + entry.cost());
+            let Some((load, conn)) = loads.iter_mut().min() else {
+                is_unsent = true;
+                continue;
+            };
             *load += entry.cost();
-            if *load <= MAX_HANDED_OVER {
+            if let Some(link) = self.links.get_mut(conn).filter(|_| *load <= MAX_HANDED_OVER) {
+                // An answer to an earlier offer may still request it.
+                link.mark_sent(position);
                 self.counters.payloads_sent += 1;
                 turn.send(*conn, Broadcast::Gossip(entry.outgoing(turn.now)));
             }
         }
-        if pace.duration_of(bytes) > HAND_OVER_TIME || bytes > MAX_HANDED_OVER {
+        if is_unsent || pace.duration_of(bytes) > HAND_OVER_TIME || bytes > MAX_HANDED_OVER {
             let reason = "this peer leaves before its neighbours have fetched its messages";
             let keys = vec![("count", count.to_string()), ("reason", reason.to_owned())];
             turn.note(Severity::Warn, "gossip may be lost", keys);

@@ -125,6 +125,19 @@ fn a_peer_that_leaves_warns_of_more_messages_than_it_can_hand_over() {
     }
 }
 
+#[test]
+fn a_message_that_was_handed_over_is_not_sent_again_for_a_late_answer() {
+    let mut stage = Stage::new(4, 0);
+    let conn = stage.link_with_signals(1);
+    stage.give(Input::Command(PeerCommand::Publish { token: 1, payload: vec![0; LARGE].into() }));
+    stage.give(Input::Command(PeerCommand::Leave));
+    let tag = tag(&stage.peer.cx.me(), stage.peer.incarnation());
+    let (wanted, intake) = (vec![(1, 1)], signal::Intake::default());
+    let answer = signal::Answer { tag, serial: 1, intake, wanted, declined: Vec::new() };
+    stage.hear(conn, Signal::Answer(answer).into());
+    assert_eq!(stage.sent(|it| matches!(it, Message::Broadcast(Broadcast::Gossip(_)))), 1);
+}
+
 proptest! {
     #[test]
     fn no_sequence_of_signals_makes_a_peer_panic(
