@@ -1,7 +1,8 @@
 //! Tests that start the programs `seed` and `peer`, with real sockets and files.
 //!
-//! All of these tests share one process. So a test changes no environment variable, working
-//! directory or limit, and enters a namespace only on a thread of its own.
+//! All of these tests share one process, and `RUST_TEST_THREADS` of them run at once. So a test
+//! changes no environment variable, working directory or limit, and enters a namespace only on a
+//! thread of its own.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod cli;

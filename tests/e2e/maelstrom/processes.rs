@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use crate::support::cpu::without_heavy_load;
-use crate::support::depth::quick_or_deep;
+use crate::support::depth::{is_deep, quick_or_deep};
 use crate::support::process::{PEER, clean_command};
 
 /// Latency of a link between two nodes.
@@ -243,15 +243,19 @@ impl Driver {
     }
 }
 
+/// Only the deep suite counts the messages, which takes 20 s with processors to spare. Both suites
+/// count them in simulated time (`tests/sim/maelstrom`).
 #[test]
 fn twenty_five_processes_receive_every_broadcast_at_two_messages_per_operation() {
     // Nodes that wait for a processor acknowledge late, which causes more messages.
-    let measuring = without_heavy_load();
+    let _measuring = is_deep().then(without_heavy_load);
     let mut driver = Driver::start(25, &[]);
-    let operations = driver.load(Duration::from_secs(10));
+    let operations = driver.load(Duration::from_secs(quick_or_deep(2, 10)));
     let (median, most) = driver.latencies();
     let whole = driver.time_to_converge();
-    drop(measuring);
+    if !is_deep() {
+        return driver.end();
+    }
     driver.play_until(Instant::now() + QUIET);
     // Counted as in Maelstrom: from `init` to the end of the quiet time.
     let each = driver.messages as f64 / operations as f64;
