@@ -43,8 +43,12 @@ async function ask({ url }, path, method = 'GET', body) {
   return answer.json();
 }
 
+const header = (page, state) => page.locator('#feed', { hasText: state }).waitFor();
+
 /** Opens the page of a node and records its errors. */
-async function open(node, view, [width, height, colorScheme] = LOOKS[0], more = {}) {
+async function open(node, view, [width, height, colorScheme] = LOOKS[0], more = {}, state = /^live$/) {
+  // The browser would log the 503 of a node that is still starting.
+  if (state.test('live')) await until('the node is ready', async () => (await ask(node, 'ready')).ready);
   const context = await browser.newContext({ viewport: { width, height }, colorScheme, ...more });
   const page = await context.newPage();
   page.on('console', (message) => { if (message.type() !== 'log') wrong.push(`${view}: ${message.text()}`); });
@@ -52,8 +56,16 @@ async function open(node, view, [width, height, colorScheme] = LOOKS[0], more = 
   page.on('request', (request) => { if (!request.url().startsWith(node.url)) wrong.push(`${view} asks ${request.url()}`); });
   await page.addInitScript(() => addEventListener('securitypolicyviolation', (event) => console.error('forbidden', event.blockedURI)));
   await page.goto(`${node.url}#${view}`);
-  await page.getByText('live', { exact: true }).waitFor();
+  await header(page, state);
   return page;
+}
+
+/** The violations of accessibility rules in the present view. */
+async function violations(page) {
+  // The page's content policy would block axe, which is not part of the page.
+  if (!await page.evaluate(() => 'axe' in window)) await page.evaluate(AXE);
+  const found = await page.evaluate(() => window.axe.run({ resultTypes: ['violations'] }));
+  return found.violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).slice(0, 3)}`);
 }
 
 /** The content of the graph when it has stopped moving. */
@@ -186,15 +198,12 @@ test('each view is readable by everybody: axe finds nothing, wide and narrow, li
   for (const [kind, views] of Object.entries(VIEWS)) {
     for (const look of LOOKS) {
       const page = await open(network[kind][0], views[0], look, { reducedMotion: 'reduce' });
-      // The page's content policy would block axe, which is not part of the page.
-      await page.evaluate(AXE);
       for (const view of views) {
         await page.evaluate((name) => { location.hash = name; }, view);
         if (view === 'store') await page.getByRole('button', { name: 'colour' }).click();
         await page.locator(`#view-${view} td, #view-${view} li`).first().waitFor();
         await page.screenshot({ path: join(shots, `${kind}-${view}-${look[0]}-${look[2]}.png`) });
-        const { violations } = await page.evaluate(() => window.axe.run({ resultTypes: ['violations'] }));
-        assert.deepEqual(violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).slice(0, 3)}`), [], `${kind} ${view} ${look}`);
+        assert.deepEqual(await violations(page), [], `${kind} ${view} ${look}`);
         const over = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
         assert.ok(over <= 0, `${kind} ${view} ${look}: ${over} pixels too wide`);
       }
@@ -212,9 +221,34 @@ test('held names are shown, and are unknown while the seeds are down', async (t)
   const before = wrong.length;
   small.seeds[0].child.kill('SIGKILL');
   await page.locator('#claims').getByText(/^Unknown: .*seeds/).waitFor();
-  await page.getByText('live', { exact: true }).waitFor();
+  await header(page, /^no quorum: .*0 of 1 seeds reachable$/);
   await page.screenshot({ path: join(shots, 'no-quorum.png'), fullPage: true });
   await page.context().close();
+  assert.ok(wrong.splice(before).every((what) => /status of 503/.test(what)));
+});
+
+test('the header shows a lost quorum and a node that is not ready, and recovers by itself', async (t) => {
+  const small = await Network.start({ peers: 1 });
+  t.after(() => small.stop());
+  const [seed, peer] = [await open(small.seeds[0], 'overlay'), await open(small.peers[0], 'overlay')];
+  const before = wrong.length;
+  const killed = small.seeds.splice(1);
+  await Promise.all(killed.map(({ child }) => new Promise((done) => { child.once('exit', done).kill('SIGKILL'); })));
+  await header(seed, /^not ready: not connected to a quorum of seeds; 1 of 3 seeds reachable$/);
+  await header(peer, /^no quorum: registered; .*1 of 3 seeds reachable$/);
+  small.peers.push(await small.peer());
+  const joiner = await open(small.peers[1], 'overlay', LOOKS[2], {}, /^not ready: not registered/);
+  await joiner.getByText('the members are not known yet').waitFor();
+  const pages = { seed, peer, joiner };
+  for (const [name, page] of Object.entries(pages)) {
+    await page.screenshot({ path: join(shots, `not-ready-${name}.png`) });
+    assert.deepEqual(await violations(page), [], name);
+  }
+  for (const { address } of killed) small.seeds.push(await small.node('seed', address.split(':')[1]));
+  for (const page of Object.values(pages)) {
+    await header(page, /^live$/);
+    await page.context().close();
+  }
   assert.ok(wrong.splice(before).every((what) => /status of 503/.test(what)));
 });
 

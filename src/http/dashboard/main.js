@@ -2,7 +2,7 @@
 
 import { messages } from './messages.js';
 import { overlay } from './overlay.js';
-import { byId, entry, isSeed, log, shown } from './parts.js';
+import { Snapshot, byId, entry, isSeed, log, shown } from './parts.js';
 import { links, store } from './store.js';
 import { votes } from './votes.js';
 
@@ -58,7 +58,14 @@ function route() {
 
 log.hears.add((line, old) => current?.hear(line, old));
 
-/** Shows whether the page is live, or how old its data is. */
+let state = 'connecting';
+const readiness = new Snapshot('ready', 1000, ({ ready, reason, seeds_reachable: reached, of }) => {
+  const lost = of > 0 && reached <= of / 2;
+  const seeds = lost ? `; ${reached} of ${of} seeds reachable` : '';
+  state = ready && !lost ? 'live' : `${ready ? 'no quorum' : 'not ready'}: ${reason}${seeds}`;
+});
+
+/** Shows the node's state, and the age of data that is late. */
 function tell() {
   const now = Date.now();
   const oldest = Math.min(now, ...[...shown].map(({ at, next }) => at + next + 3000));
@@ -67,9 +74,12 @@ function tell() {
   const { broken: cut } = log.stream;
   const broken = Boolean(cut) || oldest < now;
   const since = Math.round((now - Math.min(cut || now, ...[...shown].map(({ at }) => at))) / 1000);
-  const words = broken ? `no answer${late ? ` (${late.failed})` : ''}; shown as of ${since} s ago, trying again` : 'live';
+  const unwell = state.includes(':');
+  // A node that is not ready refuses some requests. Its reason explains that best.
+  const why = unwell && !cut && now - readiness.at < readiness.next + 3000 ? state : `no answer${late ? ` (${late.failed})` : ''}`;
+  const words = broken ? `${why}; shown as of ${since} s ago, trying again` : state;
   if (place.textContent !== words) place.textContent = words;
-  place.classList.toggle('broken', broken);
+  place.classList.toggle('broken', broken || unwell);
 }
 setInterval(tell, 250);
 
@@ -78,11 +88,13 @@ function look() {
   if (document.hidden) {
     // A browser opens only six connections to a site, so a hidden page frees its own.
     log.stream.close();
+    readiness.stop();
     current?.close();
     return;
   }
   log.lines.length = 0;
   log.stream.open();
+  readiness.start();
   name = undefined;
   route();
 }

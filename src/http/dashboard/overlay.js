@@ -15,7 +15,7 @@ let chosen, later;
 const network = new Snapshot(isSeed ? 'topology' : 'members', 1000, (said) => {
   if (isSeed) show(said.nodes, said.links);
   else show(said.members, said.neighbours.map((other) => [me, other]));
-});
+}, (reason) => { byId('found').textContent = reason; });
 
 function show(all, links) {
   const now = Date.now();

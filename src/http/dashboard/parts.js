@@ -43,7 +43,8 @@ export async function ask(path, method = 'GET', body) {
   const answer = await fetch(path, options);
   const text = await answer.text();
   const said = text.startsWith('{') ? JSON.parse(text, kept) : text;
-  if (!answer.ok) throw new Error(said.error ?? answer.statusText, { cause: answer.status });
+  // The 503 of `ready` is a state, not an error.
+  if (!answer.ok && said.ready !== false) throw new Error(said.error ?? answer.statusText, { cause: answer.status });
   return said;
 }
 
