@@ -17,6 +17,7 @@ const shots = fileURLToPath(new URL('../../target/browser', import.meta.url));
 const QUIET = ['--disable-background-networking', '--disable-component-update', '--disable-sync'];
 const HOSTILE = '<img src=x onerror="window.hacked = 1"><script>window.hacked = 1</script>';
 const LOOKS = [[1280, 900, 'light'], [1280, 900, 'dark'], [390, 844, 'light'], [390, 844, 'dark']];
+const LONG = `${HOSTILE}${'W'.repeat(170)}`;
 const VIEWS = { seeds: ['overlay', 'votes', 'events'], peers: ['overlay', 'messages', 'store', 'links', 'events'] };
 
 let network, browser;
@@ -67,6 +68,8 @@ async function violations(page) {
   const found = await page.evaluate(() => window.axe.run({ resultTypes: ['violations'] }));
   return found.violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).slice(0, 3)}`);
 }
+
+const excessWidth = (page) => page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
 
 /** The content of the graph when it has stopped moving. */
 const drawn = (page) => page.evaluate(() => {
@@ -204,7 +207,7 @@ test('each view is readable by everybody: axe finds nothing, wide and narrow, li
         await page.locator(`#view-${view} td, #view-${view} li`).first().waitFor();
         await page.screenshot({ path: join(shots, `${kind}-${view}-${look[0]}-${look[2]}.png`) });
         assert.deepEqual(await violations(page), [], `${kind} ${view} ${look}`);
-        const over = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
+        const over = await excessWidth(page);
         assert.ok(over <= 0, `${kind} ${view} ${look}: ${over} pixels too wide`);
       }
       await page.context().close();
@@ -250,6 +253,54 @@ test('the header shows a lost quorum and a node that is not ready, and recovers 
     await page.context().close();
   }
   assert.ok(wrong.splice(before).every((what) => /status of 503/.test(what)));
+});
+
+test('messages show their topic, and long text does not widen the page', async () => {
+  for (const [topic, payload] of [['deploy', 'version 7'], [LONG, 'W'.repeat(500)], [undefined, 'no topic']]) {
+    await ask(network.peers[0], 'gossip', 'POST', { topic, payload });
+  }
+  for (const look of [LOOKS[0], LOOKS[3]]) {
+    const page = await open(network.peers[0], 'messages', look);
+    const topics = (payload) => page.locator('#latest li', { hasText: payload }).locator('.topic').allTextContents();
+    await page.getByRole('button', { name: 'no topic' }).waitFor();
+    assert.deepEqual([await topics('version 7'), await topics('from'), await topics('no topic')], [['deploy'], [LONG, 'deploy'], []]);
+    await page.getByRole('button', { name: 'WWW' }).click();
+    assert.equal(await page.locator('#spread h2 .topic').textContent(), LONG);
+    await page.screenshot({ path: join(shots, `topics-${look[0]}.png`) });
+    assert.ok(await excessWidth(page) <= 0);
+    assert.deepEqual(await violations(page), []);
+    assert.equal(await page.evaluate(() => window.hacked), undefined);
+    await page.context().close();
+  }
+});
+
+test('the tag `name` is shown beside the address, as text', async (t) => {
+  const small = await Network.start({ seeds: 1, peers: 3 });
+  t.after(() => small.stop());
+  const [here, web, long] = small.peers;
+  await until('the peer is ready', async () => (await ask(long, 'ready')).ready);
+  await ask(long, 'tags', 'PUT', { name: LONG, note: 'W'.repeat(200) });
+  await ask(long, `claims/${'W'.repeat(60)}?wait=10s`, 'PUT');
+  for (const look of [LOOKS[0], LOOKS[3]]) {
+    const page = await open(here, `overlay/${long.address}`, look);
+    const named = (place, { address }, name) => page.locator(place, { hasText: address }).getByText(name, { exact: true }).first().waitFor();
+    // A new name appears without a reload.
+    const name = `web-${look[0]}`;
+    await ask(web, 'tags', 'PUT', { name, role: 'web' });
+    await named('#members td', web, name);
+    for (const place of ['#members td', '#card h2', '#claims td']) await named(place, long, LONG);
+    await page.screenshot({ path: join(shots, `names-${look[0]}.png`), fullPage: true });
+    assert.ok(await excessWidth(page) <= 0);
+    assert.deepEqual(await violations(page), []);
+    await ask(web, 'gossip', 'POST', { payload: 'hello' });
+    for (const [view, place] of [['messages', '#latest li'], ['links', '#ends td'], ['store', '#replicas td']]) {
+      await page.evaluate((to) => { location.hash = to; }, view);
+      await named(place, web, name);
+      assert.ok(await excessWidth(page) <= 0, view);
+    }
+    assert.equal(await page.evaluate(() => window.hacked), undefined);
+    await page.context().close();
+  }
 });
 
 test('nothing went wrong in any page, and nobody else was asked', async () => {

@@ -26,16 +26,16 @@ export class Graph {
     canvas.addEventListener('wheel', (event) => { event.preventDefault(); this.zoom(Math.exp(-event.deltaY / 400), event.offsetX, event.offsetY); }, { passive: false });
   }
 
-  /** Shows these members, `{ id, status }`, and links, pairs of ids. */
+  /** Shows these members, `{ id, status, name }`, and links, pairs of ids. */
   set(members, links) {
     const now = performance.now();
     const old = this.nodes;
     const is = `${members.length} ${links.length}`;
     this.nodes = new Map();
-    for (const { id, status } of members) {
+    for (const { id, status, name } of members) {
       const node = old.get(id) ?? { id, x: NaN, y: 0, vx: 0, vy: 0, since: now };
       if (node.status && node.status !== status) node.changed = now;
-      Object.assign(node, { status, degree: 0, near: [] });
+      Object.assign(node, { status, name, degree: 0, near: [] });
       this.nodes.set(id, node);
     }
     this.links = links.map(([a, b]) => [this.nodes.get(a), this.nodes.get(b)]).filter(([a, b]) => a && b);
@@ -275,7 +275,7 @@ export class Graph {
       const over = this.at(event);
       if (over === this.over) return;
       this.over = over;
-      this.canvas.title = over ? `${over.id}: ${over.status}, ${over.degree} links` : '';
+      this.canvas.title = over ? `${over.id}${over.name ? ` ${over.name}` : ''}: ${over.status}, ${over.degree} links` : '';
     }
     this.paint();
   }

@@ -2,7 +2,7 @@
 
 import { messages } from './messages.js';
 import { overlay } from './overlay.js';
-import { Snapshot, byId, entry, isSeed, log, shown } from './parts.js';
+import { Snapshot, byId, entry, isSeed, log, setNames, shown } from './parts.js';
 import { links, store } from './store.js';
 import { votes } from './votes.js';
 
@@ -58,6 +58,7 @@ function route() {
 
 log.hears.add((line, old) => current?.hear(line, old));
 
+const names = new Snapshot('members', 5000, setNames, () => {});
 let state = 'connecting';
 const readiness = new Snapshot('ready', 1000, ({ ready, reason, seeds_reachable: reached, of }) => {
   const lost = of > 0 && reached <= of / 2;
@@ -89,12 +90,14 @@ function look() {
     // A browser opens only six connections to a site, so a hidden page frees its own.
     log.stream.close();
     readiness.stop();
+    names.stop();
     current?.close();
     return;
   }
   log.lines.length = 0;
   log.stream.open();
   readiness.start();
+  if (!isSeed) names.start();
   name = undefined;
   route();
 }

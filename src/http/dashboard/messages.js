@@ -1,14 +1,14 @@
 // The latest messages, and the spread of one of them.
 
 import { coverage } from './charts.js';
-import { Snapshot, ask, byId, clock, count, el, link, renew, reveal, table } from './parts.js';
+import { Snapshot, ask, brief, byId, clock, count, el, link, nameOf, renew, reveal, table } from './parts.js';
 
 const milliseconds = (micros) => `${(micros / 1000).toFixed(2)} ms`;
 let chosen;
 
 const latest = new Snapshot('gossip?last=25', 2000, ({ messages: all }) => {
-  const row = ({ id, message, origin, received }) => el('li', {}, el('time', {}, clock(received)),
-    el('button', { type: 'button', 'aria-pressed': id === chosen, onclick: () => spread(id).then(() => reveal(byId('spread'))) }, message.slice(0, 200) || '(empty)'), el('span', { class: 'quiet' }, ` from ${origin}`));
+  const row = ({ id, message, origin, received, topic }) => el('li', {}, el('time', {}, clock(received)), brief('topic', topic),
+    el('button', { type: 'button', 'aria-pressed': id === chosen, onclick: () => spread(id).then(() => reveal(byId('spread'))) }, message.slice(0, 200) || '(empty)'), el('span', { class: 'quiet' }, ` from ${origin}`, brief('name', nameOf(origin))));
   renew(byId('latest'), all.reverse().map(row));
 });
 
@@ -23,7 +23,7 @@ async function spread(id) {
     const times = arrivals.map(({ after_us: after }) => after);
     const part = (share) => milliseconds(times[Math.max(0, Math.ceil(share * times.length) - 1)] ?? 0);
     const asked = arrivals.length + missing.length + silent.length;
-    place.replaceChildren(el('h2', {}, message.message.slice(0, 200)),
+    place.replaceChildren(el('h2', {}, brief('topic', message.topic), message.message.slice(0, 200)),
       el('p', {}, `${arrivals.length} of ${count(asked, 'member')} ${asked < members ? `asked (of ${members}) ` : ''}had it: half within ${part(0.5)}, 99 % within ${part(0.99)}, all within ${part(1)}.`),
       coverage(times.map((time) => time / 1000), asked),
       silent.length ? el('p', { class: 'no' }, `No answer: ${silent.map(({ address, reason }) => `${address} (${reason})`).join(', ')}`) : '',

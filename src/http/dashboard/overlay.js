@@ -2,7 +2,7 @@
 
 import { degrees } from './charts.js';
 import { Graph } from './graph.js';
-import { Snapshot, ask, byId, clock, count, day, el, entry, gently, isSeed, link, log, me, renew, reveal, table } from './parts.js';
+import { Snapshot, ask, brief, byId, clock, count, day, el, entry, gently, isSeed, link, log, me, nameOf, renew, reveal, setNames, table } from './parts.js';
 
 const LASTS = 60_000; // so long somebody who is gone stays in the picture
 const ROWS = 100;
@@ -13,8 +13,9 @@ let members = [];
 let chosen, later;
 
 const network = new Snapshot(isSeed ? 'topology' : 'members', 1000, (said) => {
-  if (isSeed) show(said.nodes, said.links);
-  else show(said.members, said.neighbours.map((other) => [me, other]));
+  if (isSeed) return show(said.nodes, said.links);
+  setNames(said);
+  show(said.members, said.neighbours.map((other) => [me, other]));
 }, (reason) => { byId('found').textContent = reason; });
 
 function show(all, links) {
@@ -27,7 +28,7 @@ function show(all, links) {
   }
   members = all;
   const here = all.filter(({ address }) => !gone.has(address) || now < gone.get(address) + LASTS);
-  graph.set(here.map(({ address, status }) => ({ id: address, status })), links);
+  graph.set(here.map(({ address, status }) => ({ id: address, status, name: nameOf(address) })), links);
   const alive = all.filter(({ status }) => is[status]).length;
   byId('legend').replaceChildren(...[`${count(alive, 'member')}, ${count(links.length, 'link')}${isSeed ? '' : ' of this peer'}`,
     '● alive', '▲ suspect', '✕ dead', '○ left'].map((words) => el('span', {}, words)));
@@ -42,16 +43,17 @@ function show(all, links) {
   else later ??= setTimeout(alone, TABLES);
 }
 
+const told = ({ tags = {} }, except) => Object.entries(tags).filter(([name]) => name !== except).map((tag) => tag.join('=')).join(', ');
+
 function list() {
   const words = byId('find').value.trim();
-  const told = ({ tags = {} }) => Object.entries(tags).map(([name, value]) => `${name}=${value}`).join(', ');
-  const tagged = members.some(({ tags }) => tags);
+  const tagged = members.some((member) => told(member, 'name'));
   const found = members.filter((member) => `${member.address} ${told(member)}`.includes(words)).sort((a, b) => (b.degree ?? 0) - (a.degree ?? 0));
   graph.sought = words ? found.map(({ address }) => graph.nodes.get(address)).filter(Boolean) : [];
   graph.paint();
   const rows = found.slice(0, ROWS).map((member) => {
     const { address, status, degree, joined, gone: went } = member;
-    return [link(address), el('span', { class: status }, status), isSeed ? degree : day(joined ?? went), ...tagged ? [told(member)] : []];
+    return [link(address), el('span', { class: status }, status), isSeed ? degree : day(joined ?? went), ...tagged ? [brief('tags', told(member, 'name'))] : []];
   });
   byId('found').textContent = found.length > ROWS ? `${ROWS} of ${found.length}; find shows others` : words ? `${found.length} found` : '';
   renew(byId('members'), table(['member', 'status', isSeed ? 'links' : 'since', ...tagged ? ['tags'] : []], rows));
@@ -93,10 +95,10 @@ const card = gently(async () => {
     } catch (error) { body = [el('p', { class: 'no' }, error.message)]; }
   } else {
     const record = members.find((member) => member.address === address);
-    body = record ? [el('p', {}, el('b', { class: record.status }, record.status), ` · incarnation ${record.incarnation}`)] : [el('p', {}, 'No such member.')];
+    body = record ? [el('p', {}, el('b', { class: record.status }, record.status), ` · incarnation ${record.incarnation}`), el('p', {}, told(record))] : [el('p', {}, 'No such member.')];
   }
   if (address !== chosen) return;
-  byId('card').replaceChildren(el('h2', {}, address), ...body.flat(), heard.length ? el('h3', {}, 'In the log') : '', el('ol', { class: 'rows' }, heard.map(entry)));
+  byId('card').replaceChildren(el('h2', {}, address, brief('name', nameOf(address))), ...body.flat(), heard.length ? el('h3', {}, 'In the log') : '', el('ol', { class: 'rows' }, heard.map(entry)));
 });
 
 byId('find').addEventListener('input', list);

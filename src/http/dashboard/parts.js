@@ -173,5 +173,13 @@ export function reveal(place) {
   if (matchMedia('(max-width: 60rem)').matches) place.scrollIntoView({ block: 'nearest' });
 }
 
-/** The address of a member, as a button that shows its details. */
-export const link = (address) => el('button', { type: 'button', class: 'link', onclick: () => { location.hash = `overlay/${address}`; } }, address);
+/** A user's text on one line, cut to fit. The tooltip has all of it. */
+export const brief = (kind, text) => text ? el('bdi', { class: `brief ${kind}`, title: text }, text) : '';
+
+/** The tag `name` of each member, by address. Seeds know no tags. */
+let names = new Map();
+export const nameOf = (address) => names.get(address);
+export function setNames({ members }) { names = new Map(members.map(({ address, tags }) => [address, tags?.name])); }
+
+/** The address of a member, as a button that shows its details, and its name. */
+export const link = (address) => [el('button', { type: 'button', class: 'link', onclick: () => { location.hash = `overlay/${address}`; } }, address), brief('name', nameOf(address))];
