@@ -130,7 +130,7 @@ test('the overlay is that of the seeds; a peer that dies is suspect, then dead, 
   assert.deepEqual((await page.evaluate(() => window.looks)).slice(-2), ['suspect', 'dead']);
   await page.getByLabel('Find').fill('');
   await page.getByLabel('Find').blur();
-  await page.setViewportSize({ width: 1120, height: 720 });
+  await page.setViewportSize({ width: 1280, height: 720 });
   await until('the graph stands still', async () => (await drawn(page)).still);
   await page.screenshot({ path: join(shots, 'dashboard.png') });
   await page.context().close();
@@ -301,6 +301,85 @@ test('the tag `name` is shown beside the address, as text', async (t) => {
     assert.equal(await page.evaluate(() => window.hacked), undefined);
     await page.context().close();
   }
+});
+
+/** The labels of the graph's next frame and of the charts, each with its box and that of its picture. */
+const labels = (page) => page.evaluate(() => {
+  const canvas = document.getElementById('graph');
+  const [pen, frame] = [canvas.getContext('2d'), canvas.getBoundingClientRect().toJSON()];
+  const graph = [];
+  pen.fillText = (text, x, y) => {
+    const { width, actualBoundingBoxAscent: up, actualBoundingBoxDescent: down } = pen.measureText(text);
+    const [from, to] = [{ x: x - width / 2, y: y - up }, { x: x + width / 2, y: y + down }].map((point) => pen.getTransform().transformPoint(point));
+    graph.push({ text, frame, left: frame.x + from.x, top: frame.y + from.y, right: frame.x + to.x, bottom: frame.y + to.y });
+    CanvasRenderingContext2D.prototype.fillText.call(pen, text, x, y);
+  };
+  if (frame.width) window.overlayGraph.draw();
+  delete pen.fillText;
+  const box = (element) => element.getBoundingClientRect().toJSON();
+  const charts = [...document.querySelectorAll('section:not([hidden]) .chart text')].map((text) => ({ text: text.textContent, frame: box(text.parentNode), ...box(text) }));
+  return { graph, charts };
+});
+
+/** The labels that overlap another one or leave their picture by more than a pixel. */
+function collisions(all) {
+  const overlap = (a, b) => a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
+  const cut = ({ frame, left, right, top, bottom }) => Math.max(frame.left - left, right - frame.right, frame.top - top, bottom - frame.bottom) > 1;
+  return all.filter((one) => cut(one) || all.some((other) => other !== one && overlap(one, other))).map(({ text }) => text);
+}
+
+test('networks of 3, 12 and 30 peers', async (t) => {
+  const grown = await Network.start({ seeds: 1, peers: 0 });
+  t.after(() => grown.stop());
+  for (const size of [3, 12, 30]) {
+    while (grown.peers.length < size) {
+      const name = grown.peers.length === 1 ? LONG : `web-${grown.peers.length}`;
+      const tags = grown.peers.length % 3 ? ['--tag', `name=${name}`, '--tag', 'role=web'] : [];
+      grown.peers.push(await grown.node('peer', 0, '--gossip-count', '0', ...tags));
+    }
+    for (const kind of ['seeds', 'peers']) {
+      const page = await open(grown[kind][0], 'overlay', LOOKS[0], { reducedMotion: 'reduce' });
+      await until('all are listed', async () => await page.locator('#members tbody tr').count() === size);
+      const resize = async (width, height) => {
+        await page.setViewportSize({ width, height });
+        await page.evaluate(() => new Promise((done) => { requestAnimationFrame(() => requestAnimationFrame(done)); }));
+      };
+      await t.test(`${size} members are on the first screen at ${kind}`, async () => {
+        for (const [width, height] of [[1280, 720], [1440, 900]]) {
+          await resize(width, height);
+          const hidden = await page.evaluate(() => {
+            const place = document.getElementById('members');
+            return [place.querySelector('table').getBoundingClientRect().bottom - innerHeight, place.scrollHeight - place.clientHeight, place.scrollWidth - place.clientWidth];
+          });
+          assert.ok(Math.max(...hidden) <= 0, `${width}x${height}: ${hidden} pixels are hidden`);
+        }
+      });
+      await t.test(`the labels of ${size} members do not overlap at ${kind}`, async () => {
+        for (const [width, height] of [[1280, 720], [1440, 900], [1000, 700], [390, 844], [320, 600]]) {
+          await resize(width, height);
+          await page.screenshot({ path: join(shots, `${kind}-${size}-${width}.png`), fullPage: width < 960 });
+          const { graph, charts } = await labels(page);
+          assert.deepEqual(collisions([...graph, ...charts]), [], `width ${width}`);
+          assert.ok(graph.length >= (width < 1280 ? 1 : size / 2), `width ${width}: only ${graph.length} labels`);
+          assert.ok(await excessWidth(page) <= 0, `width ${width}`);
+        }
+      });
+      await page.context().close();
+    }
+  }
+});
+
+test('the labels of the charts do not overlap, whatever the range', async () => {
+  const page = await open(network.peers[0], 'messages', LOOKS[2]);
+  for (const most of [0.1, 1, 7, 30, 1000, 50_000]) {
+    await page.evaluate(async (last) => {
+      const { coverage, degrees } = await import('/dashboard/charts.js');
+      const links = Array.from({ length: 1000 }, (_, rank) => Math.ceil(Math.min(last, 1000) / (rank + 1)));
+      document.getElementById('spread').replaceChildren(coverage([0, last], 2), degrees(links)[0]);
+    }, most);
+    assert.deepEqual(collisions((await labels(page)).charts), [], `up to ${most}`);
+  }
+  await page.context().close();
 });
 
 test('nothing went wrong in any page, and nobody else was asked', async () => {

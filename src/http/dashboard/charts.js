@@ -2,14 +2,14 @@
 
 import { el, svg } from './parts.js';
 
-const [WIDE, HIGH, LEFT, LOW] = [420, 230, 44, 30];
+const [WIDE, HIGH, LEFT, RIGHT, LOW] = [420, 230, 44, 22, 30];
 
 /** A chart with marks along its axes and content between them. `x` and `y` map values to 0..1. */
 function chart(name, [x, xs, below], [y, ys], draw) {
-  const at = (a, b) => [LEFT + x(a) * (WIDE - LEFT - 12), (1 - y(b)) * (HIGH - LOW - 10) + 10];
+  const at = (a, b) => [LEFT + x(a) * (WIDE - LEFT - RIGHT), (1 - y(b)) * (HIGH - LOW - 10) + 10];
   const [left, bottom] = [LEFT, HIGH - LOW];
   return svg('svg', { class: 'chart', viewBox: `0 0 ${WIDE} ${HIGH}`, role: 'img', 'aria-label': name },
-    svg('path', { class: 'axis', d: `M${left} 10V${bottom}H${WIDE - 12}` }),
+    svg('path', { class: 'axis', d: `M${left} 10V${bottom}H${WIDE - RIGHT}` }),
     xs.map((value) => svg('text', { x: at(value, ys[0])[0], y: bottom + 14, 'text-anchor': 'middle' }, value)),
     ys.map((value) => svg('text', { x: left - 6, y: at(xs[0], value)[1] + 4, 'text-anchor': 'end' }, value)),
     svg('text', { x: (WIDE + left) / 2, y: HIGH - 2, 'text-anchor': 'middle' }, below),

@@ -5,6 +5,9 @@ const REACH = 64; // how far members push each other away
 const REST = 0.004; // where the layout stands still
 const COOLING = 0.975;
 const FLASH = 700; // for so long what lasted a moment only can be seen
+const LABEL = 20; // characters of a name in the picture
+/** Directions from a symbol to its label, best first. */
+const SIDES = [[0, 1], [0, -1], [1, 0], [-1, 0]];
 
 const colours = () => {
   const style = getComputedStyle(document.documentElement);
@@ -182,7 +185,7 @@ export class Graph {
     const chosen = this.nodes.get(this.chosen) ?? this.over;
     if (chosen) line(chosen.near.map((other) => [chosen, other]), colour.accent, 2);
     this.drawNodes(pen, colour);
-    this.drawNames(pen, colour, chosen);
+    this.drawNames(pen, colour, chosen, width, height);
   }
 
   drawNodes(pen, colour) {
@@ -204,19 +207,36 @@ export class Graph {
     }
   }
 
-  drawNames(pen, colour, chosen) {
+  /** Draws each label on a free side of its symbol. A label without room appears on zoom or hover. */
+  drawNames(pen, colour, chosen, width, height) {
     const named = this.list.length <= 40 ? this.list : this.sought?.length ? this.sought.slice(0, 30) : [];
     if (!named.length && !chosen) return;
-    pen.font = `${12 / this.view.scale}px system-ui, sans-serif`;
-    pen.textAlign = 'center';
-    pen.lineWidth = 3 / this.view.scale;
-    pen.strokeStyle = colour.area;
-    pen.fillStyle = colour.text;
-    for (const node of new Set([...named, chosen].filter(Boolean))) {
-      const y = node.y + node.size * this.grows + 13 / this.view.scale;
-      pen.strokeText(node.id, node.x, y);
-      pen.fillText(node.id, node.x, y);
+    const { view } = this;
+    pen.save();
+    pen.setTransform(this.dots, 0, 0, this.dots, 0, 0);
+    Object.assign(pen, { font: '12px system-ui, sans-serif', textAlign: 'center', lineJoin: 'round', lineWidth: 3, strokeStyle: colour.area, fillStyle: colour.text });
+    // A box is its centre, half its width and half its height, in pixels.
+    const symbol = (node) => {
+      const { x, y, size } = node;
+      const half = (size + (node === chosen ? 4 : 0)) * this.grows * view.scale + 2;
+      return [width / 2 + view.x + x * view.scale, height / 2 + view.y + y * view.scale, half, half];
+    };
+    const taken = this.list.length <= 40 ? this.list.map(symbol) : [];
+    const inside = ([x, y, w, h]) => x > w && y > h && x + w < width && y + h < height;
+    const free = ([x, y, w, h]) => taken.every(([a, b, c, d]) => Math.abs(x - a) >= w + c || Math.abs(y - b) >= h + d);
+    const first = [this.over, chosen].filter(Boolean);
+    for (const node of new Set([...first, ...this.sought ?? [], ...named].slice(0, 80))) {
+      const letters = [...node.name ?? ''];
+      const text = letters.length > LABEL ? `${letters.slice(0, LABEL).join('')}…` : node.name || node.id;
+      const [[x, y, half], w] = [symbol(node), pen.measureText(text).width / 2 + 2];
+      const boxes = SIDES.map(([dx, dy]) => [x + dx * (w + half + 3), y + dy * (half + 9), w, 7]).filter(inside);
+      const box = boxes.find(free) ?? (node === first[0] && boxes[0]);
+      if (!box) continue;
+      taken.push(box);
+      pen.strokeText(text, box[0], box[1] + 4);
+      pen.fillText(text, box[0], box[1] + 4);
     }
+    pen.restore();
     if (!this.sought?.length && !chosen) return;
     pen.strokeStyle = colour.accent;
     pen.lineWidth = 2 / this.view.scale;
