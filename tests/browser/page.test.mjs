@@ -17,6 +17,7 @@ const shots = fileURLToPath(new URL('../../target/browser', import.meta.url));
 const QUIET = ['--disable-background-networking', '--disable-component-update', '--disable-sync'];
 const HOSTILE = '<img src=x onerror="window.hacked = 1"><script>window.hacked = 1</script>';
 const LOOKS = [[1280, 900, 'light'], [1280, 900, 'dark'], [390, 844, 'light'], [390, 844, 'dark']];
+const LONG = `${HOSTILE}${'W'.repeat(170)}`;
 const VIEWS = { seeds: ['overlay', 'votes', 'events'], peers: ['overlay', 'messages', 'store', 'links', 'events'] };
 
 let network, browser;
@@ -43,8 +44,12 @@ async function ask({ url }, path, method = 'GET', body) {
   return answer.json();
 }
 
+const header = (page, state) => page.locator('#feed', { hasText: state }).waitFor();
+
 /** Opens the page of a node and records its errors. */
-async function open(node, view, [width, height, colorScheme] = LOOKS[0], more = {}) {
+async function open(node, view, [width, height, colorScheme] = LOOKS[0], more = {}, state = /^live$/) {
+  // The browser would log the 503 of a node that is still starting.
+  if (state.test('live')) await until('the node is ready', async () => (await ask(node, 'ready')).ready);
   const context = await browser.newContext({ viewport: { width, height }, colorScheme, ...more });
   const page = await context.newPage();
   page.on('console', (message) => { if (message.type() !== 'log') wrong.push(`${view}: ${message.text()}`); });
@@ -52,9 +57,19 @@ async function open(node, view, [width, height, colorScheme] = LOOKS[0], more = 
   page.on('request', (request) => { if (!request.url().startsWith(node.url)) wrong.push(`${view} asks ${request.url()}`); });
   await page.addInitScript(() => addEventListener('securitypolicyviolation', (event) => console.error('forbidden', event.blockedURI)));
   await page.goto(`${node.url}#${view}`);
-  await page.getByText('live', { exact: true }).waitFor();
+  await header(page, state);
   return page;
 }
+
+/** The violations of accessibility rules in the present view. */
+async function violations(page) {
+  // The page's content policy would block axe, which is not part of the page.
+  if (!await page.evaluate(() => 'axe' in window)) await page.evaluate(AXE);
+  const found = await page.evaluate(() => window.axe.run({ resultTypes: ['violations'] }));
+  return found.violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).slice(0, 3)}`);
+}
+
+const excessWidth = (page) => page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
 
 /** The content of the graph when it has stopped moving. */
 const drawn = (page) => page.evaluate(() => {
@@ -112,10 +127,12 @@ test('the overlay is that of the seeds; a peer that dies is suspect, then dead, 
   await page.locator('#card h3', { hasText: 'dead-node committed' }).waitFor();
   assert.match(await page.locator('#card').innerText(), /✓ accepts: probe/);
   await until('it is drawn as dead', () => page.evaluate(() => window.looks.at(-1) === 'dead'));
-  assert.deepEqual((await page.evaluate(() => window.looks)).slice(-2), ['suspect', 'dead']);
+  // Under load the other seeds may commit the death before this one proposes it.
+  const proposed = await page.evaluate(async () => (await import('/dashboard/parts.js')).log.lines.some(({ event }) => event === 'dead-node proposed'));
+  if (proposed) assert.deepEqual((await page.evaluate(() => window.looks)).slice(-2), ['suspect', 'dead']);
   await page.getByLabel('Find').fill('');
   await page.getByLabel('Find').blur();
-  await page.setViewportSize({ width: 1120, height: 720 });
+  await page.setViewportSize({ width: 1280, height: 720 });
   await until('the graph stands still', async () => (await drawn(page)).still);
   await page.screenshot({ path: join(shots, 'dashboard.png') });
   await page.context().close();
@@ -186,16 +203,13 @@ test('each view is readable by everybody: axe finds nothing, wide and narrow, li
   for (const [kind, views] of Object.entries(VIEWS)) {
     for (const look of LOOKS) {
       const page = await open(network[kind][0], views[0], look, { reducedMotion: 'reduce' });
-      // The page's content policy would block axe, which is not part of the page.
-      await page.evaluate(AXE);
       for (const view of views) {
         await page.evaluate((name) => { location.hash = name; }, view);
         if (view === 'store') await page.getByRole('button', { name: 'colour' }).click();
         await page.locator(`#view-${view} td, #view-${view} li`).first().waitFor();
         await page.screenshot({ path: join(shots, `${kind}-${view}-${look[0]}-${look[2]}.png`) });
-        const { violations } = await page.evaluate(() => window.axe.run({ resultTypes: ['violations'] }));
-        assert.deepEqual(violations.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).slice(0, 3)}`), [], `${kind} ${view} ${look}`);
-        const over = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
+        assert.deepEqual(await violations(page), [], `${kind} ${view} ${look}`);
+        const over = await excessWidth(page);
         assert.ok(over <= 0, `${kind} ${view} ${look}: ${over} pixels too wide`);
       }
       await page.context().close();
@@ -212,10 +226,162 @@ test('held names are shown, and are unknown while the seeds are down', async (t)
   const before = wrong.length;
   small.seeds[0].child.kill('SIGKILL');
   await page.locator('#claims').getByText(/^Unknown: .*seeds/).waitFor();
-  await page.getByText('live', { exact: true }).waitFor();
+  await header(page, /^no quorum: .*0 of 1 seeds reachable$/);
   await page.screenshot({ path: join(shots, 'no-quorum.png'), fullPage: true });
   await page.context().close();
   assert.ok(wrong.splice(before).every((what) => /status of 503/.test(what)));
+});
+
+test('the header shows a lost quorum and a node that is not ready, and recovers by itself', async (t) => {
+  const small = await Network.start({ peers: 1 });
+  t.after(() => small.stop());
+  const [seed, peer] = [await open(small.seeds[0], 'overlay'), await open(small.peers[0], 'overlay')];
+  const before = wrong.length;
+  const killed = small.seeds.splice(1);
+  await Promise.all(killed.map(({ child }) => new Promise((done) => { child.once('exit', done).kill('SIGKILL'); })));
+  await header(seed, /^not ready: not connected to a quorum of seeds; 1 of 3 seeds reachable$/);
+  await header(peer, /^no quorum: registered; .*1 of 3 seeds reachable$/);
+  small.peers.push(await small.peer());
+  const joiner = await open(small.peers[1], 'overlay', LOOKS[2], {}, /^not ready: not registered/);
+  await joiner.getByText('the members are not known yet').waitFor();
+  const pages = { seed, peer, joiner };
+  for (const [name, page] of Object.entries(pages)) {
+    await page.screenshot({ path: join(shots, `not-ready-${name}.png`) });
+    assert.deepEqual(await violations(page), [], name);
+  }
+  for (const { address } of killed) small.seeds.push(await small.node('seed', address.split(':')[1]));
+  for (const page of Object.values(pages)) {
+    await header(page, /^live$/);
+    await page.context().close();
+  }
+  assert.ok(wrong.splice(before).every((what) => /status of 503/.test(what)));
+});
+
+test('messages show their topic, and long text does not widen the page', async () => {
+  for (const [topic, payload] of [['deploy', 'version 7'], [LONG, 'W'.repeat(500)], [undefined, 'no topic']]) {
+    await ask(network.peers[0], 'gossip', 'POST', { topic, payload });
+  }
+  for (const look of [LOOKS[0], LOOKS[3]]) {
+    const page = await open(network.peers[0], 'messages', look);
+    const topics = (payload) => page.locator('#latest li', { hasText: payload }).locator('.topic').allTextContents();
+    await page.getByRole('button', { name: 'no topic' }).waitFor();
+    assert.deepEqual([await topics('version 7'), await topics('from'), await topics('no topic')], [['deploy'], [LONG, 'deploy'], []]);
+    await page.getByRole('button', { name: 'WWW' }).click();
+    assert.equal(await page.locator('#spread h2 .topic').textContent(), LONG);
+    await page.screenshot({ path: join(shots, `topics-${look[0]}.png`) });
+    assert.ok(await excessWidth(page) <= 0);
+    assert.deepEqual(await violations(page), []);
+    assert.equal(await page.evaluate(() => window.hacked), undefined);
+    await page.context().close();
+  }
+});
+
+test('the tag `name` is shown beside the address, as text', async (t) => {
+  const small = await Network.start({ seeds: 1, peers: 3 });
+  t.after(() => small.stop());
+  const [here, web, long] = small.peers;
+  await until('the peer is ready', async () => (await ask(long, 'ready')).ready);
+  await ask(long, 'tags', 'PUT', { name: LONG, note: 'W'.repeat(200) });
+  await ask(long, `claims/${'W'.repeat(60)}?wait=10s`, 'PUT');
+  for (const look of [LOOKS[0], LOOKS[3]]) {
+    const page = await open(here, `overlay/${long.address}`, look);
+    const named = (place, { address }, name) => page.locator(place, { hasText: address }).getByText(name, { exact: true }).first().waitFor();
+    // A new name appears without a reload.
+    const name = `web-${look[0]}`;
+    await ask(web, 'tags', 'PUT', { name, role: 'web' });
+    await named('#members td', web, name);
+    for (const place of ['#members td', '#card h2', '#claims td']) await named(place, long, LONG);
+    await page.screenshot({ path: join(shots, `names-${look[0]}.png`), fullPage: true });
+    assert.ok(await excessWidth(page) <= 0);
+    assert.deepEqual(await violations(page), []);
+    await ask(web, 'gossip', 'POST', { payload: 'hello' });
+    for (const [view, place] of [['messages', '#latest li'], ['links', '#ends td'], ['store', '#replicas td']]) {
+      await page.evaluate((to) => { location.hash = to; }, view);
+      await named(place, web, name);
+      assert.ok(await excessWidth(page) <= 0, view);
+    }
+    assert.equal(await page.evaluate(() => window.hacked), undefined);
+    await page.context().close();
+  }
+});
+
+/** The labels of the graph's next frame and of the charts, each with its box and that of its picture. */
+const labels = (page) => page.evaluate(() => {
+  const canvas = document.getElementById('graph');
+  const [pen, frame] = [canvas.getContext('2d'), canvas.getBoundingClientRect().toJSON()];
+  const graph = [];
+  pen.fillText = (text, x, y) => {
+    const { width, actualBoundingBoxAscent: up, actualBoundingBoxDescent: down } = pen.measureText(text);
+    const [from, to] = [{ x: x - width / 2, y: y - up }, { x: x + width / 2, y: y + down }].map((point) => pen.getTransform().transformPoint(point));
+    graph.push({ text, frame, left: frame.x + from.x, top: frame.y + from.y, right: frame.x + to.x, bottom: frame.y + to.y });
+    CanvasRenderingContext2D.prototype.fillText.call(pen, text, x, y);
+  };
+  if (frame.width) window.overlayGraph.draw();
+  delete pen.fillText;
+  const box = (element) => element.getBoundingClientRect().toJSON();
+  const charts = [...document.querySelectorAll('section:not([hidden]) .chart text')].map((text) => ({ text: text.textContent, frame: box(text.parentNode), ...box(text) }));
+  return { graph, charts };
+});
+
+/** The labels that overlap another one or leave their picture by more than a pixel. */
+function collisions(all) {
+  const overlap = (a, b) => a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
+  const cut = ({ frame, left, right, top, bottom }) => Math.max(frame.left - left, right - frame.right, frame.top - top, bottom - frame.bottom) > 1;
+  return all.filter((one) => cut(one) || all.some((other) => other !== one && overlap(one, other))).map(({ text }) => text);
+}
+
+test('networks of 3, 12 and 30 peers', async (t) => {
+  const grown = await Network.start({ seeds: 1, peers: 0 });
+  t.after(() => grown.stop());
+  for (const size of [3, 12, 30]) {
+    while (grown.peers.length < size) {
+      const name = grown.peers.length === 1 ? LONG : `web-${grown.peers.length}`;
+      const tags = grown.peers.length % 3 ? ['--tag', `name=${name}`, '--tag', 'role=web'] : [];
+      grown.peers.push(await grown.node('peer', 0, '--gossip-count', '0', ...tags));
+    }
+    for (const kind of ['seeds', 'peers']) {
+      const page = await open(grown[kind][0], 'overlay', LOOKS[0], { reducedMotion: 'reduce' });
+      await until('all are listed', async () => await page.locator('#members tbody tr').count() === size);
+      const resize = async (width, height) => {
+        await page.setViewportSize({ width, height });
+        await page.evaluate(() => new Promise((done) => { requestAnimationFrame(() => requestAnimationFrame(done)); }));
+      };
+      await t.test(`${size} members are on the first screen at ${kind}`, async () => {
+        for (const [width, height] of [[1280, 720], [1440, 900]]) {
+          await resize(width, height);
+          const hidden = await page.evaluate(() => {
+            const place = document.getElementById('members');
+            return [place.querySelector('table').getBoundingClientRect().bottom - innerHeight, place.scrollHeight - place.clientHeight, place.scrollWidth - place.clientWidth];
+          });
+          assert.ok(Math.max(...hidden) <= 0, `${width}x${height}: ${hidden} pixels are hidden`);
+        }
+      });
+      await t.test(`the labels of ${size} members do not overlap at ${kind}`, async () => {
+        for (const [width, height] of [[1280, 720], [1440, 900], [1000, 700], [390, 844], [320, 600]]) {
+          await resize(width, height);
+          await page.screenshot({ path: join(shots, `${kind}-${size}-${width}.png`), fullPage: width < 960 });
+          const { graph, charts } = await labels(page);
+          assert.deepEqual(collisions([...graph, ...charts]), [], `width ${width}`);
+          assert.ok(graph.length >= (width < 1280 ? 1 : size / 2), `width ${width}: only ${graph.length} labels`);
+          assert.ok(await excessWidth(page) <= 0, `width ${width}`);
+        }
+      });
+      await page.context().close();
+    }
+  }
+});
+
+test('the labels of the charts do not overlap, whatever the range', async () => {
+  const page = await open(network.peers[0], 'messages', LOOKS[2]);
+  for (const most of [0.1, 1, 7, 30, 1000, 50_000]) {
+    await page.evaluate(async (last) => {
+      const { coverage, degrees } = await import('/dashboard/charts.js');
+      const links = Array.from({ length: 1000 }, (_, rank) => Math.ceil(Math.min(last, 1000) / (rank + 1)));
+      document.getElementById('spread').replaceChildren(coverage([0, last], 2), degrees(links)[0]);
+    }, most);
+    assert.deepEqual(collisions((await labels(page)).charts), [], `up to ${most}`);
+  }
+  await page.context().close();
 });
 
 test('nothing went wrong in any page, and nobody else was asked', async () => {

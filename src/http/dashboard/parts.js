@@ -43,7 +43,8 @@ export async function ask(path, method = 'GET', body) {
   const answer = await fetch(path, options);
   const text = await answer.text();
   const said = text.startsWith('{') ? JSON.parse(text, kept) : text;
-  if (!answer.ok) throw new Error(said.error ?? answer.statusText, { cause: answer.status });
+  // The 503 of `ready` is a state, not an error.
+  if (!answer.ok && said.ready !== false) throw new Error(said.error ?? answer.statusText, { cause: answer.status });
   return said;
 }
 
@@ -172,5 +173,13 @@ export function reveal(place) {
   if (matchMedia('(max-width: 60rem)').matches) place.scrollIntoView({ block: 'nearest' });
 }
 
-/** The address of a member, as a button that shows its details. */
-export const link = (address) => el('button', { type: 'button', class: 'link', onclick: () => { location.hash = `overlay/${address}`; } }, address);
+/** A user's text on one line, cut to fit. The tooltip has all of it. */
+export const brief = (kind, text) => text ? el('bdi', { class: `brief ${kind}`, title: text }, text) : '';
+
+/** The tag `name` of each member, by address. Seeds know no tags. */
+let names = new Map();
+export const nameOf = (address) => names.get(address);
+export function setNames({ members }) { names = new Map(members.map(({ address, tags }) => [address, tags?.name])); }
+
+/** The address of a member, as a button that shows its details, and its name. */
+export const link = (address) => [el('button', { type: 'button', class: 'link', onclick: () => { location.hash = `overlay/${address}`; } }, address), brief('name', nameOf(address))];
