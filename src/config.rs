@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_may_have_its_identity_behind_its_address() {
+    fn a_seed_address_may_be_followed_by_an_identity() {
         let digits = "a5".repeat(32);
         let seeds = parse(&format!("127.0.0.1:1 {digits} # one\n127.0.0.1:2\n")).unwrap();
         let identities: Vec<_> = seeds.iter().map(|seed| seed.identity).collect();
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_name_their_line() {
+    fn invalid_utf_8_is_reported_with_its_line() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("c");
         std::fs::write(&path, b"# caf\xe9\n127.0.0.1:1\n\xff\xfe\n").unwrap();
@@ -256,7 +256,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_panics_and_every_error_is_one_line(text in "\\PC{0,40}(\n\\PC{0,100}){0,3}") {
+        fn any_config_text_parses_or_gives_a_one_line_error(text in "\\PC{0,40}(\n\\PC{0,100}){0,3}") {
             if let Err(error) = parse(&text) {
                 prop_assert!(!error.contains('\n'), "{error:?}");
             }

@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_is_the_same_json_and_cannot_trick_a_terminal() {
+    fn printed_json_is_equivalent_and_escapes_control_characters() {
         let value = json!({"k\u{9b}31m": "\u{1b}[2J \u{202e}abc\u{2066} ü \u{7f}"});
         let shown = printable(&value.to_string());
         assert!(shown.chars().all(|c| !c.is_control() && c != '\u{202e}'), "{shown}");
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_come_back_as_they_were_given_or_are_refused() {
+    fn numbers_round_trip_or_are_refused() {
         for kept in [
             "0",
             "-0",
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn no_time_panics_and_each_is_the_sum_of_its_terms() {
+    fn durations_sum_their_terms_and_overflow_is_an_error() {
         for text in
             ["30s", " 1h 30m ", "1h30m", "1.5h", "2days 1ms", "5µs", "0", "", "s", "5", "1s 5"]
         {
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_given_twice_is_refused() {
+    fn a_duplicate_member_name_is_refused() {
         for twice in [r#"{"a": 1, "a": 2}"#, r#"[{"b": {"a": 1, "\u0061": 1}}]"#] {
             let error = exactly(twice.as_bytes()).unwrap_err().to_string();
             assert!(error.contains("\"a\" twice"), "{error}");

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_the_one_whose_name_leads_to_it() {
+    fn a_seed_finds_its_entry_by_resolving_the_listed_names() {
         let name = |name| Addr::named(name, 5000).unwrap();
         let (a, b) = (name("a.test"), name("b.test"));
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_that_waits_says_for_which_name_and_what_it_found() {
+    fn a_waiting_seed_logs_its_name_and_the_resolved_addresses() {
         let name = |name| Addr::named(name, 5000).unwrap();
         let me = Addr::from(([10, 0, 0, 1], 5000));
         let stale = (name("a.test"), vec!["127.0.1.1".parse().unwrap()]);

@@ -159,7 +159,7 @@ mod tests {
 
     /// Simulates a caller whose own timeout is shorter than the client's.
     #[tokio::test]
-    async fn a_server_that_hangs_is_given_up_also_if_each_call_is_dropped() {
+    async fn a_hung_server_is_abandoned_even_if_each_call_is_cancelled() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = Server::Tcp(listener.local_addr().unwrap().to_string());
         let answer = async {
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_whole_however_their_bytes_come() {
+    fn events_are_parsed_across_any_chunk_boundaries() {
         let event = |id: &str, kind: &str, data: &str| Event {
             id: id.to_owned(),
             kind: kind.to_owned(),

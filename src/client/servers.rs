@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_replica_that_hangs_is_given_up_also_if_each_request_is_dropped() {
+    async fn a_hung_replica_is_abandoned_even_if_each_request_is_cancelled() {
         // The system accepts connections to both ports, but no process answers them.
         let one = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();

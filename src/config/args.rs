@@ -714,7 +714,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definitions_are_sound() {
+    fn seed_and_peer_arguments_pass_the_checks_of_clap() {
         SeedArgs::command().debug_assert();
         PeerArgs::command().debug_assert();
     }
@@ -731,7 +731,7 @@ mod tests {
     }
 
     #[test]
-    fn a_maelstrom_node_has_its_own_defaults_and_takes_what_is_given() {
+    fn a_maelstrom_node_has_its_own_defaults_and_accepts_overrides() {
         let parse = |args: &[&str]| {
             let args = ["peer", "--maelstrom"].iter().chain(args).map(OsString::from);
             PeerArgs::parse_maelstrom(args).map(|(_, options)| options)
@@ -782,7 +782,7 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_is_sound() {
+    fn attach_arguments_pass_the_checks_of_clap() {
         AttachArgs::command().debug_assert();
     }
 
@@ -803,7 +803,7 @@ mod tests {
     }
 
     #[test]
-    fn options_may_stand_before_and_behind_the_command() {
+    fn options_may_come_before_or_after_the_command() {
         for args in [
             &["peer", "--attach", "a:1", "--json", "put", "k", "-5"][..],
             &["peer", "--attach=a:1", "put", "k", "-5", "--json"],

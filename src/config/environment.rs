@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_variable_that_is_no_option_is_told_with_the_nearest_one() {
+    fn an_unknown_variable_is_reported_with_the_nearest_option() {
         for (name, value, says) in [
             ("RUMORMILL_PROBE_TIMOUT", "", Some("RUMORMILL_PROBE_TIMEOUT (--probe-timeout)")),
             ("RUMORMILL_LOGLEVEL", "debug", Some("RUMORMILL_LOG_LEVEL (--log-level)")),

@@ -161,7 +161,7 @@ mod tests {
     use crate::net::secure::NetworkKey;
 
     #[test]
-    fn a_key_file_is_read_only_if_nobody_else_can_read_it() {
+    fn a_key_file_must_be_private() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         assert!(matches!(read_keys(&path), Err(KeyFileError::Unreadable { .. })));
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_is_left_out_and_utf_16_is_named() {
+    fn a_byte_order_mark_is_skipped_and_utf_16_is_reported() {
         for (bytes, text) in [
             (&b"\xef\xbb\xbfa"[..], "a"),
             (b"a\r\n", "a\r\n"),

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_need_a_unit_and_sense() {
+    fn durations_need_a_unit_and_a_valid_range() {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("5s"), Ok(Duration::from_secs(5)));
         assert_eq!(duration("1m"), Ok(Duration::from_secs(60)));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_may_be_zero_and_needs_a_unit_all_the_same() {
+    fn a_wait_may_be_zero_but_needs_a_unit() {
         assert_eq!(wait("0ms"), Ok(Duration::ZERO));
         assert_eq!(wait("0s"), Ok(Duration::ZERO));
         assert_eq!(wait("160ms"), Ok(Duration::from_millis(160)));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_has_a_name_that_fits_a_hello() {
+    fn a_network_name_must_fit_into_a_hello() {
         assert_eq!(network("blue 2"), Ok("blue 2".to_owned()));
         for text in ["", " ", "a\n", &"a".repeat(65)] {
             assert!(network(text).is_err(), "{text:?}");
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_numbers_in_one_spelling() {
+    fn addresses_are_numeric_and_canonical() {
         for (text, expected) in [
             ("127.0.0.1", "127.0.0.1"),
             ("::1", "::1"),

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_is_drawn_again_with_its_cursor_also_if_it_wraps() {
+    fn the_input_line_and_cursor_are_redrawn_even_if_the_line_wraps() {
         for (line, cursor, expected) in [
             ("", 0, "\r\x1b[Jlog\n> "),
             ("ab", 1, "\r\x1b[Jlog\n> ab\r> a"),

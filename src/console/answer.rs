@@ -462,7 +462,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_one_line_unless_somebody_looks() {
+    fn a_list_is_one_line_for_programs_and_several_for_people() {
         let list = Output::data(json!(["a\u{1b}", 2]), "a\n2".to_owned());
         assert_eq!(list.shown(Style::Lines).unwrap(), "[\"a\\u001b\",2]");
         assert_eq!(list.shown(Style::Json), list.shown(Style::Lines));
@@ -489,7 +489,7 @@ b:2      alive   yes        7";
     }
 
     #[test]
-    fn people_are_shown_columns() {
+    fn output_for_people_has_columns() {
         let rows = [
             json!({"address": "127.0.0.1:1", "status": "alive", "neighbour": true, "gone": null}),
             json!({"address": "[::1]:60000", "status": "\u{1b}[31m", "neighbour": false, "gone": 7}),
@@ -503,7 +503,7 @@ ADDRESS      STATUS      NEIGHBOUR  GONE
     }
 
     #[test]
-    fn changes_and_lines_of_the_log_are_read_at_a_glance() {
+    fn changes_and_log_lines_have_a_short_text_form() {
         for (of, expected) in [
             (json!({"key": "k", "value": "v"}), "k \"v\""),
             (json!({"key": "k", "value": 2, "siblings": [2, "v"]}), "k 2 | \"v\""),

@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_a_shell_are_what_a_line_is() {
+    fn shell_arguments_parse_like_a_console_line() {
         let parse = |words: &[&str]| {
             let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
             Command::of_words(&words)

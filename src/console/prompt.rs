@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_word_that_is_being_written_is_found() {
+    fn completion_finds_the_word_at_the_cursor() {
         for (line, expected) in [
             ("", (0, 0)),
             ("ge", (0, 0)),

@@ -206,7 +206,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_millis(20);
 
     #[tokio::test]
-    async fn a_client_may_be_idle_for_long_and_half_a_request_may_not() {
+    async fn an_idle_connection_outlasts_a_partial_request() {
         let (mut near, far) = duplex(1_024);
         let mut client = ClientStream::new(far, TIMEOUT, TIMEOUT);
         let mut bytes = [0; 64];
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_reads_its_answer_slowly_gets_it_and_whoever_never_does_is_hung_up_on() {
+    async fn a_slow_reader_gets_its_response_and_a_stalled_one_is_disconnected() {
         let (mut near, far) = duplex(1_024);
         let unread = Duration::from_secs(2);
         let mut client = ClientStream::new(far, TIMEOUT, unread);
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_about_nothing_gets_a_body_and_others_stay() {
+    async fn only_protocol_errors_get_a_json_body_added() {
         let (mut near, far) = duplex(1_024);
         let mut client = ClientStream::new(far, TIMEOUT, TIMEOUT);
         let fine =

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_tags_is_read_and_anything_else_refused() {
+    fn only_valid_etag_lists_are_parsed() {
         let read = |name: HeaderName, text: &str| {
             let headers = [(name.clone(), HeaderValue::from_str(text).unwrap())];
             tags_of(&headers.into_iter().collect(), &name).map(Option::unwrap)

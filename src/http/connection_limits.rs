@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_that_asks_nothing_gives_way_to_one_of_its_own_address() {
+    fn the_oldest_idle_connection_is_evicted_for_one_from_the_same_address() {
         let limits = ConnectionLimits::default();
         let other = limits.enter(ip(2)).unwrap();
         let slots: Vec<ConnectionSlot> =
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_whose_places_are_all_served_gets_no_more() {
+    fn an_address_with_only_busy_connections_gets_no_more() {
         let limits = ConnectionLimits::default();
         let slots: Vec<ConnectionSlot> =
             (0..MAX_PER_ADDRESS).map(|_| limits.enter(ip(1)).unwrap()).collect();
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_gets_in_when_all_places_are_served() {
+    fn a_local_client_is_admitted_when_all_connections_are_busy() {
         let limits = ConnectionLimits::default();
         let slot = |number: usize| limits.enter(ip(number as u8 % 4)).unwrap();
         let slots: Vec<ConnectionSlot> = (0..MAX_CONNECTIONS).map(slot).collect();

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_site_is_named_as_browsers_do() {
+    fn origins_are_normalised_as_in_browsers() {
         for (text, expected) in [
             ("https://Example.com/", "https://example.com"),
             ("http://localhost:3000", "http://localhost:3000"),

@@ -78,7 +78,7 @@ mod tests {
     const MOST: usize = 60_000;
 
     #[test]
-    fn the_page_is_small_and_asks_nobody_else() {
+    fn the_dashboard_is_small_and_loads_nothing_external() {
         let all = || FILES.iter().map(|(.., text)| *text).chain([PAGE]);
         let bytes: usize = all().map(str::len).sum();
         assert!(bytes < MOST, "{bytes} bytes");
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn each_file_that_is_named_is_there() {
+    fn each_referenced_dashboard_file_exists() {
         for text in FILES.iter().map(|(.., text)| *text).chain([PAGE]) {
             let quoted = text.split(['"', '\'']).filter(|part| part.len() < 40);
             for named in quoted.filter(|part| part.ends_with(".js") || part.ends_with(".css")) {

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_becomes_words_and_keys() {
+    fn a_log_line_becomes_an_event_with_fields() {
         let event = Event::Note {
             severity: Severity::Warn,
             what: "link refused",
@@ -231,7 +231,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn a_value_arrives_as_it_was(value in "[\\PC\u{0}-\u{1f}\u{7f}-\u{9f}\"\\\\ =\u{200b}\u{202e}]{0,20}") {
+        fn a_field_value_arrives_unchanged(value in "[\\PC\u{0}-\u{1f}\u{7f}-\u{9f}\"\\\\ =\u{200b}\u{202e}]{0,20}") {
             let keys = vec![("key", value.clone()), ("next", "1".to_owned())];
             let event = Event::Note { severity: Severity::Info, what: "two words", keys };
             let json = to_json(&logged(Role::Peer, event));

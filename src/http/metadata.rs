@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn each_error_of_the_store_has_the_words_and_the_status_of_the_contract() {
+    async fn each_store_error_has_the_text_and_status_of_the_contract() {
         let contract = include_str!("../../docs/reference/http.md");
         let seen = Seen::default;
         let errors = [

@@ -2,7 +2,7 @@
 //! checked against it, so it cannot differ from what the API takes.
 //!
 //! The description lists every route with each of its status codes, and nothing else.
-//! `tests/http/openapi.rs` checks each answer against it.
+//! `tests/e2e/http/openapi.rs` checks each answer against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_may_be_ours_is_taken_for_ours_and_any_other_is_set_right() {
+    fn a_remote_time_is_corrected_only_if_the_clocks_must_differ() {
         let time = Time::from_micros;
         let asked = (time(1_000), time(1_400));
         for (theirs, came, expected) in [

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_come_out_in_order_and_whole_in_writes_that_a_pipe_takes_in_one_piece() {
+    fn lines_are_written_in_order_in_atomic_pipe_writes() {
         let (out, written) = mpsc::channel();
         let (open, gate) = mpsc::channel();
         let console = ConsoleOutput::start(Gated { gate: Some(gate), out }, false).unwrap();
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stuck_reader_blocks_nobody_and_bounds_the_queue() {
+    fn a_stuck_reader_blocks_no_writer_and_the_queue_is_bounded() {
         let (out, written) = mpsc::channel();
         let (open, gate) = mpsc::channel();
         let console = ConsoleOutput::start(Gated { gate: Some(gate), out }, false).unwrap();
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_is_gone_kills_nobody() {
+    fn a_closed_pipe_does_not_stop_the_writer() {
         let (out, written) = mpsc::channel();
         drop(written);
         let console = ConsoleOutput::start(Gated { gate: None, out }, false).unwrap();
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn colour_touches_the_level_alone_and_counts_towards_the_limit() {
+    fn only_the_level_is_coloured_and_colour_counts_towards_the_limit() {
         assert_eq!(coloured("t WARN seed a b=1\n"), "t \x1b[33mWARN\x1b[0m seed a b=1\n");
         let (out, written) = mpsc::channel();
         let console = ConsoleOutput::start(Gated { gate: None, out }, true).unwrap();

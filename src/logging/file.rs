@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_line_that_another_process_has_written_behind_gets_an_end() {
+    fn a_partial_line_is_terminated_if_another_process_appended_to_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let mut mine = append(&path).unwrap();
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_takes_nothing_is_not_asked_for_ever() {
+    fn a_write_of_zero_bytes_is_not_retried_forever() {
         let file = file(Writes(Vec::new(), Some(0)));
         file.write("first\nsecond\n");
         assert_eq!(file.lock().to.0, ["", "second\n"]);

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_cut_between_characters_and_counts_bytes() {
+    fn other_text_is_cut_between_characters_and_counts_bytes() {
         assert_eq!(line(&"é".repeat(20), 20), "ééé...(+34 more)\n");
         let quoted = format!("x reason=\"{}\"", "a, b, ".repeat(10));
         assert_eq!(line(&quoted, 40), "x reason=\"a, b, a, b, a, b...(+45 more)\n");
@@ -143,7 +143,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_line_fits_ends_once_and_keeps_what_is_before_the_cut(
+        fn every_line_fits_has_one_newline_and_keeps_its_prefix(
             record in "[a-c=,\" \\\\é\\n]{0,200}",
             limit in 20usize..120,
         ) {

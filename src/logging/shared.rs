@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_written_when_that_is_asked_for_or_when_they_fill_a_page() {
+    fn lines_are_written_on_flush_or_when_they_fill_a_page() {
         let dir = tempfile::tempdir().unwrap();
         let sinks = sinks_to(dir.path().join("log"));
         let read = || std::fs::read_to_string(dir.path().join("log")).unwrap();

@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nothing_is_lost_nothing_more_is_said() {
+    fn nothing_extra_is_sent_without_loss() {
         let (mut one, mut other) = pair();
         let mut now = START;
         for number in 1..100 {
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn who_overtakes_another_for_a_moment_causes_nothing() {
+    fn brief_reordering_causes_no_retransmission() {
         let (mut one, mut other) = pair();
         let bodies = [1, 2].map(|number| send(&mut one, START, "other", number));
         assert!(hear(&mut other, START, "one", &bodies[1]));
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_is_repeated_until_it_has_come_once() {
+    fn a_lost_body_is_retransmitted_and_delivered_once() {
         let (mut one, mut other) = pair();
         let (mut came, mut lines) = (Vec::new(), 0);
         for number in 1..=10 {
@@ -574,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_asks_for_it_is_confirmed_in_time_and_only_once_in_a_row() {
+    fn a_requested_acknowledgement_is_sent_in_time_and_only_once() {
         let (mut hub, mut node) = pair();
         let mut now = START;
         for number in 1..20 {
@@ -591,7 +591,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_is_not_confirmed_finds_its_way_around_a_cut() {
+    fn an_unacknowledged_body_is_routed_around_a_partition() {
         let all = ["hub", "a", "b", "c"].map(str::to_owned);
         let new = |run_id: u64, me: usize| {
             let mut others = all.to_vec();

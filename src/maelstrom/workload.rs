@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_total_of_each_node_counts_in_whatever_order_they_come() {
+    fn the_newest_total_of_each_node_wins_in_any_order() {
         let mut counter = Counter::new(10);
         assert_eq!(counter.add(-2).as_deref(), Some("ca:-2"));
         for told in [told(7, 2, 9), told(7, 1, 4), told(7, 2, 9), told(10, 1, -2)] {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_total_changes_nothing() {
+    fn a_malformed_total_is_ignored() {
         let mut counter = Counter::new(10);
         for payload in ["", "c", "c1", "cx:1", "m1:1", "c1:99999999999999999999"] {
             let gossip = Gossip { payload: payload.as_bytes().to_vec().into(), ..told(1, 1, 1) };

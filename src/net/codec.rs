@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_in_pieces_is_the_same_as_one_in_one() {
+    fn a_frame_in_pieces_equals_the_contiguous_frame() {
         let record = |port| {
             let record = Record::plain(1 << 40, Status::Alive, 9, vec![0, 1]);
             (([127, 0, 0, 1], port).into(), record)

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_so_many_names_are_looked_up_at_the_same_time() {
+    async fn concurrent_lookups_are_bounded() {
         static SERVERS: SlowServers = SlowServers::new();
         static SLOW: Lookups = Lookups::new(|_, _| {
             SERVERS.wait();

@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn last_words_are_heard_by_one_that_goes_on_talking() {
+    async fn final_frames_reach_a_receiver_that_keeps_sending() {
         for listens in [false, true] {
             let (mut connection, mut other, _inbound) = pair().await;
             let frame = [0, 0, 0, 1, 1];
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn last_words_wait_for_one_that_is_slow_and_not_for_one_that_reads_nothing() {
+    async fn closing_waits_for_a_slow_reader_but_not_for_a_stalled_one() {
         for reads in [true, false] {
             let (mut connection, other, mut inbound) = pair().await;
             let frame = vec![7; 8 << 20];
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_queue_has_a_bound_within_a_turn_too() {
+    async fn the_send_queue_is_bounded_within_a_turn() {
         // The other side never reads.
         let (mut connection, _other, _inbound) = pair().await;
         let frame = vec![7; 1 << 20];

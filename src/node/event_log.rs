@@ -94,7 +94,7 @@ mod tests {
     use crate::proto::membership::registry::{Record, Status};
 
     #[test]
-    fn no_two_lines_share_a_number_and_who_follows_misses_none() {
+    fn lines_have_unique_numbers_and_a_follower_misses_none() {
         let log = EventLog::default();
         let first = log.next();
         let me = ([127, 0, 0, 1], 5000).into();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_tells_the_same_and_holds_little() {
+    fn a_long_line_keeps_its_text_in_little_memory() {
         let (log, me) = (EventLog::default(), Addr::from(([127, 0, 0, 1], 6000)));
         let member =
             |port| (([127, 0, 0, 1], port).into(), Record::plain(1, Status::Alive, 1, [0, 1]));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_resumes_gets_what_is_still_kept() {
+    async fn a_resuming_follower_gets_the_retained_items() {
         let log = EventLog::default();
         let first = log.next();
         let event = Event::PeerList { size: 1 };

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_dropped_is_all_counted_and_told_once() {
+    fn drops_are_all_counted_and_logged_once() {
         let followed = EventLog::default();
         let log = Log { followed: Some(followed.clone()), ..Log::default() };
         let me = ([127, 0, 0, 1], 6000).into();

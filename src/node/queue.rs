@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_small_is_copied_and_shares_nothing() {
+    fn small_frames_are_copied_into_one_buffer() {
         let mut queue = SendQueue::default();
         for _ in 0..1_000 {
             let shared = Bytes::from(vec![1; SHARED - 1]);
@@ -297,7 +297,7 @@ mod tests {
 
     /// Frames of all kinds arrive as they were queued, even with a slow reader.
     #[tokio::test]
-    async fn what_is_queued_arrives_in_order() {
+    async fn queued_frames_arrive_in_order() {
         let (write, mut other) = pair().await;
         let mut queue = SendQueue::default();
         let mut expected = Vec::new();
@@ -346,7 +346,7 @@ mod tests {
 
     /// Megabytes of data wait, and more comes, when a ping is queued.
     #[tokio::test]
-    async fn what_goes_ahead_waits_for_one_frame_of_data_and_tears_none() {
+    async fn a_priority_frame_waits_only_for_the_current_data_frame() {
         for shared in [false, true] {
             let (write, mut other) = pair().await;
             let mut queue = SendQueue::default();

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_keep_up_is_told_how_much_it_has_missed() {
+    async fn a_slow_follower_gets_the_number_of_missed_items() {
         let recent = Recent::new(3, 100);
         let mut follower = recent.follow(None);
         (0..3).for_each(|item| recent.add(item, 0));
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_resumes_from_another_life_is_told_that_nobody_knows() {
+    async fn a_follower_that_resumes_from_another_run_gets_an_unknown_gap() {
         let recent = Recent::new(3, 100);
         let last = recent.next();
         (0..3).for_each(|item| recent.add(item, 0));
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lives_that_begin_at_the_same_time_share_no_number() {
+    async fn runs_that_start_at_the_same_time_share_no_number() {
         let runs: Vec<Recent<u64>> = (0..100).map(|_| Recent::new(3, 100)).collect();
         runs.iter().for_each(|run| (0..3_000).for_each(|item| run.add(item, 0)));
         for (one, other) in runs.iter().zip(&runs[1..]) {

@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_that_is_on_disk_only_at_the_end_is_answered_all_the_same() {
+    async fn a_write_that_becomes_durable_at_shutdown_is_still_answered() {
         let port = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let me = port.local_addr().unwrap().into();
         let network = Network::without_seeds("test");

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_made_once_and_is_private() {
+    fn a_secret_is_created_once_and_is_private() {
         let dir = tempfile::tempdir().unwrap();
         // An earlier process was killed while it made a secret.
         fs::write(dir.path().join("identity.new"), "12").unwrap();
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_learned_of_seeds_is_known_to_the_next_life() {
+    fn known_seeds_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let addr = |port| Addr::from(([127, 0, 0, 1], port));
         let id = |byte| Identity([byte; 32]);

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_up_to_the_last_whole_one() {
+    fn records_are_replayed_up_to_the_last_complete_one() {
         let (_dir, path, _) = written(EPOCH);
         assert_eq!(read(&path, EPOCH, 0).unwrap(), RECORDS);
         assert!(!Journal::open(&path, EPOCH, 0).unwrap().1.is_cut);
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_journal_that_begins_anew_keeps_no_record_of_the_last_round() {
+    fn a_reset_journal_keeps_no_earlier_record() {
         let (_dir, path, mut journal) = written(EPOCH);
         journal.rewind();
         assert_eq!(read(&path, EPOCH, 3).unwrap(), [""; 0]);

@@ -438,7 +438,7 @@ mod tests {
     const NAME: &str = "some.redb";
 
     #[test]
-    fn whatever_a_life_that_was_killed_left_of_a_new_file_the_next_one_makes_it() {
+    fn an_unfinished_file_is_replaced_at_the_next_start() {
         let half = vec![0; 1 << 20];
         for left in [&b""[..], b"redb", &half] {
             let dir = tempfile::tempdir().unwrap();
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_moved_away_does_not_come_back_by_another_name() {
+    fn a_moved_file_does_not_return_through_its_temporary_name() {
         let dir = tempfile::tempdir().unwrap();
         let (file, unfinished) = (dir.path().join(NAME), dir.path().join("some.redb.new"));
         let (database, _) = open(dir.path(), NAME).unwrap();
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_no_bytes_is_damaged_and_one_in_use_is_in_use() {
+    fn an_empty_file_is_reported_as_damaged_and_a_locked_one_as_in_use() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(NAME);
         fs::write(&file, b"").unwrap();
@@ -482,7 +482,7 @@ mod tests {
 
     /// Each page in turn gets a type that does not exist.
     #[test]
-    fn a_file_whose_pages_contradict_each_other_is_damaged_and_ends_nobody() {
+    fn a_file_with_inconsistent_pages_is_reported_as_damaged_without_a_crash() {
         const PAGE: usize = 4_096;
         let made = tempfile::tempdir().unwrap();
         drop(OpenStore::open(made.path()).unwrap());
@@ -525,7 +525,7 @@ mod tests {
 
     /// redb panicked when it closed this file, or only when it closed it again. Fuzzing found both.
     #[test]
-    fn a_file_that_cannot_be_closed_is_damaged_or_mended() {
+    fn a_file_that_cannot_be_closed_is_reported_as_damaged_or_repaired() {
         let once = spoiled(&registry::FORMAT, 1, &[(0x1496, 0x09), (0x861b, 0x03), (0x213a, 0x00)]);
         let found = OpenStore::open(once.path());
         assert!(matches!(found, Err(StorageError::Damaged { .. })), "{found:?}");
@@ -538,14 +538,14 @@ mod tests {
 
     /// redb panicked when it committed, and again when the file was closed because of that. Fuzzing found it.
     #[test]
-    fn a_file_that_stops_a_commit_and_then_its_own_closing_is_damaged() {
+    fn a_file_that_fails_to_commit_and_to_close_is_reported_as_damaged() {
         let dir = spoiled(&replica::FORMAT, 2, &[(0xc041, 0x09)]);
         let found = OpenReplica::open(dir.path());
         assert!(matches!(found, Err(StorageError::Damaged { .. })), "{found:?}");
     }
 
     #[test]
-    fn formats_of_released_programs_are_brought_up_and_others_are_left_alone() {
+    fn released_formats_are_upgraded_and_others_are_left_alone() {
         for (format, released) in [(&registry::FORMAT, &[1, 4][..]), (&replica::FORMAT, &[2, 3, 4])]
         {
             for version in 0..=format.version + 1 {

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_neighbours_that_were_kept_last_are_read_and_damage_costs_nothing() {
+    fn the_last_saved_neighbours_are_read_and_damage_is_harmless() {
         let dir = tempfile::tempdir().unwrap();
         let neighbours = NeighboursFile::of(dir.path());
         assert_eq!(neighbours.read(), []);

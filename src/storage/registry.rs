@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_to_be_durable_is_there_after_a_restart() {
+    fn durable_changes_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let (store, durable) = start(OpenStore::open(dir.path()).unwrap());
         for number in 1..=100 {
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_gone_in_that_life_is_forgotten() {
+    fn only_records_that_ended_in_the_named_incarnation_are_forgotten() {
         let dir = tempfile::tempdir().unwrap();
         let open = OpenStore::open(dir.path()).unwrap();
         assert_eq!(open.standing(), BootstrapStage::Fresh);
@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_aside_is_a_registry_of_its_own() {
+    fn a_registry_that_is_set_aside_opens_on_its_own() {
         let dir = tempfile::tempdir().unwrap();
         let (store, _durable) = start(OpenStore::open(dir.path()).unwrap());
         store.submit(1, keep(6001, 1, Status::Alive));

@@ -146,7 +146,7 @@ fn table() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn modules_import_what_the_design_says_and_nothing_else() {
+fn modules_import_only_what_the_architecture_allows() {
     let allowed = table();
     let mut real: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (module, imports) in imports() {
@@ -180,7 +180,7 @@ fn reachable<'a>(imports: &'a Imports, from: &'a str) -> BTreeSet<&'a str> {
 }
 
 #[test]
-fn no_files_import_each_other_in_a_circle() {
+fn imports_have_no_cycles() {
     let imports = imports();
     for module in imports.keys() {
         let itself = reachable(&imports, module).contains(module.as_str());
@@ -244,7 +244,7 @@ fn pages_named(text: &str) -> impl Iterator<Item = (&str, usize)> {
 }
 
 #[test]
-fn what_the_code_names_as_its_documentation_is_in_the_tree() {
+fn pages_named_in_the_code_exist() {
     let mut found = Vec::new();
     for dir in ["src", "tests", "benches", "examples", "docs"] {
         files(&root().join(dir), if dir == "docs" { ".md" } else { ".rs" }, &mut found);
@@ -278,7 +278,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn what_the_documentation_names_is_in_the_code() {
+fn files_constants_and_tests_named_in_the_docs_exist() {
     let mut found = Vec::new();
     for dir in ["src", "tests", "benches", "examples"] {
         files(&root().join(dir), ".rs", &mut found);

@@ -265,7 +265,7 @@ fn limits_page_has_the_values_of_the_code() {
 }
 
 #[test]
-fn all_limits_are_in_one_place_with_their_reasons() {
+fn the_page_of_limits_matches_the_code() {
     let mut limits = constants();
     limits.retain(|constant| constant.name.starts_with("MAX_"));
     assert!(limits.len() > 100, "limits were found: {}", limits.len());
@@ -298,7 +298,7 @@ fn option(arg: &Arg) -> Option<(String, String)> {
 }
 
 #[test]
-fn all_options_are_in_one_place() {
+fn the_page_of_options_matches_the_code() {
     let options =
         |command: Command| -> Vec<_> { command.get_arguments().filter_map(option).collect() };
     let (seed, peer) = (options(SeedArgs::command()), options(PeerArgs::command()));

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_processes_speak_the_highest_version_that_both_know_whoever_calls() {
+    fn the_highest_common_version_is_chosen_in_both_directions() {
         for (one, other, expected) in [
             ((8, 8), (8, 8), Some(8)),
             ((8, 8), (8, 9), Some(8)),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn an_opening_from_before_the_ranges_names_one_version() {
+    fn a_legacy_opening_names_one_version() {
         // The second byte is the length of the network's name.
         assert_eq!(VersionRange::named(7, 9), VersionRange::new(7, 7));
         assert_eq!(VersionRange::named(8, 9), VersionRange::new(8, 9));

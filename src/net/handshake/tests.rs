@@ -74,7 +74,7 @@ async fn meet_on(
 }
 
 #[tokio::test]
-async fn two_builds_speak_the_highest_version_of_both_and_none_is_no_garbage() {
+async fn two_builds_agree_on_the_highest_common_version_or_refuse_cleanly() {
     let key = NetworkKey::fresh().unwrap();
     let (ours, theirs) = (process(&key), process(&key));
     let hello = hello(Role::Peer, caller(), Purpose::Link);
@@ -121,7 +121,7 @@ async fn carry_an_older_opening(listener: &TcpListener, to: SocketAddr) {
 }
 
 #[tokio::test]
-async fn nobody_in_between_can_have_two_processes_speak_an_older_version() {
+async fn a_man_in_the_middle_cannot_downgrade_the_version() {
     let key = NetworkKey::fresh().unwrap();
     let (ours, theirs, speaks) = (process(&key), process(&key), VersionRange::new(8, 9));
     let [between, called] = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
@@ -143,7 +143,7 @@ async fn nobody_in_between_can_have_two_processes_speak_an_older_version() {
 }
 
 #[tokio::test]
-async fn a_process_from_before_the_ranges_and_this_one_refuse_each_other_in_words_that_both_know() {
+async fn a_legacy_process_and_this_one_understand_each_others_refusal() {
     // A hello of version 7, and the answer with which old versions refuse another one.
     let hello_7 = format!(
         "00000043524d494c070972756d6f726d696c6c{}01007f000001fb70170501fd26e94afda1010000",
@@ -190,7 +190,7 @@ async fn a_process_from_before_the_ranges_and_this_one_refuse_each_other_in_word
 }
 
 #[tokio::test]
-async fn both_sides_of_an_encrypted_link_know_each_other() {
+async fn both_ends_of_an_encrypted_link_are_authenticated() {
     let key = NetworkKey::fresh().unwrap();
     let (ours, theirs) = (process(&key), process(&key));
     let hello = hello(Role::Peer, caller(), Purpose::Link);
@@ -202,7 +202,7 @@ async fn both_sides_of_an_encrypted_link_know_each_other() {
 }
 
 #[tokio::test]
-async fn whoever_only_asks_learns_who_answers_and_need_not_say_who_asks() {
+async fn a_short_probe_authenticates_only_the_responder() {
     let key = NetworkKey::fresh().unwrap();
     let (ours, theirs) = (process(&key), process(&key));
     let probe = hello(Role::Peer, caller(), Purpose::Probe);
@@ -216,7 +216,7 @@ async fn whoever_only_asks_learns_who_answers_and_need_not_say_who_asks() {
 }
 
 #[tokio::test]
-async fn nothing_but_a_probe_is_a_question() {
+async fn only_a_probe_may_use_the_short_handshake() {
     let key = NetworkKey::fresh().unwrap();
     let (ours, theirs) = (process(&key), process(&key));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -240,7 +240,7 @@ async fn nothing_but_a_probe_is_a_question() {
 }
 
 #[tokio::test]
-async fn without_the_key_nobody_gets_in_and_both_sides_are_told_why() {
+async fn a_caller_without_the_key_is_refused_and_both_ends_get_the_reason() {
     let [one, other] = [(); 2].map(|()| process(&NetworkKey::fresh().unwrap()));
     let hello = hello(Role::Peer, caller(), Purpose::Link);
     for (dialling, accepting, expected) in [
@@ -255,7 +255,7 @@ async fn without_the_key_nobody_gets_in_and_both_sides_are_told_why() {
 }
 
 #[tokio::test]
-async fn nobody_calls_in_the_name_of_a_seed() {
+async fn an_impostor_cannot_connect_as_a_seed() {
     let key = NetworkKey::fresh().unwrap();
     let caller = process(&key);
     let (right, wrong) = (Some(caller.identity()), Some(process(&key).identity()));
@@ -284,7 +284,7 @@ async fn nobody_calls_in_the_name_of_a_seed() {
 }
 
 #[tokio::test]
-async fn what_was_said_in_plain_is_not_believed_of_an_encrypted_link() {
+async fn a_plaintext_answer_is_not_trusted_on_an_encrypted_link() {
     let key = NetworkKey::fresh().unwrap();
     let refusal = |reason| {
         let answer = Answer::Refused(Refusal { reason, others: Vec::new() });
@@ -312,7 +312,7 @@ async fn what_was_said_in_plain_is_not_believed_of_an_encrypted_link() {
 }
 
 #[tokio::test]
-async fn an_identity_that_is_only_claimed_is_refused() {
+async fn an_unproven_identity_is_refused() {
     let key = NetworkKey::fresh().unwrap();
     let (ours, theirs, victim) = (process(&key), process(&key), process(&key));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -342,7 +342,7 @@ async fn an_identity_that_is_only_claimed_is_refused() {
 }
 
 #[tokio::test]
-async fn a_hello_that_comes_byte_by_byte_is_a_hello() {
+async fn a_hello_is_accepted_byte_by_byte() {
     let mut bytes = Vec::new();
     codec::encode_hello(
         &hello(Role::Peer, caller(), Purpose::Link),
@@ -376,7 +376,7 @@ async fn welcoming() -> SocketAddr {
 }
 
 #[tokio::test]
-async fn all_addresses_of_a_name_are_tried_and_none_keeps_the_next_one_waiting() {
+async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     let name = Addr::named("several.test", 5000).unwrap();
     // The port is taken by a socket that does not listen, so connections to it are refused.
     let deaf = TcpSocket::new_v4().unwrap();
@@ -406,7 +406,7 @@ async fn all_addresses_of_a_name_are_tried_and_none_keeps_the_next_one_waiting()
 }
 
 #[tokio::test]
-async fn a_name_that_leads_nowhere_says_nothing_of_the_other_side() {
+async fn an_unresolved_name_is_no_evidence_of_a_failure() {
     let hello = hello(Role::Peer, caller(), Purpose::Probe);
     let unheard = "[100::7]:5000".parse().unwrap();
     let opened = open(unheard, &hello, Duration::from_secs(10), None).await;
@@ -415,7 +415,7 @@ async fn a_name_that_leads_nowhere_says_nothing_of_the_other_side() {
 }
 
 #[test]
-fn a_failed_connect_says_no_more_of_the_other_side_than_it_shows() {
+fn connect_errors_are_classified_by_what_they_prove() {
     use nix::errno::Errno::*;
     let known = |error| DialError::Final(error);
     let table = [

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_of_the_process_may_use_what_it_was_given() {
+    fn a_file_may_be_accessible_to_a_group_of_the_process() {
         let process = Process { user: 7, groups: vec![7, 10] };
         for (owner, group, mode, made, given) in [
             (7, 7, 0o600, false, false),

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_file_has_a_key_a_line() {
+    fn a_key_file_has_one_key_per_line() {
         let (first, second) = (NetworkKey::fresh().unwrap(), NetworkKey::fresh().unwrap());
         assert_ne!(first, second);
         let text = format!("# ours\n\n  {} # new\r\n{}\n", first.line(), second.line());
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_their_line_and_show_no_key() {
+    fn key_file_errors_name_the_line_and_show_no_key() {
         let key = NetworkKey::fresh().unwrap();
         assert!(!format!("{key:?}").contains(&key.line()), "a key is not shown");
         let line = key.line();

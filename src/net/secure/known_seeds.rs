@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_identity_of_a_seed_is_the_only_one() {
+    fn the_first_identity_of_a_seed_is_pinned() {
         let addr = |port| Addr::from(([127, 0, 0, 1], port));
         let id = |byte| Identity([byte; 32]);
         let kept = Arc::new(Mutex::new(Vec::new()));

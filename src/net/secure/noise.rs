@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn each_side_learns_who_the_other_is() {
+    fn each_end_learns_the_identity_of_the_other() {
         let key = NetworkKey::fresh().unwrap();
         let (a, b) = (process(&[&key]), process(&[&key]));
         let (hello, ours, theirs) = meet(&a, &b).unwrap();
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_change_without_a_stop() {
+    fn network_keys_rotate_without_downtime() {
         let [old, new, foreign] = [(); 3].map(|()| NetworkKey::fresh().unwrap());
         for (dials, accepts, expected) in [
             (vec![&old], vec![&old, &new], true),
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_answered_at_once_by_one_message() {
+    fn a_short_probe_is_answered_with_one_message() {
         let key = NetworkKey::fresh().unwrap();
         let (a, b) = (process(&[&key]), process(&[&key]));
         let (dial, first) = Dialling::begin(&a, PROLOGUE, Some(b"there?")).unwrap();
@@ -429,7 +429,7 @@ mod tests {
 
     /// Processes from before the short probe ignore the payload of the first message.
     #[test]
-    fn whoever_does_not_know_of_questions_goes_on_with_the_handshake() {
+    fn a_responder_without_short_probes_completes_the_full_handshake() {
         let key = NetworkKey::fresh().unwrap();
         let (a, b) = (process(&[&key]), process(&[&key]));
         let (dial, first) = Dialling::begin(&a, PROLOGUE, Some(b"there?")).unwrap();
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn another_prologue_is_another_protocol() {
+    fn a_different_prologue_fails_the_handshake() {
         let key = NetworkKey::fresh().unwrap();
         let (_, first) = Dialling::begin(&process(&[&key]), b"one", None).unwrap();
         let accepted = Accepting::begin(&process(&[&key]), b"other", &first).map(|_| ());
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_is_opened_in_order_and_in_any_pieces() {
+    fn records_are_decrypted_in_order_across_any_chunk_boundaries() {
         let (mut ours, mut theirs) = pair();
         let records: [&[u8]; 4] = [b"", b"one", &[7; MAX_RECORD], b"last"];
         let mut sealed = Vec::new();

@@ -210,7 +210,7 @@ mod tests {
 
     /// Both ends of a link have to agree, even if graviola supports only one of the two processors.
     #[test]
-    fn the_fast_primitives_do_what_the_usual_ones_do() {
+    fn the_fast_primitives_match_the_default_ones() {
         for length in [0, 1, 200, 70_000] {
             let plain: Vec<u8> = (0..length).map(|at: u32| at as u8).collect();
             let ciphers = [&*resolver() as &dyn CryptoResolver, &DefaultResolver].map(|resolver| {

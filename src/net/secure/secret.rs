@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_read_as_it_is_written_and_never_shown() {
+    fn a_secret_round_trips_and_is_never_printed() {
         let secret = Secret::fresh().unwrap();
         let again = Secret::parse(&format!("{}\n", secret.line())).unwrap();
         assert_eq!(again.identity(), secret.identity());
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_is_one_process_under_one_statement() {
+    fn a_signature_is_valid_for_one_signer_and_one_statement() {
         let (one, other) = (Secret::fresh().unwrap(), Secret::fresh().unwrap());
         let (this, that) = (Statement([1; 32]), Statement([2; 32]));
         let signature = one.sign(&this);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_that_anybody_can_have_proves_nothing() {
+    fn a_small_order_identity_is_rejected() {
         let neutral = Identity([
             1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
             0, 0, 0,

@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_belongs_to_its_question_and_to_whom_it_names() {
+    fn an_answer_is_bound_to_its_probe_and_its_responder() {
         let key = NetworkKey::fresh().unwrap();
         let (one, other) = (Secret::fresh().unwrap(), Secret::fresh().unwrap());
         let ask = |hello: &[u8]| ShortProbe::ask(&key, b"v", hello).unwrap();

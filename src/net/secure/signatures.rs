@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_form_of_the_same_number_is_refused() {
+    fn a_non_canonical_scalar_is_refused() {
         let statement = Statement([7; 32]);
         let (who, mut signature) = sign((5_u8.into(), 9_u8.into()), Default::default(), &statement);
         // This adds the order of the group to s.

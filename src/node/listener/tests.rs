@@ -78,7 +78,7 @@ async fn at_the_limit_of_connections_a_probe_still_gets_its_answer() {
 
 #[cfg(feature = "encryption")]
 #[tokio::test]
-async fn one_identity_takes_few_connections_whatever_names_it_goes_by() {
+async fn connections_per_identity_are_bounded_across_addresses() {
     use crate::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret};
     let key = NetworkKey::fresh().unwrap();
     let process = |seed: Addr| {

@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_stands_for_itself_whatever_it_resolves_to() {
+    fn a_name_is_compared_without_resolving_it() {
         let addr = Addr::named("db1.example", 5000).unwrap();
         // The first 8 bytes of SHA-256 over the host name. All processes must compute the same
         // address.
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_strangers_say_is_no_name_and_is_not_remembered() {
+    fn a_received_address_does_not_create_a_name() {
         assert!("never.given:5000".parse::<Addr>().is_err());
         let stranger: Addr = "[100::1]:5000".parse().unwrap();
         assert!(stranger.is_of_name() && !stranger.is_for_peers());

@@ -255,7 +255,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_the_same_as_a_map_and_a_copy_stays_as_it_was(
+        fn cow_map_behaves_like_a_map_and_clones_are_independent(
             steps in proptest::collection::vec((0u16..400, 0u8..4, any::<bool>()), 0..1_500),
         ) {
             let (mut sorted, mut map) = (CowMap::default(), BTreeMap::new());
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_come_in_their_order_leave_no_free_places() {
+    fn sorted_inserts_leave_no_free_slots() {
         let mut sorted = CowMap::default();
         (0..CHUNK * 10).for_each(|key| assert_eq!(sorted.insert(key, ()), None));
         assert_eq!(sorted.chunks.len(), 10);

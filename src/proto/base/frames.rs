@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_hold_what_fits_and_a_large_item_has_one_of_its_own() {
+    fn items_are_packed_into_frames_and_a_large_one_gets_its_own() {
         type Case<'a> = (&'a [usize], &'a [(&'a [usize], bool)]);
         let table: &[Case<'_>] = &[
             (&[], &[(&[], false)]),

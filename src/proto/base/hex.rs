@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_come_back_and_nothing_else_is_taken() {
+    fn hex_round_trips_and_rejects_other_text() {
         let bytes: Vec<u8> = (0..=255).collect();
         assert_eq!(parse(&Hex(&bytes).to_string()), Some(bytes));
         assert_eq!(parse("0aFf"), Some(vec![10, 255]));

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_is_read_as_it_is_shown() {
+    fn an_identity_round_trips_as_text() {
         let identity = Identity([0xa5; IDENTITY]);
         assert_eq!(identity.to_string().parse(), Ok(identity));
         for wrong in ["", "a5", &"g5".repeat(32), &"a5".repeat(33)] {

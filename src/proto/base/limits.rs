@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_is_counted_and_one_line_an_hour_tells_of_each_kind() {
+    fn each_kind_of_limit_is_counted_and_logged_once_an_hour() {
         let start = Time::from_millis(1_800_000_000_000);
         let mut drops = Drops::default();
         let mut told = Vec::new();

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_taken_apart_only_if_it_is_the_same_when_put_together() {
+    fn a_name_is_parsed_only_if_it_round_trips() {
         for usual in ["127.0.0.1:6000@7", "[::1]:6000@1795533702858"] {
             let (addr, incarnation) = parse(usual).unwrap();
             assert_eq!(format_name(addr, incarnation), usual);

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_statement_is_of_one_kind_in_one_network() {
+    fn a_statement_is_bound_to_its_kind_and_network() {
         let say =
             |kind, network, said: &str| Statement::new(kind, network, |hash| hash.update(said));
         let all = [
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_is_the_bytes_it_was_made_of() {
+    fn a_signature_round_trips_as_bytes() {
         let bytes: [u8; SIGNATURE] = std::array::from_fn(|index| u8::try_from(index).unwrap());
         let signature = Signature::from_bytes(&bytes);
         assert_eq!(signature.to_bytes(), bytes);

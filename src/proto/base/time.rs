@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_reads_well() {
+    fn an_offset_is_formatted_for_people() {
         assert_eq!(offset_words(600_000), "10 min ahead");
         assert_eq!(offset_words(-86_400_000), "24 h behind");
         assert_eq!(offset_words(-15_000), "15 s behind");

@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_has_seen_what_was_added_and_what_came_before() {
+    fn a_version_vector_contains_an_added_dot_and_all_earlier_ones() {
         let mut clock = VersionVector::new();
         clock.add(&dot("b", 3));
         clock.add(&dot("a", 1));
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_comes_back_as_it_was_given() {
+    fn metadata_round_trips() {
         let mut seen = Seen::default();
         seen.clock.add(&dot("127.0.0.1:6000@7", 2));
         seen.add([dot("127.0.0.1:6000@7", 5)]);
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn no_replica_has_a_name_that_metadata_would_take_for_something_else() {
+    fn replica_names_cannot_collide_with_metadata_keys() {
         for (name, is_sane) in
             [("a", true), ("a^", false), ("a#1", false), ("127.0.0.1:1@5^", false)]
         {
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_that_makes_no_sense_is_refused() {
+    fn invalid_metadata_is_refused() {
         for json in [json!(1), json!([1]), json!("x"), json!({"a": -1}), json!({"a": 1.5})] {
             assert!(Seen::from_json(&json, |_| true).is_err(), "{json}");
         }

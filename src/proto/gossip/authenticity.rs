@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_taken_for_its_origins_only_with_its_signature() {
+    fn a_message_needs_the_signature_of_its_origin() {
         let (one, other) = (author(1, 3), author(2, 3));
         let who = |number| Toy(number).identity();
         let genuine = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn where_nobody_says_who_a_member_is_nothing_is_signed() {
+    fn messages_are_unsigned_in_a_network_without_identities() {
         let one = author(1, 0);
         let gossip = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
         assert_eq!(gossip.signature, None);
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded_in_number_in_bytes_and_in_time() {
+    fn unverified_messages_are_bounded_in_number_bytes_and_time() {
         let start = Time::from_millis(1_000);
         let mut early = UnverifiedMessages::default();
         let mut push = |at, number, length| {
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_is_remembered_for_an_hour_and_up_to_a_number() {
+    fn refused_messages_are_remembered_for_an_hour_up_to_a_limit() {
         let start = Time::from_millis(1_000);
         let mut early = UnverifiedMessages::default();
         let id = |number: usize| MessageId([u8::try_from(number % 256).unwrap(); 32]);
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_refused_many_messages_looks_at_a_thousand_a_second() {
+    fn verification_is_limited_to_a_thousand_a_second_after_many_refusals() {
         let (start, mut early) = (Time::from_millis(1_000), UnverifiedMessages::default());
         let mut look = |now| {
             let mut looked = 0;
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_with_another_signature_does_not_keep_the_true_message_from_waiting() {
+    fn a_forged_copy_does_not_displace_the_real_unverified_message() {
         let (start, mut early) = (Time::from_millis(1_000), UnverifiedMessages::default());
         let signed = |byte| Gossip {
             signature: Some(Box::new(Signature::from_bytes(&[byte; 64]))),

@@ -429,7 +429,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_index_is_a_set_whose_hashes_follow_from_the_set_alone(
+        fn index_hashes_depend_only_on_the_set(
             changes in proptest::collection::vec((0u16..400, any::<bool>(), 0u8..3), 0..900),
             salt in any::<Salt>(),
         ) {
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_leaf_has_the_same_print_as_a_leaf_of_its_own() {
+    fn a_part_of_a_leaf_has_the_fingerprint_of_an_equal_leaf() {
         let few: Vec<MessageId> = (0..40).map(|number| id(number, false)).collect();
         let many: Vec<MessageId> = (0..400).map(|number| id(number, false)).collect();
         let mut one = of(few.iter().copied());
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn of_few_identities_the_digest_is_the_hash_of_them_in_order() {
+    fn the_digest_of_few_ids_is_their_hash_in_order() {
         let mut ids: Vec<MessageId> = (0..64).map(|number| id(number, false)).collect();
         let mut index = of(ids.iter().copied());
         ids.sort();

@@ -283,7 +283,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_dropped_the_others_stay_as_they_came(
+        fn dropping_messages_leaves_the_others_unchanged(
             start in prop_oneof![Just(0), Just(u64::from(u32::MAX) - 70), 0..200_u64],
             messages in proptest::collection::vec(
                 (prop_oneof![0..300_usize, 4_090..4_100_usize], any::<bool>(), any::<bool>()),

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_that_is_silent_and_does_not_answer_hangs() {
+    fn a_silent_parent_that_ignores_a_ping_counts_as_hung() {
         for answers in [true, false] {
             let (mut watch, last, first) = after_messages(10);
             assert!(first.is_some_and(|first| first < last));

@@ -346,7 +346,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_two_sets_end_equal_at_a_cost_within_its_bound(
+        fn any_two_sets_converge_within_the_cost_bound(
             one in side(2_000), other in side(2_000), salt in any::<Salt>(),
         ) {
             let differ = one.symmetric_difference(&other).count();
@@ -362,7 +362,7 @@ mod tests {
         }
 
         #[test]
-        fn any_two_sets_end_equal_whatever_is_lost(
+        fn any_two_sets_converge_despite_loss(
             one in side(300), other in side(300),
             fate in any::<u64>(),
         ) {
@@ -381,7 +381,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_the_other_side_says_the_answer_is_bounded_and_sane(
+        fn the_answer_to_any_input_is_bounded_and_valid(
             held in 0u32..3_000,
             splits in proptest::collection::vec((0u8..15, any::<u64>(), any::<[Print; 16]>()), 0..40),
             lists in proptest::collection::vec(
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_peer_would_say_is_told_apart() {
+    fn malformed_comparison_parts_are_rejected() {
         let at = |depth, nibbles| Prefix::new(depth, nibbles).unwrap();
         let lists = |prefixes: &[Prefix], names: usize| {
             let list = |prefix: &Prefix| (*prefix, vec![[1; 6]; names]);

@@ -190,7 +190,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn runs_are_a_set(numbers in proptest::collection::vec(1u64..200, 0..300)) {
+        fn runs_behave_like_a_set(numbers in proptest::collection::vec(1u64..200, 0..300)) {
             let mut runs = RunSet::default();
             let mut set = BTreeSet::new();
             for number in numbers {
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn holes_cannot_make_the_set_grow_nor_keep_honest_numbers_out() {
+    fn holes_neither_grow_the_set_nor_exclude_honest_numbers() {
         let mut runs = RunSet::default();
         runs.insert(1);
         for number in (1..10_000)
@@ -228,7 +228,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn gaps_are_what_is_not_there(
+        fn gaps_are_the_missing_numbers(
             numbers in proptest::collection::btree_set(1u64..60, 0..40),
             first in 1u64..60,
             many in 1u64..30,
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_greatest_number_is_no_trap() {
+    fn the_largest_number_does_not_overflow() {
         let mut runs = RunSet::default();
         runs.insert(u64::MAX);
         runs.insert(u64::MAX - 1);

@@ -111,7 +111,7 @@ mod tests {
     const NOW: Time = Time::from_millis(1_800_000_000_000);
 
     #[test]
-    fn a_tag_names_just_these_versions_at_every_replica() {
+    fn an_etag_identifies_the_same_versions_at_every_replica() {
         let value = |n| Value::new(&json!(n)).unwrap();
         let mut one = StoreState::new("127.0.0.1:1@7".into());
         let mut other = StoreState::new("127.0.0.1:2@7".into());
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_holds_for_what_it_names() {
+    fn a_condition_holds_only_for_the_named_versions() {
         let mut store = StoreState::new("127.0.0.1:1@7".into());
         store.put(NOW, "k", Value::new(&json!(1)).unwrap(), None);
         let (here, none) = (store.get("k"), &[][..]);

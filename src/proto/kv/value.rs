@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_values_have_equal_cids_however_they_are_written() {
+    fn equal_values_have_equal_cids_in_any_formatting() {
         let one: serde_json::Value =
             serde_json::from_str(r#"{"b": 1.0, "a": [1e2, "ü"]}"#).unwrap();
         let other: serde_json::Value =
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_whose_cid_is_anothers_is_refused() {
+    fn a_value_with_a_wrong_cid_is_refused() {
         let (one, other) = (Value::new(&json!(1)).unwrap(), Value::new(&json!(2)).unwrap());
         let forged = Value::from_parts(one.text().clone(), other.cid());
         assert_eq!(forged.check(), Err(ValueError::WrongCid));
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn json_that_would_be_read_as_something_else_is_refused_and_replaced_where_it_is_kept() {
+    fn ambiguous_json_is_refused_and_replaced_if_already_stored() {
         let list = json!({ RAW: "[1,2]" });
         for (misread, readable) in [
             (list.clone(), json!([1, 2])),
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn values_have_a_depth_and_a_length() {
+    fn value_depth_and_length_are_bounded() {
         let nested = |depth: usize| (0..depth).fold(json!(1), |inner, _| json!([inner]));
         assert!(Value::new(&nested(MAX_DEPTH)).is_ok());
         assert_eq!(Value::new(&nested(MAX_DEPTH + 1)), Err(ValueError::TooDeep));

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_is_off_is_told_once_an_hour() {
+    fn clock_skew_is_logged_once_an_hour() {
         let peer: Addr = ([127, 0, 0, 1], 6000).into();
         let start = Time::from_millis(1_800_000_000_000);
         let mut clocks = Clocks::default();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_right_and_wrong_by_turns_is_told_no_more_often() {
+    fn flapping_clock_skew_is_not_logged_more_often() {
         let peer: Addr = ([127, 0, 0, 1], 6000).into();
         let start = Time::from_millis(1_800_000_000_000);
         let mut clocks = Clocks::default();
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_is_forgotten_when_our_clock_is_set_and_none_is_measured_after_a_sleep() {
+    fn skew_is_reset_by_a_clock_step_and_not_measured_after_a_sleep() {
         let peer: Addr = ([127, 0, 0, 1], 6000).into();
         let now = Time::from_millis(1_800_000_000_000);
         let mut clocks = Clocks::default();

@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_cannot_work_are_refused_with_what_is_wrong() {
+    fn invalid_settings_are_refused_with_the_reason() {
         let base = || PeerConfig::new(addr(6000), network());
         assert_eq!(base().check(), Ok(()));
         let (zero, long) = (Duration::ZERO, Duration::MAX);
@@ -612,7 +612,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_has_to_be_one_of_its_list() {
+    fn a_seed_must_be_in_its_own_list() {
         assert_eq!(SeedConfig::new(addr(5001), network()).check(), Ok(()));
         let error = SeedConfig::new(addr(5002), network()).check();
         assert_eq!(error, Err(InvalidConfig::NotASeed(addr(5002))));

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_lines_a_minute_and_no_more() {
+    fn lines_per_minute_are_bounded() {
         let start = Time::from_millis(1_800_000_000_000);
         let mut allowance = RateLimit::default();
         let seconds = (0..120_u64).map(|second| start + Duration::from_secs(second));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_is_told_when_it_changes_and_once_a_minute() {
+    fn a_repeated_line_is_logged_on_change_and_once_a_minute() {
         let start = Time::from_millis(1_800_000_000_000);
         let peer = |port| ([127, 0, 0, 1], port).into();
         let mut repeats = LogDedup::default();

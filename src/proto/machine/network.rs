@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_may_be_ahead_or_behind_and_no_stranger() {
+    fn a_caller_may_have_an_older_or_newer_seed_list_but_no_foreign_one() {
         let here = network(&[&[1, 2, 3], &[1, 2, 3, 4], &[2, 3, 4]]);
         let (seed_role, peer_role) = (Role::Seed, Role::Peer);
         let hello = |network: &Network, role| network.hello(role, seed(9), 1, Purpose::Link);
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_nobody_has_signed_does_not_say_who_signs_the_next() {
+    fn an_unsigned_seed_list_cannot_authorise_the_next() {
         let identities: BTreeMap<Addr, Identity> =
             [1, 2, 3].map(|port| (seed(port), Toy(9).identity())).into();
         let told = SeedList { identities: identities.clone(), ..list(1, &[1, 2, 3]) };

@@ -503,7 +503,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn seeds_that_heard_the_same_hold_the_same(
+        fn registries_with_the_same_commits_are_equal(
             records in proptest::collection::vec(record(), 0..12),
             order in any::<prop::sample::Index>(),
             doubled in any::<bool>(),
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_comes_back_elsewhere_is_found_by_its_identity() {
+    fn a_moved_member_is_found_by_its_identity() {
         let addr = |port| Addr::from(([127, 0, 0, 1], port));
         let (one, other) = (Identity([1; 32]), Identity([2; 32]));
         let record = |identity, incarnation, status| {
@@ -550,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_life_wins_and_within_one_life_death_is_final() {
+    fn a_later_incarnation_wins_and_death_is_final_within_one() {
         let addr = ([127, 0, 0, 1], 6000).into();
         let record = |incarnation, status| Record::plain(incarnation, status, 0, vec![0, 1]);
         let mut registry = Registry::new();

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_follows_another_by_one_seed() {
+    fn consecutive_seed_lists_differ_by_one_seed() {
         let before = list(3, &[1, 2, 3]);
         for (number, ports, follows) in [
             (4, &[1, 2, 3, 4][..], true),

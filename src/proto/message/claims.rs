@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn each_message_of_a_peer_arrives_as_it_was_sent() {
+    fn each_peer_message_round_trips() {
         let (lease, sent) = (LEASES.1, Time::from_micros(9));
         for flag in [false, true] {
             let request =
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn each_message_of_a_seed_arrives_as_it_was_sent() {
+    fn each_seed_message_round_trips() {
         let by: Addr = ([127, 0, 0, 1], 6000).into();
         let claim = NamedClaim { name: name(), token: 7, holder: Some(by), lease: 9 };
         let votes =

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signal_announces_no_message_and_is_ignored_if_it_is_cut() {
+    fn a_signal_announces_no_message_and_is_ignored_if_truncated() {
         let (tag, intake) = ([7; 8], Intake { rate: 125_000, is_backlogged: true });
         let (runs, declined) = (vec![(3, 2), (9, 1)], vec![(5, 4)]);
         let all = [

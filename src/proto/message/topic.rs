@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_is_read_as_it_was_written_and_other_payloads_have_none() {
+    fn a_topic_round_trips_and_other_payloads_have_none() {
         for (topic, payload) in [("a", &b""[..]), ("jobs/ü", b"hi"), (&"x".repeat(255), &MARK)] {
             let whole = with_topic(topic, payload).unwrap();
             assert_eq!(topic_of(&whole), Some((topic, Bytes::copy_from_slice(payload))));

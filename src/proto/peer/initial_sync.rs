@@ -207,7 +207,7 @@ mod tests {
     const NOW: Time = Time::from_millis(1_000);
 
     #[test]
-    fn a_replica_waits_for_what_others_had_but_not_for_the_silent() {
+    fn a_replica_waits_for_the_data_of_others_but_not_for_silent_peers() {
         let [one, other]: [Addr; 2] = [1, 2].map(|port| ([127, 0, 0, 1], port).into());
         let mut store = StoreState::new("127.0.0.1:9@1".into());
         let mut sync = InitialSync { since: NOW, ..InitialSync::default() };

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_complete_with_its_last_frame_and_has_to_fit_the_question() {
+    fn an_answer_ends_with_its_last_frame_and_must_match_the_request() {
         let mut keys = question(Topic::Keys);
         let frame = |more| Inspection::Keys { keys: vec!["k".into()], more };
         assert_eq!(keys.add(frame(true)), Ok(None));

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_ports_share_a_moment() {
+    fn no_two_ports_share_a_message_timestamp() {
         let mut moments = BTreeSet::new();
         for port in 0..=u16::MAX {
             let (now, late) = (1_797_884_065_658_635, 1_797_884_065_658_935);

@@ -189,7 +189,7 @@ fn suspected(event: &Event) -> bool {
 }
 
 #[test]
-fn a_peer_that_leaves_answers_no_write_that_nobody_would_get() {
+fn a_leaving_peer_acknowledges_no_write_that_it_cannot_replicate() {
     let mut stage = Stage::new(5, 3);
     let put = || Request::put("key", Value::new(&serde_json::json!(1)).unwrap());
     let store = |token, request, seen| Input::Command(PeerCommand::Store { token, request, seen });
@@ -210,7 +210,7 @@ fn a_peer_that_leaves_answers_no_write_that_nobody_would_get() {
 }
 
 #[test]
-fn nobody_joins_a_suspicion_on_hearsay() {
+fn a_peer_does_not_suspect_on_hearsay() {
     let mut stage = Stage::new(5, 3);
     let conn = stage.link(3);
     stage
@@ -287,7 +287,7 @@ fn in_a_large_network_the_younger_of_two_neighbours_pings() {
 }
 
 #[test]
-fn a_peer_that_was_asleep_trusts_no_silence() {
+fn a_peer_ignores_silence_during_its_own_suspension() {
     let mut stage = Stage::new(3, 3);
     stage.effects.clear();
     // The process was stopped for a minute, so every timer is due at once.
@@ -319,7 +319,7 @@ fn a_suspect_refutes_by_raising_its_incarnation_but_not_for_every_liar() {
 }
 
 #[test]
-fn a_suspect_stays_a_member_while_no_quorum_of_seeds_could_let_it_in_again() {
+fn a_suspect_stays_a_member_while_no_quorum_could_readmit_it() {
     let mut stage = Stage::new(5, 3);
     stage.skip_tags();
     let links = [stage.link(3), stage.link(4)];
@@ -336,7 +336,7 @@ fn a_suspect_stays_a_member_while_no_quorum_of_seeds_could_let_it_in_again() {
 }
 
 #[test]
-fn a_peer_that_finds_itself_dead_comes_back_in_a_later_life() {
+fn a_peer_declared_dead_rejoins_with_a_higher_incarnation() {
     let mut stage = Stage::new(5, 3);
     let before = stage.peer.incarnation();
     let conn =
@@ -349,7 +349,7 @@ fn a_peer_that_finds_itself_dead_comes_back_in_a_later_life() {
 }
 
 #[test]
-fn a_full_peer_names_others_and_the_newcomer_asks_them() {
+fn a_full_peer_refers_a_newcomer_to_other_peers() {
     let mut full = Stage::with(5, |config| config.max_links(3));
     (0..4).for_each(|number| {
         full.link(number);
@@ -380,7 +380,7 @@ fn a_full_peer_names_others_and_the_newcomer_asks_them() {
 }
 
 #[test]
-fn what_strangers_say_of_suspects_is_answered_and_costs_no_line() {
+fn a_strangers_suspicion_is_answered_but_not_logged() {
     let mut stage = Stage::new(5, 1);
     let notices = |stage: &Stage| stage.events(|e| matches!(e, Event::SuspectNotice { .. }));
     let refute = |m: &Message| matches!(m, Message::Detection(Detection::Refute { .. }));
@@ -449,7 +449,7 @@ fn a_message_is_delivered_once_and_crosses_each_link_once() {
 }
 
 #[test]
-fn a_message_that_is_announced_and_does_not_come_is_asked_for() {
+fn an_announced_message_is_requested_if_it_does_not_arrive() {
     let mut stage = Stage::new(4, 3);
     let conns: Vec<Conn> = stage.peer.cx.links();
     let gossip = stage.gossip(1);
@@ -495,7 +495,7 @@ fn the_tree_runs_to_the_oldest_neighbour() {
 }
 
 #[test]
-fn younger_neighbours_are_told_of_the_way_and_of_changes_a_moment_later() {
+fn younger_neighbours_get_the_path_to_the_root_and_delayed_updates() {
     let mut stage = Stage::new(8, 3);
     let told = |stage: &mut Stage| {
         let told = stage.effects.drain(..).filter_map(|effect| match effect {
@@ -526,7 +526,7 @@ fn younger_neighbours_are_told_of_the_way_and_of_changes_a_moment_later() {
 }
 
 #[test]
-fn in_a_large_network_a_hub_tells_some_of_its_neighbours_of_a_suspect() {
+fn a_hub_of_a_large_network_notifies_only_some_neighbours_of_a_suspect() {
     for (members, told) in [(14, 10), (40, 3)] {
         let mut stage = Stage::new(members, 3);
         (6..members).for_each(|number| _ = stage.link(number));
@@ -546,7 +546,7 @@ fn in_a_large_network_a_hub_tells_some_of_its_neighbours_of_a_suspect() {
 }
 
 #[test]
-fn in_a_large_network_whoever_was_only_asked_to_look_leaves_the_rest_to_others_at_first() {
+fn a_witness_in_a_large_network_delays_its_own_report() {
     let mut stage = Stage::new(40, 3);
     let conn = stage.peer.cx.neighbours.get(&addr(0)).unwrap().conn;
     let notice = Detection::SuspectNotice { peer: addr(20), incarnation: 1 };
@@ -605,7 +605,7 @@ fn ranges(to: u64, parts: crate::proto::message::Parts) -> Message {
 }
 
 #[test]
-fn a_comparison_that_makes_no_sense_closes_the_link_and_costs_nothing_else() {
+fn an_invalid_comparison_only_closes_the_link() {
     use crate::proto::message::{Parts, Prefix};
     let deep = Prefix::new(Prefix::DEEPEST, 0).unwrap();
     let absurd = [
@@ -634,7 +634,7 @@ fn a_comparison_that_makes_no_sense_closes_the_link_and_costs_nothing_else() {
 }
 
 #[test]
-fn over_a_connection_for_one_comparison_nothing_is_said_of_the_store() {
+fn a_connection_for_one_comparison_carries_no_store_messages() {
     let mut stage = Stage::new(4, 1);
     stage.give(Input::Persisted { batch: 1 });
     let of_store = |message: &Message| matches!(message, Message::StoreSync(_));
@@ -653,7 +653,7 @@ fn over_a_connection_for_one_comparison_nothing_is_said_of_the_store() {
 }
 
 #[test]
-fn an_answer_to_a_question_that_was_not_asked_is_not_looked_at() {
+fn an_unsolicited_answer_is_ignored() {
     let mut stage = Stage::new(5, 3);
     let (conn, asked) = compared(&mut stage);
     let nothing = crate::proto::message::Parts {

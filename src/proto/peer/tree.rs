@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parent_is_the_older_neighbour_with_the_shortest_way_to_the_root() {
+    fn the_parent_is_the_older_neighbour_with_the_shortest_path_to_the_root() {
         type Row<'a> = (&'a str, Distances<'a>, Option<u16>, Option<u64>);
         let unknown: Distances<'_> = &[(3, None, Some(2)), (1, None, None)];
         let one_known: Distances<'_> = &[(1, None, Some(2)), (3, Some(40), Some(2))];

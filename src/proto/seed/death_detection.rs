@@ -612,7 +612,7 @@ mod tests {
     }
 
     #[test]
-    fn a_death_is_proposed_when_two_members_or_all_that_can_have_reported_it() {
+    fn a_death_is_proposed_after_two_reports_or_all_possible_ones() {
         /// Number of members, reports as (reporter, dead), and whether the death of peer 0 is
         /// proposed.
         type Row<'a> = (u16, &'a [(u16, u16)], bool);
@@ -688,7 +688,7 @@ mod tests {
     }
 
     #[test]
-    fn a_death_that_was_rejected_for_want_of_answers_is_looked_at_again() {
+    fn a_death_rejected_for_lack_of_votes_is_examined_again() {
         for (reporter, rejects, expected) in
             [(seed(0), 0, true), (seed(0), 1, false), (peer(1), 0, false)]
         {

@@ -592,7 +592,7 @@ mod tests {
 
     /// One seed forges the signatures of all others under the following lists.
     #[test]
-    fn one_seed_alone_takes_no_other_out_of_the_list() {
+    fn one_seed_alone_cannot_remove_another() {
         let seeds: Vec<Addr> = (0..3).map(seed).collect();
         let identities: BTreeMap<Addr, Identity> =
             seeds.iter().map(|seed| (*seed, Toy(1).identity())).collect();
@@ -689,7 +689,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_believed_for_its_votes_and_not_for_its_sender() {
+    fn a_record_is_accepted_for_its_votes_and_not_for_its_sender() {
         let join = change(ChangeKind::Join);
         // Each row: the voters, each with the seed that signed in its name; the sender; whether the
         // record is proven.
@@ -715,7 +715,7 @@ mod tests {
     /// Two votes were a quorum of the three seeds at the time, but are not a quorum of today's
     /// five.
     #[test]
-    fn votes_under_a_forgotten_list_are_not_counted_by_todays() {
+    fn votes_under_a_forgotten_list_are_not_counted_under_the_current_one() {
         let electorate = plain();
         let votes = |list, voters: &[u16]| {
             let record = Record::plain(1, Status::Alive, 1, voters);

@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn joins_gather_for_a_moment_and_a_leave_is_sent_at_once() {
+    fn joins_are_batched_and_a_leave_is_sent_at_once() {
         let mut requests = PeerRequests::default();
         let (alive, left) = (Some(Status::Alive), Some(Status::Left));
         requests.record_changed(NOW, addr(1), alive, 0);
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_death_is_sent_at_once_and_those_of_the_moment_after_it_together() {
+    fn the_first_death_is_sent_at_once_and_the_next_ones_are_batched() {
         let mut requests = PeerRequests::default();
         let (soon, later) = (NOW + UPDATE_PAUSE / 2, NOW + UPDATE_PAUSE);
         let dead = Some(Status::Dead);
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn missed_updates_are_there_for_as_long_as_they_are_kept() {
+    fn missed_updates_are_available_while_they_are_retained() {
         let mut sent = SentUpdates::default();
         let record = Record::plain(1, Status::Alive, 1, vec![0]);
         let add = |sent: &mut SentUpdates, count: usize| {

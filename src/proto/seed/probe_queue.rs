@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ips_take_turns_and_the_oldest_probe_gives_way() {
+    fn probes_rotate_among_ips_and_the_oldest_is_evicted() {
         let (start, mut queue) = (Time::from_millis(1), ProbeQueue::default());
         for conn in 0..MAX_PROBES as u64 {
             assert!(queue.is_free());

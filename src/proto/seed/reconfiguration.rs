@@ -804,7 +804,7 @@ mod tests {
 
     /// The other seeds may lack the first lists, too.
     #[test]
-    fn a_new_seed_with_a_key_takes_a_history_that_begins_late() {
+    fn a_new_seed_with_a_key_accepts_a_truncated_history() {
         let mut fixture = Fixture::new(2);
         fixture.electorate.sign_with(Arc::new(Toy(0)), []);
         let seeds = fixture.electorate.seeds().to_vec();
@@ -824,7 +824,7 @@ mod tests {
     }
 
     #[test]
-    fn a_config_that_was_written_is_a_wish_and_one_that_was_overtaken_is_outdated() {
+    fn a_new_config_requests_a_change_and_a_superseded_one_is_outdated() {
         let (two, three, four) = (&[1, 2][..], &[1, 2, 3][..], &[1, 2, 3, 4][..]);
         let network = network(&[two, three]);
         for (what, before, now, expected) in [
@@ -847,7 +847,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_starts_becomes_another_seed_and_replaces_none_with_an_old_file() {
+    fn an_old_config_can_add_a_starting_seed_but_replace_none() {
         let (two, three, other) = (&[1, 2][..], &[1, 2, 3][..], &[1, 2, 4][..]);
         let state = |lists: &[&[u16]], read, me| {
             let mut config = Config { read, is_new: None, was_removed: false };
@@ -861,7 +861,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_stays_a_wish_until_both_of_its_lists_were_in_force() {
+    fn a_replacement_stays_pending_until_both_of_its_lists_were_in_force() {
         let mut config = Config { read: read(&[1, 2, 3], 301), is_new: None, was_removed: false };
         let (me, four) = (seed(3), &[1, 2, 3, 4][..]);
         let lists = [&[1, 2, 3][..], four, &[1, 2, 4], four, &[1, 2, 3]];

@@ -721,7 +721,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_peers_are_disconnected_and_silent_seeds_of_incoming_connections_are_not() {
+    fn silent_peers_are_disconnected_but_silent_incoming_seeds_are_not() {
         let (start, peer) = (Time::from_millis(1), ([127, 0, 0, 1], 6000).into());
         let mut connections = connections();
         assert_eq!((connections.next_conn(), connections.next_conn()), (2, 4));

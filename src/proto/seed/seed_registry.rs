@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_dropped_lives_are_remembered_for_as_long_as_records_are_kept() {
+    fn the_latest_dropped_incarnations_are_remembered_as_long_as_records() {
         let mut registry = SeedRegistry::default();
         let peer = |number: u32| Addr::from((number.to_be_bytes(), 6000));
         for number in 0..=MAX_DROPPED as u32 {

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_latest_report_of_a_members_present_life_counts() {
+    fn only_the_latest_report_of_the_current_incarnation_counts() {
         let peer = addr(6000);
         let mut registry = Registry::new();
         registry.merge(peer, Record::plain(7, Status::Alive, 1, vec![0]));

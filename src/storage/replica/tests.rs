@@ -19,7 +19,7 @@ fn applied(store: &StoreState, write: Arc<Write>) -> Vec<StoreChange> {
 }
 
 #[test]
-fn a_replica_comes_back_with_what_it_had() {
+fn a_replica_recovers_its_data() {
     let dir = tempfile::tempdir().unwrap();
     let mut open = OpenReplica::open(dir.path()).unwrap();
     let mut store = open.take_store();
@@ -95,7 +95,7 @@ fn durable_writes_survive_a_kill_in_the_journal_or_the_database() {
 }
 
 #[test]
-fn the_space_of_deleted_keys_is_given_back_at_once_and_else_at_the_next_start() {
+fn the_space_of_deleted_keys_is_freed_at_once_or_at_the_next_start() {
     for is_running in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
@@ -146,7 +146,7 @@ fn the_space_of_deleted_keys_is_given_back_at_once_and_else_at_the_next_start() 
 }
 
 #[test]
-fn seals_are_read_in_the_order_in_which_they_came_whatever_their_lamport_times() {
+fn seals_are_read_in_arrival_order_regardless_of_lamport_time() {
     let dir = tempfile::tempdir().unwrap();
     let mut open = OpenReplica::open(dir.path()).unwrap();
     let mut store = open.take_store();

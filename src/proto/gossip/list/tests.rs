@@ -72,7 +72,7 @@ fn no_forged_time_keeps_the_messages_of_an_origin_out() {
 }
 
 #[test]
-fn invented_origins_find_little_room_and_take_none_from_members() {
+fn invented_origins_get_little_room_and_evict_no_member_messages() {
     let mut list = MessageList::default();
     let origin = |number: u64, ip: [u8; 4]| Gossip {
         origin: (ip, 6000).into(),
@@ -88,7 +88,7 @@ fn invented_origins_find_little_room_and_take_none_from_members() {
 }
 
 #[test]
-fn invented_lives_of_one_member_take_no_room_from_the_others() {
+fn invented_incarnations_take_no_room_from_other_members() {
     let mut list = MessageList::default();
     for number in 1..20_000 {
         let incarnation = START.millis() - number;
@@ -100,7 +100,7 @@ fn invented_lives_of_one_member_take_no_room_from_the_others() {
 }
 
 #[test]
-fn invented_lives_do_not_let_a_peer_say_more() {
+fn invented_incarnations_do_not_raise_the_quota_of_a_peer() {
     let said = |incarnation: u64, number: u64| Gossip { life: incarnation, ..gossip(number, "a") };
     let taken = |list: &mut MessageList, now: Time, many: u64| {
         let offers = (0..many).map(|n| list.offer(now, &said(n % 100 + 1, n / 100 + 1), anybody));
@@ -124,7 +124,7 @@ fn invented_lives_do_not_let_a_peer_say_more() {
 }
 
 #[test]
-fn what_is_said_for_a_former_life_does_not_silence_the_present_one() {
+fn messages_of_an_old_incarnation_do_not_block_the_current_one() {
     let said = |incarnation: u64, number: u64| Gossip { life: incarnation, ..gossip(number, "a") };
     let mut list = MessageList::default();
     list.offer(START, &said(2, 1), anybody);
@@ -136,7 +136,7 @@ fn what_is_said_for_a_former_life_does_not_silence_the_present_one() {
 }
 
 #[test]
-fn a_message_that_only_counts_as_held_is_not_sent() {
+fn a_placeholder_is_not_sent() {
     let (mut list, id) = (MessageList::default(), message_id(&gossip(1, "a")));
     assert!(list.add_placeholder(id));
     assert!(!list.add_placeholder(id), "it does so already");
@@ -171,7 +171,7 @@ fn a_false_age_does_not_make_an_origin_look_old() {
 }
 
 #[test]
-fn what_was_dropped_for_its_age_is_not_accepted_again() {
+fn an_expired_message_is_not_accepted_again() {
     let mut list = MessageList::default();
     list.offer(START, &gossip(1, "a"), anybody);
     let later = START + MAX_AGE + Duration::from_secs(1);
@@ -187,7 +187,7 @@ fn what_was_dropped_for_its_age_is_not_accepted_again() {
 }
 
 #[test]
-fn what_was_dropped_for_want_of_room_is_not_accepted_again() {
+fn an_evicted_message_is_not_accepted_again() {
     let mut list = MessageList::default();
     let first = gossip(1, "first");
     list.offer(START, &first, anybody);
@@ -206,7 +206,7 @@ fn of_many(number: u64) -> Gossip {
 }
 
 #[test]
-fn one_origin_takes_a_quarter_of_the_room_and_drives_out_only_its_own() {
+fn one_origin_gets_a_quarter_of_the_list_and_evicts_only_its_own_messages() {
     let one = |number| gossip(number, "x");
     let other = Gossip { origin: ([127, 0, 0, 1], 6001).into(), ..gossip(1, "kept") };
     for numbers in [(1..=40_000).collect::<Vec<u64>>(), (1..=40_000).rev().collect()] {
@@ -239,7 +239,7 @@ fn large_messages_of_one_origin_leave_room_for_others_and_the_newest_is_held() {
 }
 
 #[test]
-fn an_origin_that_floods_is_heard_no_faster_than_others_can_bear() {
+fn a_flooding_origin_is_rate_limited() {
     let signature = Some(Box::new(Signature::from_bytes(&[0; 64])));
     for (signature, at_once, a_second) in [(None, 5_000, 5_000), (signature, 1_000, 1_000)] {
         let mut list = MessageList::default();
@@ -281,7 +281,7 @@ fn compared(list: &mut MessageList, now: Time, all: bool) -> usize {
 }
 
 #[test]
-fn what_is_compared_is_what_is_held_but_for_what_is_too_fresh_or_too_old() {
+fn comparisons_skip_very_new_and_very_old_messages() {
     let mut list = MessageList::default();
     list.offer(START, &gossip(1, "a"), anybody);
     assert_eq!(compared(&mut list, START, false), 0, "it is on its way by gossip");
@@ -307,7 +307,7 @@ fn what_is_compared_is_what_is_held_but_for_what_is_too_fresh_or_too_old() {
 }
 
 #[test]
-fn what_others_may_have_taken_out_of_comparisons_is_not_taken_for_lost() {
+fn a_message_near_the_age_limit_is_recognised() {
     let mut list = MessageList::default();
     list.offer(START, &gossip(1, "a"), anybody);
     let last = START + MAX_COMPARED_AGE + AGE_STEP;
@@ -320,7 +320,7 @@ fn what_others_may_have_taken_out_of_comparisons_is_not_taken_for_lost() {
 }
 
 #[test]
-fn what_was_dropped_for_want_of_room_is_not_compared_and_not_asked_for() {
+fn an_evicted_message_is_neither_compared_nor_requested() {
     let mut list = MessageList::default();
     assert_eq!(list.floor(), None);
     for number in 0..=MAX_MESSAGES as u64 {
@@ -337,7 +337,7 @@ fn what_was_dropped_for_want_of_room_is_not_compared_and_not_asked_for() {
 }
 
 #[test]
-fn whatever_its_origins_clock_says_a_message_is_as_old_as_its_holders_have_counted() {
+fn message_age_is_independent_of_the_origins_clock() {
     const HOUR: i64 = 3_600_000;
     for offset in [-24 * HOUR, -HOUR, -600_000, 0, 600_000, HOUR, 24 * HOUR] {
         let mut list = MessageList::default();
@@ -364,7 +364,7 @@ fn whatever_its_origins_clock_says_a_message_is_as_old_as_its_holders_have_count
 }
 
 #[test]
-fn the_slowest_message_does_not_decide_what_an_origins_clock_says() {
+fn a_slow_message_does_not_skew_the_estimate_of_the_origins_clock() {
     let mut list = MessageList::default();
     let later = START + Duration::from_secs(100);
     // This message was published at the start and arrived after 100 s.
@@ -378,7 +378,7 @@ fn the_slowest_message_does_not_decide_what_an_origins_clock_says() {
 }
 
 #[test]
-fn nonsense_is_refused() {
+fn invalid_and_oversized_messages_are_refused() {
     let mut list = MessageList::default();
     assert_eq!(list.offer(START, &gossip(0, "a"), anybody), Offer::Refused(Rejection::Nonsense));
     let long = Gossip { payload: vec![0; MAX_PAYLOAD + 1].into(), ..gossip(1, "a") };
@@ -388,7 +388,7 @@ fn nonsense_is_refused() {
 
 proptest::proptest! {
     #[test]
-    fn messages_are_found_by_number_after_gaps_doubles_and_drops(
+    fn messages_are_found_by_number_after_gaps_duplicates_and_drops(
         steps in proptest::collection::vec((0..6_u8, 1..30_u64), 1..60),
     ) {
         let (mut list, mut last) = (MessageList::default(), 0);

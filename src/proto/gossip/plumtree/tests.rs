@@ -95,7 +95,7 @@ impl TestPeer {
 }
 
 #[test]
-fn of_what_a_slow_neighbour_loses_the_messages_of_others_go_first() {
+fn a_slow_neighbour_loses_forwarded_messages_before_own_ones() {
     let mut stage = TestPeer::new();
     for number in 1..=100 {
         stage.hear(number, 1_024);
@@ -113,7 +113,7 @@ fn of_what_a_slow_neighbour_loses_the_messages_of_others_go_first() {
 }
 
 #[test]
-fn a_publisher_is_told_what_its_list_dropped_before_a_slow_neighbour_had_it() {
+fn a_publisher_reports_messages_evicted_before_a_slow_neighbour_had_them() {
     const MIB: usize = 1 << 20;
     // Number of the first ten messages that the slow neighbour has requested. The list holds
     // fifteen such messages of one origin.
@@ -144,7 +144,7 @@ fn a_publisher_is_told_what_its_list_dropped_before_a_slow_neighbour_had_it() {
 }
 
 #[test]
-fn whoever_asks_for_what_is_gone_has_its_publisher_told() {
+fn a_publisher_reports_requests_for_its_evicted_messages() {
     let mut stage = TestPeer::new();
     stage.publish(10);
     stage.pass(ANNOUNCE_INTERVAL * 2);
@@ -163,7 +163,7 @@ fn whoever_asks_for_what_is_gone_has_its_publisher_told() {
 }
 
 #[test]
-fn what_a_comparison_has_shown_to_be_there_is_not_said_to_be_lost() {
+fn a_message_confirmed_by_a_comparison_is_not_reported_as_lost() {
     let mut stage = TestPeer::new();
     for number in 1..=300 {
         stage.hear(number, 1_024);
@@ -187,7 +187,7 @@ fn what_a_comparison_has_shown_to_be_there_is_not_said_to_be_lost() {
 }
 
 #[test]
-fn a_long_message_is_announced_only_once_it_should_have_come_by_push() {
+fn a_long_message_is_announced_only_after_its_push_is_overdue() {
     let mut stage = TestPeer::new();
     stage.plumtree.set_eager(START, FAST, false);
     stage.publish(1 << 20);
@@ -212,7 +212,7 @@ fn a_long_message_is_announced_only_once_it_should_have_come_by_push() {
 /// The two peers receive each message from elsewhere over connection 1 at the same time. Over
 /// connection 3 they only announce it to each other.
 #[test]
-fn of_two_neighbours_that_hear_the_same_mostly_one_announces_it() {
+fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
     let start = Time::from_millis(1_800_000_000_000);
     let mut peers: Vec<(Plumtree, SmallRng)> = (0..2_u16)
         .map(|number| {

@@ -107,7 +107,7 @@ fn writes(count: usize) -> Vec<Arc<Write>> {
 }
 
 #[test]
-fn relayed_writes_that_overtake_each_other_are_all_taken() {
+fn reordered_relayed_writes_are_all_applied() {
     for count in 2..5 {
         let mut stage = TestReplica::new();
         for number in (1..=count).rev() {
@@ -128,7 +128,7 @@ fn relayed_writes_that_overtake_each_other_are_all_taken() {
 }
 
 #[test]
-fn what_came_before_a_bad_write_is_kept_with_its_context() {
+fn writes_before_an_invalid_one_are_stored_with_their_context() {
     let mut stage = TestReplica::new();
     let mut writes = writes(2);
     Arc::get_mut(&mut writes[1]).unwrap().lamport = u64::MAX;
@@ -144,7 +144,7 @@ fn what_came_before_a_bad_write_is_kept_with_its_context() {
 }
 
 #[test]
-fn writes_of_others_are_dropped_while_the_disk_is_far_behind_and_come_again() {
+fn remote_writes_are_dropped_while_the_disk_lags_and_repaired_later() {
     let mut stage = TestReplica::new();
     let mut other = StoreState::new("127.0.0.1:2@7".into());
     let long = value(json!("x".repeat(500_000)));
@@ -171,7 +171,7 @@ fn writes_of_others_are_dropped_while_the_disk_is_far_behind_and_come_again() {
 }
 
 #[test]
-fn a_neighbour_is_sent_what_it_lacks_no_more_often_than_it_may_ask() {
+fn repairs_for_a_neighbour_are_rate_limited() {
     let mut stage = TestReplica::new();
     stage.put("k", value(json!("x".repeat(1_000))));
     stage.effects.clear();
@@ -231,7 +231,7 @@ fn a_replica_whose_disk_is_an_old_copy_takes_another_name() {
 }
 
 #[test]
-fn no_snapshot_from_outside_is_put_together_of_nonsense() {
+fn an_invalid_remote_snapshot_is_refused() {
     let version = || writes(1)[0].version().unwrap();
     let context: VersionVector = [("127.0.0.1:2@7".into(), 1)].into_iter().collect();
     let long: Arc<str> = "k".repeat(MAX_KEY + 1).into();
@@ -353,7 +353,7 @@ impl TestReplica {
 }
 
 #[test]
-fn what_nobody_would_take_is_refused_where_it_is_asked_for() {
+fn a_write_that_other_replicas_would_refuse_is_refused_locally() {
     let mut stage = TestReplica::new();
     stage.has_seen(crowd(0, 500 << 10));
     let before = stage.kept().len();
@@ -372,7 +372,7 @@ fn what_nobody_would_take_is_refused_where_it_is_asked_for() {
 }
 
 #[test]
-fn who_counts_other_names_than_fit_here_stays_linked_and_heard() {
+fn a_neighbour_whose_replica_names_do_not_fit_stays_linked() {
     let mut stage = TestReplica::new();
     let mut known = StoreState::new("127.0.0.1:3@7".into());
     let first = known.put(NOW, "k", value(json!(1)), None).0;
@@ -401,7 +401,7 @@ fn who_counts_other_names_than_fit_here_stays_linked_and_heard() {
 }
 
 #[test]
-fn a_crowd_of_seals_is_taken_in_little_by_little() {
+fn many_seals_are_applied_in_steps() {
     let mut stage = TestReplica::new();
     let first = writes(1)[0].clone();
     assert!(stage.hear(Message::StoreSync(StoreSync::Write(first.clone()))));
@@ -428,7 +428,7 @@ fn a_crowd_of_seals_is_taken_in_little_by_little() {
 }
 
 #[test]
-fn each_life_writes_under_a_name_of_its_own_since_its_disk_may_be_an_old_copy() {
+fn each_incarnation_writes_under_a_new_replica_name() {
     let mut stage = TestReplica::new();
     stage.put("k", value(json!(1)));
     let store = stage.replica.store().clone();
@@ -446,7 +446,7 @@ fn each_life_writes_under_a_name_of_its_own_since_its_disk_may_be_an_old_copy() 
 }
 
 #[test]
-fn a_question_that_makes_no_sense_is_not_answered() {
+fn an_invalid_query_is_not_answered() {
     let mut stage = TestReplica::new();
     stage.put("k", value(json!(1)));
     let seen = Some(crowd(0, 600 << 10));
@@ -458,7 +458,7 @@ fn a_question_that_makes_no_sense_is_not_answered() {
 }
 
 #[test]
-fn two_sides_of_a_cut_may_count_more_than_fits_and_still_talk() {
+fn an_oversized_merged_context_stays_valid_and_is_logged() {
     let mut stage = TestReplica::new();
     stage.has_seen(crowd(0, 400 << 10));
     stage.has_seen(crowd(1_000_000, 400 << 10));
@@ -468,7 +468,7 @@ fn two_sides_of_a_cut_may_count_more_than_fits_and_still_talk() {
 }
 
 #[test]
-fn a_writer_that_has_seen_the_greatest_lamport_time_is_taken_still() {
+fn a_write_after_the_largest_lamport_time_is_still_accepted() {
     let mut stage = TestReplica::new();
     let mut last = Write::clone(&writes(1)[0]);
     last.lamport = crate::proto::base::version_vector::MAX_COUNT;
@@ -501,7 +501,7 @@ fn with_lives() -> TestReplica {
 const LOOK: Duration = Duration::from_secs(15);
 
 #[test]
-fn lives_that_are_over_at_two_looks_are_ended() {
+fn stopped_replicas_are_sealed_after_two_checks() {
     let mut stage = with_lives();
     stage.pass(LOOK);
     assert_eq!(stage.replica.counters().seals, 0, "one look is not enough");
@@ -535,7 +535,7 @@ fn lives_that_are_over_at_two_looks_are_ended() {
 }
 
 #[test]
-fn lives_of_addresses_that_nobody_has_any_more_are_ended() {
+fn replicas_at_unused_addresses_are_sealed() {
     let mut stage = TestReplica::new();
     stage.replica.store.rename("127.0.0.1:1@1".into());
     for port in 7..14 {
@@ -559,7 +559,7 @@ fn lives_of_addresses_that_nobody_has_any_more_are_ended() {
 }
 
 #[test]
-fn a_replica_whose_old_disk_lacks_what_a_seal_says_of_it_takes_another_name() {
+fn a_replica_whose_disk_is_older_than_its_seal_takes_another_name() {
     for whole in [false, true] {
         let mut stage = with_lives();
         stage.pass(LOOK);
@@ -589,7 +589,7 @@ fn a_replica_whose_old_disk_lacks_what_a_seal_says_of_it_takes_another_name() {
 }
 
 #[test]
-fn who_names_a_life_that_is_ended_here_is_told_how_far_it_came() {
+fn a_neighbour_that_names_a_sealed_replica_gets_its_final_count() {
     let mut stage = with_lives();
     stage.pass(LOOK);
     stage.pass(LOOK);
@@ -607,7 +607,7 @@ fn who_names_a_life_that_is_ended_here_is_told_how_far_it_came() {
 
 /// Limits for clients do not apply to replicated writes, or the replicas would not converge.
 #[test]
-fn writes_of_others_are_taken_however_full_the_store_is_and_however_long_their_keys() {
+fn remote_writes_are_exempt_from_quota_and_key_length() {
     let mut stage =
         TestReplica::of(StoreConfig { max_bytes: 1, max_key: 5, ..StoreConfig::default() });
     stage.put("k", value(json!(1)));

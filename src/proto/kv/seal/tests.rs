@@ -41,7 +41,7 @@ fn three() -> Seals {
 }
 
 #[test]
-fn a_clock_stands_for_what_its_seals_end_and_for_nothing_else() {
+fn a_version_vector_implies_exactly_the_writes_of_its_seals() {
     let seals = three();
     let counts = |entries: &[(&str, u64)]| {
         let clock = clock(entries);
@@ -59,7 +59,7 @@ fn a_clock_stands_for_what_its_seals_end_and_for_nothing_else() {
 }
 
 #[test]
-fn a_clock_is_shortened_to_what_is_not_said_otherwise() {
+fn a_shortened_version_vector_omits_entries_implied_by_seals() {
     let seals = three();
     let short = |entries: &[(&str, u64)]| {
         let mut clock = clock(entries);
@@ -74,7 +74,7 @@ fn a_clock_is_shortened_to_what_is_not_said_otherwise() {
 }
 
 #[test]
-fn seals_come_out_as_they_went_in_and_go_in_after_what_they_rest_on() {
+fn seals_round_trip_and_are_applied_after_their_dependencies() {
     let seals = three();
     let all = seals.writes(&seals.unseen_by(&VersionVector::new()));
     let names: Vec<(&str, u64)> =
@@ -91,7 +91,7 @@ fn seals_come_out_as_they_went_in_and_go_in_after_what_they_rest_on() {
 }
 
 #[test]
-fn what_is_no_seal_is_known_for_none() {
+fn an_invalid_seal_is_rejected() {
     let good = seal(BY_A, 2, &[(BY_B, 1)], &[(B, 9), (C, 1)]);
     assert!(is_sane(&good));
     let bad = |change: &dyn Fn(&mut Write)| {

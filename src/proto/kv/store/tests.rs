@@ -28,7 +28,7 @@ fn shown(store: &StoreState, key: &str) -> Vec<serde_json::Value> {
 }
 
 #[test]
-fn a_write_replaces_what_its_writer_had_seen_and_stands_beside_the_rest() {
+fn a_write_replaces_seen_versions_and_keeps_the_rest_as_siblings() {
     let mut store = replica(1);
     let (_, first) = store.put(NOW, "k", value(json!(1)), None);
     let (_, one) = store.put(NOW, "k", value(json!("a")), Some(&first));
@@ -44,7 +44,7 @@ fn a_write_replaces_what_its_writer_had_seen_and_stands_beside_the_rest() {
 }
 
 #[test]
-fn a_forged_write_that_waits_keeps_the_true_one_out_no_longer_than_its_past_is_missing() {
+fn a_buffered_forgery_does_not_block_the_real_write_once_it_is_ready() {
     let (mut a, mut b) = (replica(1), replica(2));
     let (first, _) = a.put(NOW, "k", value(json!(1)), None);
     let (second, _) = a.put(NOW, "k", value(json!(2)), None);
@@ -61,7 +61,7 @@ fn a_forged_write_that_waits_keeps_the_true_one_out_no_longer_than_its_past_is_m
 }
 
 #[test]
-fn a_client_that_says_nothing_replaces_what_is_here() {
+fn a_write_without_context_replaces_all_local_versions() {
     let mut store = replica(1);
     store.put(NOW, "k", value(json!(1)), None);
     store.put(NOW, "k", value(json!(2)), None);
@@ -72,7 +72,7 @@ fn a_client_that_says_nothing_replaces_what_is_here() {
 }
 
 #[test]
-fn what_was_deleted_does_not_come_back_and_what_was_not_seen_stays() {
+fn deleted_versions_stay_deleted_and_unseen_ones_survive() {
     let (mut a, mut b) = (replica(1), replica(2));
     let (first, _) = a.put(NOW, "k", value(json!(1)), None);
     b.receive(first.clone()).unwrap();
@@ -99,7 +99,7 @@ fn a_write_waits_for_its_causal_past() {
 }
 
 #[test]
-fn a_write_that_no_replica_makes_is_refused() {
+fn a_malformed_write_is_refused() {
     let mut a = replica(1);
     let (write, _) = a.put(NOW, "k", value(json!(1)), None);
     let mut b = replica(2);
@@ -125,7 +125,7 @@ fn a_write_that_no_replica_makes_is_refused() {
 }
 
 #[test]
-fn what_waits_is_bounded_and_comes_again() {
+fn buffered_writes_are_bounded_and_dropped_ones_are_repaired() {
     let (mut a, mut b) = (replica(1), replica(2));
     let writes: Vec<_> = (0..MAX_BUFFERED.0 + 10)
         .map(|n| a.put(NOW, &format!("k{n}"), value(json!(n)), None).0)
@@ -144,7 +144,7 @@ fn what_waits_is_bounded_and_comes_again() {
 
 /// A malicious replica can send writes that depend on writes that do not exist.
 #[test]
-fn what_waits_in_vain_leaves_room_for_what_does_not() {
+fn a_stuck_buffered_write_is_evicted_for_a_new_one() {
     let (mut a, mut b) = (replica(1), replica(2));
     for n in 0..MAX_BUFFERED.0 {
         let mut vain = replica(3).put(NOW, &format!("k{n}"), value(json!(n)), None).0;
@@ -158,7 +158,7 @@ fn what_waits_in_vain_leaves_room_for_what_does_not() {
 }
 
 #[test]
-fn who_lacks_more_than_the_log_holds_gets_the_whole_store() {
+fn a_replica_that_lags_beyond_the_log_gets_a_snapshot() {
     let (mut a, mut b) = (replica(1), replica(2));
     b.put(NOW, "mine", value(json!("kept")), None);
     let (gone, _) = b.put(NOW, "gone", value(json!("gone")), None);
@@ -182,7 +182,7 @@ fn who_lacks_more_than_the_log_holds_gets_the_whole_store() {
 }
 
 #[test]
-fn what_waited_for_a_snapshot_is_among_what_it_changed() {
+fn a_merge_reports_the_keys_of_buffered_writes_too() {
     let (mut a, mut b) = (replica(1), replica(2));
     a.put(NOW, "first", value(json!(1)), None);
     let (second, _) = a.put(NOW, "second", value(json!(2)), None);
@@ -200,7 +200,7 @@ fn what_waited_for_a_snapshot_is_among_what_it_changed() {
 }
 
 #[test]
-fn what_a_client_wrote_beside_another_is_not_forgotten_over_other_keys() {
+fn client_metadata_keeps_a_sibling_write_across_other_keys() {
     let mut store = replica(1);
     let (_, seen) = store.put(NOW, "other", value(json!(0)), None);
     store.put(NOW, "k", value(json!("theirs")), Some(&seen));
@@ -242,7 +242,7 @@ fn metadata_of_a_client_that_never_reads_is_bounded() {
 }
 
 #[test]
-fn a_client_that_names_many_versions_replaces_each_whatever_else_it_has_seen() {
+fn a_client_replaces_every_version_that_it_names() {
     let mut store = replica(1);
     let named: Vec<String> = (0..100).map(|number| format!("named{number}")).collect();
     for key in &named {
@@ -273,7 +273,7 @@ fn cut_before_a_delete() -> (StoreState, StoreState, Seen, Arc<Write>) {
 }
 
 #[test]
-fn who_was_shown_that_a_key_is_gone_has_seen_its_delete_and_nothing_beside_it() {
+fn metadata_of_a_deleted_key_covers_the_delete_and_no_concurrent_write() {
     let (mut a, mut b, before, gone) = cut_before_a_delete();
     let (beside, _) = a.put(NOW, "beside", value(json!(1)), None);
     let (again, _) = a.put(NOW, "k2", value(json!(1)), None);
@@ -296,7 +296,7 @@ fn who_was_shown_that_a_key_is_gone_has_seen_its_delete_and_nothing_beside_it() 
 }
 
 #[test]
-fn a_version_that_was_gone_where_it_was_replaced_goes_where_it_still_stands() {
+fn a_write_replaces_a_seen_version_even_if_its_replica_had_deleted_it() {
     let (mut a, mut b, before, gone) = cut_before_a_delete();
     let mut c = b.clone();
     c.rename("127.0.0.1:3@7".into());
@@ -329,7 +329,7 @@ fn of_many_lives(count: u64) -> StoreState {
 }
 
 #[test]
-fn metadata_of_a_client_that_reads_what_ended_lives_wrote_is_bounded() {
+fn metadata_of_a_client_that_reads_sealed_writes_is_bounded() {
     let mut store = of_many_lives(5_000);
     assert!(store.context().len() < 110, "{}", store.context());
     let mut seen = Seen::default();
@@ -356,7 +356,7 @@ fn metadata_of_a_client_that_reads_what_ended_lives_wrote_is_bounded() {
 }
 
 #[test]
-fn a_delete_of_an_ended_life_is_still_covered_by_what_a_client_is_told() {
+fn client_metadata_covers_a_delete_by_a_sealed_replica() {
     let mut store = replica(1);
     let mut gone = StoreState::new("127.0.0.1:2@1".into());
     for write in
@@ -374,7 +374,7 @@ fn a_delete_of_an_ended_life_is_still_covered_by_what_a_client_is_told() {
 }
 
 #[test]
-fn a_seal_is_taken_after_what_it_rests_on_whatever_its_lamport_time() {
+fn a_seal_is_applied_after_its_dependencies_regardless_of_lamport_time() {
     let (mut a, mut b) = (of_many_lives(100), replica(3));
     b.merge(a.snapshot(&VersionVector::new())).unwrap();
     let mut other = StoreState::new("127.0.0.1:4@7".into());
@@ -416,7 +416,7 @@ fn a_snapshot_that_names_seals_and_does_not_bring_them_is_refused() {
 }
 
 #[test]
-fn lives_that_are_over_and_write_again_are_counted_like_any() {
+fn a_sealed_replica_that_writes_again_counts_towards_the_limit() {
     let mut store = of_many_lives(100);
     let room = crowd_of(512 << 10);
     store.context.merge(&room);
@@ -434,7 +434,7 @@ fn crowd_of(bytes: usize) -> VersionVector {
 }
 
 #[test]
-fn a_replica_that_writes_and_seals_is_one_of_those_that_have_lived_longer() {
+fn older_replicas_are_listed_once_with_or_without_seals() {
     let context = VersionVector::from_iter([
         ("127.0.0.1:1@5".into(), 3),
         ("127.0.0.1:1@5!".into(), 1),

@@ -984,7 +984,7 @@ mod tests {
     }
 
     #[test]
-    fn invented_witnesses_are_few_and_keep_no_member_out() {
+    fn invented_witnesses_are_bounded_and_displace_no_member() {
         let mut cx = context();
         add_member(&mut cx, 1, 1);
         let mut suspicion = Suspicion::new(7, true, false);
@@ -1032,7 +1032,7 @@ mod tests {
     }
 
     #[test]
-    fn follow_ups_become_ever_rarer() {
+    fn follow_ups_back_off() {
         let mut suspicion = Suspicion::new(1, true, false);
         let pauses: Vec<u64> = (0..6).map(|_| suspicion.follow_up().as_secs()).collect();
         assert_eq!(pauses, [4, 8, 16, 30, 30, 30]);

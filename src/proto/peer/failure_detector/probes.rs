@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_probe_shows() {
+    fn a_failed_probe_is_classified_by_its_error() {
         let peer = ([127, 0, 0, 1], 6000).into();
         let times = (Duration::from_secs(5), Duration::from_secs(15));
         let start = Time::from_millis(60_000);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_neighbour_has_one_notice_in_a_probe() {
+    fn a_probe_keeps_one_notice_per_neighbour() {
         let (peer, mut probes) = (([127, 0, 0, 1], 6000).into(), Probes::default());
         let notice = |conn, incarnation| Reason::Notice { conn, from: peer, incarnation };
         probes.under_way.insert(9, probe(peer, Reason::Drawn, Time::default(), false));

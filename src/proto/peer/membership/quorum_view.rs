@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_of_fewer_seeds_count_at_once_where_fewer_are_a_quorum() {
+    fn a_smaller_quorum_makes_earlier_reports_count_at_once() {
         let (mut view, mut members) = (QuorumView::new(2, 2), Registry::new());
         let (peer, other) = (addr(6_000), addr(6_001));
         let list = |peer| SeedReport::List(vec![[(peer, alive(1))].into()]);

@@ -844,7 +844,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_a_new_network_has_caught_up_and_a_peer_that_waits_for_another_has_not() {
+    fn the_first_peer_of_a_network_is_caught_up_and_a_waiting_peer_is_not() {
         let me = addr(1);
         let store = StoreState::new("1".into());
         let far = VersionVector::from_iter([("2".into(), 7)]);
@@ -875,7 +875,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_peer_calls_running_contacts_and_waits_for_the_others_while_they_are_members() {
+    fn the_oldest_peer_dials_running_contacts_and_waits_for_other_members() {
         let (me, running, starting) = (addr(1), addr(2), addr(3));
         let mut seedless = Seedless::default();
         let store = StoreState::new("1".into());

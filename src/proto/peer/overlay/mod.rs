@@ -677,7 +677,7 @@ mod tests {
     }
 
     #[test]
-    fn how_many_links_are_missing() {
+    fn missing_links_are_counted() {
         type Row<'a> = (&'a str, u16, u16, &'a [(u16, bool)], usize, usize);
         let table: &[Row<'_>] = &[
             ("none without other members", 1, 0, &[], 0, 0),
@@ -699,7 +699,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_link_goes_to_an_older_member_and_each_to_one_that_fits() {
+    fn the_first_link_goes_to_an_older_member_and_all_go_to_eligible_ones() {
         let (overlay, mut rng) = (Overlay::default(), SmallRng::seed_from_u64(1));
         let (alone, linked) = (context(20, 5, &[]), context(20, 5, &[(1, true)]));
         for _ in 0..200 {

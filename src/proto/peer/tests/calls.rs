@@ -148,7 +148,7 @@ fn a_leaving_peer_refuses_new_requests_and_sends_its_last_replies() {
 }
 
 #[test]
-fn a_request_that_is_given_up_before_it_is_sent_is_never_sent() {
+fn a_request_cancelled_before_sending_is_never_sent() {
     let mut stage = Stage::new(3, 0);
     let conn = call(&mut stage, 0, 1, 1).unwrap();
     stage.give(Input::Congested { conn });

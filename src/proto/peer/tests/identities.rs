@@ -24,7 +24,7 @@ fn stage() -> Stage {
 }
 
 #[test]
-fn nobody_else_calls_in_the_name_of_a_member() {
+fn an_impostor_cannot_connect_as_a_member() {
     for purpose in [Purpose::Link, Purpose::Errand, Purpose::Sync, Purpose::Ask] {
         for (identity, refused) in [(OWNER, false), (OTHER, true), (None, true)] {
             let mut stage = stage();
@@ -41,7 +41,7 @@ fn nobody_else_calls_in_the_name_of_a_member() {
 }
 
 #[test]
-fn a_neighbour_is_known_by_its_link_before_any_seed_tells_of_it() {
+fn a_link_proves_a_neighbours_identity_before_any_seed_reports_it() {
     let mut stage = Stage::new(3, 3);
     let network = stage.peer.cx.config.network.clone();
     // This peer has no record of number 8.
@@ -64,7 +64,7 @@ fn a_neighbour_is_known_by_its_link_before_any_seed_tells_of_it() {
 }
 
 #[test]
-fn a_process_with_another_identity_is_not_the_member_that_was_called() {
+fn a_process_with_another_identity_is_not_the_dialled_member() {
     for (identity, linked) in [(OWNER, true), (OTHER, false)] {
         let mut stage = stage();
         let conn = stage.dialled(addr(0)).expect("it links to member 0");
@@ -102,7 +102,7 @@ fn spread(stage: &Stage) -> (Vec<u64>, usize) {
 }
 
 #[test]
-fn nobody_publishes_in_the_name_of_a_member() {
+fn a_message_forged_for_a_member_is_refused() {
     let mut stage = Stage::new(4, 3);
     stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
@@ -129,7 +129,7 @@ fn nobody_publishes_in_the_name_of_a_member() {
 
 /// A peer that joins later never receives the identity that a member had before it lost its disk.
 #[test]
-fn what_a_member_said_before_it_lost_its_identity_ends_no_link() {
+fn a_message_signed_with_a_previous_identity_closes_no_link() {
     let mut stage = Stage::new(4, 3);
     stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
@@ -144,7 +144,7 @@ fn what_a_member_said_before_it_lost_its_identity_ends_no_link() {
 }
 
 #[test]
-fn what_a_member_says_before_it_is_known_waits_for_the_news() {
+fn a_message_of_an_unknown_member_waits_for_its_record() {
     let mut stage = Stage::with(4, |config| config);
     let seed = stage.dialled(seed_addr()).expect("it is connected to its seed");
     for number in 1..4 {
@@ -163,7 +163,7 @@ fn what_a_member_says_before_it_is_known_waits_for_the_news() {
 }
 
 #[test]
-fn a_member_that_has_come_back_elsewhere_is_not_missed_where_it_was() {
+fn a_moved_member_is_not_suspected_at_its_old_address() {
     for has_moved in [true, false] {
         let mut stage = stage();
         let conn = stage.dialled(addr(0)).expect("it links to member 0");

@@ -60,7 +60,7 @@ fn a_suspect_that_never_hangs_up_takes_one_connection_for_a_while() {
 }
 
 #[test]
-fn calls_in_the_names_of_members_throw_no_newcomer_out() {
+fn connections_in_the_names_of_members_evict_no_newcomer() {
     let mut stage = Stage::with(5, |config| config.max_links(3));
     let newcomers = [100, 101, 102];
     for newcomer in newcomers {
@@ -86,7 +86,7 @@ fn calls_in_the_names_of_members_throw_no_newcomer_out() {
 }
 
 #[test]
-fn a_neighbour_that_is_voted_dead_loses_its_link_whatever_life_it_claims() {
+fn a_neighbour_voted_dead_loses_its_link_despite_any_claimed_incarnation() {
     let mut stage = Stage::new(5, 0);
     let network = stage.peer.cx.config.network.clone();
     let hello = network.hello(Role::Peer, addr(0), u64::MAX, Purpose::Link);
@@ -112,7 +112,7 @@ fn a_neighbour_that_is_voted_dead_loses_its_link_whatever_life_it_claims() {
 }
 
 #[test]
-fn a_probe_that_tells_of_a_life_that_cannot_be_raises_no_link_to_it() {
+fn an_impossible_incarnation_in_a_probe_is_not_adopted_for_the_link() {
     let mut stage = Stage::new(5, 3);
     let conn = stage.link(4);
     stage.pass(Duration::from_millis(14_900));
@@ -132,7 +132,7 @@ fn a_probe_that_tells_of_a_life_that_cannot_be_raises_no_link_to_it() {
 }
 
 #[test]
-fn who_is_told_of_a_life_far_ahead_rises_no_further_than_others_believe() {
+fn a_peer_raises_its_incarnation_only_as_far_as_others_accept() {
     let mut stage = open(&[], NOW);
     let conn = shake_hands(&mut stage, 1);
     let ten_years = 10 * 365 * 86_400_000;
@@ -149,7 +149,7 @@ fn who_is_told_of_a_life_far_ahead_rises_no_further_than_others_believe() {
 }
 
 #[test]
-fn who_is_refused_as_no_member_pauses_before_it_calls_again() {
+fn a_peer_refused_as_a_non_member_pauses_before_it_redials() {
     let mut stage = open(&[1], NOW);
     let link = |stage: &Stage| stage.opened(|to, why| to == addr(1) && why == Purpose::Link);
     let mut calls = 0;
@@ -180,7 +180,7 @@ fn suspecting() -> (Stage, Conn) {
 }
 
 #[test]
-fn hearsay_of_a_later_life_ends_no_suspicion() {
+fn hearsay_of_a_later_incarnation_ends_no_suspicion() {
     for answers in [false, true] {
         let (mut stage, teller) = suspecting();
         stage.hear(teller, changed(vec![told(2, 8, Status::Alive)]));
@@ -207,7 +207,7 @@ fn hearsay_of_a_later_life_ends_no_suspicion() {
 }
 
 #[test]
-fn a_neighbour_that_asks_for_all_members_again_and_again_is_answered_a_few_times() {
+fn repeated_requests_for_all_members_are_rate_limited() {
     let mut stage = open(&[], NOW);
     let conn = shake_hands(&mut stage, 1);
     stage.effects.clear();

@@ -29,7 +29,7 @@ impl Stage {
 }
 
 #[test]
-fn a_probe_or_a_link_that_is_refused_to_a_stranger_is_no_evidence() {
+fn a_refusal_as_a_stranger_is_no_evidence_of_a_failure() {
     for (reason, evidence) in STRANGERS.map(|reason| (reason, 0)).into_iter().chain([
         // Another process now listens at that address.
         (Refused::WrongRole, 1),
@@ -52,7 +52,7 @@ fn a_probe_or_a_link_that_is_refused_to_a_stranger_is_no_evidence() {
 }
 
 #[test]
-fn a_member_that_refuses_an_errand_to_a_stranger_is_not_looked_at() {
+fn a_member_that_refuses_an_errand_to_a_stranger_is_not_probed() {
     let looks = STRANGERS.map(|reason| (refused(reason, Vec::new()), false));
     for (error, expected) in looks.into_iter().chain([(OpenError::TimedOut, true)]) {
         let mut stage = Stage::new(5, 2);
@@ -70,7 +70,7 @@ fn a_member_that_refuses_an_errand_to_a_stranger_is_not_looked_at() {
 }
 
 #[test]
-fn silence_before_a_refusal_to_a_stranger_and_silence_after_it_do_not_add_up() {
+fn a_refusal_as_a_stranger_resets_the_time_of_silence() {
     for reason in STRANGERS {
         // Member 3 is the only one that is not a neighbour, so it is probed now and then.
         let mut stage = Stage::new(4, 3);

@@ -53,7 +53,7 @@ impl Stage {
 }
 
 #[test]
-fn a_handshake_is_answered_and_what_was_new_goes_on() {
+fn a_handshake_is_answered_and_new_records_are_forwarded() {
     let mut stage = stage(&[]);
     stage.shake_hands(1, &[]);
     stage.effects.clear();
@@ -70,7 +70,7 @@ fn a_handshake_is_answered_and_what_was_new_goes_on() {
 }
 
 #[test]
-fn what_cannot_be_true_is_left_out() {
+fn invalid_records_are_ignored() {
     let mut stage = stage(&[]);
     let nowhere: Addr = "0.0.0.0:6000".parse().unwrap();
     let no_port: Addr = "127.0.0.1:0".parse().unwrap();
@@ -84,7 +84,7 @@ fn what_cannot_be_true_is_left_out() {
 }
 
 #[test]
-fn how_long_ago_somebody_went_is_counted_here_and_not_by_anothers_clock() {
+fn the_age_of_a_departure_is_measured_by_the_local_clock() {
     let mut stage = stage(&[]);
     let days = |days: u64| NOW.millis() + days * 86_400_000 - 3 * 86_400_000;
     let gone = |at| Record::plain(7, Status::Dead, at, Vec::new());
@@ -101,7 +101,7 @@ fn how_long_ago_somebody_went_is_counted_here_and_not_by_anothers_clock() {
 }
 
 #[test]
-fn who_is_told_of_a_death_looks_first() {
+fn a_peer_probes_before_it_accepts_a_reported_death() {
     let dead = told(2, 7, Status::Dead);
     for answers in [true, false] {
         let mut stage = stage(&[]);
@@ -133,7 +133,7 @@ fn who_is_told_of_a_death_looks_first() {
 }
 
 #[test]
-fn who_is_told_of_its_own_death_rises_above_it() {
+fn a_peer_refutes_its_own_death_with_a_higher_incarnation() {
     let mut stage = stage(&[]);
     let conn = stage.shake_hands(1, &[]);
     let before = stage.peer.incarnation();
@@ -147,7 +147,7 @@ fn who_is_told_of_its_own_death_rises_above_it() {
 }
 
 #[test]
-fn one_that_is_alone_and_has_nothing_waits_for_a_call_before_it_is_ready() {
+fn a_lone_empty_peer_waits_for_a_connection_before_it_is_ready() {
     // The peer may have lost its disk. It waits for its old network, whose oldest members probe it.
     let mut alone = stage(&[]);
     alone.pass(Duration::from_millis(990));
@@ -176,7 +176,7 @@ fn an_empty_peer_serves_nothing_while_a_running_peer_has_not_answered() {
 }
 
 #[test]
-fn only_the_oldest_members_search_and_a_lost_contact_comes_before_any_number_of_deaths() {
+fn only_the_oldest_members_search_and_lost_contacts_come_first() {
     for (older, probes) in [(1, 4), (3, 0)] {
         let mut stage = stage(&[9]);
         let mut records: Vec<_> = (100..200).map(|n| told(n, 7, Status::Dead)).collect();
@@ -192,7 +192,7 @@ fn only_the_oldest_members_search_and_a_lost_contact_comes_before_any_number_of_
 }
 
 #[test]
-fn one_that_was_named_has_time_to_start() {
+fn a_contact_gets_time_to_start() {
     let mut stage = stage(&[1, 2]);
     assert!(stage.knows(1) && stage.knows(2), "the peers named are the start of the network");
     let refuse_all = |stage: &mut Stage| {
@@ -220,7 +220,7 @@ fn one_that_was_named_has_time_to_start() {
 }
 
 #[test]
-fn a_replica_is_ready_once_it_has_seen_what_another_had() {
+fn a_replica_is_ready_once_it_has_caught_up_with_another() {
     let mut stage = stage(&[1]);
     stage.skip_tags();
     let link = stage.dialled(addr(1)).unwrap();
@@ -255,7 +255,7 @@ fn a_replica_is_ready_once_it_has_seen_what_another_had() {
 }
 
 #[test]
-fn the_oldest_asks_those_that_it_heard_of_and_has_no_link_with() {
+fn the_oldest_peer_queries_known_members_that_it_has_no_link_with() {
     let mut stage = stage(&[1, 2, 3, 4]);
     stage.skip_tags();
     let younger = |number| {
@@ -288,7 +288,7 @@ fn the_oldest_asks_those_that_it_heard_of_and_has_no_link_with() {
 }
 
 #[test]
-fn who_is_removed_keeps_out_until_it_is_let_in() {
+fn a_removed_peer_stays_out_until_it_is_readmitted() {
     let mut stage = stage(&[]);
     stage.pass(Duration::from_secs(7));
     assert!(stage.peer.is_ready());
@@ -313,7 +313,7 @@ fn who_is_removed_keeps_out_until_it_is_let_in() {
 }
 
 #[test]
-fn orders_are_answered() {
+fn operator_commands_are_answered() {
     let mut stage = stage(&[]);
     stage.shake_hands(1, &[]);
     for (order, outcome) in [
@@ -333,7 +333,7 @@ fn orders_are_answered() {
 }
 
 #[test]
-fn a_death_of_one_that_was_never_a_member_is_history() {
+fn the_death_of_an_unknown_peer_is_forwarded_but_is_no_loss() {
     let mut stage = stage(&[]);
     let teller = stage.shake_hands(1, &[]);
     stage.shake_hands(2, &[]);
@@ -349,7 +349,7 @@ fn a_death_of_one_that_was_never_a_member_is_history() {
 }
 
 #[test]
-fn a_replica_does_not_take_itself_for_the_first_while_a_contact_cannot_be_understood() {
+fn a_replica_does_not_found_a_network_while_a_contact_is_incompatible() {
     for (reason, ready) in [(Refused::Version, false), (Refused::Network, true)] {
         let mut stage = stage(&[1]);
         for _ in 0..60 {
@@ -393,7 +393,7 @@ fn a_peer_is_found_by_its_name_and_known_by_its_address() {
 }
 
 #[test]
-fn a_name_that_leads_nowhere_is_waited_for_and_one_where_nobody_listens_is_not() {
+fn a_peer_waits_for_an_unresolved_contact_but_not_for_a_refusing_one() {
     // The seconds after which this peer counts as the first of its network.
     for (error, earliest, latest) in [
         (OpenError::Unreachable, 1, 1),

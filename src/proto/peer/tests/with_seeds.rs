@@ -144,7 +144,7 @@ fn dead(number: u16) -> Record {
 }
 
 #[test]
-fn a_large_network_has_time_to_calm_before_a_newcomer_asks_more_seeds_than_a_quorum() {
+fn a_newcomer_to_a_large_network_waits_before_it_asks_more_than_a_quorum() {
     let mut voted = Voted::among(40);
     assert_eq!(voted.seed_conns.len(), 2);
     voted.refresh(|_| None);
@@ -158,7 +158,7 @@ fn a_large_network_has_time_to_calm_before_a_newcomer_asks_more_seeds_than_a_quo
 }
 
 #[test]
-fn one_seed_can_neither_invent_a_member_nor_bury_one() {
+fn one_seed_can_neither_add_nor_remove_a_member() {
     let mut voted = Voted::new();
     assert_eq!(voted.members(), [0, 1, 2, 3, 5]);
     voted.tell(0, 9, alive(9));
@@ -181,7 +181,7 @@ fn one_seed_can_neither_invent_a_member_nor_bury_one() {
 }
 
 #[test]
-fn whoever_no_quorum_of_seeds_knows_any_more_goes_at_the_refresh() {
+fn a_member_unknown_to_every_quorum_is_dropped_at_the_refresh() {
     let mut voted = Voted::new();
     let without_3 = |_| Some(list(0..3));
     voted.refresh(|from| (from == seed(0)).then(|| list(0..3)));
@@ -209,7 +209,7 @@ fn a_suspect_that_no_quorum_knows_is_forgotten_when_its_death_is_reported() {
 }
 
 #[test]
-fn an_answer_of_one_seed_is_none_to_what_another_was_asked() {
+fn one_seed_cannot_answer_a_request_to_another() {
     let mut voted = Voted::new();
     // Lets time pass until all three seeds have got a request for news.
     let asked = |stage: &Stage, seed_conn: Conn| {
@@ -237,7 +237,7 @@ fn an_answer_of_one_seed_is_none_to_what_another_was_asked() {
 }
 
 #[test]
-fn a_peer_that_a_quorum_refuses_or_has_as_dead_is_not_ready() {
+fn a_peer_that_a_quorum_refuses_or_lists_as_dead_is_not_ready() {
     let mut voted = Voted::new();
     let ready = |voted: &Voted| voted.stage.peer.readiness();
     assert!(ready(&voted).ready && ready(&voted).seeds_reachable == 3, "{:?}", ready(&voted));
@@ -282,7 +282,7 @@ fn a_peer_that_a_quorum_refuses_or_has_as_dead_is_not_ready() {
 }
 
 #[test]
-fn a_notice_of_another_life_makes_no_witness() {
+fn a_notice_about_another_incarnation_makes_no_witness() {
     let mut stage = Stage::new(5, 3);
     let conn = stage.link(4);
     let witness = stage.link(3);
@@ -316,7 +316,7 @@ fn a_notice_of_another_life_makes_no_witness() {
 }
 
 #[test]
-fn where_nobody_else_could_be_a_witness_no_consensus_is_claimed() {
+fn no_consensus_is_logged_without_a_possible_witness() {
     let mut stage = Stage::new(1, 1);
     let conn = stage.peer.cx.neighbours.get(&addr(0)).unwrap().conn;
     stage.give(Input::Closed { conn });
@@ -328,7 +328,7 @@ fn where_nobody_else_could_be_a_witness_no_consensus_is_claimed() {
 }
 
 #[test]
-fn a_link_that_is_replaced_is_told_as_gone_and_as_there() {
+fn a_replaced_link_is_reported_as_down_and_up() {
     let mut stage = Stage::new(5, 3);
     stage.effects.clear();
     stage.now = stage.now + Duration::from_secs(11);
@@ -348,7 +348,7 @@ fn a_link_that_is_replaced_is_told_as_gone_and_as_there() {
 }
 
 #[test]
-fn whoever_calls_and_asks_nothing_is_sent_away_whatever_the_ping_interval() {
+fn an_idle_caller_is_disconnected_regardless_of_the_ping_interval() {
     let hour = Duration::from_secs(3_600);
     let mut stage = Stage::with(5, |config| {
         config.ping_interval(hour).suspect_timeout(hour * 3).sync_interval(hour)
@@ -374,7 +374,7 @@ fn whoever_calls_and_asks_nothing_is_sent_away_whatever_the_ping_interval() {
 }
 
 #[test]
-fn a_peer_that_can_count_the_news_asks_for_what_it_has_missed_alone() {
+fn a_peer_with_numbered_updates_requests_only_the_missed_ones() {
     let mut voted = Voted::new();
     // Returns the next refresh to the first seed. The others answer at once.
     let asked = |voted: &mut Voted| loop {
@@ -478,7 +478,7 @@ fn calls(stage: &mut Stage, time: Duration) -> BTreeMap<Addr, usize> {
 }
 
 #[test]
-fn a_newcomer_asks_a_seed_once_and_does_not_wait_for_a_list_that_does_not_come() {
+fn a_newcomer_asks_a_seed_once_and_does_not_wait_for_a_missing_list() {
     let (mut stage, first, conn) = newcomer();
     let is_register = |said: &Message| matches!(said, Message::ToSeed(ToSeed::Register { .. }));
     let is_refresh = |said: &Message| matches!(said, Message::ToSeed(ToSeed::Refresh { .. }));
@@ -526,7 +526,7 @@ fn a_peer_without_seeds_and_neighbours_is_not_ready_and_asks_for_a_new_config() 
 }
 
 #[test]
-fn a_peer_that_began_with_a_wrong_clock_gets_in_once_the_clock_is_set() {
+fn a_peer_that_started_with_a_wrong_clock_joins_once_the_clock_is_set() {
     let network = Network::new("test", (0..3).map(seed));
     let peer = PeerMachine::new(PeerConfig::new(addr(5), network).gossip_count(0), 1);
     let start = Time::from_millis(9_000);
@@ -583,7 +583,7 @@ fn the_tags_of_many_members_end_with_them() {
 }
 
 #[test]
-fn a_peer_without_tags_requests_them_once_whether_a_sum_or_its_first_tag_comes_first() {
+fn a_peer_without_tags_requests_them_only_once() {
     for order in [[0, 1, 0], [1, 0, 0]] {
         let mut stage = Stage::with(3, |config| config);
         let conn = stage.link(0);

@@ -150,7 +150,7 @@ fn two_peers_never_get_a_vote_for_the_same_token() {
 }
 
 #[test]
-fn old_names_make_room_also_on_disk_and_tokens_keep_rising() {
+fn old_names_are_evicted_from_disk_and_tokens_keep_rising() {
     let mut stage = Stage::new();
     for number in 1..=MAX_NAMES as u64 + 100 {
         stage.request(1, &format!("job-{number}"), number);
@@ -172,7 +172,7 @@ fn a_token_that_another_seed_has_reported_is_known_after_a_restart() {
 }
 
 #[test]
-fn votes_that_f5c14d9_has_stored_still_bind() {
+fn votes_stored_by_an_earlier_release_still_bind() {
     let mut stage = Stage::new();
     let stored = [
         r#"{"name":"","token":4,"holder":null,"lease":0,"others":[]}"#,

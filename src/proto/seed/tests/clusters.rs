@@ -335,7 +335,7 @@ fn a_seed_whose_disk_was_lost_votes_only_when_it_has_read_enough_others() {
 }
 
 #[test]
-fn with_a_majority_of_disks_lost_the_other_records_are_accepted_once_all_seeds_are_there() {
+fn records_are_accepted_after_a_majority_of_disks_is_lost_once_all_seeds_are_up() {
     // Over encrypted links no seed can check the remaining records, because seeds 0 and 1 have new
     // identities.
     for signed in [false, true] {
@@ -394,7 +394,7 @@ fn a_network_that_is_founded_again_is_logged_and_the_earlier_registry_is_kept() 
 }
 
 #[test]
-fn a_comparison_costs_what_differs_and_not_the_size_of_the_registry() {
+fn the_cost_of_a_comparison_depends_on_the_differences_only() {
     let all = members(100_000);
     let mut cluster = Cluster::of(2);
     let (mut one, mut other) = (all.clone(), all);
@@ -471,7 +471,7 @@ fn forged(network: &Network, by: usize, peer: Addr, status: Status) -> Record {
 }
 
 #[test]
-fn a_seed_that_lies_can_neither_invent_a_member_nor_bury_one_at_another_seed() {
+fn a_lying_seed_cannot_add_or_remove_a_member_at_another_seed() {
     let mut cluster = Cluster::of(3);
     cluster.signed = true;
     (0..3).for_each(|id| cluster.start(id));
@@ -501,7 +501,7 @@ fn a_seed_that_lies_can_neither_invent_a_member_nor_bury_one_at_another_seed() {
 }
 
 #[test]
-fn an_accept_that_is_not_signed_counts_for_nothing() {
+fn an_unsigned_accept_is_not_counted() {
     let mut cluster = Cluster::of(3);
     cluster.signed = true;
     (0..3).for_each(|id| cluster.start(id));
@@ -520,7 +520,7 @@ fn an_accept_that_is_not_signed_counts_for_nothing() {
 }
 
 #[test]
-fn a_seed_catches_up_with_what_was_signed_by_one_that_it_never_met() {
+fn a_seed_catches_up_on_records_signed_by_a_seed_that_it_never_met() {
     let mut cluster = Cluster::of(5);
     cluster.signed = true;
     (0..5).for_each(|id| cluster.start(id));

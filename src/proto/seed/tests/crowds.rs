@@ -15,7 +15,7 @@ fn asks_to_register(stage: &mut Stage, from: Addr, request: u64, incarnation: u6
 }
 
 #[test]
-fn registrations_of_dead_addresses_keep_neither_members_nor_newcomers_from_being_judged() {
+fn registrations_of_dead_addresses_delay_no_other_decision() {
     let mut stage = Stage::new(3);
     (0..4).for_each(|number| stage.member(number));
     for number in 0..2_000 {
@@ -37,7 +37,7 @@ fn registrations_of_dead_addresses_keep_neither_members_nor_newcomers_from_being
 }
 
 #[test]
-fn a_seed_dials_no_more_than_so_many_newcomers_at_a_time() {
+fn concurrent_probes_of_newcomers_are_bounded() {
     let mut stage = Stage::new(1);
     for number in 0..5_000 {
         asks_to_register(&mut stage, nobody(number), 1, 1);
@@ -74,7 +74,7 @@ fn one_connection_opens_few_ballots() {
 }
 
 #[test]
-fn a_caller_that_has_just_had_the_list_gets_no_second_one_until_something_changes() {
+fn a_caller_gets_the_list_again_only_after_a_change() {
     let mut stage = Stage::new(3);
     stage.member(0);
     let conn = stage.call(peer_addr(0), Role::Peer, Purpose::Membership);
@@ -107,7 +107,7 @@ fn reports_about_strangers_cost_few_lines() {
 }
 
 #[test]
-fn registrations_that_come_to_nothing_cost_few_lines() {
+fn failed_registrations_cost_few_log_lines() {
     let mut stage = Stage::new(1);
     for number in 0..6_000 {
         asks_to_register(&mut stage, nobody(number), 1, 1);
@@ -121,7 +121,7 @@ fn registrations_that_come_to_nothing_cost_few_lines() {
 }
 
 #[test]
-fn an_impostor_has_nothing_sent_to_the_real_seed() {
+fn an_impostor_causes_no_message_to_the_real_seed() {
     let mut stage = Stage::new(3);
     stage.member(0);
     let conn = stage.call(peer_addr(0), Role::Peer, Purpose::Membership);
@@ -184,7 +184,7 @@ fn a_full_registry_rejects_joins_with_a_reason_and_keeps_its_members() {
 }
 
 #[test]
-fn a_member_that_is_silent_and_does_not_answer_is_proposed_dead_and_one_that_answers_is_not() {
+fn a_silent_member_is_proposed_dead_only_if_its_probe_fails() {
     let mut stage = Stage::new(1);
     for number in 0..4 {
         asks_to_register(&mut stage, peer_addr(number), 1, 9);

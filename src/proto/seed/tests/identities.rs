@@ -83,7 +83,7 @@ impl Stage {
 }
 
 #[test]
-fn an_address_is_registered_for_the_one_that_answers_there() {
+fn an_address_is_registered_for_the_identity_that_answers_there() {
     for (asks, answers, accepts) in
         [(OWNER, OWNER, true), (OTHER, OWNER, false), (OWNER, None, false), (None, None, true)]
     {
@@ -97,7 +97,7 @@ fn an_address_is_registered_for_the_one_that_answers_there() {
 }
 
 #[test]
-fn an_accept_of_one_process_is_none_of_another() {
+fn an_accept_for_one_identity_does_not_count_for_another() {
     let mut stage = Stage::new(3);
     // Two processes request the same address and incarnation at the same time.
     stage.register_as(OWNER, 9);
@@ -122,7 +122,7 @@ fn an_accept_of_one_process_is_none_of_another() {
 }
 
 #[test]
-fn a_living_address_is_taken_over_only_by_the_one_that_answers_there_now() {
+fn an_address_in_use_is_taken_over_only_by_the_identity_that_answers_there() {
     for (answers, expected) in [(OWNER, (9, OWNER)), (OTHER, (10, OTHER))] {
         let mut stage = Stage::owned();
         stage.register_as(OTHER, 10);
@@ -166,7 +166,7 @@ fn no_other_process_can_send_requests_for_a_member() {
 }
 
 #[test]
-fn a_member_in_whose_place_another_process_answers_is_dead() {
+fn a_member_is_dead_if_another_identity_answers_at_its_address() {
     for (answers, accepts) in [(OWNER, 0), (OTHER, 1)] {
         let mut stage = Stage::owned();
         (1..4).for_each(|number| stage.member(number));
@@ -182,7 +182,7 @@ fn a_member_in_whose_place_another_process_answers_is_dead() {
 }
 
 #[test]
-fn a_member_that_comes_back_elsewhere_has_left_where_it_was_unless_it_answers_there() {
+fn a_moved_member_leaves_its_old_address_unless_it_still_answers_there() {
     /// Result of the probe of the former address.
     enum There {
         Nobody(OpenError),
@@ -250,7 +250,7 @@ fn a_move_of_a_member_that_is_at_no_other_address_is_refused() {
 }
 
 #[test]
-fn a_member_comes_back_above_its_life_at_another_address() {
+fn a_moved_member_needs_a_higher_incarnation() {
     let mut stage = Stage::owned();
     let conn = stage.call_as(peer_addr(7), OWNER);
     // The member has moved to a machine whose clock is behind, so its new incarnation is too low.

@@ -274,7 +274,7 @@ fn a_join_needs_a_dial_back_a_quorum_and_durability_at_a_quorum() {
 }
 
 #[test]
-fn a_join_that_proves_another_incarnation_is_no_join() {
+fn a_join_is_rejected_if_the_probe_finds_another_incarnation() {
     let mut stage = Stage::new(1);
     register(&mut stage);
     stage.probe(peer_addr(0), Ok((8, false)));
@@ -283,7 +283,7 @@ fn a_join_that_proves_another_incarnation_is_no_join() {
 }
 
 #[test]
-fn without_a_quorum_the_peer_is_told_within_a_second_which_seeds_did_not_answer() {
+fn a_denial_without_a_quorum_names_the_silent_seeds_within_a_second() {
     let network = Network::new("test", (0..3).map(seed_addr));
     let seed = SeedMachine::new(SeedConfig::new(seed_addr(0), network), 1);
     let mut stage = Stage { seed, now: NOW, effects: Vec::new(), next: 1 };
@@ -302,7 +302,7 @@ fn without_a_quorum_the_peer_is_told_within_a_second_which_seeds_did_not_answer(
 }
 
 #[test]
-fn a_peer_that_answers_is_never_removed_whatever_the_reports() {
+fn reports_never_remove_a_peer_that_answers() {
     let mut stage = Stage::new(3);
     (0..4).for_each(|number| stage.member(number));
     for reporter in 1..4 {
@@ -347,7 +347,7 @@ fn a_seed_that_cannot_probe_does_not_accept() {
 }
 
 #[test]
-fn an_incarnation_far_in_the_future_cannot_take_an_address_for_good() {
+fn an_incarnation_far_in_the_future_cannot_block_an_address() {
     let mut stage = Stage::new(1);
     let conn = stage.call(peer_addr(0), Role::Peer, Purpose::Membership);
     let message = Message::ToSeed(ToSeed::Register { request: 7, incarnation: u64::MAX });
@@ -357,7 +357,7 @@ fn an_incarnation_far_in_the_future_cannot_take_an_address_for_good() {
 }
 
 #[test]
-fn the_last_member_besides_the_dead_one_is_reporter_enough() {
+fn one_reporter_is_enough_if_it_is_the_only_other_member() {
     let mut stage = Stage::new(1);
     (0..3).for_each(|number| {
         let voters = vec![0];
@@ -375,7 +375,7 @@ fn the_last_member_besides_the_dead_one_is_reporter_enough() {
 }
 
 #[test]
-fn a_leave_is_believed_only_from_the_peer_itself() {
+fn a_leave_is_accepted_only_from_the_peer_itself() {
     let mut stage = Stage::new(1);
     let record = Record::plain(1, Status::Alive, 1, vec![0]);
     stage.seed.registry.registry_mut().merge(peer_addr(0), record);
@@ -437,7 +437,7 @@ fn a_commit_that_names_no_quorum_of_distinct_seeds_is_refused() {
 }
 
 #[test]
-fn a_transition_is_logged_once_however_many_seeds_propose_it() {
+fn a_transition_is_logged_once_even_if_several_seeds_propose_it() {
     let mut stage = Stage::new(3);
     register(&mut stage);
     let record = Record::plain(9, Status::Alive, 1, vec![1, 2]);
@@ -537,7 +537,7 @@ fn in_a_wave_a_refused_connection_is_probed_twice_without_a_pause() {
 }
 
 #[test]
-fn a_peer_that_accuses_everybody_fills_no_table() {
+fn a_peer_that_accuses_all_members_fills_no_table() {
     let mut stage = Stage::new(3);
     (0..400).for_each(|number| stage.member(number));
     (0..399).for_each(|number| {
@@ -551,7 +551,7 @@ fn a_peer_that_accuses_everybody_fills_no_table() {
 }
 
 #[test]
-fn a_seed_with_an_empty_disk_waits_to_hear_enough_others_before_it_votes() {
+fn a_seed_with_an_empty_disk_votes_only_after_reading_enough_others() {
     let network = Network::new("test", (0..5).map(seed_addr));
     let seed = SeedMachine::new(SeedConfig::new(seed_addr(0), network), 1);
     let mut stage = Stage { seed, now: NOW, effects: Vec::new(), next: 1 };
@@ -578,7 +578,7 @@ fn a_seed_with_an_empty_disk_waits_to_hear_enough_others_before_it_votes() {
 }
 
 #[test]
-fn an_even_number_of_seeds_is_warned_of() {
+fn an_even_number_of_seeds_causes_a_warning() {
     for (n, expected) in [(1, 0), (2, 1), (3, 0), (4, 1)] {
         let network = Network::new("test", (0..n).map(seed_addr));
         let seed = SeedMachine::new(SeedConfig::new(seed_addr(0), network), 1);

@@ -28,7 +28,7 @@ fn three(signed: bool) -> Cluster {
 }
 
 #[test]
-fn a_seed_that_is_started_with_one_more_in_its_config_becomes_one() {
+fn a_new_seed_joins_if_its_config_adds_it_to_the_list() {
     let mut cluster = three(false);
     cluster.start_with(3, network(&[0, 1, 2, 3]), 1);
     cluster.pass(SECOND);
@@ -96,7 +96,7 @@ fn a_removed_seed_founds_no_network_with_one_that_has_lost_its_disk() {
 }
 
 #[test]
-fn over_encrypted_links_a_removed_seed_stops_whenever_it_is_started_again() {
+fn a_removed_seed_with_encrypted_links_stops_at_every_restart() {
     let mut cluster = three(true);
     (0..2).for_each(|id| cluster.configure(id, &[0, 1], 5));
     cluster.pass(3 * SECOND);
@@ -112,7 +112,7 @@ fn over_encrypted_links_a_removed_seed_stops_whenever_it_is_started_again() {
 }
 
 #[test]
-fn new_seeds_that_have_founded_a_network_give_it_up_for_one_that_is_forced() {
+fn new_seeds_abandon_their_own_network_for_a_forced_one() {
     for signed in [false, true] {
         let mut cluster = three(signed);
         (0..3).for_each(|id| cluster.kill(id));
@@ -165,7 +165,7 @@ fn a_dead_seed_is_replaced_by_one_at_another_address() {
 }
 
 #[test]
-fn a_config_that_differs_by_more_is_refused_and_one_that_was_overtaken_is_behind() {
+fn a_config_with_several_changes_is_refused_and_an_outdated_one_is_logged() {
     let mut cluster = three(false);
     let told = |cluster: &Cluster, id: usize, words: &str| {
         let of = |(by, event): &&(usize, Event)| *by == id && event.words() == words;
@@ -185,7 +185,7 @@ fn a_config_that_differs_by_more_is_refused_and_one_that_was_overtaken_is_behind
 }
 
 #[test]
-fn seeds_that_propose_the_same_list_at_once_get_it_once() {
+fn concurrent_proposals_of_the_same_list_commit_it_once() {
     let mut cluster = three(false);
     cluster.start_with(3, network(&[0, 1, 2, 3]), 5);
     (0..3).for_each(|id| cluster.configure(id, &[0, 1, 2, 3], 5));
@@ -194,7 +194,7 @@ fn seeds_that_propose_the_same_list_at_once_get_it_once() {
 }
 
 #[test]
-fn over_encrypted_links_a_quorum_of_configs_has_to_say_so() {
+fn a_list_change_with_encrypted_links_needs_a_quorum_of_configs() {
     let mut cluster = three(true);
     cluster.start_with(3, network(&[0, 1, 2, 3]), 5);
     cluster.pass(SECOND);
@@ -227,7 +227,7 @@ fn open_changes_are_decided_under_the_new_list() {
 }
 
 #[test]
-fn one_seed_cannot_use_up_the_rounds_in_which_the_others_agree() {
+fn one_seed_cannot_exhaust_the_paxos_rounds() {
     let mut stage = Stage::new(3);
     let conn = stage.conn_to(1);
     let prepare = |number| {

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_list_is_made_once_until_a_record_changes() {
+fn the_member_list_is_cached_until_a_record_changes() {
     let mut stage = Stage::new(3);
     stage.member(0);
     let conn = stage.call(peer_addr(0), Role::Peer, Purpose::Membership);
@@ -172,7 +172,7 @@ fn a_member_whose_record_was_dropped_is_not_brought_back_by_its_old_votes() {
 }
 
 #[test]
-fn a_seed_that_names_ever_new_foundings_has_few_copies_made() {
+fn repeated_foundings_cause_a_bounded_number_of_registry_copies() {
     let mut stage = Stage::new(3);
     stage.member(0);
     stage.seed.parts.bootstrap.set_founders(&[7]);

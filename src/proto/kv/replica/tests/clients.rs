@@ -60,7 +60,7 @@ fn several_writes_are_one_batch_for_the_disk_and_travel_together() {
 }
 
 #[test]
-fn if_one_of_several_writes_cannot_be_made_none_is() {
+fn a_batch_fails_as_a_whole_if_one_write_fails() {
     let mut stage = TestReplica::of(StoreConfig { max_bytes: 2_000, ..StoreConfig::default() });
     stage.put("theirs", value(json!(1)));
     stage.effects.clear();
@@ -87,7 +87,7 @@ fn if_one_of_several_writes_cannot_be_made_none_is() {
 }
 
 #[test]
-fn a_write_under_a_condition_replaces_just_what_the_condition_names() {
+fn a_conditional_write_replaces_only_the_named_versions() {
     let mut stage = TestReplica::new();
     let put = |json, is, is_not| Request::Edit(edit("k", json), Condition { is, is_not });
     let nothing = || Some(Seen::default());
@@ -118,7 +118,7 @@ fn a_write_under_a_condition_replaces_just_what_the_condition_names() {
 }
 
 #[test]
-fn changes_are_told_once_they_are_on_disk_and_only_if_somebody_follows() {
+fn changes_are_reported_once_durable_and_only_while_watched() {
     let mut stage = TestReplica::new();
     stage.put("before", value(json!(0)));
     assert!(stage.told().is_empty());
@@ -143,7 +143,7 @@ fn changes_are_told_once_they_are_on_disk_and_only_if_somebody_follows() {
 }
 
 #[test]
-fn of_a_great_change_the_end_is_told_and_how_much_there_was_before() {
+fn a_large_change_reports_its_last_keys_and_the_number_missed() {
     let mut stage = TestReplica::new();
     stage.replica.store.rename("127.0.0.1:9@7".into());
     stage.replica.follow();

@@ -27,7 +27,7 @@ fn a_value_is_gone_after_its_time_to_live_and_not_before() {
 }
 
 #[test]
-fn a_value_that_was_written_anew_begins_its_time_anew() {
+fn a_rewrite_restarts_the_time_to_live() {
     let mut stage = TestReplica::new();
     for _ in 0..5 {
         stage.put("session", value(json!("on")).with_ttl(TTL));

@@ -10,7 +10,7 @@ fn part(round: u64, part: u64, snapshot: Snapshot, more: bool) -> Message {
 }
 
 #[test]
-fn a_snapshot_is_fetched_only_from_one_who_was_told_what_is_here() {
+fn a_snapshot_is_fetched_only_from_a_neighbour_that_got_our_context() {
     let asks = |m: &Message| matches!(m, Message::StoreSync(StoreSync::SnapshotAsk { .. }));
     let offer = || Message::StoreSync(StoreSync::SnapshotOffer);
     let mut stage = TestReplica::new();
@@ -29,7 +29,7 @@ fn a_snapshot_is_fetched_only_from_one_who_was_told_what_is_here() {
 }
 
 #[test]
-fn a_snapshot_takes_away_no_more_keys_than_it_names_writes() {
+fn a_snapshot_deletes_no_more_keys_than_it_has_writes() {
     for (more, refused) in [(1, true), (2, true), (3, false)] {
         let mut stage = TestReplica::new();
         assert!(stage.hear(Message::StoreSync(StoreSync::Writes(writes(3)))));
@@ -44,7 +44,7 @@ fn a_snapshot_takes_away_no_more_keys_than_it_names_writes() {
 }
 
 #[test]
-fn a_snapshot_in_crumbs_or_of_two_moments_or_of_too_many_versions_is_given_up() {
+fn a_fragmented_inconsistent_or_oversized_snapshot_is_abandoned() {
     let context = |count| [("127.0.0.1:9@7".into(), count)].into_iter().collect::<VersionVector>();
     let of =
         |count, versions| Snapshot { context: context(count), versions, ..Snapshot::default() };
@@ -63,7 +63,7 @@ fn a_snapshot_in_crumbs_or_of_two_moments_or_of_too_many_versions_is_given_up() 
 }
 
 #[test]
-fn who_sends_a_snapshot_slowly_keeps_nobody_else_from_sending_it() {
+fn a_slow_snapshot_sender_does_not_block_other_senders() {
     let mut transfers = SnapshotTransfers::default();
     let nothing = VersionVector::new();
     assert!(transfers.begin_fetch(NOW, LINK, &nothing).is_some());
@@ -73,7 +73,7 @@ fn who_sends_a_snapshot_slowly_keeps_nobody_else_from_sending_it() {
 }
 
 #[test]
-fn a_snapshot_of_more_bytes_than_a_store_may_have_is_given_up() {
+fn a_snapshot_beyond_the_store_limit_is_abandoned() {
     let mut stage = TestReplica::new();
     stage.replica.transfers.limit = 1 << 20;
     stage.is_offered();
@@ -103,7 +103,7 @@ fn lies_about_its_own_writes_rename_a_replica_only_a_few_times() {
 }
 
 #[test]
-fn a_lamport_time_that_nobody_can_have_reached_is_not_followed() {
+fn an_implausible_lamport_time_is_not_adopted() {
     let mut stage = TestReplica::new();
     let greatest = crate::proto::base::version_vector::MAX_COUNT;
     let mut far = Write::clone(&writes(1)[0]);
@@ -125,7 +125,7 @@ fn a_lamport_time_that_nobody_can_have_reached_is_not_followed() {
 }
 
 #[test]
-fn lives_are_ended_after_a_write_and_a_seal_of_the_greatest_lamport_time() {
+fn sealing_works_after_the_largest_lamport_time() {
     let mut stage = with_lives();
     let greatest = crate::proto::base::version_vector::MAX_COUNT;
     let mut liar = StoreState::new("127.0.0.1:3@7".into());
@@ -146,7 +146,7 @@ fn lives_are_ended_after_a_write_and_a_seal_of_the_greatest_lamport_time() {
 }
 
 #[test]
-fn a_neighbour_that_says_again_and_again_that_it_has_nothing_is_sent_only_so_much() {
+fn repairs_for_repeated_empty_contexts_are_bounded() {
     let mut stage = TestReplica::new();
     for key in 0..8 {
         stage.put(&format!("k{key}"), value(json!(key.to_string().repeat(1 << 19))));
@@ -166,7 +166,7 @@ fn a_neighbour_that_says_again_and_again_that_it_has_nothing_is_sent_only_so_muc
 }
 
 #[test]
-fn who_fetches_a_snapshot_in_crumbs_of_time_keeps_nobody_else_from_fetching() {
+fn a_slow_snapshot_fetcher_does_not_block_other_fetchers() {
     let mut store = StoreState::new("127.0.0.1:1@7".into());
     for key in 0..8 {
         store.put(NOW, &format!("k{key}"), value(json!("x".repeat(1 << 18))), None);
@@ -186,7 +186,7 @@ fn who_fetches_a_snapshot_in_crumbs_of_time_keeps_nobody_else_from_fetching() {
 }
 
 #[test]
-fn writes_for_which_there_is_no_room_cost_few_lines() {
+fn writes_dropped_for_lack_of_room_cost_few_log_lines() {
     let mut stage = TestReplica::new();
     stage.has_seen(crowd(0, (512 << 10) - 200));
     stage.effects.clear();

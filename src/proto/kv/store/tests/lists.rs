@@ -35,7 +35,7 @@ fn pages_follow_each_other_in_the_order_of_the_keys() {
 }
 
 #[test]
-fn who_is_shown_a_list_has_seen_its_values_and_nothing_beside_them() {
+fn metadata_of_a_list_covers_its_values_and_no_concurrent_write() {
     let mut store = store();
     let listing = Listing { prefix: "a/".to_owned(), values: true, ..Listing::default() };
     let seen = store.seen_with_list(&store.list(&listing), None);

@@ -40,7 +40,7 @@ fn full() -> (StoreState, usize) {
 }
 
 #[test]
-fn a_full_store_takes_nothing_more_and_stays_as_it_is() {
+fn a_full_store_refuses_writes_and_stays_unchanged() {
     let (mut store, most) = full();
     assert!(store.bytes() <= most && store.bytes() > most - 400, "{}", store.bytes());
     let (before, context) = (store.table.clone(), store.context().clone());
@@ -53,7 +53,7 @@ fn a_full_store_takes_nothing_more_and_stays_as_it_is() {
 }
 
 #[test]
-fn a_full_store_can_always_be_put_in_order() {
+fn a_full_store_can_always_be_cleaned_up() {
     let (mut store, most) = full();
     // An overwrite that is no longer than the old value succeeds even far above the size limit.
     // Replicated writes can push a store that far.

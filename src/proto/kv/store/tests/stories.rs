@@ -297,7 +297,7 @@ proptest! {
     /// it has seen, and none without its causal past. After all replicas have exchanged their
     /// writes, they are equal.
     #[test]
-    fn replicas_show_what_they_have_seen_and_converge(
+    fn replicas_show_the_writes_in_their_context_and_converge(
         steps in proptest::collection::vec(step(KEYS.len()), 0..60)
     ) {
         let mut story = Story::new();
@@ -331,7 +331,7 @@ proptest! {
     /// A client's writes replace only values that the client was shown, whatever it has read and in
     /// which order.
     #[test]
-    fn clients_that_have_seen_some_of_much_take_away_only_that(
+    fn a_write_replaces_only_versions_in_its_context(
         steps in proptest::collection::vec(step(MANY_KEYS.len()), 300..400)
     ) {
         let mut story = Story::new();
