@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use negentropy::{Id, Negentropy, NegentropyStorageVector};
 use rumormill::net::codec;
-use rumormill::proto::gossip::MessageId;
 use rumormill::proto::gossip::index::IdIndex;
 use rumormill::proto::gossip::reconcile::{answer, open};
+use rumormill::proto::message::id::MessageId;
 use rumormill::proto::message::{AntiEntropy, Broadcast, Message, Parts, Ranges, Runs};
 use sha2::{Digest, Sha256};
 

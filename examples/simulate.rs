@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use rand::seq::SliceRandom;
-use rumormill::proto::commands::PeerCommand;
+use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::peer::SharedMembers;
 
 use sim::distance;

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
 use rumormill::node::{Peer, Port, Received, Seed, bind};
-use rumormill::proto::config::{Network, PeerConfig, SeedConfig};
+use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
+use rumormill::proto::machine::network::Network;
 use tokio::net::TcpListener;
 use tokio::sync::RwLock;
 

@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use rumormill::logging::Sink;
+use rumormill::proto::base::time::Time;
 use rumormill::proto::message::Role;
 use rumormill::proto::peer::PeerMachine;
-use rumormill::proto::time::Time;
 use rumormill::{
     Addr, Event, KnownSeeds, Network, NetworkKey, NetworkKeys, Peer, PeerConfig, PeerHandle, Port,
     PublishError, Received, Secret, Security, Seed, SeedConfig, Severity, Value, bind,

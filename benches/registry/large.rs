@@ -4,10 +4,12 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rumormill::net::handshake;
-use rumormill::proto::commands::SeedChange;
-use rumormill::proto::config::Network;
-use rumormill::proto::message::{Addr, Answer, Role, Standing, Welcome};
-use rumormill::proto::registry::{Record, Status};
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::machine::commands::SeedChange;
+use rumormill::proto::machine::network::Network;
+use rumormill::proto::membership::change::BootstrapStage;
+use rumormill::proto::membership::registry::{Record, Status};
+use rumormill::proto::message::{Answer, Role, Welcome};
 use rumormill::storage::OpenStore;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -52,7 +54,7 @@ async fn everybody(listener: TcpListener, network: Network) {
 fn fill(seeds: &Seeds, place: usize, port: u16) {
     let store = OpenStore::open(&seeds.data(place)).unwrap();
     let store = store.start(|_| {}, |error| panic!("{error}")).unwrap();
-    let mut changes = vec![SeedChange::Standing(Standing::Voting)];
+    let mut changes = vec![SeedChange::Standing(BootstrapStage::Voting)];
     changes.extend((0..MEMBERS).map(|number| {
         let voters = vec![0, 1];
         let record = Record::plain(1, Status::Alive, 1, voters);

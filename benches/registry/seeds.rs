@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rumormill::net::secure::NetworkKey;
-use rumormill::proto::config::{DEFAULT_NETWORK, Network};
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network};
 
 pub struct Seeds {
     pub network: Network,

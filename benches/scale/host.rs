@@ -8,11 +8,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rumormill::logging::Sink;
 use rumormill::node::{Peer, Port, Received, bind};
-use rumormill::proto::commands::MemberEvent;
-use rumormill::proto::config::{DEFAULT_NETWORK, Network, PeerConfig};
-use rumormill::proto::event::{Event, Severity};
-use rumormill::proto::message::{Addr, Role};
-use rumormill::proto::time::Time;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::MemberEvent;
+use rumormill::proto::machine::config::PeerConfig;
+use rumormill::proto::machine::event::{Event, Severity};
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network};
+use rumormill::proto::message::Role;
 use tokio::sync::mpsc;
 
 /// Microseconds since the Unix epoch. All processes on one machine share this clock.

@@ -6,9 +6,9 @@ mod stage;
 
 use libfuzzer_sys::fuzz_target;
 use rumormill::proto::machine::Input;
+use rumormill::proto::membership::registry::{Record, Status};
 use rumormill::proto::message::{Message, Purpose, Role, ToPeer};
 use rumormill::proto::peer::PeerMachine;
-use rumormill::proto::registry::{Record, Status};
 use rumormill::{Network, PeerConfig};
 
 use stage::{Stage, addr};

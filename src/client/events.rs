@@ -170,7 +170,8 @@ mod tests {
         };
         let ask = async {
             let mut connection = HttpConnection::open(&server).await.unwrap();
-            let answer = connection.send(Request::new(String::new())).await.unwrap();
+            let answer =
+                connection.send(Request::new(String::new()), Duration::ZERO).await.unwrap();
             (connection, Events::new(answer.into_body()))
         };
         let (mut stream, (_connection, mut events)) = tokio::join!(answer, ask);

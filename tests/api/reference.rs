@@ -273,7 +273,7 @@ fn the_page_of_limits_matches_the_code() {
         assert!(comment.len() > 20, "{path}: {name} has no reason");
     }
     let mut table = String::from("| `limit` | what happened |\n| --- | --- |\n");
-    for limit in rumormill::proto::limits::Limit::ALL {
+    for limit in rumormill::proto::base::limits::Limit::ALL {
         table += &format!("| `{}` | {} |\n", limit.label(), limit.words());
     }
     check("docs/reference/limits.md", &table);

@@ -7,22 +7,27 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use rumormill::net::codec::{self, DecodeError, HIGHEST, ProtocolVersion, VersionRange};
-use rumormill::proto::claims::{ClaimVote, Claims, TableRow};
-use rumormill::proto::kv::clock::{Dot, Seen, VersionVector};
-use rumormill::proto::kv::store::{MAX_KEY, Write};
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::identity::Identity;
+use rumormill::proto::base::signature::Signature;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::base::version_vector::{Dot, Seen, VersionVector};
+use rumormill::proto::kv::store::MAX_KEY;
 use rumormill::proto::kv::value::{MAX_VALUE, Value};
-use rumormill::proto::message::{
-    Addr, Answer, AntiEntropy, Broadcast, Calls, CastVote, Change, ChangeKind, Council, Decision,
-    Detection, Gossip, Hello, Identity, Inspection, LinkReport, Members, Message, Parting, Parts,
-    Prefix, Purpose, Ranges, Reconfiguration, Refusal, Refused, Role, Round, Standing, StoreSync,
-    Tags, ToPeer, ToSeed, Welcome,
+use rumormill::proto::kv::write::Write;
+use rumormill::proto::machine::network::Network;
+use rumormill::proto::membership::change::{
+    BootstrapStage, CastVote, Change, ChangeKind, Decision, LinkReport,
 };
-use rumormill::proto::network::Network;
-use rumormill::proto::registry::{Record, Status};
-use rumormill::proto::seed_list::SeedList;
-use rumormill::proto::signature::Signature;
-use rumormill::proto::tags::TaggedMember;
-use rumormill::proto::time::Time;
+use rumormill::proto::membership::registry::{Record, Status};
+use rumormill::proto::membership::seed_list::SeedList;
+use rumormill::proto::message::claims::{ClaimVote, Claims, TableRow};
+use rumormill::proto::message::tags::TaggedMember;
+use rumormill::proto::message::{
+    Answer, AntiEntropy, Broadcast, Calls, Council, Detection, Gossip, Hello, Inspection, Members,
+    Message, Parting, Parts, Prefix, Purpose, Ranges, Reconfiguration, Refusal, Refused, Role,
+    Round, StoreSync, Tags, ToPeer, ToSeed, Welcome,
+};
 
 use crate::support::fixtures;
 
@@ -162,7 +167,7 @@ fn golden() -> Vec<Message> {
         Message::Council(Council::Compare {
             count: 1,
             digest: [2; 32],
-            standing: Standing::Voting,
+            standing: BootstrapStage::Voting,
             founders: vec![5],
             list: 1,
         }),
@@ -172,7 +177,7 @@ fn golden() -> Vec<Message> {
         Message::Council(Council::Records {
             records: vec![(peer, record())],
             wanted: vec![(300, vec![[3; 12]])],
-            done: Some(Standing::Founding),
+            done: Some(BootstrapStage::Founding),
         }),
         Message::Council(Council::Expire { round: 1, records: vec![(peer, record())] }),
         Message::Council(Council::Expired { round: 1 }),

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use rumormill::proto::commands::SeedChange;
-use rumormill::proto::message::Addr;
-use rumormill::proto::registry::{Record, Status};
-use rumormill::proto::seed_list::SeedList;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::machine::commands::SeedChange;
+use rumormill::proto::membership::registry::{Record, Status};
+use rumormill::proto::membership::seed_list::SeedList;
 
 use super::ledger::entry;
 use super::scenario::{Fault, PEERS, SEEDS, Scenario};

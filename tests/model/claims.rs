@@ -1,6 +1,6 @@
 //! Two peers that want the same name, while seeds crash and lose their disks.
 
-use rumormill::proto::planted::{ClaimFlaw, Flaw};
+use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
 
 use super::runner::{breaks, holds};
 use super::scenario::{Fault, Line, Scenario, Step, faults, is_exhaustive, line, then};

@@ -1,6 +1,6 @@
 //! Seeds that crash, with their disks or with one disk lost.
 
-use rumormill::proto::planted::Flaw;
+use rumormill::proto::base::planted::Flaw;
 
 use super::runner::{breaks, holds, holds_in_all_states};
 use super::scenario::{Fault, SEEDS, Scenario, Step, faults, line};

@@ -6,16 +6,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use rumormill::proto::claims::StoredClaim;
-use rumormill::proto::commands::{KeptLists, SeedChange};
-use rumormill::proto::message::{Addr, Standing};
-use rumormill::proto::registry::{Record, Registry, Status};
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::machine::claims::StoredClaim;
+use rumormill::proto::machine::commands::{KeptLists, SeedChange};
+use rumormill::proto::membership::change::BootstrapStage;
+use rumormill::proto::membership::registry::{Record, Registry, Status};
 
 /// The disk of one seed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Disk {
     /// The data that a starting process would read.
-    pub standing: Standing,
+    pub standing: BootstrapStage,
     pub founders: Vec<u64>,
     pub registry: Registry,
     pub lists: KeptLists,
@@ -46,7 +47,7 @@ impl Disk {
                 self.claims.insert(Arc::clone(&claim.name), claim.clone());
             }
             SeedChange::Retire => {
-                self.standing = Standing::Fresh;
+                self.standing = BootstrapStage::Fresh;
                 self.founders.clear();
                 self.registry = Registry::new();
                 self.claims.clear();

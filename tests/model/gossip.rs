@@ -8,15 +8,17 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use rumormill::proto::commands::PeerCommand;
-use rumormill::proto::config::{Network, PeerConfig};
-use rumormill::proto::gossip::{MessageId, message_id};
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::config::PeerConfig;
+use rumormill::proto::machine::network::Network;
 use rumormill::proto::machine::{self, Conn, EffectOf, Machine, OpenError};
-use rumormill::proto::message::{Addr, Answer, Broadcast, Message, Role, ToPeer, ToSeed, Welcome};
+use rumormill::proto::membership::registry::{Record, Status};
+use rumormill::proto::message::id::{MessageId, message_id};
+use rumormill::proto::message::{Answer, Broadcast, Message, Role, ToPeer, ToSeed, Welcome};
 use rumormill::proto::peer::PeerMachine;
-use rumormill::proto::planted::Flaw;
-use rumormill::proto::registry::{Record, Status};
-use rumormill::proto::time::Time;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use super::scenario::{depth, is_exhaustive};

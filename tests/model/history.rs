@@ -1,6 +1,6 @@
 //! Tests the check of linearizability itself.
 
-use rumormill::proto::registry::Status;
+use rumormill::proto::membership::registry::Status;
 
 use crate::support::history::*;
 

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::machine::OpenError;
-use rumormill::proto::message::{Addr, ChangeKind, Incarnation, Welcome};
-use rumormill::proto::registry::{Record, Status};
+use rumormill::proto::membership::change::ChangeKind;
+use rumormill::proto::membership::registry::{Record, Status};
+use rumormill::proto::message::Welcome;
 
 use super::scenario::{PEERS, Scenario, Step};
 use crate::support::history::{Entry, History, Op, Ret};

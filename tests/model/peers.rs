@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use rumormill::proto::claims::{ClaimVote, Claims};
-use rumormill::proto::commands::{ConfiguredSeeds, SeedCommand};
+use rumormill::proto::machine::commands::{ConfiguredSeeds, SeedCommand};
 use rumormill::proto::machine::{Conn, Input};
+use rumormill::proto::message::claims::{ClaimVote, Claims};
 use rumormill::proto::message::{Message, Purpose, Role, ToPeer, ToSeed};
 
 use super::ledger::{LISTS_FROM, entry, request_of};

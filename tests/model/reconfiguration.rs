@@ -1,6 +1,6 @@
 //! Changes of the seed list while a peer registers and a seed crashes.
 
-use rumormill::proto::planted::Flaw;
+use rumormill::proto::base::planted::Flaw;
 
 use super::runner::{breaks, holds, holds_in_all_states};
 use super::scenario::{Fault, Scenario, Step, faults, line};

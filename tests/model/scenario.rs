@@ -4,8 +4,8 @@
 //! accordingly. Each line of a script happens once, at any time after the lines that it waits for.
 //! So it may also happen after the end of the incarnation to which it belongs.
 
-use rumormill::proto::message::Incarnation;
-use rumormill::proto::planted::{ClaimFlaw, Flaw};
+use rumormill::proto::base::address::Incarnation;
+use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
 
 use super::world::World;
 use crate::support::depth::{from_env, is_deep};

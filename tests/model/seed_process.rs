@@ -10,14 +10,16 @@ use std::hash::{BuildHasher, Hash, Hasher};
 use std::time::Duration;
 
 use ahash::RandomState;
-use rumormill::proto::commands::{KeptLists, SeedChange, SeedCommand};
-use rumormill::proto::config::{Network, SeedConfig};
+use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::{KeptLists, SeedChange, SeedCommand};
+use rumormill::proto::machine::config::SeedConfig;
+use rumormill::proto::machine::network::Network;
 use rumormill::proto::machine::{self, Conn};
-use rumormill::proto::message::{Addr, Incarnation, Standing};
-use rumormill::proto::planted::{ClaimFlaw, Flaw};
-use rumormill::proto::registry::{Facts, Registry, Status};
+use rumormill::proto::membership::change::BootstrapStage;
+use rumormill::proto::membership::registry::{Facts, Registry, Status};
 use rumormill::proto::seed::SeedMachine;
-use rumormill::proto::time::Time;
 
 use super::disk::Disk;
 use super::scenario::{PEERS, SEEDS};
@@ -162,7 +164,7 @@ impl SeedProcess {
 
     /// Whether the seed has a voting standing on its disk.
     pub fn is_relied_on(&self) -> bool {
-        self.disk.standing == Standing::Voting
+        self.disk.standing == BootstrapStage::Voting
     }
 
     /// Whether the disk has a seed list with this number or a later one, in force or accepted.

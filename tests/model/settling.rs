@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::Input;
-use rumormill::proto::time::Time;
 
 use super::scenario::{SEEDS, Scenario};
 use super::seed_process::seed_addr;

@@ -8,12 +8,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use rumormill::proto::event::Event;
+use rumormill::proto::base::address::Incarnation;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::event::Event;
 use rumormill::proto::machine::{Conn, EffectOf, Machine, OpenError};
-use rumormill::proto::message::{Answer, Hello, Incarnation, Message, Role, ToSeed, Welcome};
+use rumormill::proto::membership::seed_list::SeedList;
+use rumormill::proto::message::{Answer, Hello, Message, Role, ToSeed, Welcome};
 use rumormill::proto::seed::SeedMachine;
-use rumormill::proto::seed_list::SeedList;
-use rumormill::proto::time::Time;
 
 use super::ledger::{Ledger, ProbeResult};
 use super::lines::Lines;

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bincode::enc::write::SizeWriter;
 use rumormill::net::codec;
+use rumormill::proto::base::time::Time;
 use rumormill::proto::message::{Broadcast, Message, StoreSync};
-use rumormill::proto::time::Time;
 
 use super::check::Side;
 use super::node::{NodeId, State};
@@ -414,8 +414,8 @@ mod tests {
     use std::cell::RefCell;
     use std::rc::Rc;
 
-    use rumormill::proto::commands::{PeerCommand, PeerReply};
-    use rumormill::proto::config::Network;
+    use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
+    use rumormill::proto::machine::network::Network;
     use rumormill::proto::machine::{Conn, Machine};
     use rumormill::proto::message::{Answer, Gossip, Purpose, Role, Welcome};
 

@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::config::{Membership, Network, PeerConfig, SeedConfig};
-use rumormill::proto::message::Addr;
-use rumormill::proto::planted::Flaw;
-use rumormill::proto::time::Time;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
+use rumormill::proto::machine::network::Network;
 
 use super::check::{Checks, Violation};
 use super::faults::FaultInjector;

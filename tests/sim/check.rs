@@ -9,17 +9,17 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::time::Duration;
 
-use rumormill::proto::commands::{Delivery, MemberEvent, PeerReply};
-use rumormill::proto::event::Event;
-use rumormill::proto::gossip::{MessageId, message_id};
-use rumormill::proto::kv::clock::VersionVector;
-use rumormill::proto::kv::replica::StoreChange;
+use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::time::Time;
+use rumormill::proto::base::version_vector::VersionVector;
+use rumormill::proto::kv::request::StoreChange;
+use rumormill::proto::machine::commands::{Delivery, MemberEvent, PeerReply};
+use rumormill::proto::machine::event::Event;
 use rumormill::proto::machine::{Conn, OpenError};
-use rumormill::proto::message::{
-    Addr, Broadcast, ChangeKind, Gossip, Incarnation, Message, Standing,
-};
-use rumormill::proto::seed_list::SeedList;
-use rumormill::proto::time::Time;
+use rumormill::proto::membership::change::{BootstrapStage, ChangeKind};
+use rumormill::proto::membership::seed_list::SeedList;
+use rumormill::proto::message::id::{MessageId, message_id};
+use rumormill::proto::message::{Broadcast, Gossip, Message};
 
 use super::disk::{Disk, SeedState};
 use super::node::{Change, Effect, Input, Node, NodeId, seed_addr};
@@ -280,7 +280,7 @@ impl Checks {
                 .iter()
                 .filter(|(id, _)| is_seed(id))
                 .map(|(_, disk)| &disk.kept)
-                .filter(|kept| kept.standing == Standing::Voting);
+                .filter(|kept| kept.standing == BootstrapStage::Voting);
             let ignorant = voting.filter(|kept| !kept.knows(peer, *incarnation)).count();
             let known = disks.values().any(|disk| disk.kept.knows(peer, *incarnation));
             if ignorant >= quorum || !known {

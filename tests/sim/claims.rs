@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::claims::{ClaimCommand, ClaimRequest, ClaimTerm};
-use rumormill::proto::commands::PeerCommand;
-use rumormill::proto::planted::{ClaimFlaw, Flaw};
+use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::proto::machine::claims::{ClaimCommand, ClaimRequest, ClaimTerm};
+use rumormill::proto::machine::commands::PeerCommand;
 
 use super::chaos::{fast_config, for_all, inject_until, numbers, peer_addr, with_seeds};
 use super::faults::FaultInjector;

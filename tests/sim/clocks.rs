@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
-use rumormill::proto::commands::PeerCommand;
-use rumormill::proto::config::{Membership, Network};
-use rumormill::proto::planted::Flaw;
+use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::config::Membership;
+use rumormill::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
 use super::node::{Kind, NodeId};

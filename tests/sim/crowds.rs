@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rumormill::proto::commands::{PeerCommand, PeerReply};
-use rumormill::proto::config::Network;
+use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
+use rumormill::proto::machine::network::Network;
 use rumormill::proto::machine::{Conn, Machine};
-use rumormill::proto::message::{
-    Addr, Answer, Incarnation, Message, Purpose, Role, ToPeer, ToSeed, Welcome,
-};
-use rumormill::proto::time::Time;
+use rumormill::proto::message::{Answer, Message, Purpose, Role, ToPeer, ToSeed, Welcome};
 
 use super::large;
 use super::node::{Change, Effect, Input, NodeId, seed_addr};

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use rumormill::proto::claims::{StoredClaim, forgotten_claims};
-use rumormill::proto::commands::{KeptLists, SeedChange};
-use rumormill::proto::message::{Addr, Standing};
-use rumormill::proto::registry::{Record, Registry, Status};
-use rumormill::proto::time::Time;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::claims::{StoredClaim, forgotten_claims};
+use rumormill::proto::machine::commands::{KeptLists, SeedChange};
+use rumormill::proto::membership::change::BootstrapStage;
+use rumormill::proto::membership::registry::{Record, Registry, Status};
 
 /// The content of a disk and how a change applies to it.
 pub trait Content: Default {
@@ -68,7 +69,7 @@ impl<C: Content> Disk<C> {
 /// The stored data of a seed.
 #[derive(Clone, Debug, Default)]
 pub struct SeedState {
-    pub standing: Standing,
+    pub standing: BootstrapStage,
     pub founders: Vec<u64>,
     pub registry: Registry,
     pub lists: KeptLists,
@@ -88,7 +89,7 @@ impl Content for SeedState {
             | SeedChange::Vow(_)
             | SeedChange::Config(_) => {}
             SeedChange::Retire => {
-                self.standing = Standing::Fresh;
+                self.standing = BootstrapStage::Fresh;
                 self.founders.clear();
                 self.registry = Registry::new();
                 self.claims.clear();

@@ -11,11 +11,13 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::commands::PeerCommand;
-use rumormill::proto::kv::replica::{Edit, Request};
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::value::Value;
-use rumormill::proto::message::{Addr, Standing};
-use rumormill::proto::time::Time;
+use rumormill::proto::kv::write::Edit;
+use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::membership::change::BootstrapStage;
 
 use super::node::{Kind, NodeId, State};
 use super::wire::Conditions;
@@ -342,7 +344,7 @@ impl FaultInjector {
     /// True if a seed has a disk with the confirmed registrations.
     pub fn has_disk(&self, world: &World, seed: &Addr) -> bool {
         let disk = world.places.get(seed).and_then(|id| world.disks.get(id));
-        disk.is_some_and(|disk| disk.kept.standing == Standing::Voting)
+        disk.is_some_and(|disk| disk.kept.standing == BootstrapStage::Voting)
     }
 
     /// True if this seed may lose its disk too: of every seed list that a node may follow, only a

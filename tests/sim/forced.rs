@@ -9,9 +9,10 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::proto::config::{Network, SeedConfig};
-use rumormill::proto::message::Addr;
-use rumormill::proto::planted::Flaw;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::machine::config::SeedConfig;
+use rumormill::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
 use super::node::{Kind, NodeId, seed_addr};

@@ -4,16 +4,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rumormill::proto::commands::{PeerCommand, PeerReply};
-use rumormill::proto::config::Network;
+use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
+use rumormill::proto::machine::network::Network;
 use rumormill::proto::machine::{Conn, Machine};
+use rumormill::proto::membership::change::ChangeKind;
+use rumormill::proto::membership::registry::{Record, Status};
 use rumormill::proto::message::{
-    Addr, Answer, ChangeKind, Detection, Incarnation, Message, Parting, Purpose, Refusal, Refused,
-    Role, ToPeer, ToSeed, Welcome,
+    Answer, Detection, Message, Parting, Purpose, Refusal, Refused, Role, ToPeer, ToSeed, Welcome,
 };
-use rumormill::proto::planted::Flaw;
-use rumormill::proto::registry::{Record, Status};
-use rumormill::proto::time::Time;
 
 use super::chaos::{Outcome, fast_config, finish, peer_addr, with_seeds};
 use super::node::{Change, Effect, Input, Kind};

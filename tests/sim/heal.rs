@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rumormill::proto::commands::PeerCommand;
-use rumormill::proto::config::PeerConfig;
-use rumormill::proto::gossip::MessageId;
-use rumormill::proto::message::Addr;
-use rumormill::proto::planted::Flaw;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::config::PeerConfig;
+use rumormill::proto::message::id::MessageId;
 
 use super::chaos::{for_all, numbers, with_seeds};
 use super::node::{Kind, NodeId};

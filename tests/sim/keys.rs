@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use rumormill::proto::identity::Identity;
-use rumormill::proto::message::{Addr, Role, Welcome};
-use rumormill::proto::signature::{SIGNATURE, Signature, Signer, Statement};
-use rumormill::proto::time::Time;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::identity::Identity;
+use rumormill::proto::base::signature::{SIGNATURE, Signature, Signer, Statement};
+use rumormill::proto::base::time::Time;
+use rumormill::proto::message::{Role, Welcome};
 use sha2::{Digest, Sha256};
 
 use super::node::{Node, NodeId};

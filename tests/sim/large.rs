@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use rumormill::proto::commands::PeerCommand;
-use rumormill::proto::config::{Network, PeerConfig, SeedConfig};
-use rumormill::proto::message::Addr;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
+use rumormill::proto::machine::network::Network;
 #[cfg(test)]
 use rumormill::proto::peer::SharedMembers;
 

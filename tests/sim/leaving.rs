@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::proto::commands::PeerCommand;
-use rumormill::proto::config::{Membership, Network};
-use rumormill::proto::kv::replica::Request;
+use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::store::StoreState;
 use rumormill::proto::kv::value::Value;
-use rumormill::proto::planted::Flaw;
-use rumormill::proto::registry::Status;
+use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::config::Membership;
+use rumormill::proto::machine::network::Network;
+use rumormill::proto::membership::registry::Status;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr, with_seeds};
 use super::node::{Kind, NodeId};

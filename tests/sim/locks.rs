@@ -6,10 +6,10 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::claims::{ClaimRequest, ClaimTerm};
-use rumormill::proto::commands::PeerCommand;
-use rumormill::proto::planted::{ClaimFlaw, Flaw};
-use rumormill::proto::time::Time;
+use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm};
+use rumormill::proto::machine::commands::PeerCommand;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
 use super::claims::{assert_clean, keep_log, write_log};

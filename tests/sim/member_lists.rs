@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::proto::commands::{PeerCommand, PeerReply};
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
 use rumormill::proto::machine::{Conn, Machine};
-use rumormill::proto::message::{Addr, Answer, Message, Purpose, Role, ToPeer, ToSeed, Welcome};
-use rumormill::proto::planted::Flaw;
-use rumormill::proto::registry::{Record, Status};
-use rumormill::proto::time::Time;
+use rumormill::proto::membership::registry::{Record, Status};
+use rumormill::proto::message::{Answer, Message, Purpose, Role, ToPeer, ToSeed, Welcome};
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
 use super::node::{Change, Effect, Input, Kind, NodeId, seed_addr};

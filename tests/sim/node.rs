@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use rumormill::proto::commands::{PeerCommand, PeerReply, SeedChange, SeedCommand};
-use rumormill::proto::config::{PeerConfig, SeedConfig};
-use rumormill::proto::kv::replica::StoreChange;
+use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::time::Time;
+use rumormill::proto::kv::request::StoreChange;
+use rumormill::proto::machine::commands::{PeerCommand, PeerReply, SeedChange, SeedCommand};
+use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
 use rumormill::proto::machine::{self, Conn, Machine};
-use rumormill::proto::message::{Addr, Incarnation};
 use rumormill::proto::peer::PeerMachine;
 use rumormill::proto::seed::SeedMachine;
-use rumormill::proto::time::Time;
 
 use super::world::START;
 

@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rumormill::proto::commands::{PeerCommand, PeerReply};
-use rumormill::proto::config::{Membership, Network};
+use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
+use rumormill::proto::machine::config::Membership;
+use rumormill::proto::machine::network::Network;
+use rumormill::proto::machine::operator::OperatorCommand;
 use rumormill::proto::machine::{Conn, Machine};
-use rumormill::proto::message::{
-    Addr, Answer, Detection, Incarnation, Members, Message, Purpose, Role, Welcome,
-};
-use rumormill::proto::operator::OperatorCommand;
-use rumormill::proto::registry::{Record, Status};
-use rumormill::proto::time::Time;
+use rumormill::proto::membership::registry::{Record, Status};
+use rumormill::proto::message::{Answer, Detection, Members, Message, Purpose, Role, Welcome};
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr};
 use super::check::Checks;

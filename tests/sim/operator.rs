@@ -8,11 +8,12 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::commands::{ConfiguredSeeds, PeerCommand};
-use rumormill::proto::config::{Network, SeedConfig};
-use rumormill::proto::message::Addr;
-use rumormill::proto::planted::Flaw;
-use rumormill::proto::time::Time;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::{ConfiguredSeeds, PeerCommand};
+use rumormill::proto::machine::config::SeedConfig;
+use rumormill::proto::machine::network::Network;
 
 use super::faults::FaultInjector;
 use super::node::{Kind, NodeId, State, seed_addr};

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use rumormill::proto::message::Addr;
+use rumormill::proto::base::address::Addr;
 
 use super::node::NodeId;
 use super::world::World;

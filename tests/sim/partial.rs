@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use rumormill::proto::base::address::Incarnation;
 use rumormill::proto::machine::OpenError;
-use rumormill::proto::message::Incarnation;
 
 use super::chaos::{for_all, numbers};
 use super::heal::{bits, network};

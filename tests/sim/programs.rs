@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rumormill::proto::claims::{ClaimCommand, ClaimRequest, ClaimTerm, Claims};
-use rumormill::proto::commands::{PeerCommand, PeerReply};
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::claims::{ClaimCommand, ClaimRequest, ClaimTerm};
+use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
 use rumormill::proto::message::Message;
-use rumormill::proto::time::Time;
+use rumormill::proto::message::claims::Claims;
 
 use super::node::{Body, Effect, Node, NodeId};
 use super::world::World;

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::proto::commands::PeerCommand;
-use rumormill::proto::config::{Membership, Network};
-use rumormill::proto::kv::clock::VersionVector;
-use rumormill::proto::kv::replica::Request;
+use rumormill::proto::base::version_vector::VersionVector;
+use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::store::StoreState;
 use rumormill::proto::kv::value::Value;
+use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::config::Membership;
+use rumormill::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr};
 use super::check::Checks;

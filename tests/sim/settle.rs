@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::kv::store::StoreState;
-use rumormill::proto::message::{Addr, Incarnation};
 use rumormill::proto::seed::SeedMachine;
 
 use super::check::Violation;

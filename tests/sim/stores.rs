@@ -14,9 +14,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rumormill::proto::kv::clock::{Dot, Replica, Seen, VersionVector};
-use rumormill::proto::kv::replica::{Done, Edited, Reply, StoreChange, StoreError, seen_of};
-use rumormill::proto::kv::store::{StoreState, Version, Write};
+use rumormill::proto::base::replica_name::Replica;
+use rumormill::proto::base::version_vector::{Dot, Seen, VersionVector};
+use rumormill::proto::kv::request::{Done, Reply, StoreChange, StoreError, seen_of};
+use rumormill::proto::kv::store::StoreState;
+use rumormill::proto::kv::write::{Edited, Version, Write};
 
 use super::disk::Content;
 

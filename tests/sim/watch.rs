@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill::net::codec;
-use rumormill::proto::event::Event;
-use rumormill::proto::gossip::MessageId;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::event::Event;
+use rumormill::proto::message::id::MessageId;
 use rumormill::proto::message::{Message, Records, ToPeer};
-use rumormill::proto::time::Time;
 
 /// The peers that a message has reached.
 #[derive(Clone, Debug)]

@@ -7,9 +7,10 @@
 use std::time::Duration;
 
 use rand::RngExt;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::{Conn, Input, OpenError};
-use rumormill::proto::message::{Addr, Answer, Hello, Message, Refusal, Refused};
-use rumormill::proto::time::Time;
+use rumormill::proto::message::{Answer, Hello, Message, Refusal, Refused};
 
 use super::check::Side;
 use super::distance::one_way;

@@ -5,13 +5,15 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rumormill::proto::commands::{PeerCommand, PeerReply, PublishError};
-use rumormill::proto::config::{Membership, Network, PeerConfig, SeedConfig};
-use rumormill::proto::gossip::{MAX_PAYLOAD, MessageId};
-use rumormill::proto::kv::replica::Request;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::gossip::MAX_PAYLOAD;
+use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::value::Value;
+use rumormill::proto::machine::commands::{PeerCommand, PeerReply, PublishError};
+use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
+use rumormill::proto::machine::network::Network;
+use rumormill::proto::message::id::MessageId;
 use rumormill::proto::peer::PeerMachine;
-use rumormill::proto::time::Time;
 
 use super::bandwidth::Rates;
 use super::chaos::peer_addr;

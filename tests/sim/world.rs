@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::commands::{PeerCommand, PeerReply};
-use rumormill::proto::identity::Identity;
-use rumormill::proto::kv::clock::Seen;
-use rumormill::proto::kv::replica::seen_of;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::identity::Identity;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::base::version_vector::Seen;
+use rumormill::proto::kv::request::seen_of;
+use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
 use rumormill::proto::machine::{Conn, Machine};
-use rumormill::proto::message::{Addr, Answer, Hello, Message};
+use rumormill::proto::membership::seed_list::SeedList;
+use rumormill::proto::message::{Answer, Hello, Message};
 use rumormill::proto::peer::{PeerMachine, SharedMembers};
 use rumormill::proto::seed::SeedMachine;
-use rumormill::proto::seed_list::SeedList;
-use rumormill::proto::time::Time;
 
 use super::bandwidth::Bandwidth;
 use super::check::Checks;
@@ -27,8 +28,8 @@ use super::tally::Tally;
 use super::trace::{Trace, shortened};
 use super::watch::Watch;
 use super::wire::{Conditions, Link};
-use rumormill::proto::claims::ClaimCommand;
-use rumormill::proto::planted::ClaimFlaw;
+use rumormill::proto::base::planted::ClaimFlaw;
+use rumormill::proto::machine::claims::ClaimCommand;
 
 /// The start time of every simulation, a day in 2026.
 pub const START: Time = Time::from_millis(1_795_206_851_000);

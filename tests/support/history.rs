@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use rumormill::proto::message::Incarnation;
-use rumormill::proto::registry::Status;
+use rumormill::proto::base::address::Incarnation;
+use rumormill::proto::membership::registry::Status;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 /// The state of one peer in a registry. A later state is greater.

@@ -11,12 +11,13 @@ use bytes::BytesMut;
 use rumormill::net::codec::{self, ProtocolVersion};
 use rumormill::net::handshake::{self, Opened};
 use rumormill::net::secure::{KnownSeeds, MAX_RECORD, NetworkKeys, Secret, Security, Session};
-use rumormill::proto::config::Network;
+use rumormill::proto::base::address::Addr;
 use rumormill::proto::machine::OpenError;
+use rumormill::proto::machine::network::Network;
+use rumormill::proto::membership::registry::Record;
 use rumormill::proto::message::{
-    Addr, Answer, Hello, Message, Purpose, Refusal, Refused, Role, ToPeer, ToSeed, Welcome,
+    Answer, Hello, Message, Purpose, Refusal, Refused, Role, ToPeer, ToSeed, Welcome,
 };
-use rumormill::proto::registry::Record;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;

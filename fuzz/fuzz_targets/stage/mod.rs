@@ -2,9 +2,11 @@
 
 use rumormill::Network;
 use rumormill::net::codec;
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::identity::Identity;
+use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::{Conn, Effect, EffectOf, Input, Machine, OpenError};
-use rumormill::proto::message::{Addr, Identity, Purpose, Role, Welcome};
-use rumormill::proto::time::Time;
+use rumormill::proto::message::{Purpose, Role, Welcome};
 
 /// The lower six bits of a step's first byte name the connection of a message. This value selects
 /// another action instead.

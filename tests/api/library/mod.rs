@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
 use rumormill::node::Port;
-use rumormill::proto::kv::replica::Edit;
-use rumormill::proto::message::{ChangeKind, Standing};
+use rumormill::proto::kv::write::Edit;
+use rumormill::proto::membership::change::{BootstrapStage, ChangeKind};
+use rumormill::proto::membership::registry::Status;
 use rumormill::proto::peer::PeerMachine;
-use rumormill::proto::registry::Status;
 use rumormill::storage::OpenReplica;
 use rumormill::{
     Addr, ClaimError, ClaimRequest, InvalidConfig, Membership, Network, Peer, PeerConfig, Received,
@@ -155,7 +155,7 @@ async fn every_seed_reports_the_reason_for_a_join_or_death() {
         assert_eq!(seed.member(SocketAddr::from(ANY).into()).await.unwrap(), None);
     }
     let status = seeds[0].status().await.unwrap();
-    assert!(status.has_quorum && status.voting && status.standing == Standing::Voting);
+    assert!(status.has_quorum && status.voting && status.standing == BootstrapStage::Voting);
     assert_eq!((status.members, status.records), (3, 4));
     assert_eq!(seeds[0].records().await.unwrap().len(), 4);
 }

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use rumormill::proto::kv::replica::StoreChange;
-use rumormill::proto::time::Time;
+use rumormill::proto::base::time::Time;
+use rumormill::proto::kv::request::StoreChange;
 use rumormill::storage::OpenReplica;
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::{Output, Stdio};
 
 use rumormill::maelstrom::{DEFAULT_BATCH, Node, Options, Out};
-use rumormill::proto::time::Time;
+use rumormill::proto::base::time::Time;
 use serde_json::{Value, json};
 
 use crate::support::process::{PEER, clean_command};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name};
+use rumormill::proto::base::signature::Signer;
 use rumormill::proto::gossip;
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::proto::message::{Broadcast, Gossip, Message, Purpose};
-use rumormill::proto::signature::Signer;
 use rumormill::{Addr, Delivery, Messages, Peer, PeerConfig, Port, Received};
 
 use super::harness::Network;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rumormill::net::codec::{self, VersionRange};
 use rumormill::net::secure::Dialling;
-use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name};
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::proto::message::{Purpose, Role};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

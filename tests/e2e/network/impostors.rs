@@ -7,8 +7,8 @@ use std::time::Duration;
 use rumormill::net::codec::{self, HIGHEST};
 use rumormill::net::handshake;
 use rumormill::net::secure::Security;
-use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name};
 use rumormill::proto::machine::OpenError;
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::proto::message::{Broadcast, Gossip, Message, Purpose, Refused, Role, ToSeed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

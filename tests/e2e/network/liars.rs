@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name};
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::proto::membership::registry::{Record, Status};
 use rumormill::proto::message::{
-    Addr, Answer, Hello, Message, Purpose, Refusal, Refused, Role, ToPeer, ToSeed, Welcome,
+    Answer, Hello, Message, Purpose, Refusal, Refused, Role, ToPeer, ToSeed, Welcome,
 };
-use rumormill::proto::registry::{Record, Status};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 

@@ -13,8 +13,9 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use rumormill::proto::config::{DEFAULT_NETWORK, Network as Net};
-use rumormill::proto::message::{Addr, Message, ToSeed};
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
+use rumormill::proto::message::{Message, ToSeed};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 use tokio::time::{sleep, timeout};
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use rumormill::net::secure::Security;
-use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name};
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 
 use super::harness::Network;
 use super::keys::{fresh_key, give_keys};

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name};
+use rumormill::proto::base::signature::Signer;
 use rumormill::proto::gossip;
 use rumormill::proto::machine::OpenError;
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::proto::message::{Broadcast, Gossip, Message, Purpose, Refused};
-use rumormill::proto::signature::Signer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;

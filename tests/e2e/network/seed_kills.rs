@@ -8,9 +8,10 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::node::{self, Peer};
-use rumormill::proto::config::{DEFAULT_NETWORK, Network as Net, PeerConfig};
-use rumormill::proto::message::Addr;
-use rumormill::proto::registry::{Record, Status};
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::machine::config::PeerConfig;
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
+use rumormill::proto::membership::registry::{Record, Status};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use rumormill::net::codec::{self, VersionRange};
-use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name};
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::proto::message::{Purpose, Role};
 
 use super::harness::Network;

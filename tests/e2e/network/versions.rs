@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use rumormill::net::codec::LOWEST;
 use rumormill::node::{EventLog, Peer, Port, Seed, bind};
-use rumormill::proto::config::{DEFAULT_NETWORK, Network as Name, PeerConfig, SeedConfig};
-use rumormill::proto::event::Event;
-use rumormill::proto::message::Addr;
-use rumormill::proto::registry::{Record, Status};
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
+use rumormill::proto::machine::event::Event;
+use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
+use rumormill::proto::membership::registry::{Record, Status};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;

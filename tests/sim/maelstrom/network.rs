@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::maelstrom::{DEFAULT_BATCH, Node, Options, Out};
-use rumormill::proto::time::Time;
+use rumormill::proto::base::time::Time;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
