@@ -132,7 +132,7 @@ test('the overlay is that of the seeds; a peer that dies is suspect, then dead, 
   if (proposed) assert.deepEqual((await page.evaluate(() => window.looks)).slice(-2), ['suspect', 'dead']);
   await page.getByLabel('Find').fill('');
   await page.getByLabel('Find').blur();
-  await page.setViewportSize({ width: 1280, height: 720 });
+  await page.setViewportSize({ width: 1200, height: 620 });
   await until('the graph stands still', async () => (await drawn(page)).still);
   await page.screenshot({ path: join(shots, 'dashboard.png') });
   await page.context().close();
