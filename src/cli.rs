@@ -34,9 +34,9 @@ use crate::http::{self, Gate, Origins, Source};
 use crate::logging::{self, LogHandle, Screen};
 use crate::maelstrom;
 use crate::net::secure::{NetworkKey, NetworkKeys};
-use crate::node::{self, EventLog, Log, NodeLog, Port};
+use crate::node::{self, EventLog, Log, NodeLog, Port, StartError};
 use crate::proto::base::address::Addr;
-use crate::proto::machine::config::{PeerConfig, SeedConfig};
+use crate::proto::machine::config::{InvalidConfig, PeerConfig, SeedConfig};
 use crate::proto::machine::event::Severity;
 use crate::proto::message::Role;
 use crate::storage::{OpenReplica, OpenStore, has_secret, open_secret};
@@ -215,7 +215,14 @@ fn attach(args: Vec<OsString>) -> Result<(), ExitReason> {
             lock::run(&lock, &args, client.map_err(ExitReason::of_failure)?)
         }
         AttachSyntax::Fleet => {
-            let fleet: FleetArgs = parse(args)?;
+            let has_command = args.iter().any(|arg| arg == "--")
+                || !args.iter().any(|arg| arg == "on" || arg == "answer");
+            let fleet: FleetArgs = parse(args).map_err(|error| match error {
+                ExitReason::Usage(text) if !has_command => {
+                    ExitReason::Usage(format!("{text}; the command to run follows --"))
+                }
+                error => error,
+            })?;
             let address = fleet.attach.as_deref().unwrap_or_default();
             let client = client_of(address, fleet.http_token_file.as_deref());
             handlers::run(&fleet, client.map_err(ExitReason::of_failure)?)
@@ -389,7 +396,10 @@ async fn peer(
     let replica = dir.as_deref().map(OpenReplica::open).transpose()?;
     let port = signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &voice)?;
     let mut peer = match replica {
-        Some(replica) => node::Peer::start_durable(port, config, replica)?,
+        Some(replica) => node::Peer::start_durable(port, config, replica).map_err(|error| match error {
+StartError::Config(InvalidConfig::Tags(_)) => ExitReason::usage(format!("with those of `tag set`, {error}; start without the new --tag, and use `tag unset`")),
+error => error.into(),
+})?,
         None => node::Peer::start(port, config).map_err(ExitReason::usage)?,
     };
     if let Some(config) = &args.config {

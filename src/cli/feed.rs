@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use super::exit_reason::{ExitReason, warn};
 use crate::client::{Client, ClientError, Events};
 use crate::console::Failure;
+use crate::console::fleet::failure_of;
 
 /// Pause before a request to a peer that is not running or not ready is repeated.
 pub(super) const RETRY: Duration = Duration::from_millis(100);
@@ -15,7 +16,7 @@ pub(super) const RETRY: Duration = Duration::from_millis(100);
 /// Passes on an error that waiting will not end.
 pub(super) fn fail_if_lasting(error: &ClientError) -> Result<(), ExitReason> {
     match error.status() {
-        Some(400..500) => Err(ExitReason::of_failure(Failure::needing("peer", error))),
+        Some(400..500) => Err(ExitReason::of_failure(failure_of(error))),
         _ => Ok(()),
     }
 }

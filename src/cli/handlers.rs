@@ -1,7 +1,9 @@
 //! `peer --attach ADDR on ...` and `answer ...`: commands that run at the events of a peer
 //! (docs/reference/console.md).
 
-use std::time::Duration;
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
@@ -17,7 +19,7 @@ use crate::client::{Client, encoded};
 use crate::config::fleet_args::{Filter, FleetArgs, Program, ShellCommand, Trigger};
 use crate::console::fleet::parameters_of;
 use crate::console::{self, AnyCommand, Style};
-use crate::proto::gossip::MAX_PAYLOAD;
+use crate::proto::gossip::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 
 /// Maximum number of commands that answer queries at the same time. Further queries are refused.
 const MAX_ANSWERING: usize = 32;
@@ -109,20 +111,45 @@ async fn on_members(
     }
 }
 
+/// The ids of the messages that a handler has run, for as long as a restarted peer may fetch them again.
+#[derive(Default)]
+struct Handled {
+    ids: HashSet<Arc<str>>,
+    by_age: VecDeque<(Instant, Arc<str>)>,
+}
+
+impl Handled {
+    /// Returns whether the id is new.
+    fn insert(&mut self, id: &str) -> bool {
+        while let Some((_, old)) =
+            self.by_age.front().filter(|(at, _)| at.elapsed() > MAX_AGE + AGE_ERROR)
+        {
+            self.ids.remove(old);
+            self.by_age.pop_front();
+        }
+        let id = Arc::from(id);
+        let is_new = self.ids.insert(Arc::clone(&id));
+        self.by_age.extend(is_new.then(|| (Instant::now(), id)));
+        is_new
+    }
+}
+
 /// Runs the command for each message. Messages that arrive meanwhile wait at the peer.
 async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), ExitReason> {
-    let path = format!("/gossip?watch=true&topic={}", encoded(topic));
+    let path = format!("/gossip?watch=true&repeats=true&topic={}", encoded(topic));
     let mut feed = Feed::new(client, path, format!("following the topic {topic}"));
+    let mut handled = Handled::default();
     loop {
         let (kind, message) = feed.next().await?;
-        if kind == "missed" {
-            let what = match message["missed"].as_u64() {
-                Some(count) => format!(
+        if let Some(count) = message["missed"].as_u64() {
+            warn(
+                "peer",
+                &format!(
                     "missed {count} messages, of any topic: the command or the peer was too slow"
                 ),
-                None => "the peer has restarted, so messages may have been missed".to_owned(),
-            };
-            warn("peer", &what);
+            );
+        }
+        if kind == "missed" || !handled.insert(text_of(&message, "id")) {
             continue;
         }
         let binary = message["base64"].as_str().and_then(|text| BASE64_STANDARD.decode(text).ok());
@@ -170,6 +197,9 @@ async fn answer_one(mut client: Client, query: Value, job: std::io::Result<Job>)
     };
     if body.to_string().len() > MAX_PAYLOAD {
         body = json!({ "error": format!("its output is longer than {MAX_PAYLOAD} bytes as JSON") });
+    }
+    if let Some(error) = body["error"].as_str() {
+        warn("peer", &format!("no answer: {error}"));
     }
     let path = format!("/answers/{}", encoded(text_of(&query, "id")));
     if let Err(error) = client.ask("PUT", &path, &body).await {

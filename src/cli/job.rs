@@ -3,6 +3,7 @@
 
 use std::io::{self, ErrorKind};
 use std::process::{ExitStatus, Stdio};
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -12,11 +13,16 @@ use tokio::process::{Child, Command};
 use super::exit_reason::{ExitReason, warn};
 use crate::config::fleet_args::{EVENT_VARIABLE, Program};
 
-/// A running command. If it is dropped, the command and its children get `signal`.
+/// Time between SIGTERM and SIGKILL for the command of a handler that is stopped.
+const GRACE: Duration = Duration::from_secs(10);
+/// Interval of the checks whether it has ended.
+const CHECK: Duration = Duration::from_millis(10);
+
+/// A running command. If it is dropped, the command and its children are ended.
 pub(super) struct Job {
     child: Child,
     group: Option<Pid>,
-    signal: Signal,
+    captures: bool,
 }
 
 impl Job {
@@ -39,7 +45,7 @@ impl Job {
             io::Error::new(error.kind(), format!("cannot run {}: {error}", name.display()))
         })?;
         let group = child.id().and_then(|id| id.try_into().ok()).map(Pid::from_raw);
-        Ok(Self { child, group, signal: if captures { Signal::SIGKILL } else { Signal::SIGTERM } })
+        Ok(Self { child, group, captures })
     }
 
     /// Writes `input` to the command, and waits for its end. Returns its status and its captured output.
@@ -77,9 +83,20 @@ impl Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        if let Some(group) = self.group {
-            let _ = killpg(group, self.signal);
+        let Some(group) = self.group else { return };
+        if !self.captures {
+            // A handler's job is dropped only as the process ends, so the wait blocks nothing. Without it,
+            // the next handler's first run could overlap this one.
+            let (_, start) = (killpg(group, Signal::SIGTERM), Instant::now());
+            while start.elapsed() < GRACE {
+                let _ = self.child.try_wait();
+                if killpg(group, None).is_err() {
+                    return;
+                }
+                std::thread::sleep(CHECK);
+            }
         }
+        let _ = killpg(group, Signal::SIGKILL);
     }
 }
 

@@ -17,7 +17,7 @@ pub(crate) const EVENT_VARIABLE: &str = "RUMORMILL_EVENT";
 /// Runs a command at a peer that runs elsewhere or in the background.
 #[derive(Parser, Clone, Debug)]
 #[command(
-    name = "peer",
+    name = "peer --attach HTTP-ADDR COMMAND",
     bin_name = "peer --attach <HTTP-ADDR>",
     args_override_self = true,
     disable_help_subcommand = true
@@ -42,7 +42,7 @@ pub(crate) struct FleetArgs {
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum ShellCommand {
     /// Runs a command at each event, one run at a time, until it is stopped
-    #[command(subcommand)]
+    #[command(subcommand, arg_required_else_help = false)]
     On(Trigger),
     /// Answers the queries of this name with the output of a command, until it is stopped
     ///

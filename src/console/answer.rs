@@ -32,15 +32,12 @@ impl Failure {
     }
 
     fn of(command: &Command, error: &ClientError) -> Self {
-        command.asks_only().map_or_else(|| error.into(), |role| Self::needing(role, error))
-    }
-
-    /// The failure of a command that only this kind of node supports.
-    pub(crate) fn needing(role: &str, error: &ClientError) -> Self {
-        match error {
-            ClientError::Refused { status: 404, reason } if reason == "no such path" => {
+        match (error, command.asks_only()) {
+            (ClientError::Refused { status: 404, reason }, Some(who))
+                if reason == "no such path" =>
+            {
                 let text =
-                    format!("this needs a {role}; connect to one with peer --attach HTTP-ADDR");
+                    format!("this needs a {who}; connect to one with peer --attach HTTP-ADDR");
                 Self { text, is_mistake: false }
             }
             _ => error.into(),

@@ -51,8 +51,7 @@ pub async fn execute(
     command: &FleetCommand,
     show: &mut (dyn FnMut(Output) -> bool + Send),
 ) -> Result<(), Failure> {
-    let answer =
-        request(client, command).await.map_err(|error| Failure::needing("peer", &error))?;
+    let answer = request(client, command).await.map_err(|error| failure_of(&error))?;
     let (output, failure) = match command {
         FleetCommand::Query { .. } => (answers(&answer), unanswered(&answer)),
         FleetCommand::Tag { .. } => (tags(&answer["tags"]), None),
@@ -61,6 +60,23 @@ pub async fn execute(
     };
     show(output);
     failure.map_or(Ok(()), |text| Err(Failure { text, is_mistake: false }))
+}
+
+/// The failure of a request that seeds and earlier releases do not know.
+pub fn failure_of(error: &ClientError) -> Failure {
+    let is_unknown = |reason: &str| {
+        ["no such path", "this path does not take", "unknown query parameter"]
+            .iter()
+            .any(|it| reason.starts_with(it))
+            || reason.ends_with("ask a peer")
+    };
+    match error {
+        ClientError::Refused { reason, .. } if is_unknown(reason) => {
+            let text = "that node does not know this command: it is a seed, or of an earlier release; attach to a peer, or upgrade it";
+            Failure { text: text.to_owned(), is_mistake: false }
+        }
+        _ => error.into(),
+    }
 }
 
 async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, ClientError> {

@@ -12,6 +12,7 @@ use serde_json::json;
 use tokio::sync::OnceCell;
 
 use super::answer::{ApiError, Served, bad, ok, without_mark};
+use super::client_reader::{ClientReader, closed};
 use super::event_stream::{EventSender, Followers};
 use crate::node::{PeerHandle, QUERY_MARK, Request, Requests, Stopped, random_seed};
 
@@ -89,8 +90,15 @@ impl Answerers {
         self.programs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers with the stream of the queries of this name.
-    pub async fn serve(&self, peer: &PeerHandle, followers: &Followers, query: String) -> Served {
+    /// Answers with the stream of the queries of this name. It ends when `reader` shows that the program
+    /// has closed its connection, so that no query waits for a program that is gone.
+    pub async fn serve(
+        &self,
+        peer: &PeerHandle,
+        followers: &Followers,
+        query: String,
+        reader: Option<ClientReader>,
+    ) -> Served {
         let start = async || {
             tokio::spawn(self.clone().dispatch(peer.queries().await?));
             Ok::<_, Stopped>(())
@@ -105,7 +113,8 @@ impl Answerers {
             let registration = Registration(self.clone(), number);
             async move {
                 let _registration = registration;
-                std::future::pending().await
+                closed(reader.as_ref()).await;
+                Ok(())
             }
         })
     }

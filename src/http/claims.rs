@@ -2,7 +2,6 @@
 //! (docs/reference/http.md).
 
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::answer::{ApiError, Served, as_documented, bad, flag_of, ok, parameters_of, path_of};
-use super::client_reader::ClientReader;
+use super::client_reader::{ClientReader, closed};
 use super::event_stream::{EventSender, Followers, SLOW, open_stream};
 use crate::json::parse_duration;
 use crate::node::{Claim, PeerHandle};
@@ -163,14 +162,6 @@ async fn claim(
     let (events, answer) = open_stream();
     tokio::spawn(hold(claim, events, client));
     Ok(answer)
-}
-
-/// Waits until the client has closed its connection. A client in this process has none.
-async fn closed(client: Option<&ClientReader>) {
-    match client {
-        Some(client) => client.closed().await,
-        None => pending().await,
-    }
 }
 
 /// Keeps a claim until its client closes the connection, and sends the client each time that is left.

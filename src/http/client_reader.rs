@@ -41,3 +41,11 @@ impl AsyncRead for ClientReader {
         Pin::new(&mut *self.lock()).poll_read(cx, buffer)
     }
 }
+
+/// Waits until the client has closed its connection. A client in this process has none.
+pub async fn closed(client: Option<&ClientReader>) {
+    match client {
+        Some(client) => client.closed().await,
+        None => std::future::pending().await,
+    }
+}

@@ -18,7 +18,7 @@ use super::answer::{
 use super::event_stream::{Followers, SLOW, last_id_of, missed_event_of};
 use crate::json;
 use crate::node::PeerHandle;
-use crate::node::message_feed::{Batch, MessageFeed, Start};
+use crate::node::message_feed::{Batch, Cursor, MessageFeed, Start};
 use crate::proto::base::time::Time;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::machine::commands::TopicError;
@@ -40,6 +40,7 @@ async fn messages(
     let mut parameters = parameters_of(&uri)?;
     let (is_watch, has_old) =
         (flag_of(&mut parameters, "watch")?, flag_of(&mut parameters, "old")?);
+    let may_repeat = flag_of(&mut parameters, "repeats")?;
     let topic = parameters.remove("topic");
     if topic.as_ref().is_some_and(|topic| !(1..=MAX_TOPIC).contains(&topic.len())) {
         return Err(bad(TopicError::Length.to_string()));
@@ -51,7 +52,10 @@ async fn messages(
     };
     if is_watch {
         let start = match last_id_of(&headers) {
-            Some(id) => Start::After(id.parse().ok()),
+            Some(id) => {
+                let cursor = id.parse::<Cursor>().ok();
+                Start::After(if may_repeat { cursor.map(Cursor::with_repeats) } else { cursor })
+            }
             None if has_old => Start::Oldest,
             None => Start::Now,
         };

@@ -3,19 +3,20 @@
 
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::routing::{get, put};
+use axum::{Extension, Router};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::answer::{ApiError, Served, as_documented, bad, body_of, ok, parameters_of, path_of};
 use super::answerers::{Answer, Answerers, Query, not_served};
+use super::client_reader::ClientReader;
 use super::event_stream::Followers;
 use super::members::{Selection, require_members};
 use super::tags::TagFilter;
@@ -44,8 +45,10 @@ pub fn routes(followers: Followers) -> Router<PeerHandle> {
         let answerers = answerers.clone();
         async move |id: Name, body: Bytes| answerers.answer(&path_of(id)?, &body).await
     };
-    let serve = async move |State(peer): State<PeerHandle>, name: Name| {
-        answerers.serve(&peer, &followers, name_of(name)?).await
+    let serve = async move |State(peer): State<PeerHandle>,
+                            name: Name,
+                            reader: Option<Extension<ClientReader>>| {
+        answerers.serve(&peer, &followers, name_of(name)?, reader.map(|it| it.0)).await
     };
     Router::new()
         .route("/queries/{query}", get(serve).post(ask))

@@ -38,6 +38,14 @@ pub struct Cursor {
     latest: Time,
 }
 
+impl Cursor {
+    /// For a reader that recognises messages by their ids. After a restart of the peer it gets all
+    /// messages since it began, so that it misses none whose origin has a slow clock.
+    pub fn with_repeats(self) -> Self {
+        Self { latest: Time::default(), ..self }
+    }
+}
+
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [began, reached, latest] = [self.began, self.reached, self.latest].map(Time::micros);

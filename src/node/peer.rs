@@ -95,6 +95,7 @@ impl Peer {
         config.check()?;
         let tags = TagsFile::open(replica.directory(), config.tags)?;
         config.tags = tags.tags().clone();
+        config.check()?;
         let (me, network, port) = (config.me, config.network.clone(), port.into());
         let neighbours = (!network.has_seeds()).then(|| NeighboursFile::of(replica.directory()));
         let machine = signing(PeerMachine::new(config, super::random_seed()), &port);

@@ -61,10 +61,7 @@ impl TagsFile {
             Err(source) => return Err(StorageError::Disk { file, source }),
         };
         let opened = Self { dir: dir.to_owned(), kept: kept.with_settings(settings) };
-        if size_of(opened.tags()) > MAX_TAGS {
-            return Err(damaged(format!("with --tag, the tags exceed {MAX_TAGS} bytes")));
-        }
-        if opened.kept != kept {
+        if opened.kept != kept && size_of(opened.tags()) <= MAX_TAGS {
             // A peer starts on a full disk too. The next start then comes to the same result.
             let _ = opened.write();
         }

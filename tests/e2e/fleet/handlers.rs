@@ -4,8 +4,10 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::harness::Fleet;
+use super::harness::{Fleet, Member};
+use crate::operator::sandbox::{Running, free_address};
 use crate::support::process::PEER;
+use crate::support::require::{faketime, require};
 use crate::support::wait::until;
 
 #[test]
@@ -60,16 +62,27 @@ fn a_payload_stays_text_and_a_failed_command_does_not_end_its_handler() {
 
 #[test]
 fn a_handler_survives_a_restart_of_its_peer_and_runs_each_message_once() {
+    require!(Faketime);
     let fleet = Fleet::new();
     let (publisher, peer) = (fleet.start(""), fleet.start(""));
     publisher.publish("deploy", "0");
     until("the old message is there", || peer.get("/gossip")["messages"].get(0).cloned());
     let _handler = fleet.handler(&peer, "log", "on topic deploy -- sh -c 'cat >> got'");
-    publisher.publish("deploy", "1");
+    // The message with the latest time comes first.
+    let fast = free_address();
+    let line = format!("exec {PEER} 127.0.0.1 {} c --gossip-count 0 --http {fast}", fast.port());
+    let mut command = fleet.sandbox.sh(&line);
+    command
+        .env("LD_PRELOAD", faketime())
+        .env("FAKETIME", "+10m")
+        .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    let fast = Member { addr: fast, process: Running(command.spawn().unwrap()) };
+    publisher.until_listed("", 3);
+    fast.publish("deploy", "1");
     fleet.until_file("got", |text| text == "1");
     let addr = peer.addr;
     drop(peer);
-    publisher.until_listed("former=false", 1);
+    publisher.until_listed("former=false", 2);
     publisher.publish("deploy", "2");
     let _peer = fleet.start_at(addr, "");
     fleet.until_file("got", |text| text.contains('2'));
@@ -81,11 +94,13 @@ fn a_handler_survives_a_restart_of_its_peer_and_runs_each_message_once() {
 fn a_stopped_handler_ends_its_command_and_a_missing_command_is_a_mistake() {
     let fleet = Fleet::new();
     let peer = fleet.start("");
-    let script = "trap \"echo ended > state; exit\" TERM; echo runs > state; sleep 60 & wait";
-    let handler = fleet.handler(&peer, "log", &format!("on members -- sh -c '{script}'"));
+    let script =
+        "trap \"sleep 0.2; echo ended > state; exit\" TERM; echo runs > state; sleep 60 & wait";
+    let mut handler = fleet.handler(&peer, "log", &format!("on members -- sh -c '{script}'"));
     fleet.until_file("state", |text| text == "runs\n");
     handler.signal(&["TERM"]);
-    fleet.until_file("state", |text| text == "ended\n");
+    handler.end();
+    assert_eq!(fleet.until_file("state", |_| true), "ended\n", "the handler waits for its command");
     let (code, _, error) = fleet.attach(&peer, "on members -- ./missing.sh");
     assert!(code == 2 && error.contains("cannot run ./missing.sh"), "{code} {error}");
 }

@@ -63,3 +63,18 @@ fn a_plain_http_client_answers_a_query() {
         json!({ "answers": [{ "member": peer.addr, "answer": "0.5" }], "unanswered": [] })
     );
 }
+
+#[test]
+fn a_query_does_not_wait_for_a_program_that_has_ended() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let mut queries = peer.follow("/queries/load", None);
+    queries.event();
+    let results = std::thread::scope(|scope| {
+        let asking = scope.spawn(|| peer.ask("POST /queries/load?timeout=4s", &Value::Null).1);
+        queries.event();
+        drop(queries);
+        asking.join().unwrap()
+    });
+    assert_eq!(results["unanswered"][0]["reason"], "its program has ended");
+}
