@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use axum::Router;
 use clap::CommandFactory;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -35,13 +34,13 @@ use crate::logging::{self, LogHandle, Screen};
 use crate::maelstrom;
 use crate::net::secure::{NetworkKey, NetworkKeys};
 use crate::node::{self, EventLog, Log, NodeLog, Port, StartError};
+use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig, SeedConfig};
 use crate::proto::machine::event::Severity;
 use crate::proto::message::Role;
 use crate::storage::{OpenReplica, OpenStore, has_secret, open_secret};
 
-mod descendants;
 mod exit_reason;
 mod feed;
 mod handlers;
@@ -530,22 +529,13 @@ async fn bind(listen: SocketAddr) -> Result<TcpListener, ExitReason> {
     })
 }
 
-/// Raises the open-file limit to the hard limit. HTTP clients could exhaust the usual default of
-/// 1,024. This process would then fail to answer probes and be voted dead.
-fn allow_files() {
-    if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        // If that fails, the old limit stays.
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, most, most);
-    }
-}
-
 /// Starts the log and the runtime, and runs a node until it ends.
 fn run<N, F>(common: &Common, screen: Screen, node: N) -> Result<(), ExitReason>
 where
     N: FnOnce(Signals, LogHandle) -> F,
     F: Future<Output = Result<(), ExitReason>>,
 {
-    allow_files();
+    os::allow_files();
     let log = logging::init(common.log_options(screen))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)

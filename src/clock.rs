@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use crate::os;
 use crate::proto::base::time::Time;
 
-/// The wall-clock time at startup plus the monotonic time since then. On Linux this includes system
+/// The wall-clock time at startup plus the monotonic time since then. This includes system
 /// suspend, so a process notices that it was suspended.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
@@ -40,25 +41,8 @@ pub(crate) fn wall_clock() -> Time {
     Time::from_micros(u64::try_from(now.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// Returns the time since a fixed moment, including sleep.
-#[cfg(target_os = "linux")]
-fn stopwatch() -> Duration {
-    use nix::time::{ClockId, clock_gettime};
-    // `CLOCK_BOOTTIME` exists since Linux 2.6.39, but a sandbox may forbid it. The fallback does
-    // not count time in suspend.
-    match clock_gettime(ClockId::CLOCK_BOOTTIME) {
-        Ok(time) => Duration::from(time),
-        Err(_) => since_first_use(),
-    }
-}
-
 /// Returns the time since a fixed moment.
-#[cfg(not(target_os = "linux"))]
 fn stopwatch() -> Duration {
-    since_first_use()
-}
-
-fn since_first_use() -> Duration {
     static FIRST: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
-    FIRST.get_or_init(Instant::now).elapsed()
+    os::stopwatch().unwrap_or_else(|| FIRST.get_or_init(Instant::now).elapsed())
 }

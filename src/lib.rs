@@ -103,6 +103,7 @@ pub mod maelstrom;
 pub mod net;
 #[doc(hidden)]
 pub mod node;
+mod os;
 #[doc(hidden)]
 pub mod proto;
 #[cfg(feature = "durable")]

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -19,6 +18,7 @@ use crate::client::{Client, encoded};
 use crate::config::fleet_args::{Filter, FleetArgs, Program, ShellCommand, Trigger};
 use crate::console::fleet::parameters_of;
 use crate::console::{self, AnyCommand, Style};
+use crate::os::{Signal, SignalListener};
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 
 /// Maximum number of commands that answer queries at the same time. Further queries are refused.
@@ -54,7 +54,7 @@ async fn until_stopped(
 ) -> Result<(), ExitReason> {
     job::check(program)?;
     let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        (SignalListener::new(Signal::Interrupt)?, SignalListener::new(Signal::Terminate)?);
     tokio::select! {
         ended = handler => ended,
         _ = interrupt.recv() => Ok(()),

@@ -5,13 +5,12 @@ use std::io::{self, ErrorKind};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
 use super::exit_reason::{ExitReason, warn};
 use crate::config::fleet_args::{EVENT_VARIABLE, Program};
+use crate::os::{ProcessGroup, Signal, is_runnable};
 
 /// Time between SIGTERM and SIGKILL for the command of a handler that is stopped.
 const GRACE: Duration = Duration::from_secs(10);
@@ -21,7 +20,7 @@ const CHECK: Duration = Duration::from_millis(10);
 /// A running command. If it is dropped, the command and its children are ended.
 pub(super) struct Job {
     child: Child,
-    group: Option<Pid>,
+    group: Option<ProcessGroup>,
     captures: bool,
 }
 
@@ -35,17 +34,16 @@ impl Job {
     ) -> io::Result<Self> {
         let (name, arguments) = program.words.split_first().ok_or(ErrorKind::NotFound)?;
         let mut command = Command::new(name);
-        command.args(arguments).env(EVENT_VARIABLE, event).stdin(Stdio::piped()).process_group(0);
+        command.args(arguments).env(EVENT_VARIABLE, event).stdin(Stdio::piped());
         command
             .envs(details.iter().map(|(name, value)| (format!("{EVENT_VARIABLE}_{name}"), value)));
         if captures {
             command.stdout(Stdio::piped());
         }
-        let child = command.spawn().map_err(|error| {
+        let (child, group) = ProcessGroup::spawn(&mut command).map_err(|error| {
             io::Error::new(error.kind(), format!("cannot run {}: {error}", name.display()))
         })?;
-        let group = child.id().and_then(|id| id.try_into().ok()).map(Pid::from_raw);
-        Ok(Self { child, group, captures })
+        Ok(Self { child, group: Some(group), captures })
     }
 
     /// Writes `input` to the command, and waits for its end. Returns its status and its captured output.
@@ -83,20 +81,21 @@ impl Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        let Some(group) = self.group else { return };
+        let Some(group) = &mut self.group else { return };
         if !self.captures {
             // A handler's job is dropped only as the process ends, so the wait blocks nothing. Without it,
             // the next handler's first run could overlap this one.
-            let (_, start) = (killpg(group, Signal::SIGTERM), Instant::now());
+            group.signal(Signal::Terminate);
+            let start = Instant::now();
             while start.elapsed() < GRACE {
                 let _ = self.child.try_wait();
-                if killpg(group, None).is_err() {
+                if group.is_empty() {
                     return;
                 }
                 std::thread::sleep(CHECK);
             }
         }
-        let _ = killpg(group, Signal::SIGKILL);
+        group.signal(Signal::Kill);
     }
 }
 
@@ -112,9 +111,6 @@ pub(super) async fn run(program: &Program, event: (&str, &[(&str, &str)]), input
 /// Refuses a program that does not exist, before the first event would show it.
 pub(super) fn check(program: &Program) -> Result<(), ExitReason> {
     let Some(name) = program.words.first().map(std::path::Path::new) else { return Ok(()) };
-    let is_runnable = |file: &std::path::Path| {
-        file.is_file() && nix::unistd::access(file, nix::unistd::AccessFlags::X_OK).is_ok()
-    };
     let is_found = match std::env::var_os("PATH") {
         _ if name.components().count() > 1 => is_runnable(name),
         Some(dirs) => std::env::split_paths(&dirs).any(|dir| is_runnable(&dir.join(name))),

@@ -9,23 +9,18 @@
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::net::Shutdown;
-use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use nix::fcntl::{FcntlArg, fcntl};
-use nix::sys::signal::{SigSet, Signal};
-use nix::unistd::{Pid, getpgid, getpgrp, getppid, tcgetpgrp};
 use serde_json::Value;
-use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use super::descendants::Descendants;
 use super::exit_reason::{ExitReason, warn};
 use crate::client::{Client, ClientError, Event, Events, encoded};
 use crate::clock::Clock;
 use crate::config::{CLAIM_TOKEN, LockArgs};
 use crate::console::Failure;
+use crate::os::{GuardedParent, Signal, SignalListener, start_guard};
 use crate::proto::base::time::Time;
 use crate::proto::message::claims::LEASES;
 
@@ -40,9 +35,6 @@ const TERMINATE_SHARE: u32 = 4;
 const KILL_SHARE: u32 = 8;
 /// Factor by which this machine's clock may be faster than the peer's.
 const MAX_DRIFT: f64 = 1.05;
-/// Least number of the descriptor by which the command inherits the connection. Scripts redirect lower
-/// ones, which would close it.
-const INHERITED_FD: i32 = 100;
 /// Time after `--wait` in which the peer has to answer.
 const ANSWER: Duration = Duration::from_secs(5);
 
@@ -53,41 +45,46 @@ pub(super) fn run(args: &LockArgs, words: &[OsString], client: Client) -> Result
         let signals = Signals::new()?;
         match args.guard_of {
             None => wait_for_guard(words, signals).await,
-            Some(parent) => guard(args, Pid::from_raw(parent), client, signals).await,
+            Some(parent) => guard(args, &GuardedParent::new(parent)?, client, signals).await,
         }
     })?;
     if code == 0 { Ok(()) } else { Err(ExitReason::Code(code)) }
 }
 
 struct Signals {
-    terminate: unix::Signal,
-    interrupt: unix::Signal,
-    child: unix::Signal,
+    terminate: SignalListener,
+    interrupt: SignalListener,
+    child: SignalListener,
 }
 
 impl Signals {
     fn new() -> io::Result<Self> {
-        let (terminate, interrupt) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        Ok(Self { terminate, interrupt, child: signal(SignalKind::child())? })
+        Ok(Self {
+            terminate: SignalListener::new(Signal::Terminate)?,
+            interrupt: SignalListener::new(Signal::Interrupt)?,
+            child: SignalListener::new(Signal::ChildEnded)?,
+        })
     }
 
     /// Waits for a signal to pass on. None if a child has ended, or it is time for a check.
     async fn next(&mut self) -> Option<Signal> {
         tokio::select! {
-            _ = self.terminate.recv() => Some(Signal::SIGTERM),
-            _ = self.interrupt.recv() => Some(Signal::SIGINT),
+            _ = self.terminate.recv() => Some(Signal::Terminate),
+            _ = self.interrupt.recv() => Some(Signal::Interrupt),
             _ = self.child.recv() => None,
             () = sleep(CHECK) => None,
         }
     }
 
     /// Waits for a signal, or for the end of `parent`. Returns the exit code for it.
-    async fn cancelled(&mut self, parent: Pid) -> u8 {
+    async fn cancelled(&mut self, parent: &GuardedParent) -> u8 {
         loop {
-            let signal = self.next().await.or((getppid() != parent).then_some(Signal::SIGHUP));
-            if let Some(signal) = signal {
-                return 128 + signal as u8;
+            // A shell reports 128 and the number of SIGINT, SIGTERM or SIGHUP.
+            match self.next().await {
+                Some(Signal::Interrupt) => return 130,
+                Some(_) => return 143,
+                None if parent.has_ended() => return 129,
+                None => {}
             }
         }
     }
@@ -96,17 +93,12 @@ impl Signals {
 /// Starts the guard, passes signals on to it, and returns its exit code.
 async fn wait_for_guard(words: &[OsString], mut signals: Signals) -> Result<u8, ExitReason> {
     let mut command = Command::new(std::env::current_exe()?);
-    // A signal to this process group, such as that of `timeout`, does not reach the guard.
-    command.arg(format!("--guard-of={}", Pid::this())).args(words.iter().skip(1)).process_group(0);
-    let mut guard = Descendants::spawn(&mut command)?;
+    command.arg(format!("--guard-of={}", std::process::id())).args(words.iter().skip(1));
+    let mut guard = start_guard(&mut command)?;
     while guard.reap() {
         if guard.code.is_some() {
             // The guard was killed, and has left the command behind.
-            guard.signal_all(Signal::SIGKILL);
-        }
-        if std::mem::take(&mut guard.was_stopped) {
-            // A stopped guard could not end the command in time.
-            guard.signal_child(Signal::SIGCONT);
+            guard.signal_all(Signal::Kill);
         }
         if let Some(signal) = signals.next().await {
             guard.signal_child(signal);
@@ -118,13 +110,11 @@ async fn wait_for_guard(words: &[OsString], mut signals: Signals) -> Result<u8, 
 /// Takes the name, runs the command, and gives the name up. Returns the command's exit code.
 async fn guard(
     args: &LockArgs,
-    parent: Pid,
+    parent: &GuardedParent,
     mut client: Client,
     mut signals: Signals,
 ) -> Result<u8, ExitReason> {
     let path = format!("/claims/{}", encoded(&args.name));
-    // The guard is in the background of a terminal, which may stop it for printing an error.
-    SigSet::from(Signal::SIGTTOU).thread_block()?;
     let silent =
         |_| ExitReason::running(format!("cannot lock {:?}: the peer does not answer", args.name));
     let (mut grant, socket) = tokio::select! {
@@ -133,8 +123,7 @@ async fn guard(
         }
         code = signals.cancelled(parent) => return Ok(code),
     };
-    fcntl(&socket, FcntlArg::F_DUPFD(INHERITED_FD))
-        .or_else(|_| fcntl(&socket, FcntlArg::F_DUPFD(0)))?;
+    parent.pass_on(&socket)?;
     let outcome = run_command(args, parent, &mut grant, &mut signals).await;
     // A time to live keeps the name without this process, but only for as long as a lease.
     let (clock, kept_until) = (grant.clock, grant.since + args.at_least);
@@ -205,19 +194,14 @@ async fn take(
 /// lost, if `parent` is killed, or if the command leaves children behind.
 async fn run_command(
     args: &LockArgs,
-    parent: Pid,
+    parent: &GuardedParent,
     grant: &mut Grant,
     signals: &mut Signals,
 ) -> Result<u8, ExitReason> {
     let Some((program, arguments)) = args.command.split_first() else { return Ok(0) };
     let mut command = Command::new(program);
-    // In the process group of `parent` the command can use the terminal.
-    let group = getpgid(Some(parent))?;
-    command.args(arguments).env(CLAIM_TOKEN, grant.token.to_string()).process_group(group.as_raw());
-    SigSet::from(Signal::SIGTTOU).thread_unblock()?;
-    let spawned = Descendants::spawn(&mut command);
-    SigSet::from(Signal::SIGTTOU).thread_block()?;
-    let mut running = match spawned {
+    command.args(arguments).env(CLAIM_TOKEN, grant.token.to_string());
+    let mut running = match parent.spawn(&mut command) {
         Ok(running) => running,
         Err(error) => {
             warn("peer", &format!("cannot run {}: {error}", program.display()));
@@ -233,20 +217,19 @@ async fn run_command(
             );
         }
         if kill_at.is_none()
-            && (grant.loss.is_some() || running.code.is_some() || getppid() != parent)
+            && (grant.loss.is_some() || running.code.is_some() || parent.has_ended())
         {
             loss = grant.loss.filter(|_| running.code.is_none());
             kill_at = Some(now + GRACE);
-            running.signal_all(Signal::SIGTERM);
+            running.signal_all(Signal::Terminate);
         }
         if kill_at.is_some_and(|at| at <= now) || left <= args.lease() / KILL_SHARE {
-            running.signal_all(Signal::SIGKILL);
+            running.signal_all(Signal::Kill);
         }
         tokio::select! {
             () = grant.follow() => {}
             signal = signals.next() => match signal {
-                // The terminal has sent its SIGINT to the command as well.
-                Some(Signal::SIGINT) if tcgetpgrp(io::stdin()) == Ok(group) && group != getpgrp() => {}
+                Some(Signal::Interrupt) if parent.shares_interrupts() => {}
                 Some(signal) => running.signal_child(signal),
                 None => {}
             },

@@ -10,9 +10,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use sd_notify::NotifyState;
-use tokio::signal::unix::{Signal, SignalKind, signal};
-
 use super::exit_reason::ExitReason;
 use super::terminal::Terminal;
 use crate::config::{Common, read_again, read_keys};
@@ -20,6 +17,7 @@ use crate::console::Foreground;
 use crate::logging::LogHandle;
 use crate::net::secure::{KnownSeeds, NetworkKeys, Secret, Security};
 use crate::node::{self, Handle, Hosted, NodeLog, Port};
+use crate::os::{Signal, SignalListener, notify};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::ConfiguredSeeds;
 use crate::proto::machine::event::Severity;
@@ -79,10 +77,10 @@ type Configure = Box<dyn Fn(ConfiguredSeeds) + Send>;
 
 /// The signal handlers.
 pub(super) struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    reopen: Signal,
-    reread: Signal,
+    interrupt: SignalListener,
+    terminate: SignalListener,
+    reopen: SignalListener,
+    reread: SignalListener,
     terminal: Terminal,
     /// The running console command. While there is one, SIGINT cancels it and the node keeps
     /// running.
@@ -98,10 +96,10 @@ impl Signals {
         Ok(Self {
             // This comes first, because a handler hides that SIGHUP was ignored.
             terminal: Terminal::of_process(),
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            reopen: signal(SignalKind::user_defined1())?,
-            reread: signal(SignalKind::hangup())?,
+            interrupt: SignalListener::new(Signal::Interrupt)?,
+            terminate: SignalListener::new(Signal::Terminate)?,
+            reopen: SignalListener::new(Signal::Reopen)?,
+            reread: SignalListener::new(Signal::Hangup)?,
             foreground: Foreground::default(),
             keys: None,
             config: None,
@@ -196,7 +194,7 @@ impl Signals {
         voice: &NodeLog,
         stop: impl Future<Output = ()>,
     ) -> Result<(), ExitReason> {
-        notify(&[NotifyState::Stopping]);
+        notify(&["STOPPING=1"]);
         // A terminal that closes now is no second request to stop.
         self.terminal = Terminal::default();
         let told = tokio::time::Instant::now();
@@ -217,11 +215,6 @@ impl Signals {
 
 /// Interval for polling the node's readiness, which no single event signals.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-
-fn notify(state: &[NotifyState<'_>]) {
-    // If this fails, the node continues all the same.
-    let _ = sd_notify::notify(state);
-}
 
 /// Returns whether a peer is ready, and why.
 pub(super) fn peer_readiness(machine: &PeerMachine) -> (bool, String) {
@@ -244,11 +237,11 @@ pub(super) fn notify_when_ready<M: Hosted>(node: Handle<M>, is_ready: fn(&M) -> 
         let mut told = String::new();
         while let Ok((ready, why)) = node.look(is_ready).await {
             if ready {
-                notify(&[NotifyState::Ready, NotifyState::Status(&why)]);
+                notify(&["READY=1", &format!("STATUS={why}")]);
                 return;
             }
             if why != told {
-                notify(&[NotifyState::Status(&why)]);
+                notify(&[&format!("STATUS={why}")]);
                 told = why;
             }
             tokio::time::sleep(ASK_AGAIN).await;
@@ -258,5 +251,5 @@ pub(super) fn notify_when_ready<M: Hosted>(node: Handle<M>, is_ready: fn(&M) -> 
 
 /// Reports to systemd what this process is waiting for before it can start its node.
 pub(super) fn notify_wait(why: &str) {
-    notify(&[NotifyState::Status(why)]);
+    notify(&[&format!("STATUS={why}")]);
 }

@@ -4,13 +4,12 @@
 //! hangup if the terminal is lost at about the same time. A process that outlives its terminal
 //! without a SIGHUP, as after `disown` or `setsid`, is a daemon from then on.
 
-use std::fs;
 use std::io::{self, IsTerminal};
-use std::os::fd::AsFd;
 use std::time::Duration;
 
-use nix::unistd::tcgetpgrp;
 use tokio::time::{Instant, sleep};
+
+use crate::os;
 
 /// Longest time between the loss of the terminal and its SIGHUP, in either order. A shell passes the
 /// signal on after the loss, and some terminal emulators send it before.
@@ -21,20 +20,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const QUICK_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// For stdin, stdout and stderr: whether it is a terminal, and whether it is the controlling one.
-type Streams = [(bool, bool); 3];
+type Streams = ([bool; 3], [bool; 3]);
 
 fn streams() -> Streams {
-    fn of(stream: impl IsTerminal + AsFd) -> (bool, bool) {
-        (stream.is_terminal(), tcgetpgrp(stream).is_ok())
-    }
-    [of(io::stdin()), of(io::stdout()), of(io::stderr())]
-}
-
-/// Whether the parent has set SIGHUP to be ignored, as `nohup` does.
-fn is_sighup_ignored() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|it| it & 1 == 1)
+    let terminals =
+        [io::stdin().is_terminal(), io::stdout().is_terminal(), io::stderr().is_terminal()];
+    (terminals, os::controlling_streams())
 }
 
 /// The terminal of the process. The default is that of a process without one.
@@ -50,7 +41,7 @@ impl Terminal {
     /// The terminal whose hangup stops this process, if there is one.
     pub fn of_process() -> Self {
         let streams = streams();
-        let has_one = streams.iter().any(|(is_terminal, _)| *is_terminal) && !is_sighup_ignored();
+        let has_one = streams.0.contains(&true) && !os::outlives_terminal();
         Self { open: has_one.then_some(streams), ..Self::default() }
     }
 

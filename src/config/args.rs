@@ -17,6 +17,7 @@ use crate::http::Origin;
 use crate::logging::{LogOptions, Screen, level_of};
 use crate::maelstrom;
 use crate::net::secure::NetworkKeys;
+use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine::config::{
@@ -236,7 +237,7 @@ impl Common {
     /// `--ephemeral`. The directory is named after the listen IP, because the advertised address
     /// may change with each start.
     pub fn state_dir(&self, program: &str, port: u16) -> Option<PathBuf> {
-        let dir = |ip: IpAddr| self.data_dir.join(format!("{program}-{ip}-{port}"));
+        let dir = |ip: IpAddr| self.data_dir.join(os::file_name(&format!("{program}-{ip}-{port}")));
         // Earlier builds named the directory after the advertised IP. Fall back to it if it exists.
         let former = self.advertise.map(dir).filter(|dir| dir.is_dir());
         let (dir, ephemeral) = (dir(self.ip), self.ephemeral);

@@ -6,10 +6,10 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::net::secure::{BadKeys, NetworkKeys, exposes_given};
+use crate::net::secure::{BadKeys, NetworkKeys};
+use crate::os::{exposes_given, mode_of};
 
 /// Maximum size of a key file in bytes: room for all keys, with a comment each.
 const LONGEST: u64 = 64 << 10;
@@ -37,7 +37,7 @@ pub fn read_keys(path: &Path) -> Result<NetworkKeys, KeyFileError> {
     // Check the open file rather than the path, which may point to a different file by now.
     let metadata = file.metadata().map_err(unreadable)?;
     if exposes_given(&metadata) {
-        let mode = metadata.permissions().mode() & 0o777;
+        let mode = mode_of(&metadata) & 0o777;
         return Err(KeyFileError::Exposed { path: path.to_owned(), mode });
     }
     let mut bytes = Vec::new();
@@ -102,7 +102,7 @@ pub fn read_token(path: &Path) -> Result<Token, TokenError> {
     let mut bytes = Vec::new();
     file.take(MAX_FILE + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if exposes_given(&metadata) {
-        let mode = metadata.mode() & 0o7777;
+        let mode = mode_of(&metadata);
         return Err(TokenError::Exposed { path: path.to_owned(), mode });
     }
     let text = text_of(&bytes).map_err(unreadable)?;

@@ -11,22 +11,16 @@
 mod above_prompt;
 mod answer;
 mod command;
-mod editor_signals;
 pub(crate) mod fleet;
 mod prompt;
 
-use std::fs;
 use std::io::{self, BufRead, IsTerminal, Write};
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nix::sys::termios::{self, SetArg, Termios};
-use nix::unistd::{getpgrp, tcgetpgrp};
 use rustyline::error::ReadlineError;
 use tokio::runtime::Handle;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
@@ -39,6 +33,7 @@ use crate::config::fleet_args::FleetCommand;
 use crate::json::printable;
 use crate::logging::Screen;
 use crate::node::PeerHandle;
+use crate::os::{self, Signal, SignalListener, TerminalModes, is_at_terminal};
 
 /// The prompt on a terminal.
 const PROMPT: &str = "> ";
@@ -51,38 +46,9 @@ const MAX_LINE: u64 = 2 << 20;
 /// Where commands come from.
 pub enum Commands {
     /// A terminal with a line editor, and the terminal settings to restore at exit.
-    Terminal(Box<Prompt>, Termios),
+    Terminal(Box<Prompt>, TerminalModes),
     /// Plain lines.
     Lines,
-}
-
-/// Whether this process may read from its terminal. A background process would be stopped if it
-/// tried.
-fn is_at_terminal() -> bool {
-    let stdin = io::stdin();
-    stdin.is_terminal()
-        && match tcgetpgrp(&stdin) {
-            Ok(front) => front == getpgrp(),
-            // Stdin is not this process's controlling terminal. If another session owns it, this
-            // process is a daemon and must not read it. Otherwise a program created the terminal
-            // for this process.
-            Err(_) => !is_somebodys(),
-        }
-}
-
-/// Whether stdin is the controlling terminal of any session. This needs Linux's `/proc`, and
-/// returns true on other systems.
-fn is_somebodys() -> bool {
-    let terminal = fs::metadata("/proc/self/fd/0").map(|terminal| terminal.rdev());
-    let (Ok(terminal), Ok(processes)) = (terminal, fs::read_dir("/proc")) else { return true };
-    let is_there = |process: fs::DirEntry| {
-        let stat = fs::read_to_string(process.path().join("stat")).ok()?;
-        // Skip the process name, which may contain any character. The fields after it are state,
-        // parent, group, session and terminal.
-        let at: u64 = stat.rsplit_once(')')?.1.split_whitespace().nth(4)?.parse().ok()?;
-        Some(at == terminal)
-    };
-    processes.flatten().any(|process| is_there(process) == Some(true))
 }
 
 /// Decides whether there is a console, and where the log goes. `wanted` is the user's choice, if
@@ -95,7 +61,7 @@ pub fn prepare(wanted: Option<bool>) -> (Option<Commands>, Screen) {
     if at_terminal
         && io::stdout().is_terminal()
         && let Ok((editor, modes)) = prompt()
-        && editor_signals::block().is_ok()
+        && os::block_editor_signals().is_ok()
     {
         let log = Box::new(AbovePrompt);
         return (Some(Commands::Terminal(Box::new(editor), modes)), Screen::Prompt(log));
@@ -141,7 +107,7 @@ impl Foreground {
 /// The console of a peer.
 pub struct Console {
     ended: oneshot::Receiver<()>,
-    modes: Option<Termios>,
+    modes: Option<TerminalModes>,
     foreground: Foreground,
 }
 
@@ -170,7 +136,7 @@ impl Console {
         };
         if modes.is_some() {
             let foreground = foreground.clone();
-            editor_signals::receive_interrupts(move || foreground.end())?;
+            os::receive_interrupts(move || foreground.end())?;
         }
         let desk = CommandLoop {
             runtime,
@@ -181,7 +147,7 @@ impl Console {
             is_guest: false,
         };
         std::thread::Builder::new().name("commands".to_owned()).spawn(move || {
-            editor_signals::receive_resizes();
+            os::receive_resizes();
             // If stdin or stdout fails, the console ends, as at the end of its input.
             let _ = desk.serve(commands);
             let _ = end.send(());
@@ -202,7 +168,7 @@ impl Drop for Console {
         self.foreground.end();
         above_prompt::end_line();
         if let Some(modes) = &self.modes {
-            let _ = termios::tcsetattr(io::stdin(), SetArg::TCSANOW, modes);
+            os::restore_terminal(modes);
         }
     }
 }
@@ -219,7 +185,7 @@ pub fn attached(runtime: Handle, client: Client, style: Style) -> io::Result<()>
     // the handler that it finds.
     let mut interrupts = {
         let _within = runtime.enter();
-        signal(SignalKind::interrupt())?
+        SignalListener::new(Signal::Interrupt)?
     };
     runtime.spawn(async move {
         // While a line is being edited, Ctrl-C arrives as a key press, not as SIGINT.

@@ -1,10 +1,8 @@
 //! The line editor, with a history and completion of commands, members and keys.
 
 use std::borrow::Cow;
-use std::io;
 use std::time::Duration;
 
-use nix::sys::termios::{self, Termios};
 use rustyline::completion::Completer;
 use rustyline::highlight::{CmdKind, Highlighter};
 use rustyline::hint::Hinter;
@@ -20,6 +18,7 @@ use super::answer::all;
 use super::command::WORDS;
 use crate::client::{Client, encoded};
 use crate::config::fleet_args::FLEET_WORDS;
+use crate::os::{TerminalModes, terminal_modes};
 
 /// Number of commands in the history.
 const REMEMBERED: usize = 1_000;
@@ -31,8 +30,8 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);
 pub type Prompt = Editor<Completion, MemHistory>;
 
 /// Creates the line editor. Also returns the original terminal settings.
-pub fn prompt() -> rustyline::Result<(Prompt, Termios)> {
-    let modes = termios::tcgetattr(io::stdin()).map_err(io::Error::from)?;
+pub fn prompt() -> rustyline::Result<(Prompt, TerminalModes)> {
+    let modes = terminal_modes()?;
     let config = Config::builder()
         .max_history_size(REMEMBERED)?
         .auto_add_history(true)

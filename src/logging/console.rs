@@ -5,14 +5,13 @@
 //! slow, lines are dropped from the console. The file has all of them. The thread ends when the
 //! reader has closed the pipe.
 
-use std::fs::File;
 use std::io::{self, IsTerminal, Write};
-use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{CONSOLE_LINE_LIMIT, Screen, line_format};
+use crate::os;
 
 /// Capacity of the console queue in bytes, roughly a thousand lines. The writer thread may hold the
 /// same amount in its own buffer.
@@ -52,17 +51,17 @@ struct ConsoleQueue {
 impl ConsoleOutput {
     /// Opens the console. It is coloured if it is a terminal and NO_COLOR is not set.
     pub(super) fn on(screen: Screen) -> io::Result<Arc<Self>> {
-        let may_colour = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+        let may_colour = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+            && os::enable_colours();
         // The descriptor is copied, because std's stdout stays locked while a write is stuck.
-        let copy = |fd: BorrowedFd<'_>| fd.try_clone_to_owned().map(File::from);
         match screen {
             Screen::Stdout => {
                 let stdout = io::stdout();
-                Self::start(copy(stdout.as_fd())?, stdout.is_terminal() && may_colour)
+                Self::start(os::file_of(&stdout)?, stdout.is_terminal() && may_colour)
             }
             Screen::Stderr => {
                 let stderr = io::stderr();
-                Self::start(copy(stderr.as_fd())?, stderr.is_terminal() && may_colour)
+                Self::start(os::file_of(&stderr)?, stderr.is_terminal() && may_colour)
             }
             Screen::Prompt(prompt) => Self::start(prompt, may_colour),
         }

@@ -5,11 +5,11 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
 use super::{FILE_LINE_LIMIT, LogError, line_format};
+use crate::os;
 
 /// The open file. [`LogFile::reopen`] replaces it.
 #[derive(Debug)]
@@ -64,9 +64,8 @@ impl LineWriter for File {
         }
         // Open the file again, because a descriptor in append mode cannot write at an offset.
         let Ok(again) = OpenOptions::new().write(true).open(path) else { return false };
-        let same =
-            again.metadata().is_ok_and(|it| (it.dev(), it.ino()) == (here.dev(), here.ino()));
-        same && end > begin && again.write_all_at(b"\n", end - 1).is_ok()
+        let same = again.metadata().is_ok_and(|it| os::is_same_file(&it, &here));
+        same && end > begin && os::write_all_at(&again, b"\n", end - 1).is_ok()
     }
 }
 

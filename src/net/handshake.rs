@@ -11,16 +11,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use nix::errno::Errno;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::codec::{self, DecodeError, EncodeError, ProtocolVersion, VersionRange};
-use super::names;
 use super::secure::{Security, Session};
+use super::{interfaces, names};
 pub use crate::compat::net::handshake::*;
+use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
@@ -455,11 +455,8 @@ async fn dial(
     Terms { speaks, security }: Terms<'_>,
 ) -> Result<(Opened, Welcome), DialError> {
     let probe = hello.purpose == Purpose::Probe;
-    let connected = match probe {
-        true => connect_for_probe(at).await,
-        false => TcpStream::connect(at).await,
-    };
-    let stream = connected.map_err(|error| evidence_of(&error, has_network))?;
+    let connected = connect(at, probe, os::LOCAL_REFUSAL_TIME).await;
+    let stream = connected.map_err(|error| evidence_of(&error, interfaces::has_network))?;
     // A probe has only one message in flight at a time, so it needs no `TCP_NODELAY`.
     if !probe {
         stream.set_nodelay(true)?;
@@ -502,14 +499,24 @@ fn welcomed(frame: &[u8], speaks: VersionRange) -> Result<(ProtocolVersion, Welc
     }
 }
 
-/// Connects for one message and one answer. TCP ACKs are delayed, so that they are piggybacked on
-/// data. This saves two of eight packets, which matters because a seed probes every newcomer.
-async fn connect_for_probe(to: SocketAddr) -> io::Result<TcpStream> {
+/// Connects. A probe delays its TCP ACKs, which saves two of eight packets. That matters because a seed
+/// probes every newcomer. A connect to this machine counts as refused after `local_refusal`.
+async fn connect(
+    to: SocketAddr,
+    is_probe: bool,
+    local_refusal: Option<Duration>,
+) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    #[cfg(target_os = "linux")]
-    // A failure is ignored: the option only saves packets.
-    let _ = socket2::SockRef::from(&socket).set_tcp_quickack(false);
-    socket.connect(to).await
+    if is_probe {
+        os::delay_acks(&socket);
+    }
+    let connecting = socket.connect(to);
+    match local_refusal.filter(|_| interfaces::is_own(to)) {
+        Some(limit) => {
+            timeout(limit, connecting).await.map_err(|_| io::ErrorKind::ConnectionRefused)?
+        }
+        None => connecting.await,
+    }
 }
 
 /// Classifies a connect(2) error by what it proves about the remote process. `has_network` returns
@@ -528,9 +535,7 @@ fn evidence_of(error: &io::Error, has_network: impl Fn() -> bool) -> DialError {
         io::ErrorKind::InvalidInput | io::ErrorKind::PermissionDenied => {
             DialError::Final(OpenError::TimedOut)
         }
-        _ if error.raw_os_error() == Some(Errno::EHOSTDOWN as i32) => {
-            DialError::Final(OpenError::TimedOut)
-        }
+        _ if os::is_host_down(error) => DialError::Final(OpenError::TimedOut),
         // There is no route. This host has a network, so the fault is elsewhere.
         io::ErrorKind::NetworkUnreachable if has_network() => DialError::Final(OpenError::TimedOut),
         // This host has no network (ENETUNREACH, ENETDOWN), no descriptors, memory or ports left
@@ -538,23 +543,6 @@ fn evidence_of(error: &io::Error, has_network: impl Fn() -> bool) -> DialError {
         // (EAFNOSUPPORT).
         _ => DialError::Final(OpenError::Local),
     }
-}
-
-/// Whether an interface of this host is up and has an address other than loopback or IPv6
-/// link-local. If that cannot be determined, the host counts as connected.
-fn has_network() -> bool {
-    use nix::net::if_::InterfaceFlags;
-    let Ok(mut interfaces) = nix::ifaddrs::getifaddrs() else { return true };
-    interfaces.any(|interface| {
-        let address = interface.address.filter(|address| {
-            let is_local = |ip: std::net::Ipv6Addr| ip.is_unicast_link_local();
-            address.as_sockaddr_in().is_some()
-                || address.as_sockaddr_in6().is_some_and(|address| !is_local(address.ip()))
-        });
-        address.is_some()
-            && interface.flags.contains(InterfaceFlags::IFF_UP)
-            && !interface.flags.contains(InterfaceFlags::IFF_LOOPBACK)
-    })
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 pub mod codec;
 pub mod handshake;
+pub(crate) mod interfaces;
 pub mod names;
 #[cfg(not(feature = "encryption"))]
 pub(crate) mod plain;

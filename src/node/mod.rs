@@ -78,9 +78,7 @@ const BACKLOG: u32 = 1_024;
 /// If the address cannot be used, for example because the port is taken.
 pub async fn bind(listen: SocketAddr) -> io::Result<TcpListener> {
     let socket = if listen.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // A restarted node must be able to bind its port while connections of its previous run are
-    // still closing. On Linux this does not allow two processes on one port.
-    socket.set_reuseaddr(true)?;
+    crate::os::allow_rebinding(&socket)?;
     socket.bind(listen)?;
     socket.listen(BACKLOG)
 }

@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use super::{StorageError, UNFINISHED, put_in_place};
-use crate::net::secure::{KnownSeeds, Secret, exposes_made};
+use crate::net::secure::{KnownSeeds, Secret};
+use crate::os::{create_private, exposes_made};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::network::Network;
@@ -21,8 +21,6 @@ use crate::proto::machine::network::Network;
 const SECRET: &str = "identity";
 /// Name of the file with the identities of seeds.
 const KNOWN_SEEDS: &str = "known-seeds";
-/// Only the owner reads and writes the secret.
-const PRIVATE: u32 = 0o600;
 /// Maximum bytes of either file: room for ten thousand seeds.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
@@ -59,8 +57,7 @@ fn make_secret(unfinished: &Path, file: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut made =
-        OpenOptions::new().write(true).create_new(true).mode(PRIVATE).open(unfinished)?;
+    let mut made = create_private(unfinished)?;
     writeln!(made, "{}", secret.line())?;
     made.sync_all()?;
     put_in_place(unfinished, file)?;

@@ -17,10 +17,11 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
+
+use crate::os::{sync_dir, write_all_at};
 
 /// The first bytes of a journal with an epoch. As the length of a record, they would exceed any
 /// file of format 4.
@@ -76,7 +77,7 @@ impl Journal {
         let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
         if let Some(dir) = path.parent().filter(|_| is_new) {
             // The name of a new file is durable only once its directory is synced.
-            File::open(dir)?.sync_all()?;
+            sync_dir(dir)?;
         }
         let mut content = Vec::new();
         file.read_to_end(&mut content)?;
@@ -187,18 +188,19 @@ impl Journal {
         self.write_header()?;
         let number = self.last + 1;
         let bytes = self.encode(number, Some(record))?;
-        self.file.write_all_at(&bytes, self.start() + self.length)?;
+        write_all_at(&self.file, &bytes, self.start() + self.length)?;
         self.file.sync_data()?;
         (self.last, self.length) = (number, self.length + bytes.len() as u64);
         // The mark is not synced, and the next record overwrites it. Without it nothing is lost, but
         // damage of this record looks like a crash.
-        let _ = self.file.write_all_at(&self.encode(number + 1, None)?, self.start() + self.length);
+        let _ =
+            write_all_at(&self.file, &self.encode(number + 1, None)?, self.start() + self.length);
         Ok(())
     }
 
     fn write_header(&mut self) -> io::Result<()> {
         if !self.has_header {
-            self.file.write_all_at(&header_of(self.epoch), 0)?;
+            write_all_at(&self.file, &header_of(self.epoch), 0)?;
             self.file.sync_data()?;
             self.has_header = true;
         }

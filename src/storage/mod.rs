@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::JoinHandle;
 use std::{fs, io};
 
+use crate::os;
 use crate::proto::machine::{Batch, DiskRoom};
 use redb::{Builder, Database, DatabaseError, ReadableTable, TableDefinition, WriteTransaction};
 
@@ -293,7 +294,7 @@ fn put_in_place(unfinished: &Path, file: &Path) -> io::Result<()> {
     }
     let Some(dir) = file.parent() else { return Ok(()) };
     // The new name is durable only once its directory is synced.
-    fs::File::open(dir)?.sync_all()
+    os::sync_dir(dir)
 }
 
 /// How a store without a journal writes its changes.

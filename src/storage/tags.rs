@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::{StorageError, UNFINISHED};
+use crate::os::sync_dir;
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
 
 /// Name of the file.
@@ -88,7 +89,7 @@ impl TagsFile {
         file.write_all(&serde_json::to_vec(&self.kept)?)?;
         file.sync_all()?;
         fs::rename(&unfinished, self.dir.join(FILE))?;
-        File::open(&self.dir)?.sync_all()
+        sync_dir(&self.dir)
     }
 }
 

@@ -8,6 +8,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::os::{allocate, space_of};
 use crate::proto::machine::DiskRoom;
 
 /// Name of the reserve in the data directory.
@@ -57,13 +58,8 @@ impl Volume {
     }
 
     /// Measures the free space. A volume that does not report its size counts as endless.
-    #[allow(clippy::useless_conversion)] // the types differ between systems
     pub fn measure(&mut self) {
-        let found = nix::sys::statvfs::statvfs(&self.dir).ok().filter(|it| it.blocks() > 0);
-        (self.total, self.free) = found.map_or((u64::MAX, u64::MAX), |it| {
-            let bytes = |blocks| u64::from(blocks).saturating_mul(it.fragment_size().into());
-            (bytes(it.blocks()), bytes(it.blocks_available()))
-        });
+        (self.total, self.free) = space_of(&self.dir).unwrap_or((u64::MAX, u64::MAX));
     }
 
     fn whole_reserve(&self) -> u64 {
@@ -134,17 +130,6 @@ impl Volume {
             self.measure();
         }
     }
-}
-
-#[cfg(target_os = "linux")]
-fn allocate(file: &File, length: u64) -> io::Result<()> {
-    Ok(nix::fcntl::posix_fallocate(file, 0, length.try_into().map_err(io::Error::other)?)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn allocate(file: &File, length: u64) -> io::Result<()> {
-    use std::os::unix::fs::FileExt;
-    file.write_all_at(&vec![0; length.try_into().map_err(io::Error::other)?], 0)
 }
 
 /// Whether an error means that the volume, or this user's share of it, is full.

@@ -197,6 +197,20 @@ fn no_code_uses_the_paths_of_earlier_releases() {
     }
 }
 
+#[test]
+fn only_os_depends_on_the_operating_system() {
+    let mut found = Vec::new();
+    files(&root().join("src"), ".rs", &mut found);
+    found.retain(|file| !is_test(file) && top(&module_of(file)) != "os");
+    assert!(found.len() > 100, "the files were found");
+    for file in found {
+        let code = code(&fs::read_to_string(&file).unwrap());
+        for word in ["nix::", "(unix", "windows", "target_os", "target_vendor", "os::fd", "\"/proc"] {
+            assert!(!code.contains(word), "{} has {word}", file.display());
+        }
+    }
+}
+
 /// The folders of `proto`, lowest first. Folders of one layer do not import each other.
 const LAYERS: [&[&str]; 7] = [
     &["base"],

@@ -6,7 +6,6 @@
 //! each message comes from a process that has a key of the network. The [`Identity`] in a hello or
 //! a welcome belongs to the process at the other end.
 
-mod file_access;
 mod keys;
 mod known_seeds;
 mod noise;
@@ -17,7 +16,7 @@ mod signatures;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-pub use file_access::{exposes_given, exposes_made};
+pub use crate::os::{exposes_given, exposes_made};
 pub use keys::{BadKeys, KEY, MAX_KEYS, NetworkKey, NetworkKeys};
 pub use known_seeds::{KnownSeeds, NotKept};
 pub use noise::{Accepting, Dialling, Heard, MAX_RECORD, NoiseError, Opener, Sealer, Session};

@@ -1,10 +1,14 @@
-//! Checks that other users cannot access a file with a secret.
+//! Owners and permissions of files. Other users must not access a file with a secret.
 
-use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
+use std::fs::{self, File, Metadata, OpenOptions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, lchown};
+use std::path::Path;
 
 use nix::unistd::{getegid, geteuid};
 
+/// Mode of a file that only its owner reads and writes.
+const PRIVATE: u32 = 0o600;
 /// Permission masks for secret files. A file that other users can access is refused. The process's
 /// own groups may have access, because Kubernetes grants access by group.
 const OTHERS: u32 = 0o007;
@@ -21,10 +25,10 @@ struct Process {
 
 impl Process {
     fn this() -> Self {
-        let mut groups = vec![getegid().as_raw()];
+        let groups = [getegid()].into_iter();
         #[cfg(not(target_vendor = "apple"))]
-        groups.extend(nix::unistd::getgroups().into_iter().flatten().map(nix::unistd::Gid::as_raw));
-        Self { user: geteuid().as_raw(), groups }
+        let groups = groups.chain(nix::unistd::getgroups().into_iter().flatten());
+        Self { user: geteuid().as_raw(), groups: groups.map(|group| group.as_raw()).collect() }
     }
 
     /// Whether other users can access a file that this process created.
@@ -51,6 +55,37 @@ pub fn exposes_made(file: &Metadata) -> bool {
 /// secret in a pod with `fsGroup`.
 pub fn exposes_given(file: &Metadata) -> bool {
     Process::this().exposes_given(file.uid(), file.gid(), file.mode())
+}
+
+/// The permission bits of a file, for an error.
+pub fn mode_of(file: &Metadata) -> u32 {
+    file.mode() & 0o7777
+}
+
+/// Creates a new file that other users cannot access.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).create_new(true).mode(PRIVATE).open(path)
+}
+
+/// If this process runs as root, gives `path` to the owner of `dir`. A service that runs as that user
+/// could not use it otherwise.
+pub fn give_to_owner_of(dir: &Path, path: &Path) -> io::Result<()> {
+    let owner = fs::metadata(dir)?;
+    let is_needed = geteuid().is_root() && owner.uid() != 0;
+    if is_needed { lchown(path, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
+}
+
+/// The step that gives this process access to a path, if another user is the cause. That user owns the
+/// path, or the closest directory above it that this process can see.
+pub fn access_advice(path: &Path) -> Option<String> {
+    let (path, found) = path.ancestors().find_map(|it| Some((it, fs::metadata(it).ok()?)))?;
+    let (owner, user, shown) = (found.uid(), geteuid(), path.display());
+    let step = match found.is_dir() {
+        true => format!("give that directory and its files to uid {user}, or choose another"),
+        false => format!("chown {user} it, on the host if it is mounted into a container"),
+    };
+    let cause = format!("{shown} belongs to uid {owner}, and this process runs as uid {user}");
+    (owner != user.as_raw()).then(|| format!("{cause}: {step}"))
 }
 
 #[cfg(test)]

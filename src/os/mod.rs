@@ -1,0 +1,40 @@
+//! Everything that differs between operating systems.
+//!
+//! The lists below are the whole interface. `unix` and `windows` each define every name in them, and
+//! no other module has a condition on the system. `unix` describes each item, and `windows` only
+//! what differs.
+
+// Without the programs, a part of the interface has no user.
+#![cfg_attr(not(feature = "programs"), allow(dead_code, unused_imports))]
+
+#[cfg(feature = "programs")]
+mod signal;
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
+
+#[cfg(unix)]
+use unix as system;
+#[cfg(windows)]
+use windows as system;
+
+pub use system::access::{
+    access_advice, create_private, exposes_given, exposes_made, give_to_owner_of, mode_of,
+};
+pub use system::files::{allocate, file_name, is_same_file, space_of, sync_dir, write_all_at};
+pub use system::net::{
+    LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, is_host_down,
+    is_lookup_temporary,
+};
+pub use system::runtime::{allow_files, enable_colours, file_of, stopwatch};
+#[cfg(feature = "programs")]
+pub use {
+    signal::Signal,
+    system::process::{GuardedParent, ProcessGroup, is_runnable, start_guard},
+    system::service::{notify, watchdog_period},
+    system::terminal::{
+        SignalListener, TerminalModes, block_editor_signals, controlling_streams, is_at_terminal,
+        outlives_terminal, receive_interrupts, receive_resizes, restore_terminal, terminal_modes,
+    },
+};

@@ -1,0 +1,43 @@
+//! Files, directories and volumes.
+
+use std::fs::{File, Metadata};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+
+/// Writes all bytes at an offset. The file's position afterwards is unspecified.
+pub fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    file.write_all_at(bytes, offset)
+}
+
+/// Makes the names in a directory durable.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
+/// The name of a file for a text that may contain an IPv6 address.
+pub fn file_name(text: &str) -> String {
+    text.to_owned()
+}
+
+/// The bytes of the volume with this directory, and those that this user may still take. None if the
+/// volume does not report its size.
+#[allow(clippy::useless_conversion)] // the types differ between systems
+pub fn space_of(dir: &Path) -> Option<(u64, u64)> {
+    let found = nix::sys::statvfs::statvfs(dir).ok().filter(|it| it.blocks() > 0)?;
+    let bytes = |blocks| u64::from(blocks).saturating_mul(found.fragment_size().into());
+    Some((bytes(found.blocks()), bytes(found.blocks_available())))
+}
+
+/// Takes space on the volume for the first `length` bytes of a file. They may be overwritten.
+pub fn allocate(file: &File, length: u64) -> io::Result<()> {
+    let length = length.try_into().map_err(io::Error::other)?;
+    #[cfg(target_os = "linux")]
+    return Ok(nix::fcntl::posix_fallocate(file, 0, length)?);
+    #[cfg(not(target_os = "linux"))]
+    file.write_all_at(&vec![0; length], 0)
+}

@@ -1,0 +1,12 @@
+//! Linux, macOS and other Unix systems.
+
+pub mod access;
+pub mod files;
+pub mod net;
+#[cfg(feature = "programs")]
+pub mod process;
+pub mod runtime;
+#[cfg(feature = "programs")]
+pub mod service;
+#[cfg(feature = "programs")]
+pub mod terminal;

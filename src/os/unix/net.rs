@@ -1,0 +1,58 @@
+//! Sockets and interfaces.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+use tokio::net::TcpSocket;
+
+/// Time after which a pending connect to this machine counts as refused. None if the system reports
+/// a refusal at once.
+pub const LOCAL_REFUSAL_TIME: Option<Duration> = None;
+
+/// Lets a restarted node bind its port while connections of its previous run are still closing. A
+/// second listener at the same address is still refused.
+pub fn allow_rebinding(socket: &TcpSocket) -> io::Result<()> {
+    socket.set_reuseaddr(true)
+}
+
+/// Delays TCP ACKs, so that they are piggybacked on data. Only Linux has that option.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub fn delay_acks(socket: &TcpSocket) {
+    // A failure is ignored: the option only saves packets.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(socket).set_tcp_quickack(false);
+}
+
+/// Whether a connect has failed with EHOSTDOWN, which has no `ErrorKind`.
+pub fn is_host_down(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(Errno::EHOSTDOWN as i32)
+}
+
+/// Whether the lookup of a name has failed because no name server has answered (EAI_AGAIN).
+pub fn is_lookup_temporary(error: &io::Error) -> bool {
+    // The error has only the text of the code. musl's text differs from that of glibc and macOS.
+    let text = error.to_string();
+    text.ends_with("Temporary failure in name resolution") || text.ends_with("Try again")
+}
+
+/// The addresses of the interfaces that are up, except those of the loopback interface.
+///
+/// # Errors
+///
+/// On Linux, if a sandbox forbids AF_NETLINK.
+pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
+    let up = getifaddrs()?.filter(|interface| {
+        interface.flags.contains(InterfaceFlags::IFF_UP)
+            && !interface.flags.contains(InterfaceFlags::IFF_LOOPBACK)
+    });
+    let addresses = up.filter_map(|interface| {
+        let address = interface.address?;
+        let v4 = address.as_sockaddr_in().map(|it| it.ip().into());
+        v4.or_else(|| address.as_sockaddr_in6().map(|it| it.ip().into()))
+    });
+    Ok(addresses.collect())
+}

@@ -1,0 +1,123 @@
+//! The terminal of this process, and the signals that it receives.
+
+use std::fs;
+use std::io::{self, IsTerminal};
+use std::os::unix::fs::MetadataExt;
+
+use nix::sys::signal::{SigSet, Signal as UnixSignal, kill};
+use nix::sys::termios::{self, SetArg, Termios};
+use nix::unistd::{Pid, getpgrp, tcgetpgrp};
+use tokio::signal::unix::{self, SignalKind};
+
+use crate::os::signal::Signal;
+
+pub(super) fn number_of(signal: Signal) -> UnixSignal {
+    match signal {
+        Signal::Interrupt => UnixSignal::SIGINT,
+        Signal::Terminate => UnixSignal::SIGTERM,
+        Signal::Hangup => UnixSignal::SIGHUP,
+        Signal::Reopen => UnixSignal::SIGUSR1,
+        Signal::ChildEnded => UnixSignal::SIGCHLD,
+        Signal::Kill => UnixSignal::SIGKILL,
+    }
+}
+
+/// The handler of one signal.
+pub struct SignalListener(unix::Signal);
+
+impl SignalListener {
+    /// Installs the handler. The signal no longer ends the process.
+    pub fn new(signal: Signal) -> io::Result<Self> {
+        unix::signal(SignalKind::from_raw(number_of(signal) as i32)).map(Self)
+    }
+
+    /// Waits for the signal. None once the runtime has ended. Cancel safe.
+    pub async fn recv(&mut self) -> Option<()> {
+        self.0.recv().await
+    }
+}
+
+/// For stdin, stdout and stderr: whether it is the controlling terminal.
+pub fn controlling_streams() -> [bool; 3] {
+    [tcgetpgrp(io::stdin()), tcgetpgrp(io::stdout()), tcgetpgrp(io::stderr())].map(|it| it.is_ok())
+}
+
+/// Whether this process was started to outlive its terminal, as by `nohup`. A handler of SIGHUP hides
+/// that.
+pub fn outlives_terminal() -> bool {
+    let Ok(status) = fs::read_to_string("/proc/self/status") else {
+        // Only Linux shows the ignored signals. `nohup` also redirects both output streams.
+        return !io::stdout().is_terminal() && !io::stderr().is_terminal();
+    };
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|it| it & 1 == 1)
+}
+
+/// Whether this process may read from its terminal. A background process would be stopped if it
+/// tried.
+pub fn is_at_terminal() -> bool {
+    let stdin = io::stdin();
+    stdin.is_terminal()
+        && match tcgetpgrp(&stdin) {
+            Ok(front) => front == getpgrp(),
+            // Stdin is not this process's controlling terminal. If another session owns it, this
+            // process is a daemon and must not read it. Otherwise a program created the terminal
+            // for this process.
+            Err(_) => !is_somebodys(),
+        }
+}
+
+/// Whether stdin is the controlling terminal of any session. This needs Linux's `/proc`, and
+/// returns true on other systems.
+fn is_somebodys() -> bool {
+    let terminal = fs::metadata("/proc/self/fd/0").map(|terminal| terminal.rdev());
+    let (Ok(terminal), Ok(processes)) = (terminal, fs::read_dir("/proc")) else { return true };
+    let is_there = |process: fs::DirEntry| {
+        let stat = fs::read_to_string(process.path().join("stat")).ok()?;
+        // Skip the process name, which may contain any character. The fields after it are state,
+        // parent, group, session and terminal.
+        let at: u64 = stat.rsplit_once(')')?.1.split_whitespace().nth(4)?.parse().ok()?;
+        Some(at == terminal)
+    };
+    processes.flatten().any(|process| is_there(process) == Some(true))
+}
+
+/// The settings of the terminal, which a line editor changes.
+pub type TerminalModes = Termios;
+
+pub fn terminal_modes() -> io::Result<TerminalModes> {
+    Ok(termios::tcgetattr(io::stdin())?)
+}
+
+pub fn restore_terminal(modes: &TerminalModes) {
+    let _ = termios::tcsetattr(io::stdin(), SetArg::TCSANOW, modes);
+}
+
+/// Blocks SIGINT and SIGWINCH in this thread, and in those that it starts later.
+///
+/// rustyline installs handlers for both while it reads a line. It notices a signal only if that
+/// interrupts its own thread, and the system may choose any thread that does not block it. So SIGWINCH
+/// is left to that thread, and SIGINT is received without a handler.
+pub fn block_editor_signals() -> io::Result<()> {
+    Ok((UnixSignal::SIGINT | UnixSignal::SIGWINCH).thread_block()?)
+}
+
+/// Lets a change of the window's size interrupt this thread.
+pub fn receive_resizes() {
+    // If this fails, the editor keeps the old width until the next line.
+    let _ = SigSet::from(UnixSignal::SIGWINCH).thread_unblock();
+}
+
+/// Starts a thread that receives the blocked SIGINT. Unless `end_command` has ended a command, it stops
+/// the peer.
+pub fn receive_interrupts(end_command: impl Fn() -> bool + Send + 'static) -> io::Result<()> {
+    let receive = move || {
+        while SigSet::from(UnixSignal::SIGINT).wait().is_ok() {
+            if !end_command() {
+                // A process may always signal itself.
+                let _ = kill(Pid::this(), UnixSignal::SIGTERM);
+            }
+        }
+    };
+    std::thread::Builder::new().name("interrupts".to_owned()).spawn(receive).map(drop)
+}

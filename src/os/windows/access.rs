@@ -1,0 +1,30 @@
+//! Permissions of files. A file inherits those of its folder, and they are not checked. The folders of a
+//! user's profile are private by default.
+
+use std::fs::{File, Metadata};
+use std::io;
+use std::path::Path;
+
+pub fn exposes_made(_: &Metadata) -> bool {
+    false
+}
+
+pub fn exposes_given(_: &Metadata) -> bool {
+    false
+}
+
+pub fn mode_of(_: &Metadata) -> u32 {
+    0
+}
+
+pub fn create_private(path: &Path) -> io::Result<File> {
+    File::create_new(path)
+}
+
+pub fn give_to_owner_of(_: &Path, _: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+pub fn access_advice(_: &Path) -> Option<String> {
+    None
+}

@@ -1,0 +1,41 @@
+//! Files, directories and volumes.
+
+use std::fs::{File, Metadata, OpenOptions};
+use std::io::{self, Seek, SeekFrom, Write};
+use std::os::windows::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+/// The flag of `CreateFile` without which a directory cannot be opened.
+const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
+
+pub fn write_all_at(mut file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    file.seek(SeekFrom::Start(offset))?;
+    file.write_all(bytes)
+}
+
+/// Some file systems and shares cannot flush a directory. So a failure is no error here.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    let opened = OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(dir);
+    let _ = opened.and_then(|dir| dir.sync_all());
+    Ok(())
+}
+
+/// Stable Rust does not show the number of a file, so this compares the times.
+pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    (one.creation_time(), one.last_write_time()) == (other.creation_time(), other.last_write_time())
+}
+
+/// A name must not contain a colon.
+pub fn file_name(text: &str) -> String {
+    text.replace(':', "_")
+}
+
+pub fn space_of(dir: &Path) -> Option<(u64, u64)> {
+    let found = fs4::statvfs(dir).ok().filter(|it| it.total_space() > 0)?;
+    Some((found.total_space(), found.available_space()))
+}
+
+/// A file is not sparse by default, so its length takes space.
+pub fn allocate(file: &File, length: u64) -> io::Result<()> {
+    file.set_len(length)
+}

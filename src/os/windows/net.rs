@@ -1,0 +1,36 @@
+//! Sockets and interfaces.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::net::TcpSocket;
+
+/// Error codes of Winsock.
+const WSAEHOSTDOWN: i32 = 10_064;
+const WSATRY_AGAIN: i32 = 11_002;
+
+/// Windows repeats a refused connect for 2 s, which is longer than a probe lasts. The option against
+/// that needs unsafe code. Within one machine the system accepts at once and loses no packet, so a
+/// connect that is still pending has been refused.
+pub const LOCAL_REFUSAL_TIME: Option<Duration> = Some(Duration::from_millis(250));
+
+/// Windows allows that by default. Its SO_REUSEADDR would let a second process take a live port.
+pub fn allow_rebinding(_: &TcpSocket) -> io::Result<()> {
+    Ok(())
+}
+
+pub fn delay_acks(_: &TcpSocket) {}
+
+pub fn is_host_down(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(WSAEHOSTDOWN)
+}
+
+pub fn is_lookup_temporary(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(WSATRY_AGAIN)
+}
+
+pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
+    let all = if_addrs::get_if_addrs()?.into_iter();
+    Ok(all.filter(|it| it.is_oper_up() && !it.is_loopback()).map(|it| it.ip()).collect())
+}

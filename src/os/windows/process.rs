@@ -1,0 +1,120 @@
+//! The processes that this one has started, and all that those have started.
+//!
+//! A job object holds the processes of a command. The system kills them when the job is closed, also if
+//! this process is killed. Windows cannot request a process to end, so every signal but Ctrl-C kills.
+
+use std::io;
+use std::net::TcpStream;
+use std::os::windows::io::{AsRawHandle, RawHandle};
+use std::path::Path;
+use std::process::{Child, Command};
+
+use win32job::{ExtendedLimitInfo, Job};
+
+use crate::os::signal::Signal;
+
+pub fn is_runnable(file: &Path) -> bool {
+    let mut program = file.as_os_str().to_owned();
+    program.push(".exe");
+    file.is_file() || Path::new(&program).is_file()
+}
+
+/// The job of a command. None once it is closed.
+pub struct ProcessGroup(Option<Job>);
+
+impl ProcessGroup {
+    pub fn spawn(
+        command: &mut tokio::process::Command,
+    ) -> io::Result<(tokio::process::Child, Self)> {
+        let mut child = command.spawn()?;
+        let group = child.raw_handle().ok_or(io::ErrorKind::NotFound.into()).and_then(Self::of);
+        let group = group.inspect_err(|_| drop(child.start_kill()))?;
+        Ok((child, group))
+    }
+
+    fn of(process: RawHandle) -> io::Result<Self> {
+        let job = Job::create_with_limit_info(ExtendedLimitInfo::new().limit_kill_on_job_close())?;
+        job.assign_process(process as isize)?;
+        Ok(Self(Some(job)))
+    }
+
+    pub fn signal(&mut self, signal: Signal) {
+        // The console has sent its Ctrl-C to all of its processes.
+        if signal != Signal::Interrupt {
+            self.0 = None;
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.as_ref().is_none_or(|job| job.query_process_id_list().is_ok_and(|it| it.is_empty()))
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        if let Some(job) = &self.0 {
+            let _ = job.set_extended_limit_info(&ExtendedLimitInfo::new());
+        }
+    }
+}
+
+pub fn start_guard(command: &mut Command) -> io::Result<Descendants> {
+    Descendants::spawn(command)
+}
+
+/// The guard and its command are in the job of the parent, and end with it.
+pub struct GuardedParent;
+
+impl GuardedParent {
+    pub fn new(_: i32) -> io::Result<Self> {
+        Ok(Self)
+    }
+
+    pub fn has_ended(&self) -> bool {
+        false
+    }
+
+    /// No command outlives the guard and its connection.
+    pub fn pass_on(&self, _: &TcpStream) -> io::Result<()> {
+        Ok(())
+    }
+
+    pub fn spawn(&self, command: &mut Command) -> io::Result<Descendants> {
+        Descendants::spawn(command)
+    }
+
+    pub fn shares_interrupts(&self) -> bool {
+        true
+    }
+}
+
+pub struct Descendants {
+    child: Child,
+    group: ProcessGroup,
+    pub code: Option<u8>,
+}
+
+impl Descendants {
+    fn spawn(command: &mut Command) -> io::Result<Self> {
+        let mut child = command.spawn()?;
+        let group = ProcessGroup::of(child.as_raw_handle()).inspect_err(|_| drop(child.kill()))?;
+        Ok(Self { child, group, code: None })
+    }
+
+    pub fn reap(&mut self) -> bool {
+        if let (None, Ok(Some(status))) = (self.code, self.child.try_wait()) {
+            // A process that ends with its job may have the code 0.
+            let code = status.code().filter(|_| self.group.0.is_some());
+            self.code = Some(code.and_then(|code| code.try_into().ok()).unwrap_or(u8::MAX));
+        }
+        self.code.is_none() || !self.group.is_empty()
+    }
+
+    pub fn signal_child(&mut self, signal: Signal) {
+        self.group.signal(signal);
+    }
+
+    pub fn signal_all(&mut self, signal: Signal) {
+        self.group.signal(signal);
+    }
+}
