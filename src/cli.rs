@@ -11,43 +11,45 @@ use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use clap::CommandFactory;
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 
-use self::exit_reason::{ExitReason, finish, parse, told, warn};
+use self::exit_reason::{ExitReason, finish, parse, parse_node, told, warn};
 use self::signals::{SignalRequest, Signals};
+use self::startup::{Starting, Startup, bind};
 use crate::client::Client;
+use crate::config::advertise::Advertise;
 use crate::config::fleet_args::{AttachSyntax, FleetArgs};
 use crate::config::{
     AttachArgs, Common, LockArgs, LogLevel, PeerArgs, SeedArgs, Token, may_list, read_token,
     unknown_variables,
 };
 use crate::console::{self, Command, Commands, Console, Failure, Style};
-use crate::http::{self, Gate, Origins, Source};
+use crate::http::{self, Gate, Origins};
 use crate::logging::{self, LogHandle, Screen};
 use crate::maelstrom;
 use crate::net::secure::{NetworkKey, NetworkKeys};
-use crate::node::{self, EventLog, Log, NodeLog, Port, StartError};
+use crate::node::{self, NodeLog, StartError};
 use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig, SeedConfig};
 use crate::proto::machine::event::Severity;
 use crate::proto::message::Role;
-use crate::storage::{OpenReplica, OpenStore, has_secret, open_secret};
+use crate::storage::{OpenReplica, OpenStore, has_secret, open_secret, secret_file};
 
+mod data_dir;
 mod exit_reason;
 mod feed;
 mod handlers;
 mod job;
 mod lock;
+mod own_address;
 mod own_seed;
+mod service_status;
 mod signals;
+mod startup;
 mod terminal;
 
 /// Number of threads that run the node. While one runs the machine, the other serves the sockets.
@@ -78,15 +80,16 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     warn_of_variables("seed");
     finish(
         "seed",
-        parse(args).and_then(|args: SeedArgs| {
-            let config = args.resolve().map_err(ExitReason::usage)?;
+        parse_node(args).and_then(|(mut args, advertise): (SeedArgs, _)| {
+            let advertise = advertised(&mut args.common, advertise);
+            let config = args.resolve_with(&advertise).map_err(ExitReason::usage)?;
             if args.print_identity {
                 return print_identity(&args.common);
             }
             let keys = args.common.keys().map_err(ExitReason::usage)?;
             let gate = gate(&args.common)?;
             run(&args.common, Screen::Stdout, |signals, log| {
-                seed(&args, config, (keys, gate), signals, log)
+                seed((&args, &advertise), config, (keys, gate), signals, log)
             })
         }),
     )
@@ -122,14 +125,21 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
     if args.len() <= 1 {
         args.extend(implied_by_environment()?);
     }
-    let args: PeerArgs = parse(args.drain(..))?;
-    let config = args.resolve().map_err(ExitReason::usage)?;
+    let (mut args, advertise): (PeerArgs, _) = parse_node(args.drain(..))?;
+    let advertise = advertised(&mut args.common, advertise);
+    let config = args.resolve_with(&advertise).map_err(ExitReason::usage)?;
     let keys = args.common.keys().map_err(ExitReason::usage)?;
     let gate = gate(&args.common)?;
     let (commands, screen) = console::prepare(args.console);
     run(&args.common, screen, |signals, log| {
-        peer(&args, config, (keys, gate, commands), signals, log)
+        peer((&args, &advertise), config, (keys, gate, commands), signals, log)
     })
+}
+
+/// Returns the value of `--advertise`, or else the IP that is listened on. Puts a given IP into `common`.
+fn advertised(common: &mut Common, given: Option<Advertise>) -> Advertise {
+    common.advertise = given.as_ref().and_then(Advertise::ip);
+    given.unwrap_or_else(|| common.advertised())
 }
 
 /// Reads the HTTP token and builds the access rules. Called before the node starts.
@@ -174,10 +184,12 @@ fn implied_by_environment() -> Result<Vec<OsString>, ExitReason> {
         format!("--peers={}", peers.join(",")),
         format!("--http={me}"),
         "--gossip-count=0".to_owned(),
-        "--ephemeral".to_owned(),
         "--insecure".to_owned(),
     ];
-    Ok(implied.into_iter().map(OsString::from).collect())
+    // An argument would override the variable.
+    let is_unset = std::env::var_os("RUMORMILL_EPHEMERAL").is_none_or(|value| value.is_empty());
+    let ephemeral = is_unset.then(|| "--ephemeral".to_owned());
+    Ok(implied.into_iter().chain(ephemeral).map(OsString::from).collect())
 }
 
 /// Whether the flag `option` is set in the arguments or the environment. Flags such as
@@ -282,6 +294,10 @@ fn print_identity(common: &Common) -> Result<(), ExitReason> {
     let is_new = !has_secret(&dir);
     let identity = open_secret(&dir)?.identity();
     if is_new {
+        // The administrator runs this as root, and the service as the owner of the data directory.
+        for made in [&secret_file(&dir), &dir] {
+            os::give_to_owner_of(&common.data_dir, made)?;
+        }
         let advice = "if the seed has run before, give its IP, PORT and --data-dir";
         warn("seed", &format!("made a new identity in {}; {advice}", dir.display()));
     }
@@ -308,7 +324,7 @@ fn maelstrom_node(args: Vec<OsString>) -> Result<(), ExitReason> {
 /// Reloads CONFIG and the key file while the seed waits for its host name to resolve. An invalid
 /// file leaves the old settings in place.
 fn reread(
-    args: &SeedArgs,
+    (args, advertise): (&SeedArgs, &Advertise),
     config: &mut SeedConfig,
     keys: &mut Option<NetworkKeys>,
     voice: &NodeLog,
@@ -318,7 +334,7 @@ fn reread(
     {
         *keys = Some(read);
     }
-    let read = args.resolve();
+    let read = args.resolve_with(advertise);
     signals::log_config(read.as_ref().map(|read| read.network.seeds()), voice);
     if let Ok(read) = read {
         *config = read;
@@ -326,28 +342,36 @@ fn reread(
 }
 
 async fn seed(
-    args: &SeedArgs,
+    (args, advertise): (&SeedArgs, &Advertise),
     mut config: SeedConfig,
     (mut keys, gate): (Option<NetworkKeys>, Gate),
     mut signals: Signals,
     log: LogHandle,
 ) -> Result<(), ExitReason> {
-    let voice = NodeLog::new(log_to(&log), Role::Seed, config.me);
+    let (listen, seeds) = (args.common.listen(), config.network.seeds().len());
+    let starting = Starting { role: Role::Seed, me: config.me, seeds, has_console: false };
+    let (mut startup, port) =
+        Startup::begin(&args.common, bind(listen).await?, starting, (gate, &log)).await?;
     config.me = loop {
+        let find = async {
+            let me = own_address::find(advertise, listen, config.network.seeds(), &startup).await?;
+            args.check_address(&config.network, me).map_err(ExitReason::usage)?;
+            let listed = own_seed::find_myself(me, &config.network, &startup).await;
+            listed.map_err(|why| ExitReason::usage(why.in_file(&args.config)))
+        };
         tokio::select! {
-            asked = signals.asked(&log, &voice) => match asked {
+            asked = signals.asked(&log, &startup.log) => match asked {
                 SignalRequest::Stop => return Ok(()),
-                SignalRequest::Reread => reread(args, &mut config, &mut keys, &voice),
+                SignalRequest::Reread => reread((args, advertise), &mut config, &mut keys, &startup.log),
             },
-            me = own_seed::find_myself(&config, &voice) => break me.map_err(|why| {
-                ExitReason::usage(why.in_file(&args.config))
-            })?,
+            me = find => break me?,
         }
     };
-    let listener = bind(args.common.listen()).await?;
-    let NodePorts { port, source, followed, log: voice } =
-        NodePorts::new(&args.common, listener, (Role::Seed, config.me), &log, false).await?;
     let dir = args.common.state_dir("seed", args.common.port);
+    startup.known_as(config.me, dir.is_some());
+    if let Some(dir) = &dir {
+        data_dir::warn_of_former(dir, "seed", listen, &startup.log);
+    }
     // Opening the store locks it, so that no other process creates an identity there.
     let store = dir.as_deref().map(OpenStore::open).transpose()?;
     if config.forces_new_network
@@ -357,16 +381,15 @@ async fn seed(
             "--force-new-network needs a seed that was one before: start one that still has its data directory",
         ));
     }
-    let port = signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &voice)?;
+    let port =
+        signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &startup.log)?;
     let mut seed = match store {
         Some(store) => node::Seed::start_durable(port, config, store)?,
         None => node::Seed::start(port, config).map_err(ExitReason::usage)?,
     };
     signals.rereads(&args.config, &seed.handle());
-    signals::notify_when_ready(seed.handle(), signals::seed_readiness);
-    let over_limit = http::over_limits_of(&seed.handle());
-    let routes = followed.map(|log| http::seed_routes(seed.handle(), log));
-    let api = Api::start(source.zip(routes), gate, over_limit);
+    let routes = startup.sinks.followed.clone().map(|log| http::seed_routes(seed.handle(), log));
+    let (api, voice) = startup.finish(seed.handle(), routes, service_status::of_seed);
     tokio::select! {
         () = signals.stop_requested(&log, &voice) => {}
         ended = seed.ended() => {
@@ -379,41 +402,48 @@ async fn seed(
 }
 
 async fn peer(
-    args: &PeerArgs,
+    (args, advertise): (&PeerArgs, &Advertise),
     mut config: PeerConfig,
     (keys, gate, commands): (Option<NetworkKeys>, Gate, Option<Commands>),
     mut signals: Signals,
     log: LogHandle,
 ) -> Result<(), ExitReason> {
-    let listener = bind_peer(&args.common, &config).await?;
-    let port = listener.local_addr()?.port();
-    config.me = args.common.me(port);
-    let me = (Role::Peer, config.me);
-    let dir = args.common.state_dir("peer", port);
-    let NodePorts { port, source, followed, log: voice } =
-        NodePorts::new(&args.common, listener, me, &log, commands.is_some()).await?;
+    let listener = bind_peer(&args.common, advertise, &config).await?;
+    let listen = listener.local_addr()?;
+    let (me, seeds) = (advertise.address(listen), config.network.seeds().len());
+    let starting = Starting { role: Role::Peer, me, seeds, has_console: commands.is_some() };
+    let (mut startup, port) =
+        Startup::begin(&args.common, listener, starting, (gate, &log)).await?;
+    let contacts = args.peers.as_deref().unwrap_or(config.network.seeds());
+    config.me = tokio::select! {
+        biased;
+        me = own_address::find(advertise, listen, contacts, &startup) => me?,
+        () = signals.stop_requested(&log, &startup.log) => return Ok(()),
+    };
+    args.check_address(&config.network, config.me).map_err(ExitReason::usage)?;
+    let dir = args.common.state_dir("peer", listen.port());
+    startup.known_as(config.me, dir.is_some());
+    if let Some(dir) = &dir {
+        data_dir::warn_of_former(dir, "peer", listen, &startup.log);
+    }
     let replica = dir.as_deref().map(OpenReplica::open).transpose()?;
-    let port = signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &voice)?;
+    let port =
+        signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &startup.log)?;
     let mut peer = match replica {
-        Some(replica) => node::Peer::start_durable(port, config, replica).map_err(|error| match error {
-StartError::Config(InvalidConfig::Tags(_)) => ExitReason::usage(format!("with those of `tag set`, {error}; start without the new --tag, and use `tag unset`")),
-error => error.into(),
-})?,
+        Some(replica) => node::Peer::start_durable(port, config, replica).map_err(not_started)?,
         None => node::Peer::start(port, config).map_err(ExitReason::usage)?,
     };
     if let Some(config) = &args.config {
         signals.rereads(config, &peer.handle());
     }
-    signals::notify_when_ready(peer.handle(), signals::peer_readiness);
-    let over_limit = http::over_limits_of(&peer.handle());
-    let routes = followed.map(|log| http::peer_routes(peer.handle(), log));
+    let routes = startup.sinks.followed.clone().map(|log| http::peer_routes(peer.handle(), log));
     let start = |(commands, routes)| {
-        let client = Client::within(http::within(routes, over_limit.clone()));
+        let client = Client::within(http::within(routes, http::over_limits_of(&peer.handle())));
         Console::start(commands, peer.handle(), client, signals.foreground.clone())
     };
     let console = commands.zip(routes.clone()).map(start);
     let mut console = console.transpose()?;
-    let api = Api::start(source.zip(routes), gate, over_limit);
+    let (api, voice) = startup.finish(peer.handle(), routes, service_status::of_peer);
     let quit = async {
         match &mut console {
             Some(console) => console.ended().await,
@@ -428,105 +458,33 @@ error => error.into(),
     signals.stopped(&log, &voice, api.before(peer.leave())).await
 }
 
+fn not_started(error: StartError) -> ExitReason {
+    const ADVICE: &str = "start without the new --tag, and use `tag unset`";
+    match error {
+        StartError::Config(InvalidConfig::Tags(_)) => {
+            ExitReason::usage(format!("with those of `tag set`, {error}; {ADVICE}"))
+        }
+        error => error.into(),
+    }
+}
+
 /// Binds the peer's port. Port 0 picks any free port, except one that belongs to a listed seed. A
 /// seed's port is free while that seed is down.
-async fn bind_peer(common: &Common, config: &PeerConfig) -> Result<TcpListener, ExitReason> {
+async fn bind_peer(
+    common: &Common,
+    advertise: &Advertise,
+    config: &PeerConfig,
+) -> Result<TcpListener, ExitReason> {
     let mut of_seeds = Vec::new(); // kept bound, so that the next bind picks another port
     loop {
         let listener = bind(common.listen()).await?;
-        let port = listener.local_addr()?.port();
-        if common.port != 0 || !may_list(&config.network, common.me(port)) {
+        let me = advertise.address(listener.local_addr()?);
+        let is_chosen = common.port != 0 || advertise.port.is_some();
+        if is_chosen || !may_list(&config.network, me) {
             return Ok(listener);
         }
         of_seeds.push(listener);
     }
-}
-
-fn log_to(handle: &LogHandle) -> Log {
-    Log { sink: Arc::new(handle.clone()), ..Log::default() }
-}
-
-fn say_where_http_is(log: &NodeLog, at: SocketAddr) {
-    log.note(Severity::Info, "http listening", vec![("http", at.to_string())]);
-}
-
-/// The port of a node, the source of its HTTP connections, and its logs.
-struct NodePorts {
-    port: Port,
-    /// Where HTTP connections come from, which may be the node's port.
-    source: Option<Source>,
-    /// The log that clients can follow.
-    followed: Option<EventLog>,
-    /// The node's log, for events outside the state machine, such as signals.
-    log: NodeLog,
-}
-
-impl NodePorts {
-    async fn new(
-        common: &Common,
-        listener: TcpListener,
-        (role, me): (Role, Addr),
-        handle: &LogHandle,
-        has_console: bool,
-    ) -> Result<Self, ExitReason> {
-        let is_followed = has_console || common.http.is_some();
-        let followed = is_followed.then(|| EventLog::new(common.log_level.into()));
-        let to = Log { followed: followed.clone(), ..log_to(handle) };
-        let log = NodeLog::new(to.clone(), role, me);
-        let (mut port, source) = match common.http {
-            None => (Port::from(listener), None),
-            Some(_) if common.shares_port() => {
-                say_where_http_is(&log, common.listen());
-                let (port, streams) = Port::shared(listener);
-                (port, Some(Source::Shared(streams)))
-            }
-            Some(addr) => (Port::from(listener), Some(Source::Own(bind_http(addr, &log).await?))),
-        };
-        port.log = to;
-        Ok(Self { port, source, followed, log })
-    }
-}
-
-/// Binds the HTTP port and logs the actual address, because port 0 picks any free port.
-async fn bind_http(listen: SocketAddr, log: &NodeLog) -> Result<TcpListener, ExitReason> {
-    let listener = bind(listen).await?;
-    say_where_http_is(log, listener.local_addr()?);
-    Ok(listener)
-}
-
-/// The HTTP API of a node, if there is one.
-struct Api(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
-
-impl Api {
-    fn start(of: Option<(Source, Router)>, gate: Gate, over_limit: http::OverLimit) -> Self {
-        let Some((source, routes)) = of else { return Self(None) };
-        let (stop, stopped) = oneshot::channel::<()>();
-        let stopped = async {
-            let _ = stopped.await;
-        };
-        Self(Some((stop, tokio::spawn(http::serve(source, routes, gate, over_limit, stopped)))))
-    }
-
-    /// Stops the API, and then the node, so that open requests are still answered.
-    async fn before(self, node: impl Future<Output = ()>) {
-        if let Some((stop, task)) = self.0 {
-            let _ = stop.send(());
-            let _ = task.await;
-        }
-        node.await;
-    }
-}
-
-async fn bind(listen: SocketAddr) -> Result<TcpListener, ExitReason> {
-    node::bind(listen).await.map_err(|error| {
-        let hint = match error.kind() {
-            io::ErrorKind::AddrInUse => "stop the process that uses the port, or choose another",
-            io::ErrorKind::AddrNotAvailable => "choose an IP address of this machine",
-            io::ErrorKind::PermissionDenied => "choose a port from 1024 up",
-            _ => "choose another address or port",
-        };
-        ExitReason::running(format!("cannot listen on {listen}: {error}; {hint}"))
-    })
 }
 
 /// Starts the log and the runtime, and runs a node until it ends.

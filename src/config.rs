@@ -10,6 +10,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+pub(crate) mod advertise;
 mod args;
 mod environment;
 pub(crate) mod fleet_args;

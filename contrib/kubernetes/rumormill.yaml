@@ -72,6 +72,13 @@ spec:
           ports:
             - { name: links, containerPort: 5000 }
             - { name: http, containerPort: 8000 }
+          # /health answers from the start, also while the node waits for its name or loads its data. This
+          # gives a slow machine five minutes to start the process.
+          startupProbe:
+            httpGet: { path: /health, port: http }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 150
           livenessProbe:
             httpGet: { path: /health, port: http }
             periodSeconds: 10
@@ -137,6 +144,13 @@ spec:
           ports:
             - { name: links, containerPort: 6000 }
             - { name: http, containerPort: 8000 }
+          # /health answers from the start, also while the node waits for its name or loads its data. This
+          # gives a slow machine five minutes to start the process.
+          startupProbe:
+            httpGet: { path: /health, port: http }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 150
           livenessProbe:
             httpGet: { path: /health, port: http }
             periodSeconds: 10
@@ -157,6 +171,5 @@ spec:
         - { name: secret, secret: { secretName: rumormill, defaultMode: 0400 } }
   volumeClaimTemplates:
     - metadata: { name: data }
-      # A store takes up to three times its size on disk, so this holds about 300 MiB. Writes beyond
-      # that get 507. The default of --max-store-bytes needs 3Gi.
-      spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Gi } } }
+      # Three times the default of --max-store-bytes, and 70 MiB more (docs/operating.md).
+      spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 4Gi } } }

@@ -6,9 +6,10 @@ use std::fmt;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use clap::Parser;
 use clap::error::ErrorKind;
+use clap::{ArgMatches, Command, Parser};
 
+use crate::config::advertise::Advertise;
 use crate::config::command;
 use crate::console::Failure;
 
@@ -78,9 +79,28 @@ pub(super) fn finish(program: &str, outcome: Result<(), ExitReason>) -> ExitCode
 }
 
 pub(super) fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, ExitReason> {
-    let mut command = command::<A>();
-    let read = |mut matches| A::from_arg_matches_mut(&mut matches);
-    let args = command.try_get_matches_from_mut(args).and_then(read);
+    parse_with::<A, _>(command::<A>(), args, A::from_arg_matches_mut)
+}
+
+/// Parses the arguments of a node, and returns the value of `--advertise` beside them.
+pub(super) fn parse_node<A: Parser>(
+    args: impl IntoIterator<Item = OsString>,
+) -> Result<(A, Option<Advertise>), ExitReason> {
+    const ID: &str = "advertise";
+    let command = command::<A>()
+        .mut_args(|arg| if arg.get_id() == ID { arg.value_parser(Advertise::parse) } else { arg });
+    parse_with::<A, _>(command, args, |matches| {
+        let advertise = matches.remove_one(ID);
+        Ok((A::from_arg_matches_mut(matches)?, advertise))
+    })
+}
+
+fn parse_with<A: Parser, T>(
+    mut command: Command,
+    args: impl IntoIterator<Item = OsString>,
+    read: impl FnOnce(&mut ArgMatches) -> Result<T, clap::Error>,
+) -> Result<T, ExitReason> {
+    let args = command.try_get_matches_from_mut(args).and_then(|mut matches| read(&mut matches));
     args.map_err(|error| told::<A>(error.format(&mut command)))
 }
 

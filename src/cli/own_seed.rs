@@ -11,13 +11,12 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::signals::notify_wait;
+use super::startup::Startup;
 use crate::config::read_seeds;
 use crate::net::names::look_up;
-use crate::node::NodeLog;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::network::Network;
 
 /// Pause before unresolved names are looked up again.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -42,10 +41,13 @@ impl ListedTwice {
 
 /// Returns this seed's entry in the list: its IP address or its host name. If no entry matches yet,
 /// waits until a listed name resolves to this seed.
-pub(super) async fn find_myself(config: &SeedConfig, log: &NodeLog) -> Result<Addr, ListedTwice> {
-    let me = config.me;
-    if config.network.seeds().contains(&me) {
-        let names = timeout(LOOKUP_TIMEOUT, look_up_names(config)).await.unwrap_or_default();
+pub(super) async fn find_myself(
+    me: Addr,
+    network: &Network,
+    startup: &Startup,
+) -> Result<Addr, ListedTwice> {
+    if network.seeds().contains(&me) {
+        let names = timeout(LOOKUP_TIMEOUT, look_up_names(me, network)).await.unwrap_or_default();
         return match decide(me, &names)? {
             // With both entries, one process would count as two seeds, and two quorums might not
             // overlap.
@@ -55,14 +57,14 @@ pub(super) async fn find_myself(config: &SeedConfig, log: &NodeLog) -> Result<Ad
     }
     let mut told = Vec::new();
     loop {
-        let names = look_up_names(config).await;
+        let names = look_up_names(me, network).await;
         if let Some(name) = decide(me, &names)? {
             return Ok(name);
         }
         let keys = waits_for(me, &names);
         if keys != told {
-            notify_wait(&format!("waiting for a name that leads to {}", me.ip()));
-            log.note(Severity::Warn, "waiting for a name that leads here", keys.clone());
+            startup.waits(&format!("waiting for a name that leads to {}", me.ip()));
+            startup.log.note(Severity::Warn, "waiting for a name that leads here", keys.clone());
             told = keys;
         }
         // Poll, because there is no notification when a DNS record changes.
@@ -71,8 +73,8 @@ pub(super) async fn find_myself(config: &SeedConfig, log: &NodeLog) -> Result<Ad
 }
 
 /// Resolves the listed host names that have the same port as this seed.
-async fn look_up_names(config: &SeedConfig) -> Vec<(Addr, Vec<IpAddr>)> {
-    let (port, seeds) = (config.me.port(), config.network.seeds());
+async fn look_up_names(me: Addr, network: &Network) -> Vec<(Addr, Vec<IpAddr>)> {
+    let (port, seeds) = (me.port(), network.seeds());
     let mut looked_up = Vec::new();
     for name in seeds.iter().filter(|seed| seed.is_of_name() && seed.port() == port) {
         let found = look_up(*name).await.unwrap_or_default();

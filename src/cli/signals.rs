@@ -1,8 +1,4 @@
-//! Signal handling and systemd notifications.
-//!
-//! Signals stop the node, reopen the log, or reload the key file and CONFIG. The node reports to
-//! `NOTIFY_SOCKET` what it is waiting for, when it is ready, and when it stops. See
-//! `contrib/systemd` for unit files.
+//! Signals, which stop the node, reopen the log, or reload the key file and CONFIG.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -16,16 +12,13 @@ use crate::config::{Common, read_again, read_keys};
 use crate::console::Foreground;
 use crate::logging::LogHandle;
 use crate::net::secure::{KnownSeeds, NetworkKeys, Secret, Security};
-use crate::node::{self, Handle, Hosted, NodeLog, Port};
+use crate::node::{self, NodeLog, Port};
 use crate::os::{Signal, SignalListener, notify};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::ConfiguredSeeds;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
-use crate::proto::peer::PeerMachine;
-use crate::proto::seed::SeedMachine;
 use crate::storage::{open_known_seeds, open_secret};
-use crate::views;
 
 /// Window in which a second stop signal is ignored as a duplicate. `timeout` and terminals signal
 /// both a process and its group, and the duplicate would abort the graceful leave.
@@ -211,45 +204,4 @@ impl Signals {
             }
         }
     }
-}
-
-/// Interval for polling the node's readiness, which no single event signals.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
-
-/// Returns whether a peer is ready, and why.
-pub(super) fn peer_readiness(machine: &PeerMachine) -> (bool, String) {
-    let state = machine.readiness();
-    (state.ready, format!("{}; {} of {} seeds", state.reason, state.seeds_reachable, state.of))
-}
-
-/// Returns whether a seed is ready, and why.
-pub(super) fn seed_readiness(machine: &SeedMachine) -> (bool, String) {
-    let (reachable, of, ready) = views::seed_readiness(machine);
-    (ready, format!("connected to {reachable} of {of} seeds"))
-}
-
-/// Notifies systemd once the node is ready. Does nothing without `NOTIFY_SOCKET`.
-pub(super) fn notify_when_ready<M: Hosted>(node: Handle<M>, is_ready: fn(&M) -> (bool, String)) {
-    if std::env::var_os("NOTIFY_SOCKET").is_none() {
-        return;
-    }
-    tokio::spawn(async move {
-        let mut told = String::new();
-        while let Ok((ready, why)) = node.look(is_ready).await {
-            if ready {
-                notify(&["READY=1", &format!("STATUS={why}")]);
-                return;
-            }
-            if why != told {
-                notify(&[&format!("STATUS={why}")]);
-                told = why;
-            }
-            tokio::time::sleep(ASK_AGAIN).await;
-        }
-    });
-}
-
-/// Reports to systemd what this process is waiting for before it can start its node.
-pub(super) fn notify_wait(why: &str) {
-    notify(&[&format!("STATUS={why}")]);
 }

@@ -11,6 +11,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Args, FromArgMatches, Parser, ValueEnum};
 
+use super::advertise::Advertise;
 use super::secret_files::{Token, TokenError, read_token};
 use super::{ConfigError, KeyFileError, read_keys, read_network, values, written};
 use crate::http::Origin;
@@ -47,7 +48,7 @@ pub enum ArgsError {
     InsecureHttp(IpAddr),
     /// Other hosts cannot connect to `0.0.0.0`.
     #[error(
-        "{0} is no address that others can reach; add --advertise IP (in the environment RUMORMILL_ADVERTISE=IP) with the one to tell them"
+        "{0} is no address that others can reach; add --advertise IP (in the environment RUMORMILL_ADVERTISE=IP) with the one to tell them, or with a host name, or with auto"
     )]
     NoAdvertise(IpAddr),
     /// Other hosts cannot reach the advertised address.
@@ -160,8 +161,10 @@ pub struct Common {
     #[arg(long, env = "RUMORMILL_NETWORK", value_name = "NAME", default_value = DEFAULT_NETWORK, value_parser = values::network)]
     pub network: String,
 
-    /// Address to which others connect, when IP is 0.0.0.0 or ::
-    #[arg(long, env = "RUMORMILL_ADVERTISE", value_name = "IP", value_parser = values::ip)]
+    /// Address to which others connect, when IP is 0.0.0.0 or :: or a port is forwarded. HOST is an IP,
+    /// a name, or auto for this machine's address on the way to the other nodes
+    // This field is released as an IP address, so the programs take the value out with another parser.
+    #[arg(long, env = "RUMORMILL_ADVERTISE", value_name = "HOST[:PORT]", value_parser = values::ip)]
     pub advertise: Option<IpAddr>,
 
     /// Allow an IP other than loopback without --key-file, and HTTP on one without a token; links
@@ -244,8 +247,13 @@ impl Common {
         (!ephemeral).then(|| if dir.is_dir() { dir } else { former.unwrap_or(dir) })
     }
 
+    /// Returns what the fields advertise.
+    pub(crate) fn advertised(&self) -> Advertise {
+        self.advertise.unwrap_or(self.ip).into()
+    }
+
     /// Checks the options of both programs.
-    fn check(&self) -> Result<(), ArgsError> {
+    fn check(&self, advertise: &Advertise) -> Result<(), ArgsError> {
         if !self.ip.is_loopback() && !self.insecure && self.key_file.is_none() {
             return Err(ArgsError::Insecure(self.ip));
         }
@@ -258,7 +266,7 @@ impl Common {
         {
             return Err(ArgsError::BadAdvertise(advertise));
         }
-        if self.ip.is_unspecified() && self.advertise.is_none() {
+        if advertise.ip().is_some_and(|ip| ip.is_unspecified()) {
             return Err(ArgsError::NoAdvertise(self.ip));
         }
         Ok(())
@@ -310,15 +318,19 @@ impl SeedArgs {
     ///
     /// If arguments contradict each other, or CONFIG is faulty.
     pub fn resolve(&self) -> Result<SeedConfig, ArgsError> {
-        let config = || self.config.clone();
+        self.resolve_with(&self.common.advertised())
+    }
+
+    /// Like `resolve`. If the IP address has to be looked up, the caller replaces and checks `me`.
+    pub(crate) fn resolve_with(&self, advertise: &Advertise) -> Result<SeedConfig, ArgsError> {
         if self.common.port == 0 {
-            return Err(ArgsError::SeedPort(config()));
+            return Err(ArgsError::SeedPort(self.config.clone()));
         }
-        self.common.check()?;
+        self.common.check(advertise)?;
         let network = read_network(&self.common.network, &self.config)?;
-        let me = self.common.me(self.common.port);
-        if !may_list(&network, me) {
-            return Err(ArgsError::NotListed { config: config(), me });
+        let me = advertise.address(self.common.listen());
+        if advertise.ip().is_some() {
+            self.check_address(&network, me)?;
         }
         let (probe_timeout, suspect_timeout) = (self.common.probe_timeout, self.suspect_timeout);
         let mut config = SeedConfig::new(me, network);
@@ -329,6 +341,12 @@ impl SeedArgs {
         config.max_members = self.max_members;
         config.max_members_per_source = self.max_members_per_source;
         Ok(config)
+    }
+
+    /// Refuses an address that CONFIG cannot list.
+    pub(crate) fn check_address(&self, network: &Network, me: Addr) -> Result<(), ArgsError> {
+        let not_listed = || ArgsError::NotListed { config: self.config.clone(), me };
+        may_list(network, me).then_some(()).ok_or_else(not_listed)
     }
 }
 
@@ -513,18 +531,29 @@ impl PeerArgs {
     ///
     /// If arguments contradict each other, or CONFIG is faulty.
     pub fn resolve(&self) -> Result<PeerConfig, ArgsError> {
+        self.resolve_with(&self.common.advertised())
+    }
+
+    /// Refuses the address of a seed.
+    pub(crate) fn check_address(&self, network: &Network, me: Addr) -> Result<(), ArgsError> {
+        match self.config.clone().filter(|_| network.seeds().contains(&me)) {
+            Some(config) => Err(ArgsError::IsSeed { config, me }),
+            None => Ok(()),
+        }
+    }
+
+    /// Like `resolve`. If the IP address has to be looked up, the caller replaces and checks `me`.
+    pub(crate) fn resolve_with(&self, advertise: &Advertise) -> Result<PeerConfig, ArgsError> {
         let (links, max_links) = (self.links, self.max_links);
         if max_links < links {
             return Err(ArgsError::Links { links, max_links });
         }
-        self.common.check()?;
-        let me = self.common.me(self.common.port);
+        self.common.check(advertise)?;
+        let me = advertise.address(self.common.listen());
         let (network, membership) = match (&self.config, &self.peers) {
             (Some(config), None) => {
                 let network = read_network(&self.common.network, config)?;
-                if network.seeds().contains(&me) {
-                    return Err(ArgsError::IsSeed { config: config.clone(), me });
-                }
+                self.check_address(&network, me)?;
                 (network, Membership::Voted)
             }
             (None, Some(peers)) => {
@@ -621,8 +650,8 @@ peer <IP> <PORT> <CONFIG> [OPTIONS]
 const PEER_AFTER_HELP: &str = "\
 Durations are written 500ms, 5s, 1m. The command line wins over the environment. With no argument at
 all, SOCKET_ADDRESS=IP:PORT and VIEW=IP:PORT,... in the environment make it peer IP PORT --peers VIEW
---http IP:PORT --gossip-count 0 --ephemeral --insecure. A key file for the whole network is made by
-(umask 077; peer --generate-key > FILE).
+--http IP:PORT --gossip-count 0 --ephemeral --insecure; RUMORMILL_EPHEMERAL=false keeps its data.
+A key file for the whole network is made by (umask 077; peer --generate-key > FILE).
 Exit codes: 0 after a clean stop, 1 for a failure while running, 2 for a mistake in the arguments, CONFIG,
 the key file or the file of the HTTP token.
 

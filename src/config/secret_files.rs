@@ -9,15 +9,18 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use crate::net::secure::{BadKeys, NetworkKeys};
-use crate::os::{exposes_given, mode_of};
+use crate::os::{access_advice, exposes_given, mode_of};
 
 /// Maximum size of a key file in bytes: room for all keys, with a comment each.
 const LONGEST: u64 = 64 << 10;
 
+const NAME_A_KEY_FILE: &str =
+    "name a readable file with --key-file, and `peer --generate-key` makes a key for it";
+
 /// A mistake in a key file. No error shows a key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    #[error("{}: cannot read the network's keys: {source}; name a readable file with --key-file, and `peer --generate-key` makes a key for it", path.display())]
+    #[error("{}: cannot read the network's keys: {source}; {}", path.display(), access_advice(path, source).unwrap_or(NAME_A_KEY_FILE.into()))]
     Unreadable { path: PathBuf, source: io::Error },
     /// Other users can read the file, and so have the key.
     #[error("{}: others can read the network's keys (mode {mode:03o}); chmod 600 it, and make a new key if somebody may have read this one", path.display())]
@@ -79,7 +82,7 @@ impl fmt::Debug for Token {
 /// Why the token file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
-    #[error("{}: cannot read the HTTP token: {source}; name a readable file that holds it", path.display())]
+    #[error("{}: cannot read the HTTP token: {source}; {}", path.display(), access_advice(path, source).unwrap_or("name a readable file that holds it".into()))]
     Unreadable { path: PathBuf, source: io::Error },
     /// Other users can read or change the file.
     #[error("{}: others can read or change the HTTP token (mode {mode:04o}); chmod 600 the file, and take another token if anybody may have read this one", path.display())]

@@ -27,7 +27,7 @@ pub struct CheckedRoutes {
     routes: TowerToHyperService<Router>,
     /// None for requests from this process.
     gate: Option<Gate>,
-    over_limit: OverLimit,
+    pub over_limit: OverLimit,
 }
 
 impl CheckedRoutes {

@@ -23,6 +23,7 @@
 // | `server`, `connection_limits` | accept connections, and bound their number |
 // | `client_stream`, `client_reader` | read and write one connection |
 // | `checked_routes`, `auth`, `cross_site`, `cors` | which requests reach a route |
+// | `stages` | the answers of a process that is starting |
 // | `answer`, `openapi` | JSON answers and errors; the description of the API |
 // | `peer`, `seed`, `metrics`, `dashboard` | the routes of the two programs |
 // | `store`, `keys`, `dump`, `export`, `import` | the key-value store |
@@ -59,6 +60,7 @@ mod queries;
 mod seed;
 mod server;
 mod spread;
+mod stages;
 mod store;
 mod tags;
 
@@ -70,3 +72,8 @@ pub use openapi::description;
 pub use peer::routes as peer_routes;
 pub use seed::routes as seed_routes;
 pub use server::{Source, serve};
+#[cfg(feature = "programs")]
+pub(crate) use {
+    server::serve_stages,
+    stages::{LOADING, Stages},
+};

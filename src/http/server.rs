@@ -1,6 +1,5 @@
 //! Accepts HTTP connections, and serves each one until it ends, times out, or the node stops.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -20,6 +19,7 @@ use super::checked_routes::CheckedRoutes;
 use super::client_reader::ClientReader;
 use super::client_stream::ClientStream;
 use super::connection_limits::{ConnectionLimits, ConnectionSlot, CountedBody};
+use super::stages::CurrentRoutes;
 use crate::proto::base::limits::Limit;
 
 /// Time that a client has to send the head of a request.
@@ -73,13 +73,22 @@ impl Source {
 /// Serves allowed requests until `stop` is done, and then gives those under way a moment to end.
 /// `over_limit` counts what a limit keeps out.
 pub async fn serve(
-    mut source: Source,
+    source: Source,
     routes: Router,
     gate: Gate,
     over_limit: OverLimit,
     stop: impl Future<Output = ()>,
 ) {
-    let api = CheckedRoutes::new(routes, Some(gate), Arc::clone(&over_limit));
+    let routes = CheckedRoutes::new(routes, Some(gate), over_limit);
+    serve_stages(source, CurrentRoutes::fixed(routes), stop).await;
+}
+
+/// Like [`serve`], with routes that may be replaced.
+pub(crate) async fn serve_stages(
+    mut source: Source,
+    api: CurrentRoutes,
+    stop: impl Future<Output = ()>,
+) {
     let limits = ConnectionLimits::default();
     let stopping = CancellationToken::new();
     let connections = TaskTracker::new();
@@ -89,10 +98,10 @@ pub async fn serve(
             // A client that has hung up has no address.
             let Ok(from) = stream.peer_addr() else { continue };
             let Some(slot) = limits.enter(from.ip()) else {
-                over_limit(Limit::HttpConnections);
+                (api.now().over_limit)(Limit::HttpConnections);
                 continue;
             };
-            connections.spawn(serve_one(stream, slot, Arc::clone(&api), stopping.clone()));
+            connections.spawn(serve_one(stream, slot, api.clone(), stopping.clone()));
         }
     };
     tokio::select! {
@@ -107,7 +116,7 @@ pub async fn serve(
 async fn serve_one(
     stream: TcpStream,
     slot: ConnectionSlot,
-    api: Arc<CheckedRoutes>,
+    api: CurrentRoutes,
     stopping: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
@@ -117,8 +126,12 @@ async fn serve_one(
     let request_slot = slot.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(reader.clone());
-        let (active, answer) = (request_slot.request(), Arc::clone(&api).answer(request));
-        async move { answer.await.map(|answer| answer.map(|body| CountedBody::new(body, active))) }
+        let (active, api) = (request_slot.request(), api.clone());
+        async move {
+            let routes = api.for_path(request.uri().path()).await;
+            let answer = routes.answer(request).await;
+            answer.map(|answer| answer.map(|body| CountedBody::new(body, active)))
+        }
     });
     let mut server = http1::Builder::new();
     server

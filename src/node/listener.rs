@@ -120,6 +120,31 @@ impl Port {
         let (other, streams) = mpsc::channel(MAX_OTHERS);
         (Self { other: Some(other), ..Self::from(listener) }, streams)
     }
+
+    /// Serves the other protocol of a shared port before a node runs. Links are closed, and their
+    /// callers dial again. Drop the future once the node has started.
+    #[cfg(feature = "programs")]
+    pub(crate) fn pass_on_others(&self) -> std::io::Result<impl Future<Output = ()> + use<>> {
+        let copy = socket2::SockRef::from(&self.listener).try_clone()?;
+        copy.set_nonblocking(true)?;
+        let (listener, other) = (TcpListener::from_std(copy.into())?, self.other.clone());
+        let slots = Arc::new(tokio::sync::Semaphore::new(MAX_HALF_OPEN));
+        Ok(async move {
+            while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+                let (Ok((stream, _)), Some(other)) = (listener.accept().await, other.clone())
+                else {
+                    tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
+                    continue;
+                };
+                tokio::spawn(async move {
+                    if !handshake::is_link(&stream).await {
+                        let _ = other.send(stream).await;
+                    }
+                    drop(slot);
+                });
+            }
+        })
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

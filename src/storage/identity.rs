@@ -10,7 +10,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use super::{StorageError, UNFINISHED, put_in_place};
+use super::{StorageError, UNFINISHED, put_in_place, remove_if_there};
 use crate::net::secure::{KnownSeeds, Secret};
 use crate::os::{create_private, exposes_made};
 use crate::proto::base::address::Addr;
@@ -24,9 +24,14 @@ const KNOWN_SEEDS: &str = "known-seeds";
 /// Maximum bytes of either file: room for ten thousand seeds.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
+/// The file with the secret of a data directory.
+pub(crate) fn secret_file(dir: &Path) -> PathBuf {
+    dir.join(SECRET)
+}
+
 /// Whether a data directory has a secret.
 pub fn has_secret(dir: &Path) -> bool {
-    dir.join(SECRET).exists()
+    secret_file(dir).exists()
 }
 
 /// Opens the secret in a data directory. Creates the directory and the file if they are missing.
@@ -37,7 +42,7 @@ pub fn has_secret(dir: &Path) -> bool {
 pub fn open_secret(dir: &Path) -> Result<Secret, StorageError> {
     let directory = |source| StorageError::Directory { dir: dir.to_owned(), source };
     fs::create_dir_all(dir).map_err(directory)?;
-    let file = dir.join(SECRET);
+    let file = secret_file(dir);
     let failed = |source| StorageError::Disk { file: file.clone(), source };
     if !file.try_exists().map_err(failed)? {
         make_secret(&dir.join(format!("{SECRET}{UNFINISHED}")), &file).map_err(failed)?;
@@ -53,18 +58,12 @@ pub fn open_secret(dir: &Path) -> Result<Secret, StorageError> {
 /// partial file.
 fn make_secret(unfinished: &Path, file: &Path) -> io::Result<()> {
     let secret = Secret::fresh().map_err(io::Error::other)?;
-    match fs::remove_file(unfinished) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_if_there(unfinished)?;
     let mut made = create_private(unfinished)?;
     writeln!(made, "{}", secret.line())?;
     made.sync_all()?;
     put_in_place(unfinished, file)?;
-    match fs::remove_file(unfinished) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    remove_if_there(unfinished)
 }
 
 fn read(file: &Path) -> io::Result<String> {

@@ -23,6 +23,8 @@ use crate::os;
 use crate::proto::machine::{Batch, DiskRoom};
 use redb::{Builder, Database, DatabaseError, ReadableTable, TableDefinition, WriteTransaction};
 
+#[cfg(feature = "programs")]
+pub(crate) use identity::secret_file;
 #[cfg(feature = "encryption")]
 pub use identity::{has_secret, open_known_seeds, open_secret};
 pub(crate) use neighbours::NeighboursFile;
@@ -46,7 +48,7 @@ const CACHE: usize = 128 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The data directory cannot be created.
-    #[error("cannot make the data directory {}: {source}; choose another with --data-dir", dir.display())]
+    #[error("cannot make the data directory {}: {source}; {}", dir.display(), os::access_advice(dir, source).unwrap_or("choose another with --data-dir".into()))]
     Directory {
         /// The data directory.
         dir: PathBuf,
@@ -101,11 +103,11 @@ fn way_on(file: &Path) -> &'static str {
 }
 
 /// Advice for the operator about a disk error.
-fn advice_for(file: &Path, error: &std::io::Error) -> &'static str {
+fn advice_for(file: &Path, error: &std::io::Error) -> String {
     use std::io::ErrorKind::{
         FileTooLarge, NotFound, PermissionDenied, QuotaExceeded, StorageFull,
     };
-    match error.kind() {
+    let advice = match error.kind() {
         NotFound if file.ends_with(JOURNAL) => {
             "put it back, or give up the writes in it, which then come back only from other \
              replicas: create an empty file of that name"
@@ -115,7 +117,8 @@ fn advice_for(file: &Path, error: &std::io::Error) -> &'static str {
         }
         PermissionDenied => "make it readable and writable for this user, and start it again",
         _ => "see to that disk and start it again: nothing that was answered is lost",
-    }
+    };
+    os::access_advice(file, error).unwrap_or_else(|| advice.to_owned())
 }
 
 /// Classifies a redb error as a locked file, a disk failure or a damaged file.
@@ -173,9 +176,14 @@ fn open(dir: &Path, name: &str) -> Result<(Database, PathBuf), StorageError> {
     let database = builder.open(&file).map_err(wrong)?;
     // This process holds the lock, so no other is creating the database. Any temporary file is a
     // leftover and can be removed.
-    match fs::remove_file(&unfinished) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
-        _ => Ok((database, file)),
+    remove_if_there(&unfinished).map_err(failed)?;
+    Ok((database, file))
+}
+
+fn remove_if_there(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
 }
 
@@ -280,7 +288,8 @@ fn make(builder: &Builder, file: &Path) -> Result<Database, DatabaseError> {
         // distinguished, so the file is deleted and recreated.
         made => drop(made),
     }
-    fs::remove_file(file).map_err(redb::StorageError::from)?;
+    // If the file could not be created, the second attempt reports the cause.
+    remove_if_there(file).map_err(redb::StorageError::from)?;
     builder.create(file)
 }
 

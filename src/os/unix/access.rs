@@ -75,17 +75,20 @@ pub fn give_to_owner_of(dir: &Path, path: &Path) -> io::Result<()> {
     if is_needed { lchown(path, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
 }
 
-/// The step that gives this process access to a path, if another user is the cause. That user owns the
+/// The step that gives this process access to a path, if another user has caused the error. That user owns the
 /// path, or the closest directory above it that this process can see.
-pub fn access_advice(path: &Path) -> Option<String> {
+pub fn access_advice(path: &Path, error: &io::Error) -> Option<String> {
     let (path, found) = path.ancestors().find_map(|it| Some((it, fs::metadata(it).ok()?)))?;
     let (owner, user, shown) = (found.uid(), geteuid(), path.display());
     let step = match found.is_dir() {
-        true => format!("give that directory and its files to uid {user}, or choose another"),
+        true => format!(
+            "chown -R {user} it if it is only for this program, or choose another directory"
+        ),
         false => format!("chown {user} it, on the host if it is mounted into a container"),
     };
     let cause = format!("{shown} belongs to uid {owner}, and this process runs as uid {user}");
-    (owner != user.as_raw()).then(|| format!("{cause}: {step}"))
+    let is_cause = error.kind() == io::ErrorKind::PermissionDenied && owner != user.as_raw();
+    is_cause.then(|| format!("{cause}: {step}"))
 }
 
 #[cfg(test)]

@@ -25,6 +25,6 @@ pub fn give_to_owner_of(_: &Path, _: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub fn access_advice(_: &Path) -> Option<String> {
+pub fn access_advice(_: &Path, _: &io::Error) -> Option<String> {
     None
 }

@@ -1,0 +1,52 @@
+# Three seeds and any number of peers (docs/operating.md). From the root of the sources:
+#
+#   docker build -f contrib/docker/Dockerfile -t rumormill:0.1.0 .
+#   docker compose -f contrib/docker/compose.yaml up --detach --wait --scale peer=5
+#
+# The dashboard is at http://127.0.0.1:8000. There is no key and no token, so each container in this network and
+# each user of this machine is trusted.
+name: rumormill
+
+x-node: &node
+  image: rumormill:0.1.0
+  restart: on-failure
+  environment:
+    RUMORMILL_ADVERTISE: auto
+    RUMORMILL_HTTP: 0.0.0.0:8000
+    RUMORMILL_INSECURE: "true"
+  configs:
+    - { source: seeds, target: /config.txt }
+  healthcheck:
+    test: [CMD, peer, --attach, "127.0.0.1:8000", ready]
+    interval: 5s
+    start_period: 1m
+
+x-seed: &seed
+  <<: *node
+  command: [seed, 0.0.0.0, "5000", /config.txt]
+
+services:
+  seed1:
+    <<: *seed
+    volumes: ["seed1:/data"]
+    ports: ["127.0.0.1:8000:8000"]
+  seed2:
+    <<: *seed
+    volumes: ["seed2:/data"]
+  seed3:
+    <<: *seed
+    volumes: ["seed3:/data"]
+  # Each peer has an unnamed volume. It outlasts a restart and a new image, but not `docker compose down`.
+  peer:
+    <<: *node
+    command: [peer, 0.0.0.0, "6000", /config.txt, --gossip-count, "0"]
+    scale: 3
+
+configs:
+  seeds:
+    file: config.txt
+
+volumes:
+  seed1:
+  seed2:
+  seed3:

@@ -1,0 +1,143 @@
+//! Finds the IP address for `--advertise NAME` and `--advertise auto`.
+//!
+//! Members are known by IP address, so it is looked up once, at the start.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::lookup_host;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::exit_reason::ExitReason;
+use super::startup::Startup;
+use crate::config::advertise::{Advertise, Host};
+use crate::net::interfaces::{self, source_for};
+use crate::net::names::look_up;
+use crate::os;
+use crate::proto::base::address::Addr;
+use crate::proto::machine::event::Severity;
+
+/// Pause before the next attempt. No event reports a new DNS record or route.
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+/// Time after which a name that does not exist is a mistake. A container's name may appear just after
+/// its start.
+const UNKNOWN_NAME_TIME: Duration = Duration::from_secs(3);
+/// Longest wait for the addresses of all other nodes in one attempt.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// An address that only a default route leads to (RFC 5737). No packet is sent to it.
+const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), 9);
+
+/// Returns the address to which others connect, and waits while there is none. `contacts` are the seeds,
+/// or the peers in the settings.
+pub(super) async fn find(
+    advertise: &Advertise,
+    listen: SocketAddr,
+    contacts: &[Addr],
+    startup: &Startup,
+) -> Result<Addr, ExitReason> {
+    let (start, port) = (Instant::now(), advertise.address(listen).port());
+    let mut is_logged = false;
+    loop {
+        let found = match &advertise.host {
+            Host::Ip(_) => return Ok(advertise.address(listen)),
+            Host::Auto if !listen.ip().is_unspecified() => Ok(listen.ip()),
+            Host::Auto => of_routes(listen.ip(), port, contacts).await.ok_or_else(|| {
+                "no route leads to a listed node; check the network and DNS, or name an IP with --advertise".to_owned()
+            }),
+            Host::Name(name) => match of_name(name, listen.ip()).await {
+                Ok(ip) => Ok(ip),
+                Err(error) => {
+                    let why = format!("--advertise {name} has no address: {error}; correct the name or DNS, or write an IP or auto");
+                    let is_listed = Addr::named(name, port).is_ok_and(|it| contacts.contains(&it));
+                    let may_come = is_listed || os::is_lookup_temporary(&error);
+                    if !may_come && start.elapsed() >= UNKNOWN_NAME_TIME {
+                        return Err(ExitReason::usage(why));
+                    }
+                    Err(why)
+                }
+            },
+        };
+        match found {
+            Ok(ip) => return Ok((ip, port).into()),
+            Err(why) if !std::mem::replace(&mut is_logged, true) => {
+                const WHAT: &str = "waiting for an address to advertise";
+                startup.waits(&format!("{WHAT}: {why}"));
+                startup.log.note(Severity::Warn, WHAT, vec![("reason", why)]);
+            }
+            Err(_) => {}
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+}
+
+/// Whether a process that listens on `listen` can be reached at an address of this kind.
+fn is_usable(ip: IpAddr, listen: IpAddr) -> bool {
+    (ip.is_ipv4() || listen.is_ipv6()) && !ip.is_unspecified() && !ip.is_multicast()
+}
+
+/// Resolves a name. One name may stand for several containers, so an address of this machine comes first.
+async fn of_name(name: &str, listen: IpAddr) -> io::Result<IpAddr> {
+    let found = lookup_host((name, ANYWHERE.port())).await?;
+    let found = found.filter(|at| is_usable(at.ip().to_canonical(), listen));
+    let best =
+        found.min_by_key(|at| (at.ip() != listen, at.ip().is_loopback(), !interfaces::is_own(*at)));
+    let unusable = || io::Error::other(format!("none of its addresses leads to {listen}"));
+    best.map(|at| at.ip().to_canonical()).ok_or_else(unusable)
+}
+
+async fn of_routes(listen: IpAddr, port: u16, contacts: &[Addr]) -> Option<IpAddr> {
+    let mut targets: Vec<SocketAddr> = contacts.iter().filter_map(Addr::socket).collect();
+    let mut unresolved = contacts.len() - targets.len();
+    let resolve = async {
+        for name in contacts.iter().filter(|contact| contact.is_of_name()) {
+            if let Ok(found) = look_up(*name).await {
+                targets.extend(found);
+                unresolved -= 1;
+            }
+        }
+    };
+    let _ = timeout(LOOKUP_TIMEOUT, resolve).await;
+    // A list that names this process has the address to use.
+    targets.sort_by_cached_key(|to| to.port() != port || !interfaces::is_own(*to));
+    let sources = targets.into_iter().filter_map(source_for).collect();
+    let default_route = source_for(ANYWHERE).filter(|_| unresolved == 0);
+    choose(listen, sources, interfaces::addresses(), default_route)
+}
+
+/// Prefers the source of a route to another node, then the machine's only address, then the source of the
+/// default route. Loopback comes last.
+fn choose(
+    listen: IpAddr,
+    mut sources: Vec<IpAddr>,
+    mut own: Vec<IpAddr>,
+    default_route: Option<IpAddr>,
+) -> Option<IpAddr> {
+    sources.retain(|ip| is_usable(*ip, listen));
+    own.retain(|ip| is_usable(*ip, listen));
+    let only = own.first().filter(|_| own.len() == 1);
+    let routed = sources.iter().find(|ip| !ip.is_loopback());
+    routed.or(only).or(default_route.as_ref()).or(sources.first()).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn auto_prefers_the_route_to_other_nodes_and_does_not_guess() {
+        let ips = |text: &str| text.split_whitespace().map(|ip| ip.parse().unwrap()).collect();
+        for (listen, sources, own, default_route, expected) in [
+            ("0.0.0.0", "127.0.0.1 10.1.0.2", "10.0.0.2 10.1.0.2", "10.0.0.2", "10.1.0.2"),
+            ("0.0.0.0", "", "10.0.0.2 fd00::2", "", "10.0.0.2"),
+            ("0.0.0.0", "fd00::2", "10.0.0.2 10.1.0.2", "10.1.0.2", "10.1.0.2"),
+            ("::", "fd00::2", "10.0.0.2 fd00::2", "10.0.0.2", "fd00::2"),
+            ("0.0.0.0", "127.0.0.1", "", "", "127.0.0.1"),
+            ("0.0.0.0", "", "10.0.0.2 10.1.0.2", "", ""),
+        ] {
+            let chosen =
+                choose(listen.parse().unwrap(), ips(sources), ips(own), default_route.parse().ok());
+            assert_eq!(chosen, expected.parse().ok(), "{sources}; {own}");
+        }
+    }
+}

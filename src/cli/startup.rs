@@ -1,0 +1,166 @@
+//! The ports of a process, from their binding until its node runs.
+//!
+//! A node may wait for its name, or load a large store. Meanwhile the process answers `/health` and
+//! pings the watchdog, so that no supervisor kills it.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use tokio::net::TcpListener;
+use tokio::sync::{oneshot, watch};
+use tokio::task::{JoinHandle, JoinSet};
+
+use super::exit_reason::ExitReason;
+use super::service_status::{self, Readiness};
+use crate::config::Common;
+use crate::http::{self, Gate, Source, Stages};
+use crate::logging::LogHandle;
+use crate::node::{self, EventLog, Handle, Hosted, Log, NodeLog, Port};
+use crate::proto::base::address::Addr;
+use crate::proto::machine::event::Severity;
+use crate::proto::message::Role;
+
+/// What a process is, as far as its arguments show it.
+pub(super) struct Starting {
+    pub role: Role,
+    pub me: Addr,
+    /// The number of seeds in CONFIG.
+    pub seeds: usize,
+    pub has_console: bool,
+}
+
+/// A process whose node does not run yet.
+pub(super) struct Startup {
+    /// The node's log, for events outside the state machine, such as signals.
+    pub log: NodeLog,
+    /// Where that log goes.
+    pub sinks: Log,
+    who: (Role, Addr),
+    /// The address of the HTTP API.
+    http: Option<SocketAddr>,
+    stages: Stages,
+    api: Api,
+    /// The status for systemd.
+    status: watch::Sender<String>,
+    /// Tasks that the node replaces. They end when this is dropped.
+    tasks: JoinSet<()>,
+}
+
+impl Startup {
+    /// Binds the HTTP port, and begins to serve it. Also returns the port for the node.
+    pub async fn begin(
+        common: &Common,
+        listener: TcpListener,
+        Starting { role, me, seeds, has_console }: Starting,
+        (gate, handle): (Gate, &LogHandle),
+    ) -> Result<(Self, Port), ExitReason> {
+        let is_followed = has_console || common.http.is_some();
+        let followed = is_followed.then(|| EventLog::new(common.log_level.into()));
+        let sinks = Log { followed, sink: Arc::new(handle.clone()), ..Log::default() };
+        let mut tasks = JoinSet::new();
+        let (mut port, source) = match common.http {
+            None => (Port::from(listener), None),
+            Some(at) if common.shares_port() => {
+                let (port, streams) = Port::shared(listener);
+                tasks.spawn(port.pass_on_others()?);
+                (port, Some((at, Source::Shared(streams))))
+            }
+            Some(at) => {
+                let http = bind(at).await?;
+                (Port::from(listener), Some((http.local_addr()?, Source::Own(http))))
+            }
+        };
+        port.log = sinks.clone();
+        let (status, current) = watch::channel(String::new());
+        let read = move || std::future::ready(Some((false, current.borrow().clone())));
+        tasks.spawn(service_status::report(read));
+        let (http, source) = source.unzip();
+        let stages = Stages::new(gate, seeds);
+        let api = Api::start(source, &stages);
+        let log = NodeLog::new(sinks.clone(), role, me);
+        let startup = Self { log, sinks, who: (role, me), http, stages, api, status, tasks };
+        startup.log_http();
+        Ok((startup, port))
+    }
+
+    /// Logs the actual address, because port 0 picks any free port.
+    fn log_http(&self) {
+        if let Some(at) = self.http {
+            self.log.note(Severity::Info, "http listening", vec![("http", at.to_string())]);
+        }
+    }
+
+    /// Shows why the process waits for something outside it.
+    pub fn waits(&self, why: &str) {
+        self.stages.waits(why);
+        self.status.send_replace(why.to_owned());
+    }
+
+    /// Ends the wait, and logs under the node's final address from now on.
+    pub fn known_as(&mut self, me: Addr, has_data_dir: bool) {
+        self.stages.loads();
+        if has_data_dir {
+            self.status.send_replace(http::LOADING.to_owned());
+        }
+        if std::mem::replace(&mut self.who.1, me) != me {
+            self.log = NodeLog::new(self.sinks.clone(), self.who.0, me);
+            // Scripts search this line by the node's address.
+            self.log_http();
+        }
+    }
+
+    /// Hands HTTP and the reports to systemd over to the running node.
+    pub fn finish<M: Hosted>(
+        mut self,
+        node: Handle<M>,
+        routes: Option<Router>,
+        readiness: fn(&M) -> Readiness,
+    ) -> (Api, NodeLog) {
+        self.tasks.abort_all();
+        if let Some(routes) = routes {
+            self.stages.runs(routes, http::over_limits_of(&node));
+        }
+        tokio::spawn(service_status::report(move || {
+            let node = node.clone();
+            async move { node.look(readiness).await.ok() }
+        }));
+        (self.api, self.log)
+    }
+}
+
+/// The HTTP API of a node, if there is one.
+pub(super) struct Api(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+
+impl Api {
+    fn start(source: Option<Source>, stages: &Stages) -> Self {
+        let Some(source) = source else { return Self(None) };
+        let (stop, stopped) = oneshot::channel::<()>();
+        let stopped = async {
+            let _ = stopped.await;
+        };
+        Self(Some((stop, tokio::spawn(http::serve_stages(source, stages.current(), stopped)))))
+    }
+
+    /// Stops the API, and then the node, so that open requests are still answered.
+    pub async fn before(self, node: impl Future<Output = ()>) {
+        if let Some((stop, task)) = self.0 {
+            let _ = stop.send(());
+            let _ = task.await;
+        }
+        node.await;
+    }
+}
+
+pub(super) async fn bind(listen: SocketAddr) -> Result<TcpListener, ExitReason> {
+    node::bind(listen).await.map_err(|error| {
+        let hint = match error.kind() {
+            io::ErrorKind::AddrInUse => "stop the process that uses the port, or choose another",
+            io::ErrorKind::AddrNotAvailable => "choose an IP address of this machine",
+            io::ErrorKind::PermissionDenied => "choose a port from 1024 up",
+            _ => "choose another address or port",
+        };
+        ExitReason::running(format!("cannot listen on {listen}: {error}; {hint}"))
+    })
+}

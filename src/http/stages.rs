@@ -1,0 +1,107 @@
+//! The routes of a process before its node runs, and the change to those of the node.
+
+// Only the programs have stages.
+#![cfg_attr(not(feature = "programs"), allow(dead_code))]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{StatusCode, header};
+use axum::routing::{any, get};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::answer::{ApiError, OverLimit, health, readiness};
+use super::auth::Gate;
+use super::checked_routes::CheckedRoutes;
+
+/// Longest time for which a request is held while the data is loaded. Most starts are shorter, and their
+/// clients then see no error.
+const HOLD: Duration = Duration::from_secs(10);
+/// The same time for `/ready`, whose callers have short timeouts.
+const HOLD_READY: Duration = Duration::from_millis(750);
+
+#[derive(Clone)]
+struct Stage {
+    routes: Arc<CheckedRoutes>,
+    /// Whether the next stage comes by itself, so that requests wait for it.
+    holds: bool,
+}
+
+/// The routes that a server uses at present.
+#[derive(Clone)]
+pub(crate) struct CurrentRoutes(watch::Receiver<Stage>);
+
+impl CurrentRoutes {
+    pub(super) fn fixed(routes: Arc<CheckedRoutes>) -> Self {
+        Self(watch::channel(Stage { routes, holds: false }).1)
+    }
+
+    pub(super) fn now(&self) -> Arc<CheckedRoutes> {
+        Arc::clone(&self.0.borrow().routes)
+    }
+
+    /// The routes for a request with this path.
+    pub(super) async fn for_path(mut self, path: &str) -> Arc<CheckedRoutes> {
+        if self.0.borrow().holds && path != "/health" {
+            let limit = if path == "/ready" { HOLD_READY } else { HOLD };
+            let _ = timeout(limit, self.0.wait_for(|stage| !stage.holds)).await;
+        }
+        self.now()
+    }
+}
+
+/// The reason why a process that does not wait is not ready yet.
+pub(crate) const LOADING: &str = "loading its data";
+
+/// Changes the routes of a server. It begins with those of [`Stages::loads`].
+pub(crate) struct Stages {
+    stage: watch::Sender<Stage>,
+    gate: Gate,
+    /// The number of seeds, for `/ready`.
+    seeds: usize,
+}
+
+impl Stages {
+    pub fn new(gate: Gate, seeds: usize) -> Self {
+        let routes = starting(&gate, seeds, LOADING);
+        Self { stage: watch::Sender::new(Stage { routes, holds: true }), gate, seeds }
+    }
+
+    pub fn current(&self) -> CurrentRoutes {
+        CurrentRoutes(self.stage.subscribe())
+    }
+
+    /// Refuses requests at once, with this reason.
+    pub fn waits(&self, why: &str) {
+        let routes = starting(&self.gate, self.seeds, why);
+        self.stage.send_replace(Stage { routes, holds: false });
+    }
+
+    /// Holds requests until the node runs.
+    pub fn loads(&self) {
+        let routes = starting(&self.gate, self.seeds, LOADING);
+        self.stage.send_replace(Stage { routes, holds: true });
+    }
+
+    pub fn runs(self, routes: Router, over_limit: OverLimit) {
+        let routes = CheckedRoutes::new(routes, Some(self.gate), over_limit);
+        self.stage.send_replace(Stage { routes, holds: false });
+    }
+}
+
+/// Answers `/health`, and all other requests with 503.
+fn starting(gate: &Gate, seeds: usize, why: &str) -> Arc<CheckedRoutes> {
+    let what = format!("this process is starting: {why}");
+    let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what);
+    let refuse = any(move || async move { ([(header::RETRY_AFTER, "1")], error) });
+    let why = why.to_owned();
+    let routes = Router::new()
+        .route("/health", get(health))
+        .route("/ready", get(move || async move { readiness(false, &why, 0, seeds) }))
+        .route("/", refuse.clone())
+        .route("/{*path}", refuse);
+    // There is no node yet that could count what a limit keeps out.
+    CheckedRoutes::new(routes, Some(gate.clone()), Arc::new(|_| {}))
+}
