@@ -82,6 +82,8 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         "seed",
         parse_node(args).and_then(|(mut args, advertise): (SeedArgs, _)| {
             let advertise = advertised(&mut args.common, advertise);
+            // Printing the identity opens no port, so it needs no key.
+            args.common.insecure |= args.print_identity;
             let config = args.resolve_with(&advertise).map_err(ExitReason::usage)?;
             if args.print_identity {
                 return print_identity(&args.common);

@@ -176,7 +176,8 @@ fn a_mistake_in_the_arguments_is_one_line_and_exit_code_2() {
             ("--probe-timeout", "soon", "500ms"),
             ("--probe-timeout", "-1s", "500ms"),
             ("--http", "8000", "127.0.0.1:8000"),
-            ("--advertise", "here", "not an IP address"),
+            ("--advertise", "10.0.0.256", "not an IP address"),
+            ("--advertise", "here:0", "no port"),
             ("--advertise", "0.0.0.0", "--advertise 0.0.0.0"),
         ] {
             refused(&["127.0.0.1", "5000", "c", option, value], &[option, says]);

@@ -37,3 +37,16 @@ fn a_peer_behind_a_blackhole_or_prohibit_route_is_voted_dead() {
         log.lines().iter().all(|line| !line.raw.contains("descriptors"))
     });
 }
+
+#[test]
+fn nodes_on_all_interfaces_find_their_own_addresses() {
+    require!(Namespaces);
+    let at = |place, port| SocketAddr::new(Namespaces::host(place), port);
+    let mut machines = Machines::new(2, &[at(0, 5_000)]);
+    for (place, program, port) in [(0, SEED, "5000"), (0, PEER, "6000"), (1, PEER, "6001")] {
+        machines.start(place, program, &["0.0.0.0", port, "c", "--advertise", "auto"]);
+    }
+    machines.wait_for("two members", |log| {
+        log.is_registered(at(0, 6_000)) && log.is_registered(at(1, 6_001))
+    });
+}

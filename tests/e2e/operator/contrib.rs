@@ -77,6 +77,7 @@ fn a_node_that_waits_for_a_quorum_neither_holds_up_the_boot_nor_misses_a_reload(
         let unit = read(unit);
         let has = |line: &str| unit.lines().any(|other| other == line);
         assert!(has("Type=exec") && has("NotifyAccess=main"), "{unit}");
+        assert!(has("RestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX"), "{unit}");
         assert!(has("ExecReload=/bin/kill -HUP $MAINPID"), "{unit}");
         // A signal that arrives before the process handles it ends the process.
         assert!(has("Restart=on-failure") && has("RestartForceExitStatus=SIGHUP"), "{unit}");
@@ -150,6 +151,7 @@ fn images_have_a_tag_and_are_not_pulled_anew() {
         assert_eq!(*image, format!("rumormill:{}", env!("CARGO_PKG_VERSION")));
     }
     assert_eq!(of("imagePullPolicy:"), vec!["IfNotPresent"; images.len()]);
+    assert!(read("docker/compose.yaml").contains(&format!("image: {}\n", images[0])));
     assert!(read("docker/Dockerfile").contains(&format!("-t {} .", images[0])));
 }
 
@@ -186,16 +188,40 @@ fn a_node_restarts_on_a_group_accessible_volume() {
     assert!(code == Some(1) && said.contains("identity"), "{code:?} {said}");
 }
 
-#[test]
-fn a_service_reports_its_status_and_readiness_to_systemd() {
-    let sandbox = Sandbox::new();
+/// Listens as systemd does, at the path `notify`. The function returns the next message.
+fn notes(sandbox: &Sandbox) -> impl Fn() -> String + use<> {
     let notes = UnixDatagram::bind(sandbox.path("notify")).unwrap();
     notes.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    let note = || {
+    move || {
         let mut text = [0; 1_000];
         let len = notes.recv(&mut text).expect("a note");
         String::from_utf8_lossy(&text[..len]).into_owned()
-    };
+    }
+}
+
+#[test]
+fn a_service_pings_the_watchdog_and_reports_a_lost_quorum() {
+    let sandbox = Sandbox::new();
+    let (note, other) = (notes(&sandbox), free_address());
+    fs::write(sandbox.path("c"), format!("{}\n{other}\n", sandbox.seed)).unwrap();
+    let variables = "export NOTIFY_SOCKET=$PWD/notify WATCHDOG_USEC=400000 WATCHDOG_PID=$$";
+    let line = format!("{variables}; {}", sandbox.seed_line("--ephemeral"));
+    let _seed = Running(sandbox.sh(&line).spawn().unwrap());
+    let next = |text: &str| until(text, || note().contains(text).then_some(()));
+    next("STATUS=connected to 1 of 2 seeds; no quorum");
+    next("WATCHDOG=1");
+    let line = format!("exec {SEED} {} {} c --ephemeral", other.ip(), other.port());
+    let other = Running(sandbox.sh(&line).spawn().unwrap());
+    next("READY=1");
+    drop(other);
+    next("STATUS=connected to 1 of 2 seeds; no quorum");
+    next("WATCHDOG=1");
+}
+
+#[test]
+fn a_service_reports_its_status_and_readiness_to_systemd() {
+    let sandbox = Sandbox::new();
+    let note = notes(&sandbox);
     let at = free_address();
     let line = format!("exec {PEER} {} {} c --gossip-count 0 --ephemeral", at.ip(), at.port());
     let mut command = sandbox.sh(&line);
@@ -203,7 +229,7 @@ fn a_service_reports_its_status_and_readiness_to_systemd() {
     let waits = note();
     assert!(waits.starts_with("STATUS=") && waits.contains("0 of 1 seeds"), "{waits}");
     let _seed = sandbox.start_seed("--ephemeral");
-    let started = std::iter::repeat_with(note).find(|note| note.contains("READY=1")).unwrap();
+    let started = std::iter::repeat_with(&note).find(|note| note.contains("READY=1")).unwrap();
     assert!(started.contains("STATUS=") && started.contains("1 of 1 seeds"), "{started}");
     peer.signal(&["TERM"]);
     assert_eq!(note().trim(), "STOPPING=1");

@@ -13,3 +13,4 @@ mod names;
 mod restarts;
 pub mod sandbox;
 mod signals;
+mod starting;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::follow::{self, http_of};
 use super::sandbox::{Running, Sandbox, free_address};
 use crate::support::http;
 use crate::support::process::{PEER, SEED};
@@ -233,4 +234,43 @@ fn replicas_find_each_other_by_name_after_address_changes() {
     let _c = hosts.replica(3, "");
     until("the one that took its name is found", || sees(one, &[one, third]));
     until("it has what the first one had", || has(third));
+}
+
+#[test]
+fn a_node_that_waits_for_its_name_is_healthy_and_not_ready() {
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test"]);
+    let port = hosts.port;
+    let options = "c --key-file key --http 127.0.0.1:0";
+    let _seed = hosts.run(&format!("exec {SEED} {} {port} {options}", ip(1)));
+    let _peer = hosts.run(&format!("exec {PEER} {} {port} {options} --advertise two.test", ip(2)));
+    let waits = [
+        (format!("seed {}", hosts.at(1)), "waiting for a name"),
+        (format!("peer {}", hosts.at(2)), "waiting for an address to advertise"),
+    ];
+    for (who, reason) in &waits {
+        hosts.wait_for_line(&format!("{who} {reason}"));
+        let http = http_of(&hosts.sandbox, who);
+        assert_eq!(follow::ask(http, "GET", "/health", "").body, "OK");
+        for path in ["/ready", "/members"] {
+            let answer = follow::ask(http, "GET", path, "");
+            assert!(answer.status == 503 && answer.body.contains(reason), "{}", answer.body);
+        }
+    }
+    // A name of several containers stands for this one.
+    hosts.lead(&[("one.test", 1), ("two.test", 3), ("two.test", 2)]);
+    hosts.wait_for_line(&format!("registration committed peer={} ", hosts.at(2)));
+    let http = http_of(&hosts.sandbox, &format!("seed one.test:{port}"));
+    assert_eq!(follow::ask(http, "GET", "/members", "").status, 200);
+}
+
+#[test]
+fn an_advertised_name_that_does_not_exist_is_a_mistake() {
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test"]);
+    fs::write(hosts.sandbox.path("nsswitch"), "hosts: files\n").unwrap();
+    let peer = format!("exec {PEER} {} {} c --advertise typo.test", ip(2), hosts.port);
+    let (code, said, _) =
+        hosts.run(&format!("mount --bind nsswitch /etc/nsswitch.conf && {peer}")).end();
+    assert!(code == Some(2) && said.contains("--advertise typo.test has no address"), "{said}");
 }
