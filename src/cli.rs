@@ -300,7 +300,10 @@ fn print_identity(common: &Common) -> Result<(), ExitReason> {
         for made in [&secret_file(&dir), &dir] {
             os::give_to_owner_of(&common.data_dir, made)?;
         }
-        let advice = "if the seed has run before, give its IP, PORT and --data-dir";
+        let mut advice = "if the seed has run before, give its IP, PORT and --data-dir".to_owned();
+        if let Some(former) = data_dir::former(&dir, "seed", common.listen()) {
+            advice += &format!(", or put {} in its place", former.display());
+        }
         warn("seed", &format!("made a new identity in {}; {advice}", dir.display()));
     }
     print_line(&identity.to_string())

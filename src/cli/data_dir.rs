@@ -14,25 +14,27 @@ use crate::node::NodeLog;
 use crate::os;
 use crate::proto::machine::event::Severity;
 
-/// Warns if `dir` is new, and the same program has a directory for this port and another address.
+/// Warns if `dir` has no data yet, and the same program has a directory for this port and another address.
 pub(super) fn warn_of_former(dir: &Path, program: &str, listen: SocketAddr, log: &NodeLog) {
     let Some(former) = former(dir, program, listen) else { return };
-    let (new, old) = (quoted(dir), quoted(&former));
-    let unused = quoted(
-        &dir.with_file_name(format!("unused-{}", dir.file_name().unwrap_or_default().display())),
-    );
+    let name = dir.file_name().unwrap_or_default().display();
+    let aside = os::move_command(dir, &dir.with_file_name(format!("unused-{name}")));
+    let back = os::move_command(&former, dir);
     let advice = format!(
-        "this {program} starts without that data and identity; if they are its own, stop it, run mv {new} {unused} && mv {old} {new} and start it again"
+        "this {program} starts without that data and identity; if they are its own, stop it, run {aside} && {back} and start it again"
     );
     let keys = vec![("dir", former.display().to_string()), ("advice", advice)];
     log.note(Severity::Warn, "data of another address", keys);
 }
 
 /// The most recently changed of those directories whose node does not run.
-fn former(dir: &Path, program: &str, listen: SocketAddr) -> Option<PathBuf> {
+pub(super) fn former(dir: &Path, program: &str, listen: SocketAddr) -> Option<PathBuf> {
+    // `--print-identity` makes a directory without a database.
+    let is_database = |file: fs::DirEntry| file.path().extension().is_some_and(|it| it == "redb");
+    let has_data = fs::read_dir(dir).into_iter().flatten().flatten().any(is_database);
     let (start, end) = (format!("{program}-"), format!("-{}", listen.port()));
-    let all = fs::read_dir(dir.parent().filter(|_| !dir.exists())?).ok()?.flatten();
-    let stopped = all.filter_map(|entry| {
+    let all = fs::read_dir(dir.parent().filter(|_| !has_data)?).ok()?.flatten();
+    let stopped = all.filter(|entry| entry.path() != dir).filter_map(|entry| {
         let name = entry.file_name();
         let ip = name.to_str()?.strip_prefix(&start)?.strip_suffix(&end)?;
         // Windows has underscores in place of colons.
@@ -51,11 +53,4 @@ fn is_in_use(at: SocketAddr) -> bool {
     let bound =
         socket.and_then(|socket| os::allow_rebinding(&socket).and_then(|()| socket.bind(at)));
     bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
-}
-
-/// A path as one word of a shell.
-fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

@@ -45,18 +45,26 @@ pub(super) async fn find(
             Host::Auto => of_routes(listen.ip(), port, contacts).await.ok_or_else(|| {
                 "no route leads to a listed node; check the network and DNS, or name an IP with --advertise".to_owned()
             }),
-            Host::Name(name) => match of_name(name, listen.ip()).await {
-                Ok(ip) => Ok(ip),
-                Err(error) => {
-                    let why = format!("--advertise {name} has no address: {error}; correct the name or DNS, or write an IP or auto");
-                    let is_listed = Addr::named(name, port).is_ok_and(|it| contacts.contains(&it));
-                    let may_come = is_listed || os::is_lookup_temporary(&error);
-                    if !may_come && start.elapsed() >= UNKNOWN_NAME_TIME {
-                        return Err(ExitReason::usage(why));
+            Host::Name(name) => {
+                // A seed that CONFIG lists by this name is dialled by it, and waits for it without a limit.
+                let is_listed = Addr::named(name, port).is_ok_and(|it| contacts.contains(&it));
+                match of_name(name, listen.ip()).await {
+                    Ok(ip) => {
+                        if ip.is_loopback() && listen.ip().is_unspecified() && !is_listed {
+                            warn_of_loopback(name, ip, startup);
+                        }
+                        Ok(ip)
                     }
-                    Err(why)
+                    Err(error) => {
+                        let why = format!("--advertise {name} has no address: {error}; correct the name or DNS, or write an IP or auto");
+                        let may_come = is_listed || os::is_lookup_temporary(&error);
+                        if !may_come && start.elapsed() >= UNKNOWN_NAME_TIME {
+                            return Err(ExitReason::usage(why));
+                        }
+                        Err(why)
+                    }
                 }
-            },
+            }
         };
         match found {
             Ok(ip) => return Ok((ip, port).into()),
@@ -71,6 +79,12 @@ pub(super) async fn find(
     }
 }
 
+fn warn_of_loopback(name: &str, ip: IpAddr, startup: &Startup) {
+    let advice = "other machines cannot reach it: correct /etc/hosts, or write --advertise auto";
+    let keys = vec![("found", format!("{name}={ip}")), ("advice", advice.to_owned())];
+    startup.log.note(Severity::Warn, "advertising a loopback address", keys);
+}
+
 /// Whether a process that listens on `listen` can be reached at an address of this kind.
 fn is_usable(ip: IpAddr, listen: IpAddr) -> bool {
     (ip.is_ipv4() || listen.is_ipv6()) && !ip.is_unspecified() && !ip.is_multicast()
@@ -82,7 +96,9 @@ async fn of_name(name: &str, listen: IpAddr) -> io::Result<IpAddr> {
     let found = found.filter(|at| is_usable(at.ip().to_canonical(), listen));
     let best =
         found.min_by_key(|at| (at.ip() != listen, at.ip().is_loopback(), !interfaces::is_own(*at)));
-    let unusable = || io::Error::other(format!("none of its addresses leads to {listen}"));
+    let unusable = || {
+        io::Error::other(format!("it has none for a listener on {listen}, which takes only IPv4"))
+    };
     best.map(|at| at.ip().to_canonical()).ok_or_else(unusable)
 }
 
@@ -100,24 +116,37 @@ async fn of_routes(listen: IpAddr, port: u16, contacts: &[Addr]) -> Option<IpAdd
     let _ = timeout(LOOKUP_TIMEOUT, resolve).await;
     // A list that names this process has the address to use.
     targets.sort_by_cached_key(|to| to.port() != port || !interfaces::is_own(*to));
-    let sources = targets.into_iter().filter_map(source_for).collect();
-    let default_route = source_for(ANYWHERE).filter(|_| unresolved == 0);
-    choose(listen, sources, interfaces::addresses(), default_route)
+    let sources: Vec<_> = targets.iter().filter_map(|to| source_for(*to)).collect();
+    let reaches_all = unresolved == 0 && sources.len() == targets.len();
+    let own = interfaces::addresses();
+    Routes { sources, reaches_all, own, default: source_for(ANYWHERE) }.choose(listen)
 }
 
-/// Prefers the source of a route to another node, then the machine's only address, then the source of the
-/// default route. Loopback comes last.
-fn choose(
-    listen: IpAddr,
-    mut sources: Vec<IpAddr>,
-    mut own: Vec<IpAddr>,
-    default_route: Option<IpAddr>,
-) -> Option<IpAddr> {
-    sources.retain(|ip| is_usable(*ip, listen));
-    own.retain(|ip| is_usable(*ip, listen));
-    let only = own.first().filter(|_| own.len() == 1);
-    let routed = sources.iter().find(|ip| !ip.is_loopback());
-    routed.or(only).or(default_route.as_ref()).or(sources.first()).copied()
+/// The addresses from which this machine connects.
+struct Routes {
+    /// Those of the routes to the listed nodes.
+    sources: Vec<IpAddr>,
+    /// Whether each listed node has an address and a route.
+    reaches_all: bool,
+    /// Those of the interfaces.
+    own: Vec<IpAddr>,
+    /// That of the default route.
+    default: Option<IpAddr>,
+}
+
+impl Routes {
+    /// Prefers the route to another node. While that may still come, as during a boot, no other address is
+    /// chosen, unless the machine has a default route and no second address.
+    fn choose(mut self, listen: IpAddr) -> Option<IpAddr> {
+        self.sources.retain(|ip| is_usable(*ip, listen));
+        self.own.retain(|ip| is_usable(*ip, listen));
+        let only = self.own.first().filter(|_| self.own.len() == 1);
+        let otherwise = match self.reaches_all {
+            true => self.default.as_ref().or(only).or(self.sources.first()),
+            false => only.filter(|_| self.default.is_some()),
+        };
+        self.sources.iter().find(|ip| !ip.is_loopback()).or(otherwise).copied()
+    }
 }
 
 #[cfg(test)]
@@ -127,17 +156,29 @@ mod tests {
     #[test]
     fn auto_prefers_the_route_to_other_nodes_and_does_not_guess() {
         let ips = |text: &str| text.split_whitespace().map(|ip| ip.parse().unwrap()).collect();
-        for (listen, sources, own, default_route, expected) in [
-            ("0.0.0.0", "127.0.0.1 10.1.0.2", "10.0.0.2 10.1.0.2", "10.0.0.2", "10.1.0.2"),
-            ("0.0.0.0", "", "10.0.0.2 fd00::2", "", "10.0.0.2"),
-            ("0.0.0.0", "fd00::2", "10.0.0.2 10.1.0.2", "10.1.0.2", "10.1.0.2"),
-            ("::", "fd00::2", "10.0.0.2 fd00::2", "10.0.0.2", "fd00::2"),
-            ("0.0.0.0", "127.0.0.1", "", "", "127.0.0.1"),
-            ("0.0.0.0", "", "10.0.0.2 10.1.0.2", "", ""),
+        let two = "10.0.0.2 10.1.0.2";
+        for (listen, sources, reaches_all, own, default, expected) in [
+            ("0.0.0.0", "127.0.0.1 10.1.0.2", false, two, "10.0.0.2", "10.1.0.2"),
+            ("::", "fd00::2", true, "10.0.0.2 fd00::2", "10.0.0.2", "fd00::2"),
+            ("0.0.0.0", "fd00::2", true, two, "10.1.0.2", "10.1.0.2"),
+            ("0.0.0.0", "127.0.0.1", true, "10.0.0.2", "", "10.0.0.2"),
+            ("0.0.0.0", "127.0.0.1", true, "", "", "127.0.0.1"),
+            ("0.0.0.0", "", false, "10.0.0.2 fd00::2", "10.0.0.2", "10.0.0.2"),
+            ("0.0.0.0", "", false, two, "10.0.0.2", ""),
+            // Only the bridge of Docker is up yet.
+            ("0.0.0.0", "", false, "172.17.0.1", "", ""),
         ] {
-            let chosen =
-                choose(listen.parse().unwrap(), ips(sources), ips(own), default_route.parse().ok());
-            assert_eq!(chosen, expected.parse().ok(), "{sources}; {own}");
+            let routes = Routes {
+                sources: ips(sources),
+                reaches_all,
+                own: ips(own),
+                default: default.parse().ok(),
+            };
+            assert_eq!(
+                routes.choose(listen.parse().unwrap()),
+                expected.parse().ok(),
+                "{sources}; {own}"
+            );
         }
     }
 }

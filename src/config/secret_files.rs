@@ -39,12 +39,12 @@ pub fn read_keys(path: &Path) -> Result<NetworkKeys, KeyFileError> {
     let file = File::open(path).map_err(unreadable)?;
     // Check the open file rather than the path, which may point to a different file by now.
     let metadata = file.metadata().map_err(unreadable)?;
+    let mut bytes = Vec::new();
+    file.take(LONGEST + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if exposes_given(&metadata) {
         let mode = mode_of(&metadata) & 0o777;
         return Err(KeyFileError::Exposed { path: path.to_owned(), mode });
     }
-    let mut bytes = Vec::new();
-    file.take(LONGEST + 1).read_to_end(&mut bytes).map_err(unreadable)?;
     if bytes.len() as u64 > LONGEST {
         let reason = format!("it has more than {LONGEST} bytes; is it the key file?");
         return Err(unreadable(io::Error::new(io::ErrorKind::FileTooLarge, reason)));
@@ -168,6 +168,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         assert!(matches!(read_keys(&path), Err(KeyFileError::Unreadable { .. })));
+        // Docker mounts a directory in place of a file that is missing.
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        assert!(matches!(read_keys(dir.path()), Err(KeyFileError::Unreadable { .. })));
         let key = NetworkKey::fresh().unwrap();
         fs::write(&path, format!("{}\n", key.line())).unwrap();
         for (mode, readable) in [(0o600, true), (0o400, true), (0o640, false), (0o604, false)] {

@@ -41,3 +41,13 @@ pub fn allocate(file: &File, length: u64) -> io::Result<()> {
     #[cfg(not(target_os = "linux"))]
     file.write_all_at(&vec![0; length], 0)
 }
+
+/// The command with which a user renames a directory.
+pub fn move_command(from: &Path, to: &Path) -> String {
+    let word = |path: &Path| {
+        let text = path.display().to_string();
+        let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c));
+        if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    };
+    format!("mv {} {}", word(from), word(to))
+}

@@ -39,3 +39,13 @@ pub fn space_of(dir: &Path) -> Option<(u64, u64)> {
 pub fn allocate(file: &File, length: u64) -> io::Result<()> {
     file.set_len(length)
 }
+
+/// The command is for `cmd`.
+pub fn move_command(from: &Path, to: &Path) -> String {
+    let word = |path: &Path| {
+        let text = path.display().to_string();
+        let is_plain = text.chars().all(|c| c.is_alphanumeric() || r"\._-:".contains(c));
+        if is_plain { text } else { format!("\"{text}\"") }
+    };
+    format!("move {} {}", word(from), word(to))
+}

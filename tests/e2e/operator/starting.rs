@@ -121,6 +121,19 @@ fn a_node_at_a_new_address_logs_the_step_that_moves_its_data() {
 }
 
 #[test]
+fn a_printed_identity_does_not_hide_the_data_of_another_address() {
+    let sandbox = Sandbox::new();
+    drop(sandbox.start_seed(""));
+    let port = sandbox.seed.port();
+    let line = format!("exec {SEED} 127.0.78.1 {port} c --advertise 127.0.0.2");
+    fs::write(sandbox.path("c"), format!("127.0.0.2:{port}\n")).unwrap();
+    let (_, said, _) = start(&sandbox, &format!("{line} --print-identity")).end();
+    assert!(said.contains(&format!("put data/seed-127.0.0.1-{port} in its place")), "{said}");
+    let _seed = start(&sandbox, &line);
+    line_with(&sandbox, &format!("data of another address dir=data/seed-127.0.0.1-{port} "));
+}
+
+#[test]
 fn a_service_can_use_what_root_has_prepared_or_names_the_owner() {
     require!(Root);
     let sandbox = Sandbox::new();
