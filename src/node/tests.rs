@@ -82,7 +82,7 @@ async fn request_stream_skips_requests_whose_callers_gave_up() {
     let (mut requests, me) = (peer.requests().await.unwrap(), peer.address());
     assert!(peer.request_within(me, "expired", Duration::from_millis(50)).await.is_err());
     let serve = async {
-        // The request has to wait for so long that the stream checks its caller.
+        // The stream checks the caller only of a request that has waited.
         sleep(Duration::from_millis(50)).await;
         // The check outlives a poll of another task.
         let early = Pin::new(&mut requests).poll_next(&mut Context::from_waker(Waker::noop()));

@@ -2,8 +2,8 @@
 //!
 //! One seed's report is not enough: a process that answers at a dead seed's address could invent
 //! members or remove living ones. So this peer accepts a record once a quorum of the configured
-//! seeds has reported it, for joins and deaths alike. It drops a record once so many seeds lack it
-//! that the rest are not a quorum (docs/design/membership.md). As long as the lying seeds are fewer
+//! seeds has reported it, for joins and deaths alike. It drops a record once the seeds that may have it
+//! are fewer than a quorum (docs/design/membership.md). As long as the lying seeds are fewer
 //! than a quorum, an honest seed has committed each accepted record.
 
 use std::sync::Arc;
