@@ -18,6 +18,8 @@ mod host;
 mod in_flight;
 mod inbox;
 #[cfg(feature = "durable")]
+mod kept_lineage;
+#[cfg(feature = "durable")]
 mod kept_neighbours;
 mod listener;
 mod log;

@@ -7,6 +7,8 @@ use std::time::Duration;
 use super::handle::StartError;
 use super::handle::{Handle, Node};
 #[cfg(feature = "durable")]
+use super::kept_lineage::{LineageFile, keep_lineage};
+#[cfg(feature = "durable")]
 use super::kept_neighbours::keep_neighbours;
 use super::listener::Port;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
@@ -98,9 +100,11 @@ impl Peer {
         config.check()?;
         let (me, network, port) = (config.me, config.network.clone(), port.into());
         let neighbours = (!network.has_seeds()).then(|| NeighboursFile::of(replica.directory()));
+        let lineage = (!network.has_seeds()).then(|| LineageFile::of(replica.directory()));
         let machine = signing(PeerMachine::new(config, super::random_seed()), &port);
         let machine = machine
             .recovered(replica.take_store())
+            .with_lineage(&lineage.as_ref().map(LineageFile::read).unwrap_or_default())
             .linked_before(neighbours.as_ref().map(NeighboursFile::read).unwrap_or_default());
         let peer = Self::run_durable(machine, port, me, network, |(durable, failed)| {
             replica.start(durable, failed)
@@ -116,6 +120,9 @@ impl Peer {
         )));
         if let Some(neighbours) = neighbours {
             tokio::spawn(keep_neighbours(peer.handle(), neighbours));
+        }
+        if let Some(lineage) = lineage {
+            tokio::spawn(keep_lineage(peer.handle(), lineage));
         }
         Ok(peer)
     }

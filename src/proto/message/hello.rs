@@ -42,7 +42,8 @@ pub struct Hello {
     pub list: u64,
     /// SHA-256 over the seeds of that list, or of CONFIG.
     pub seeds: [u8; 32],
-    /// The seeds in the caller's CONFIG. Sent only if `list` is 0 and there are at most 32.
+    /// The seeds in the caller's CONFIG. Sent only if `list` is 0 and there are at most 32. In a
+    /// network without seeds it identifies the caller's network instead.
     pub config: Vec<Addr>,
     pub role: Role,
     /// Address at which the caller listens.

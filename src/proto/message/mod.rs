@@ -8,6 +8,7 @@ pub mod claims;
 pub mod gossip;
 mod hello;
 pub mod id;
+pub(crate) mod lineage;
 pub mod peer;
 pub mod seed;
 pub(crate) mod signal;

@@ -19,7 +19,8 @@ pub enum Parting {
 /// Messages about a member that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Detection {
-    /// The sender suspects `peer` and requests the receiver to probe it.
+    /// The sender suspects `peer` and requests the receiver to probe it. Without seeds, a peer
+    /// names itself to learn whether its address is reachable.
     SuspectNotice { peer: Addr, incarnation: Incarnation },
     /// The sender has probed `peer` without an answer.
     Witness { peer: Addr, incarnation: Incarnation },

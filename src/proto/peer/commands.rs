@@ -25,6 +25,7 @@ impl PeerMachine {
         }
         self.detector.mark_awake(now);
         self.contact.reset(now);
+        self.reachability.reset(now);
         cx.turn().log(Event::PeerListening { incarnation });
         self.tags.set(cx, Vec::new(), cx.config.tags.clone());
         self.pings.start(cx);

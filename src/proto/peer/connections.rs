@@ -92,6 +92,8 @@ pub(super) enum Dial {
     Name(Addr),
     /// A probe of a lost peer. Only an answer has a consequence.
     Search(Addr),
+    /// A probe of a neighbour that wants to know whether its address is reachable.
+    Back(Addr),
 }
 
 impl Dial {
@@ -106,6 +108,7 @@ impl Dial {
             | Dial::Question { to, .. }
             | Dial::Calls(to)
             | Dial::Search(to)
+            | Dial::Back(to)
             | Dial::Name(to) => (to, Role::Peer),
         }
     }

@@ -2,7 +2,8 @@
 //! log, and the state that many parts read.
 //!
 //! Each piece of that state has one owner, and only the owner's folder can change it. `membership`
-//! owns the settings, this peer's own state and the members. `overlay` owns the neighbours.
+//! owns the settings, this peer's own state, its lineage and the members. `overlay` owns the
+//! neighbours.
 
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use rand::seq::{IndexedRandom, index};
 
 use super::connections::{Connections, Dial};
 use super::event::PeerEvent;
+use super::membership::lineage::Lineage;
 use super::membership::member_list::{MemberCensus, MemberList};
 use super::membership::own_state::{OwnState, Settings};
 use super::overlay::neighbours::Neighbours;
@@ -26,6 +28,7 @@ use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Effect};
 use crate::proto::membership::registry::{MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Registry, Status};
+use crate::proto::message::lineage::Introduction;
 use crate::proto::message::{Hello, Purpose, Role};
 
 /// Fraction of its interval by which a periodic timer may fire early, to coalesce with a ping
@@ -57,6 +60,7 @@ pub(super) struct Context {
     pub config: Settings,
     pub own: OwnState,
     pub members: MemberList,
+    pub lineage: Lineage,
     pub neighbours: Neighbours,
     pub connections: Connections,
     pub rng: SmallRng,
@@ -82,6 +86,7 @@ impl Context {
             config: Settings::new(config),
             own: OwnState::default(),
             members: MemberList::default(),
+            lineage: Lineage::default(),
             neighbours: Neighbours::default(),
             connections: Connections::default(),
             rng,
@@ -207,20 +212,37 @@ impl Context {
         within: Duration,
     ) -> Conn {
         let conn = self.connections.dial(dial);
-        let hello = self.hello(purpose);
+        let hello = self.hello(purpose, &self.lineage.introduction(to));
         self.turn().open(conn, to, hello, within);
         conn
     }
 
-    fn hello(&self, purpose: Purpose) -> Hello {
-        self.config.network.hello(Role::Peer, self.config.me, self.own.incarnation(), purpose)
+    fn hello(&self, purpose: Purpose, introduction: &Introduction) -> Hello {
+        let hello =
+            self.config.network.hello(Role::Peer, self.config.me, self.own.incarnation(), purpose);
+        match self.authority() {
+            Authority::Peers => Hello { config: introduction.to_config(), ..hello },
+            Authority::Seeds | Authority::Nobody => hello,
+        }
     }
 
     /// Opens a link to a particular peer, unless there is one or it is being opened.
     pub fn call(&mut self, peer: Addr) {
+        self.call_with(peer, &self.lineage.introduction(peer));
+    }
+
+    /// As [`call`](Self::call), but the peer accepts the link even if it belongs to another network.
+    pub fn call_to_join(&mut self, peer: Addr) {
+        self.call_with(peer, &Introduction::new(peer, true, self.lineage.foundings()));
+    }
+
+    fn call_with(&mut self, peer: Addr, introduction: &Introduction) {
         let dial = Dial::Link(peer);
         if !self.neighbours.contains_key(&peer) && !self.connections.is_dialling(dial) {
-            self.dial(peer, Purpose::Link, dial);
+            let (conn, hello) =
+                (self.connections.dial(dial), self.hello(Purpose::Link, introduction));
+            let within = self.config.detection.probe_timeout;
+            self.turn().open(conn, peer, hello, within);
         }
     }
 
@@ -293,9 +315,15 @@ impl Context {
             || self.unknown_peer_lines.allows(self.now, UNKNOWN_PEER_LINES_A_MINUTE)
     }
 
+    /// Whether a line about `peer` differs from the last one of this event, or that one is a minute
+    /// old.
+    pub fn is_new_line(&mut self, what: &'static str, peer: Addr, words: &str) -> bool {
+        self.repeats.should_log(self.now, what, peer, words)
+    }
+
     /// Logs a warning about this peer itself, at most once a minute.
     pub fn warn_once(&mut self, what: &'static str, keys: Vec<(&'static str, String)>) {
-        if self.repeats.should_log(self.now, what, self.config.me, "") {
+        if self.is_new_line(what, self.config.me, "") {
             self.turn().note(Severity::Warn, what, keys);
         }
     }
@@ -308,7 +336,7 @@ impl Context {
         (what, key, peer): (&'static str, &'static str, Addr),
         reason: String,
     ) {
-        let is_new = self.repeats.should_log(self.now, what, peer, &reason);
+        let is_new = self.is_new_line(what, peer, &reason);
         let severity = if is_new { severity } else { Severity::Debug };
         self.turn().note(severity, what, vec![(key, peer.to_string()), ("reason", reason)]);
     }

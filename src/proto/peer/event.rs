@@ -71,8 +71,10 @@ pub(super) enum PeerEvent {
     OwnRecord(Record),
     /// This peer has a higher incarnation, which no other node knows yet.
     IncarnationRaised,
-    /// An operator has removed this peer.
-    Removed,
+    /// This peer is no member any more: an operator has removed it, or its address is lost.
+    Withdrawn,
+    /// All neighbours have failed to reach this peer at its address for a suspect timeout.
+    AddressLost { witnesses: Vec<Addr> },
     /// This peer has begun to leave, and has given up its claims.
     LeaveBegan,
     /// The seeds have granted the leave, or cannot.

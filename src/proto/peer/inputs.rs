@@ -1,6 +1,9 @@
 //! Passes each input of a peer to its part: connections that open and close, and their messages.
 
 use super::connections::{Dial, Session};
+use super::context::Authority;
+use super::membership::reachability::Reachability;
+use super::membership::strangers;
 use super::sync_rounds::SyncRounds;
 use super::{PeerMachine, inspect, sync_rounds};
 use crate::proto::base::address::{Addr, MemberId};
@@ -9,6 +12,7 @@ use crate::proto::base::limits::Limit;
 use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, Input, OpenError, OpenResult, Remote};
+use crate::proto::message::lineage::Introduction;
 use crate::proto::message::{
     Breach, Broadcast, Hello, Message, Parting, Purpose, Refused, Role, Welcome,
 };
@@ -51,6 +55,20 @@ impl PeerMachine {
     }
 
     fn incoming(&mut self, conn: Conn, hello: &Hello) {
+        if self.cx.authority() == Authority::Peers && self.network().objection(hello).is_none() {
+            if let Some(origin) = self.seedless.screen(&self.cx, self.replica.store(), hello) {
+                strangers::log_refusal(&mut self.cx, hello.from, &origin);
+                let refusal = origin.to_refusal();
+                return self.cx.turn().refuse(conn, refusal.reason, refusal.others);
+            }
+            let me = self.cx.me();
+            if hello.from != me
+                && Introduction::from_hello(hello).is_none_or(|it| it.is_sent_to(me))
+            {
+                self.reachability.reset(self.cx.now());
+                self.seedless.address_reached(&mut self.cx);
+            }
+        }
         let refused = self.objection(hello);
         if let Some((reason, others)) = refused {
             self.log_refusal(hello, reason);
@@ -167,9 +185,14 @@ impl PeerMachine {
                 self.cx.turn().close(conn);
                 Err(OpenError::Garbage)
             }
+            Err(OpenError::Refused(refusal)) if self.cx.authority() == Authority::Peers => {
+                Err(self.seedless.refused(&mut self.cx, dial, refusal))
+            }
             Err(error) => Err(error),
         };
-        if matches!(dial, Dial::Probe(_) | Dial::Name(_) | Dial::Search(_)) && result.is_ok() {
+        let is_probe =
+            matches!(dial, Dial::Probe(_) | Dial::Name(_) | Dial::Search(_) | Dial::Back(_));
+        if is_probe && result.is_ok() {
             self.cx.turn().close(conn);
         }
         let cx = &mut self.cx;
@@ -197,6 +220,7 @@ impl PeerMachine {
             Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),
             Dial::Name(name) => self.seedless.name_answered(cx, (name, result)),
             Dial::Search(_) => result.iter().for_each(|welcome| self.seedless.found(cx, welcome)),
+            Dial::Back(peer) => Reachability::probe_ended(cx, peer, &result),
         }
         self.cx.connections.set_proven(conn, identity);
     }
@@ -291,7 +315,11 @@ impl PeerMachine {
                 );
             }
             Message::Detection(message) => {
-                self.detector.received(cx, Remote { conn, addr: peer }, message)
+                let link = Remote { conn, addr: peer };
+                let is_open = cx.authority() == Authority::Peers;
+                if !(is_open && self.reachability.received(cx, link, &message)) {
+                    self.detector.received(cx, link, message);
+                }
             }
             Message::Parting(message) => {
                 match message {

@@ -60,8 +60,10 @@ use self::initial_sync::InitialSync;
 use self::inspect::Inspector;
 use self::membership::contact::Contact;
 use self::membership::lifecycle::Lifecycle;
+use self::membership::lineage::Lineage;
+use self::membership::reachability::Reachability;
 use self::membership::seed_client::SeedClient;
-use self::membership::seedless::Seedless;
+use self::membership::seedless::{Absence, Seedless};
 use self::overlay::Overlay;
 use self::own_messages::OwnMessages;
 use self::pings::{Pings, ping};
@@ -120,6 +122,7 @@ pub struct PeerMachine {
     seeds: SeedClient,
     contact: Contact,
     seedless: Seedless,
+    reachability: Reachability,
     overlay: Overlay,
     pings: Pings,
     detector: FailureDetector,
@@ -225,6 +228,7 @@ impl PeerMachine {
             seeds: SeedClient::new(&config.network),
             contact: Contact::default(),
             seedless: Seedless::default(),
+            reachability: Reachability::default(),
             overlay: Overlay::default(),
             pings: Pings::default(),
             detector: FailureDetector::default(),
@@ -273,6 +277,20 @@ impl PeerMachine {
         self
     }
 
+    /// Restores the [`lineage`](Self::lineage) from before a restart.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_lineage(mut self, text: &str) -> Self {
+        self.cx.lineage = Lineage::from_text(text);
+        self
+    }
+
+    /// The text that identifies this peer's network without seeds. A host keeps it with the store.
+    #[doc(hidden)]
+    pub fn lineage(&self) -> String {
+        self.cx.lineage.to_text()
+    }
+
     /// When this run of the peer began. Unlike the incarnation, it never changes.
     pub fn started(&self) -> Time {
         self.lifecycle.started()
@@ -299,8 +317,8 @@ impl PeerMachine {
         let (seeds_reachable, of) = (self.seeds_reachable(), self.cx.config.network.seeds().len());
         let is_synced = self.initial_sync.is_complete();
         let (ready, reason) = if self.cx.authority() == Authority::Peers {
-            match (self.is_removed(), self.seedless.has_caught_up() && is_synced) {
-                (true, _) => (false, "removed from the network; PUT /view lets it in again".into()),
+            match (self.seedless.absence(), self.seedless.has_caught_up() && is_synced) {
+                (Some(absence), _) => (false, absence.words().into()),
                 (_, true) => (true, "caught up with the other replicas".into()),
                 _ => (false, "not caught up with an existing replica yet".into()),
             }
@@ -404,7 +422,7 @@ impl PeerMachine {
 
     /// Whether an operator has removed this peer from a network without seeds.
     pub fn is_removed(&self) -> bool {
-        self.seedless.is_removed()
+        self.seedless.absence() == Some(Absence::Removed)
     }
 }
 
@@ -540,8 +558,8 @@ impl PeerMachine {
         self.seeds.check_quorum(cx);
         self.contact.check(cx, &self.seeds);
         self.overlay.unlink_unregistered(cx);
-        if cx.authority() == Authority::Peers && !self.seedless.is_removed() && !cx.own.is_leaving()
-        {
+        if self.cx.authority() == Authority::Peers && !self.is_removed() && !self.is_leaving() {
+            self.reachability.check(&mut self.cx);
             self.check_caught_up();
             self.detector.forget_started(&self.cx.members);
             self.seedless.call_lost(&mut self.cx);
@@ -602,6 +620,7 @@ impl PeerMachine {
         clocks.pause_after_sleep(now);
         self.detector.mark_awake(now);
         self.contact.reset(now);
+        self.reachability.reset(now);
         self.overlay.mark_all_heard(cx);
         if late > STALE_LINKS {
             // Each new link begins with a comparison, which fetches missing messages.

@@ -120,7 +120,8 @@ impl PeerMachine {
                     Authority::Nobody => {}
                 }
             }
-            PeerEvent::Removed => {
+            PeerEvent::AddressLost { witnesses } => self.seedless.address_lost(cx, &witnesses),
+            PeerEvent::Withdrawn => {
                 self.detector.forget_all();
                 self.overlay.unlink_all(cx);
             }
@@ -325,7 +326,7 @@ impl PeerMachine {
         let cx = &mut self.cx;
         if cx.authority() != Authority::Peers {
             self.lifecycle.defend(cx, by);
-        } else if !self.seedless.is_removed() && !self.overlay.is_avoided(cx.now(), &by) {
+        } else if cx.own.is_registered() && !self.overlay.is_avoided(cx.now(), &by) {
             // Dial `by` to learn whether it lists this peer as dead or as removed. Do not dial if
             // `by` has just refused a link, since it would refuse again.
             cx.call(by);

@@ -41,6 +41,11 @@ impl HostNames {
         self.found.is_empty()
     }
 
+    /// For each host name the address last found, or else the name itself.
+    pub fn addresses(&self) -> impl Iterator<Item = Addr> {
+        self.found.iter().map(|(name, found)| found.unwrap_or(*name))
+    }
+
     /// The host names that have not led to a current member.
     pub fn missing(&self, members: &Registry) -> Vec<Addr> {
         let is_there = |found: &Option<Addr>| found.is_some_and(|at| members.alive(&at).is_some());

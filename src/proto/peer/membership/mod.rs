@@ -1,5 +1,5 @@
 //! Membership at a peer: whether this peer belongs to the network, and which others do. Only this
-//! folder changes `OwnState`, `Settings` and `MemberList`.
+//! folder changes `OwnState`, `Settings`, `MemberList` and `Lineage`.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -9,15 +9,20 @@
 //! | `contact` | whether anything still arrives from seeds and neighbours |
 //! | `seedless` | membership without seeds |
 //! | `host_names`, `search` | finds peers by name, and lost peers, in a network without seeds |
+//! | `lineage`, `strangers` | tells this network without seeds from another one at a reused address |
+//! | `reachability` | whether others reach this peer at its address, in a network without seeds |
 
 pub(super) mod contact;
 mod host_names;
 pub(super) mod lifecycle;
+pub(super) mod lineage;
 pub(super) mod member_list;
 pub(super) mod own_state;
 mod quorum_view;
+pub(super) mod reachability;
 mod search;
 pub(super) mod seed_client;
 pub(super) mod seed_reports;
 pub(super) mod seedless;
 pub(super) mod shared_members;
+pub(super) mod strangers;

@@ -9,7 +9,7 @@
 //! leave is accepted without a probe, because the member itself or an operator announces it, and
 //! any process that may link is trusted that far. A peer keeps dialling removed members, and peers
 //! in its settings that it has never seen. So two halves of a network that took each other for dead
-//! join again.
+//! join again. A peer of another network at such an address refuses the link (`strangers`).
 //!
 //! A replica has *caught up* once it has all data that one existing replica had. If all replicas
 //! are new, the oldest has nothing to fetch, and counts as caught up. An empty replica first waits
@@ -22,6 +22,7 @@ use rand::RngExt;
 
 use super::host_names::HostNames;
 use super::search;
+use super::strangers::{self, Contacts, Strangers};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
@@ -34,7 +35,8 @@ use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::{Merge, RETENTION, Record, Registry, Status};
-use crate::proto::message::{Breach, Members, Purpose, Refused, Welcome};
+use crate::proto::message::lineage::Origin;
+use crate::proto::message::{Breach, Hello, Members, Purpose, Refusal, Refused, Welcome};
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::{Authority, Context, is_believable, may_exceed};
 use crate::proto::peer::event::{AwaitedReply, PeerEvent};
@@ -56,6 +58,9 @@ const LISTS_A_MINUTE: u32 = 60;
 /// a request waits by default. A peer that is linked with one of its contacts waits half as long,
 /// because programs that start several new peers write to them within a second.
 const LOOK_TIME: Duration = Duration::from_secs(1);
+/// Time for which an empty peer waits for its contacts before a network that it does not name may
+/// take it in. Two more rounds of the search fit into the rest of [`LOOK_TIME`].
+const CONTACTS_FIRST: Duration = Duration::from_millis(400);
 /// Time after its loss for which a peer is searched for, unless it is a contact. It covers a reboot.
 const SEARCH_TIME: Duration = Duration::from_secs(600);
 
@@ -67,6 +72,28 @@ enum Progress {
     /// It has no data. Until this time a peer with data may still connect.
     LooksUntil(Time),
     CaughtUp,
+}
+
+/// Why a running peer is no member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absence {
+    /// An operator has removed it.
+    Removed,
+    /// No neighbour has reached it at its address (`reachability`).
+    Unreachable,
+}
+
+impl Absence {
+    /// The reason for `GET /ready`.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Removed => "removed from the network; PUT /view lets it in again",
+            Self::Unreachable => {
+                "no member reaches this peer at its address; if the address has changed, restart \
+                 the peer or set --advertise, otherwise open its port"
+            }
+        }
+    }
 }
 
 /// The timers of this part. Timers that are due at the same time fire in this order.
@@ -89,6 +116,7 @@ pub struct Seedless {
     /// Contacts that have not answered yet. They may have data that this replica lacks.
     untried: BTreeSet<Addr>,
     names: HostNames,
+    strangers: Strangers,
     /// By link: the writes that a neighbour had when it reported that it has caught up.
     ahead: BTreeMap<Conn, VersionVector>,
     caught_up: bool,
@@ -97,8 +125,7 @@ pub struct Seedless {
     was_empty: bool,
     /// Whether a process has probed this peer. Its old network may be about to open a link.
     was_probed: bool,
-    /// Whether an operator has removed this peer from the network.
-    removed: bool,
+    absence: Option<Absence>,
     /// Past members, and when this peer learned of each death or leave.
     gone: BTreeMap<Addr, Time>,
     /// Past members whose records were dropped: the last incarnation, and when. Other peers may
@@ -130,8 +157,12 @@ impl Seedless {
         }
     }
 
-    pub fn is_removed(&self) -> bool {
-        self.removed
+    pub fn absence(&self) -> Option<Absence> {
+        self.absence
+    }
+
+    fn is_removed(&self) -> bool {
+        self.absence == Some(Absence::Removed)
     }
 
     pub fn has_caught_up(&self) -> bool {
@@ -153,9 +184,9 @@ impl Seedless {
         self.names.are_tried(now)
     }
 
-    fn set_removed(&mut self, cx: &mut Context, removed: bool) {
-        self.removed = removed;
-        if removed {
+    fn set_absence(&mut self, cx: &mut Context, absence: Option<Absence>) {
+        self.absence = absence;
+        if absence.is_some() {
             cx.own.lose_registration();
         } else {
             cx.own.gain_registration();
@@ -175,6 +206,7 @@ impl Seedless {
             // is higher.
             let record = record_now(cx, 0, Status::Alive);
             cx.members.edit().merge(*peer, record);
+            cx.lineage.name(*peer);
             cx.report(PeerEvent::Expected(*peer));
         }
         self.begin(cx.now(), store, contacts);
@@ -248,6 +280,7 @@ impl Seedless {
         reply: AwaitedReply,
     ) {
         let is_link = cx.connections.is_link(conn);
+        self.strangers.note_past(cx, self.ahead.values().chain([store.context()]));
         match reply {
             AwaitedReply::Nothing => {}
             AwaitedReply::SendList => {
@@ -259,6 +292,9 @@ impl Seedless {
             AwaitedReply::Fetch { context, caught_up } => {
                 self.untried.remove(&from);
                 let context = Some(context).filter(|context| is_link && context.is_sane());
+                if let Some(context) = &context {
+                    self.strangers.compare_pasts(cx, from, context);
+                }
                 if let Some(context) = context.clone()
                     && caught_up
                     && !self.caught_up
@@ -286,6 +322,7 @@ impl Seedless {
         records: Vec<(Addr, Record)>,
     ) {
         let (mut news, mut history, mut deaths) = (Vec::new(), Vec::new(), Vec::new());
+        self.strangers.learn(cx, conn, &records);
         for (peer, mut record) in records {
             if !record.voters.is_empty() {
                 record = record.with(|facts| facts.voters.clear());
@@ -306,9 +343,9 @@ impl Seedless {
             }
             let alive = cx.members.alive(&peer);
             let alive = alive.filter(|known| known.incarnation <= record.incarnation);
-            if let (Status::Dead, Some(known)) = (record.status, alive) {
+            if let (Status::Dead, Some(known)) = (record.status, alive.filter(|_| peer != from)) {
                 // Accept only that this incarnation existed. Its death must be confirmed by this
-                // peer's own probe.
+                // peer's own probe, unless the member itself reports it.
                 let at = known.at;
                 record = record.with(|facts| (facts.status, facts.at) = (Status::Alive, at));
                 deaths.push(MemberId { peer, incarnation: record.incarnation });
@@ -321,6 +358,7 @@ impl Seedless {
                 Merge::Transition => history.push((peer, record)),
             }
         }
+        cx.lineage.end_invitations(&cx.members);
         send_changes(cx, history, Some(conn));
         self.spread(cx, news, Some(conn));
         for member in deaths {
@@ -401,19 +439,21 @@ impl Seedless {
             self.withdraw(cx, record.clone());
             return false;
         }
-        if self.removed && record.status != Status::Alive {
+        if self.absence == Some(Absence::Unreachable)
+            || self.is_removed() && record.status != Status::Alive
+        {
             return false;
         }
-        let is_admitted = self.removed && record.incarnation > cx.own.incarnation();
+        let is_admitted = self.is_removed() && record.incarnation > cx.own.incarnation();
         if is_admitted && may_exceed(record.incarnation, cx.wall()) {
-            self.set_removed(cx, false);
+            self.set_absence(cx, None);
         }
         true
     }
 
     /// Closes all links, because an operator has removed this peer.
     fn withdraw(&mut self, cx: &mut Context, record: Record) {
-        if self.removed || cx.own.is_leaving() {
+        if self.is_removed() || cx.own.is_leaving() {
             return;
         }
         let advice = "PUT /view with this address, at any replica, lets it in again".to_owned();
@@ -421,8 +461,38 @@ impl Seedless {
         cx.own.reach(record.incarnation);
         let me = cx.me();
         cx.members.edit().merge(me, record);
-        self.set_removed(cx, true);
-        cx.report(PeerEvent::Removed);
+        self.set_absence(cx, Some(Absence::Removed));
+        cx.report(PeerEvent::Withdrawn);
+    }
+
+    /// Reports this peer's own death and closes all links, because no neighbour reaches its address.
+    /// The others keep dialling a dead member, so it is found if the address works again.
+    pub fn address_lost(&mut self, cx: &mut Context, witnesses: &[Addr]) {
+        if self.absence.is_some() || cx.own.is_leaving() {
+            return;
+        }
+        let advice = Absence::Unreachable.words().to_owned();
+        let keys = vec![("witnesses", Addr::join(witnesses)), ("advice", advice)];
+        cx.turn().note(Severity::Warn, "address unreachable", keys);
+        let (me, record) = (cx.me(), record_now(cx, cx.own.incarnation(), Status::Dead));
+        cx.members.edit().merge(me, record.clone());
+        send_changes(cx, vec![(me, record)], None);
+        self.set_absence(cx, Some(Absence::Unreachable));
+        cx.report(PeerEvent::Withdrawn);
+    }
+
+    /// Handles a connection that a peer of this network has opened to this peer's address.
+    pub fn address_reached(&mut self, cx: &mut Context) {
+        if self.absence == Some(Absence::Unreachable) && !cx.own.is_leaving() {
+            cx.turn().note(Severity::Info, "address reachable again", Vec::new());
+            self.come_back(cx);
+        }
+    }
+
+    fn come_back(&mut self, cx: &mut Context) {
+        self.set_absence(cx, None);
+        cx.own.exceed(cx.own.incarnation());
+        cx.report(PeerEvent::IncarnationRaised);
     }
 
     /// Records a death that this peer and its witnesses have found.
@@ -447,6 +517,31 @@ impl Seedless {
         let record = record_now(cx, cx.own.incarnation(), Status::Left);
         let me = cx.me();
         cx.turn().send_many(links, Members::Changed(vec![(me, record)]));
+    }
+
+    // Other networks.
+
+    /// Checks the network of a caller. Returns the origin with which this peer refuses it.
+    pub fn screen(&mut self, cx: &Context, store: &StoreState, hello: &Hello) -> Option<Origin> {
+        if !strangers::is_stranger(cx, hello) {
+            return None;
+        }
+        self.mark_probed();
+        strangers::origin(cx, store, self.named(cx.now()))
+    }
+
+    /// Handles a refusal. Returns the error that the dial ends with.
+    pub fn refused(&mut self, cx: &mut Context, dial: Dial, refusal: Refusal) -> OpenError {
+        let contacts = self.named(cx.now());
+        self.strangers.refused(cx, &contacts, dial, refusal)
+    }
+
+    fn named(&self, now: Time) -> Contacts {
+        let are_tried = self.untried.is_empty() && self.names.are_tried(now);
+        Contacts {
+            named: self.contacts.iter().copied().chain(self.names.addresses()).collect(),
+            are_awaited: !are_tried && now < self.started + CONTACTS_FIRST,
+        }
     }
 
     // Finding peers.
@@ -483,7 +578,7 @@ impl Seedless {
         let has_left = |record: &Record| {
             record.status == Status::Left && record.incarnation >= welcome.incarnation
         };
-        let may_link = !(self.removed || cx.own.is_leaving() || welcome.leaving);
+        let may_link = self.absence.is_none() && !cx.own.is_leaving() && !welcome.leaving;
         if may_link && !cx.members.get(&welcome.from).is_some_and(has_left) {
             cx.call(welcome.from);
         }
@@ -495,8 +590,14 @@ impl Seedless {
         let members = &cx.members;
         let is_dead = |record: &Record| record.status == Status::Dead;
         let dead = members.iter().filter(|(_, record)| is_dead(record)).map(|(peer, _)| *peer);
-        let is_absent =
-            |peer: &&Addr| members.get(peer).is_none_or(|record| record.status == Status::Left);
+        // Only the peer that names a contact can join it, if it belongs to another network.
+        let is_absent = |peer: &&Addr| {
+            members.get(peer).is_none_or(|record| match record.status {
+                Status::Alive => cx.lineage.is_invited(peer),
+                Status::Left => true,
+                Status::Dead => false,
+            })
+        };
         let contacts = self.contacts.iter().filter(is_absent).copied();
         let lost: Vec<Addr> =
             dead.chain(contacts).filter(|peer| !cx.neighbours.contains_key(peer)).collect();
@@ -571,7 +672,8 @@ impl Seedless {
         if self.names.is_empty() || cx.own.is_leaving() {
             return;
         }
-        let missing = if self.removed { Vec::new() } else { self.names.missing(&cx.members) };
+        let missing =
+            if self.absence.is_some() { Vec::new() } else { self.names.missing(&cx.members) };
         let pause = self.names.pause(missing.len(), cx.config.detection.ping_interval);
         for name in missing {
             let dial = Dial::Name(name);
@@ -599,6 +701,8 @@ impl Seedless {
         if self.names.found(name, peer) && !cx.neighbours.contains_key(&peer) && !self.caught_up {
             self.untried.insert(peer);
         }
+        cx.lineage.name(peer);
+        cx.lineage.end_invitations(&cx.members);
         match cx.members.get(&peer) {
             Some(known)
                 if known.status == Status::Left && known.incarnation >= welcome.incarnation =>
@@ -612,8 +716,11 @@ impl Seedless {
                 cx.report(PeerEvent::Expected(peer));
             }
         }
-        let keys = vec![("peer", peer.to_string()), ("name", name.to_string())];
-        cx.turn().note(Severity::Info, "named peer found", keys);
+        // A name that leads to a peer of another network is looked up again and again.
+        if cx.is_new_line("named peer found", name, &format!("{peer}@{}", welcome.incarnation)) {
+            let keys = vec![("peer", peer.to_string()), ("name", name.to_string())];
+            cx.turn().note(Severity::Info, "named peer found", keys);
+        }
         cx.call(peer);
     }
 
@@ -643,10 +750,8 @@ impl Seedless {
 
     /// Admits a peer.
     pub fn admit(&mut self, cx: &mut Context, peer: Addr) -> OperatorReply {
-        if peer == cx.me() && self.removed {
-            self.set_removed(cx, false);
-            cx.own.exceed(cx.own.incarnation());
-            cx.report(PeerEvent::IncarnationRaised);
+        if peer == cx.me() && self.absence.is_some() {
+            self.come_back(cx);
             return OperatorReply::Admitted;
         }
         if cx.members.alive(&peer).is_some() {
@@ -657,6 +762,7 @@ impl Seedless {
         let record = record_now(cx, incarnation, Status::Alive);
         cx.members.edit().merge(peer, record.clone());
         self.contacts.insert(peer);
+        cx.lineage.invite(peer, incarnation);
         if incarnation == 0 {
             cx.report(PeerEvent::Expected(peer));
         }
@@ -671,6 +777,7 @@ impl Seedless {
         let record = record_now(cx, known.incarnation, Status::Left);
         self.contacts.remove(&peer);
         self.names.removed(&peer);
+        cx.lineage.forget(&peer);
         cx.members.edit().merge(peer, record.clone());
         if peer == cx.me() {
             send_changes(cx, vec![(peer, record.clone())], None);
@@ -709,7 +816,7 @@ impl Seedless {
         }
         let runs = |(peer, record): (&Addr, &Record)| *peer != cx.me() && record.incarnation > 0;
         let has_others = || !cx.neighbours.is_empty() || cx.members.members().any(runs);
-        self.was_empty && !self.caught_up && !self.removed && !has_fetched && has_others()
+        self.was_empty && !self.caught_up && self.absence.is_none() && !has_fetched && has_others()
     }
 
     /// Checks whether this replica has all data that an existing one had, or is the first of a
@@ -737,14 +844,15 @@ impl Seedless {
             Progress::LooksUntil(then) => return self.timers.set(Timer::First, then),
             Progress::CaughtUp => {}
         }
+        strangers::found_network(cx);
         let keys = vec![("keys", store.keys().count().to_string())];
         cx.turn().note(Severity::Info, "caught up", keys);
         cx.turn().member(MemberEvent::Registered);
         cx.report(PeerEvent::CaughtUp);
         // Other replicas may wait for a neighbour that has caught up.
         let mine = cx.members.get(&me).map(|record| (me, record.clone()));
-        let links = cx.links();
-        cx.turn().send_many(links, self.peers_message(store, mine.into_iter().collect()));
+        let (links, records) = (cx.links(), mine.into_iter().chain(cx.lineage.records()).collect());
+        cx.turn().send_many(links, self.peers_message(store, records));
     }
 
     /// The running contacts that have not sent their member list yet. Empty unless this is the
@@ -795,8 +903,10 @@ fn record_now(cx: &Context, incarnation: Incarnation, status: Status) -> Record 
     Record::plain(incarnation, status, cx.wall().millis(), Vec::new())
 }
 
+/// The records of all members, and the foundings of the network.
 fn all_records(cx: &Context) -> Vec<(Addr, Record)> {
-    cx.members.iter().map(|(peer, record)| (*peer, record.clone())).collect()
+    let members = cx.members.iter().map(|(peer, record)| (*peer, record.clone()));
+    members.chain(cx.lineage.records()).collect()
 }
 
 /// Sends changed records to all neighbours except the one that sent them.

@@ -5,7 +5,8 @@ use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::config::Membership;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
-use crate::proto::message::{Detection, Members, Message, StoreSync};
+use crate::proto::message::lineage::{Founding, Introduction};
+use crate::proto::message::{Answer, Detection, Hello, Members, Message, StoreSync};
 
 /// Peer 5 in a network without seeds.
 fn stage(contacts: &[u16]) -> Stage {
@@ -425,4 +426,83 @@ fn a_peer_waits_for_an_unresolved_contact_but_not_for_a_refusing_one() {
         let is_me = error == refused(Refused::Myself, Vec::new());
         assert_eq!(stage.dialled(named()).is_none(), is_me, "{error:?}: it may start yet");
     }
+}
+
+impl Stage {
+    /// Peer `number` probes the tested peer. Returns whether it is welcome.
+    fn probed(&mut self, number: u16, incarnation: Incarnation, config: Vec<Addr>) -> bool {
+        self.incoming += 2;
+        let hello =
+            self.peer.network().hello(Role::Peer, addr(number), incarnation, Purpose::Probe);
+        self.effects.clear();
+        self.give(Input::Incoming { conn: self.incoming, hello: Hello { config, ..hello } });
+        self.effects
+            .iter()
+            .any(|it| matches!(it, Effect::Answer { answer: Answer::Welcome(_), .. }))
+    }
+}
+
+#[test]
+fn peers_of_earlier_releases_and_members_behind_them_are_no_strangers() {
+    let mut stage = stage(&[]);
+    stage.pass(Duration::from_secs(1));
+    stage.shake_hands(1, &[told(2, 9, Status::Alive)]);
+    let other = [Founding { at: 1, by: addr(2) }];
+    let of_other = || Introduction::new(addr(5), false, other.into_iter()).to_config();
+    assert!(stage.probed(3, 9, Vec::new()), "an earlier release names no network");
+    assert!(stage.probed(2, 9, of_other()), "this run is a member");
+    assert!(!stage.probed(2, 10, of_other()), "only its address is known");
+}
+
+#[test]
+fn a_join_of_stores_is_logged_whichever_link_brings_the_founding() {
+    let mut stage = stage(&[]);
+    stage.pass(Duration::from_secs(1));
+    let request = Request::put("key", Value::new(&1.into()).unwrap());
+    stage.give(Input::Command(PeerCommand::Store { token: 1, request, seen: None }));
+    let (link, founding) = (stage.link(2), Founding { at: 1, by: addr(2) }.to_record());
+    stage.shake_hands(1, std::slice::from_ref(&founding));
+    let context = [("127.0.0.1:6002@7".into(), 3)].into_iter().collect();
+    let records = vec![told(2, 7, Status::Alive), founding];
+    stage.hear(link, Message::Members(Members::Peers { records, context, caught_up: true }));
+    assert_eq!(stage.events(|event| event.to_string().contains("different pasts")), 1);
+}
+
+#[test]
+fn a_probe_that_was_sent_to_a_host_name_does_not_show_that_the_address_works() {
+    let mut stage = stage(&[]);
+    let link = stage.shake_hands(1, &[]);
+    let witness = Detection::Witness { peer: addr(5), incarnation: stage.peer.incarnation() };
+    for _ in 0..7 {
+        stage.pass(Duration::from_secs(5));
+        stage.hear(link, witness.clone().into());
+    }
+    let sent_to = |to| Introduction::new(to, true, std::iter::empty()).to_config();
+    assert!(stage.probed(1, 7, sent_to(named())));
+    assert!(!stage.knows(5) && stage.peer.neighbours().is_empty());
+    assert!(stage.probed(1, 7, sent_to(addr(5))));
+    assert!(stage.knows(5));
+}
+
+#[test]
+fn a_host_name_invites_the_network_at_its_address_only_at_the_first_contact() {
+    let mut stage = stage_of(vec![named()]);
+    let find = |stage: &mut Stage, incarnation| {
+        let probe = stage.dialled(named()).expect("it is looked for");
+        stage.effects.clear();
+        stage.welcome(probe, addr(1), Role::Peer, incarnation);
+        let link = stage.effects.iter().find_map(|effect| match effect {
+            Effect::Open { conn, hello, .. } if hello.purpose == Purpose::Link => {
+                Some((*conn, Introduction::from_hello(hello)?.joins))
+            }
+            _ => None,
+        });
+        link.expect("its address is dialled")
+    };
+    let (link, joins) = find(&mut stage, 7);
+    assert!(joins);
+    stage.welcome(link, addr(1), Role::Peer, 7);
+    stage.hear(link, Message::Members(Members::Changed(vec![told(1, 7, Status::Left)])));
+    stage.pass(Duration::from_secs(10));
+    assert!(!find(&mut stage, 8).1);
 }

@@ -1,0 +1,160 @@
+//! The network to which a peer without seeds belongs, and the addresses that may extend it.
+//!
+//! A network is identified by its founding. Networks that were joined have the foundings of both, so
+//! a member that was away during the join still has one in common with the others. `strangers` has
+//! the rules that use this state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::membership::registry::{Record, Registry};
+use crate::proto::message::lineage::{Founding, Introduction};
+
+/// Maximum number of foundings of one network. Each hello has all of them. The oldest half is kept,
+/// which most members have, and the latest half, which are those of recent joins.
+const MAX_FOUNDINGS: usize = 16;
+/// Maximum number of named addresses that are remembered after their first contact. Host names can
+/// lead to ever new addresses.
+const MAX_MET: usize = 4_096;
+
+/// The foundings of this peer's network, and the addresses that its operator has named.
+#[derive(Debug, Default)]
+pub struct Lineage {
+    foundings: BTreeSet<Founding>,
+    /// Named addresses before their first contact, each with the incarnation that its record has
+    /// until then. The process there may belong to any network.
+    invited: BTreeMap<Addr, Incarnation>,
+    /// Named addresses that have been members, each with the incarnation at the first contact.
+    met: BTreeMap<Addr, Incarnation>,
+}
+
+impl Lineage {
+    pub fn foundings(&self) -> impl Iterator<Item = Founding> {
+        self.foundings.iter().copied()
+    }
+
+    /// Adds a founding. Returns whether it is new and was kept.
+    pub(super) fn add(&mut self, founding: Founding) -> bool {
+        let is_new = self.foundings.insert(founding);
+        let middle = self.foundings().nth(MAX_FOUNDINGS / 2);
+        if let Some(middle) = middle.filter(|_| self.foundings.len() > MAX_FOUNDINGS) {
+            self.foundings.remove(&middle);
+        }
+        is_new && self.foundings.contains(&founding)
+    }
+
+    /// The foundings, as entries of a member list.
+    pub(super) fn records(&self) -> impl Iterator<Item = (Addr, Record)> {
+        self.foundings().map(Founding::to_record)
+    }
+
+    /// The introduction for a connection to `to`. A probe of a host name only finds an address, so
+    /// any network may answer it.
+    pub fn introduction(&self, to: Addr) -> Introduction {
+        Introduction::new(to, self.is_invited(&to) || to.is_of_name(), self.foundings())
+    }
+
+    /// Notes an address of the settings. It is invited unless it has been a member.
+    pub(super) fn name(&mut self, peer: Addr) {
+        if !self.met.contains_key(&peer) {
+            self.invited.entry(peer).or_default();
+        }
+    }
+
+    /// Invites an address until its record has an incarnation above this one.
+    pub(super) fn invite(&mut self, peer: Addr, incarnation: Incarnation) {
+        self.met.remove(&peer);
+        self.invited.insert(peer, incarnation);
+    }
+
+    pub(super) fn forget(&mut self, peer: &Addr) {
+        self.invited.remove(peer);
+        self.met.remove(peer);
+    }
+
+    pub(super) fn is_invited(&self, peer: &Addr) -> bool {
+        self.invited.contains_key(peer)
+    }
+
+    /// The incarnation of a named address at its first contact. None if there was none.
+    pub(super) fn met_in(&self, peer: &Addr) -> Option<Incarnation> {
+        self.met.get(peer).copied()
+    }
+
+    /// Ends the invitations of the addresses that are or were members by now.
+    pub(super) fn end_invitations(&mut self, members: &Registry) {
+        self.invited.retain(|peer, before| {
+            let record = members.get(peer).filter(|record| record.incarnation > *before);
+            self.met.extend(record.map(|record| (*peer, record.incarnation)));
+            record.is_none()
+        });
+        while self.met.len() > MAX_MET {
+            self.met.pop_first();
+        }
+    }
+
+    /// The state that outlasts a restart with data, as lines of text.
+    pub fn to_text(&self) -> String {
+        let foundings = self.foundings().map(|it| format!("founded {} {}\n", it.by, it.at));
+        let met = self.met.iter().map(|(peer, incarnation)| format!("met {peer} {incarnation}\n"));
+        foundings.chain(met).collect()
+    }
+
+    /// Reads the result of [`to_text`](Self::to_text). Damaged lines are skipped.
+    pub fn from_text(text: &str) -> Self {
+        let mut lineage = Self::default();
+        let entries = text.lines().filter_map(|line| {
+            let (kind, rest) = line.split_once(' ')?;
+            let (peer, number) = rest.split_once(' ')?;
+            Some((kind, peer.parse().ok()?, number.parse().ok()?))
+        });
+        for (kind, peer, number) in entries {
+            if kind == "founded" {
+                lineage.add(Founding { at: number, by: peer });
+            } else if kind == "met" {
+                lineage.met.insert(peer, number);
+            }
+        }
+        lineage
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::membership::registry::Status;
+
+    fn addr(port: u16) -> Addr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    #[test]
+    fn the_oldest_and_the_latest_foundings_are_kept_in_any_order_of_arrival() {
+        for step in [1, 7, 39] {
+            let mut lineage = Lineage::default();
+            for number in 0..40 {
+                lineage.add(Founding { at: number * step % 40, by: addr(1) });
+            }
+            assert!(lineage.foundings().map(|it| it.at).eq((0..8).chain(32..40)));
+            assert!(!lineage.add(Founding { at: 20, by: addr(1) }), "it is not forwarded");
+        }
+    }
+
+    #[test]
+    fn an_invitation_ends_at_the_first_contact_and_a_restart_does_not_renew_it() {
+        let (mut lineage, mut members) = (Lineage::default(), Registry::new());
+        lineage.add(Founding { at: 5, by: addr(9) });
+        for (port, incarnation) in [(1, 7), (2, 0)] {
+            lineage.name(addr(port));
+            members.merge(addr(port), Record::plain(incarnation, Status::Dead, 1, []));
+        }
+        lineage.end_invitations(&members);
+        let mut restarted = Lineage::from_text(&format!("met x\n{}founded", lineage.to_text()));
+        assert_eq!(restarted.to_text(), "founded 127.0.0.1:9 5\nmet 127.0.0.1:1 7\n");
+        [1, 2].into_iter().for_each(|port| restarted.name(addr(port)));
+        assert!(!restarted.introduction(addr(1)).joins && restarted.introduction(addr(2)).joins);
+        restarted.invite(addr(1), 8);
+        restarted.end_invitations(&members);
+        assert!(restarted.introduction(addr(1)).joins);
+    }
+}

@@ -1,0 +1,103 @@
+//! Whether others reach a peer without seeds at its address.
+//!
+//! The links that a peer opens show that it runs, but not that its address still leads to it. So a
+//! peer that nobody has dialled for a while requests a probe from a neighbour. If all its neighbours
+//! fail for a suspect timeout, it ends its own membership (`seedless`). No other peer could do that,
+//! since a running peer refutes each report of its death.
+
+use std::collections::BTreeSet;
+
+use rand::seq::IndexedRandom;
+
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::machine::log_dedup::RateLimit;
+use crate::proto::machine::{OpenResult, Remote};
+use crate::proto::message::{Detection, Purpose};
+use crate::proto::peer::connections::Dial;
+use crate::proto::peer::context::Context;
+use crate::proto::peer::event::PeerEvent;
+
+/// Maximum number of probes in one minute that neighbours can request. It is enough for 64
+/// neighbours that each request one in every ping interval.
+const PROBES_A_MINUTE: u32 = 1_000;
+
+#[derive(Debug, Default)]
+pub struct Reachability {
+    /// Time of the last connection to this peer's address.
+    reached: Time,
+    /// Time of the first failed probe since then.
+    failing_since: Option<Time>,
+    /// The neighbours whose probes have failed since then.
+    witnesses: BTreeSet<Addr>,
+    probes: RateLimit,
+}
+
+impl Reachability {
+    /// Discards all failures: a connection has arrived, or none could be expected until now.
+    pub fn reset(&mut self, now: Time) {
+        (self.reached, self.failing_since) = (now, None);
+        self.witnesses.clear();
+    }
+
+    /// Requests a probe if no connection has arrived for a suspect timeout: from one neighbour, and
+    /// after a failure from all. Runs once in a ping interval.
+    pub fn check(&mut self, cx: &mut Context) {
+        let mut links = cx.links();
+        if links.is_empty() {
+            return self.reset(cx.now());
+        }
+        if cx.now().since(self.reached) < cx.config.detection.suspect_timeout {
+            return;
+        }
+        if self.failing_since.is_none() {
+            links = links.choose(&mut cx.rng).copied().into_iter().collect();
+        }
+        let request = Detection::SuspectNotice { peer: cx.me(), incarnation: cx.own.incarnation() };
+        cx.turn().send_many(links, request);
+    }
+
+    /// Handles a neighbour's request for a probe, or its report that the probe has failed. Returns
+    /// false for any other message.
+    pub fn received(&mut self, cx: &mut Context, link: Remote, message: &Detection) -> bool {
+        match *message {
+            Detection::SuspectNotice { peer, .. } if peer == link.addr => self.probe(cx, peer),
+            Detection::Witness { peer, .. } if peer == cx.me() => self.failed(cx, link.addr),
+            _ => return false,
+        }
+        true
+    }
+
+    fn probe(&mut self, cx: &mut Context, peer: Addr) {
+        let dial = Dial::Back(peer);
+        let is_due = cx.members.alive(&peer).is_some() && !cx.connections.is_dialling(dial);
+        if is_due && self.probes.allows(cx.now(), PROBES_A_MINUTE) {
+            cx.dial(peer, Purpose::Probe, dial);
+        }
+    }
+
+    /// Reports a failed probe to the neighbour that has requested it. A probe that arrives needs no
+    /// report.
+    pub fn probe_ended(cx: &mut Context, peer: Addr, result: &OpenResult) {
+        let neighbour = cx.neighbours.get(&peer).map(|it| (it.conn, it.incarnation));
+        if let (Err(error), Some((conn, incarnation))) = (result, neighbour)
+            && !error.proves_nothing()
+        {
+            cx.turn().send(conn, Detection::Witness { peer, incarnation });
+        }
+    }
+
+    fn failed(&mut self, cx: &mut Context, witness: Addr) {
+        let (now, timeout) = (cx.now(), cx.config.detection.suspect_timeout);
+        if now.since(self.reached) < timeout {
+            return;
+        }
+        let since = *self.failing_since.get_or_insert(now);
+        self.witnesses.retain(|peer| cx.neighbours.contains_key(peer));
+        self.witnesses.insert(witness);
+        if now.since(since) >= timeout && self.witnesses.len() == cx.neighbours.len() {
+            let witnesses = self.witnesses.iter().copied().collect();
+            cx.report(PeerEvent::AddressLost { witnesses });
+        }
+    }
+}
