@@ -13,6 +13,7 @@
 //! - [`keys`] gives every process an identity, in half of the worlds with seeds.
 //! - [`stores`] knows what each replica of the store must show.
 //! - [`chaos`] injects faults and lets the network heal, [`open`] does so without seeds.
+//! - [`addresses`] reuses and changes the addresses of networks without seeds.
 //! - [`planted`] shows that the checkers find planted bugs.
 //! - [`heal`] partitions a network for a minute, or loses a fifth of its messages.
 //! - [`forged`] has malicious peers, [`member_lists`] seeds that lose their data or lie.
@@ -24,6 +25,8 @@
 //!   the world, [`crowds`] the cost of a crowd that joins and vanishes.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+#[cfg(test)]
+mod addresses;
 pub(crate) mod bandwidth;
 #[cfg(test)]
 mod chaos;

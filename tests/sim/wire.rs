@@ -48,6 +48,8 @@ pub struct Conditions {
     pub one_way: Vec<(u64, u64)>,
     /// A node that accepts no new connections, and the error that its callers get.
     pub unaccepting: Option<(NodeId, OpenError)>,
+    /// The nodes whose new connections get no answer, as bits. Their open ones work.
+    pub undialling: u64,
 }
 
 impl Default for Conditions {
@@ -64,6 +66,7 @@ impl Default for Conditions {
             cuts: Vec::new(),
             one_way: Vec::new(),
             unaccepting: None,
+            undialling: 0,
         }
     }
 }
@@ -155,6 +158,7 @@ impl World {
         self.schedule(self.now + within, Action::GiveUp { link });
         let target = self.places.get(&to).copied();
         if target.is_some_and(|target| self.conditions.is_cut(id, target))
+            || (self.conditions.undialling >> (id % 64)) & 1 == 1
             || self.is_handshake_lost()
         {
             self.tally.one("lost frames");
@@ -485,6 +489,12 @@ impl World {
                 self.give(node, Input::Closed { conn });
             }
         }
+    }
+
+    /// Resets all links of a node, as a change of its IP does.
+    pub fn break_links_of(&mut self, id: NodeId) {
+        let links: Vec<usize> = self.nodes[id].conns.values().map(|(link, _)| *link).collect();
+        links.into_iter().for_each(|link| self.break_link(link));
     }
 
     /// A node's open connections.

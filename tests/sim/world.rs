@@ -77,6 +77,10 @@ pub struct World {
     pub disks: BTreeMap<NodeId, Disk<SeedState>>,
     /// The disks of peers.
     pub replica_disks: BTreeMap<NodeId, Disk<ReplicaDisk>>,
+    /// The lineage and the neighbours that each peer had at its last end, unless it has lost its disk.
+    peer_files: BTreeMap<NodeId, (String, Vec<Addr>)>,
+    /// True if a peer without seeds dials the neighbours of its last run.
+    pub keeps_neighbours: bool,
     /// True if disks survive crashes.
     pub disks_survive: bool,
     /// True if links are encrypted, so that every process has an identity.
@@ -120,6 +124,8 @@ impl World {
             nodes: Vec::new(),
             disks: BTreeMap::new(),
             replica_disks: BTreeMap::new(),
+            peer_files: BTreeMap::new(),
+            keeps_neighbours: false,
             disks_survive: false,
             keyed: false,
             keeps_identities: false,
@@ -142,7 +148,7 @@ impl World {
         }
     }
 
-    /// Adds a node, which does not run yet.
+    /// Adds a node, which does not run yet. It takes the address from any earlier node.
     pub fn add(&mut self, addr: Addr, kind: Kind) -> NodeId {
         self.places.insert(addr, self.nodes.len());
         self.nodes.push(Node::new(addr, kind));
@@ -233,6 +239,11 @@ impl World {
                 if let Some(signer) = signer {
                     peer = peer.signing(signer);
                 }
+                let (lineage, neighbours) = self.peer_files.get(&id).cloned().unwrap_or_default();
+                peer = peer.with_lineage(&lineage);
+                if self.keeps_neighbours {
+                    peer = peer.linked_before(neighbours);
+                }
                 Body::Peer(Box::new(peer.recovered(store)))
             }
             Kind::Script => return,
@@ -307,11 +318,15 @@ impl World {
         self.note(id, || "== loses its disk".to_owned());
         self.tally.one("replicas lost");
         self.replica_disks.entry(id).or_default().lose();
+        self.peer_files.remove(&id);
         self.another_disk(id);
     }
 
     fn end(&mut self, id: NodeId) {
         self.tally_counters(id);
+        if let Some(peer) = self.nodes[id].peer() {
+            self.peer_files.insert(id, (peer.lineage(), peer.neighbours()));
+        }
         if self.nodes[id].is_seed() {
             self.disks.entry(id).or_default().crash(&mut self.rng);
         } else if self.nodes[id].is_peer() {

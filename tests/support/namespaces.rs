@@ -94,6 +94,13 @@ impl Namespaces {
         assert!(done, "links can be cut where hosts were made");
     }
 
+    /// Replaces the IP of a host.
+    pub fn renumber(&self, place: usize, new: IpAddr) {
+        let done = ip(&format!("-n {} -4 addr flush dev eth0", self.hosts[place]))
+            && ip(&format!("-n {} addr add {new}/24 dev eth0", self.hosts[place]));
+        assert!(done, "addresses can be set where hosts were made");
+    }
+
     /// Separates two hosts, or connects them again. Each sends its packets for the other to a MAC
     /// address that no host has. A route would make `connect` fail at once, unlike a real cut.
     pub fn cut(&self, one: usize, other: usize, apart: bool) {

@@ -1,6 +1,7 @@
 //! Tests the replicated store as its users see it: replicas without seeds, over HTTP and at the
 //! console, as real processes (docs/CONTRACT.md).
 
+mod addresses;
 mod backup;
 mod causal;
 mod client;

@@ -51,7 +51,17 @@ impl Replicas {
 
     /// Starts a replica with these contacts and options.
     pub fn start(&mut self, place: usize, named: &[SocketAddr], options: &[&str]) {
-        let addr = self.addrs[place];
+        self.start_at(place, self.addrs[place], named, options);
+    }
+
+    /// As [`start`](Self::start), but the replica listens on all addresses of its host.
+    pub fn start_on_any_ip(&mut self, place: usize, named: &[SocketAddr], options: &[&str]) {
+        let (ip, port) = (self.addrs[place].ip().to_string(), self.addrs[place].port());
+        let options = [options, &["--advertise", &ip]].concat();
+        self.start_at(place, ([0, 0, 0, 0], port).into(), named, &options);
+    }
+
+    fn start_at(&mut self, place: usize, addr: SocketAddr, named: &[SocketAddr], options: &[&str]) {
         let peers: Vec<String> = named.iter().map(ToString::to_string).collect();
         let mut command = match &self.namespaces {
             Some(namespaces) => namespaces.command(place, PEER),

@@ -1,0 +1,381 @@
+//! Addresses in networks without seeds: one that passes to another network, and one that stops
+//! leading to its member.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::kv::request::Request;
+use rumormill::proto::kv::value::Value;
+use rumormill::proto::machine::OpenError;
+use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::config::Membership;
+use rumormill::proto::machine::network::Network;
+use rumormill::proto::machine::operator::OperatorCommand;
+use rumormill::proto::membership::registry::Status;
+use rumormill::proto::peer::PeerMachine;
+
+use super::chaos::{fast_config, for_all, numbers, peer_addr};
+use super::heal::bits;
+use super::node::{Kind, NodeId};
+use super::world::World;
+
+const SECOND: Duration = Duration::from_secs(1);
+const TAKEN: &str = "address taken by another network";
+const JOINED: &str = "stores with different pasts joined";
+
+/// A world with TCP connections and a log. Links are encrypted in every other one.
+struct Hosts {
+    world: World,
+    number: u64,
+    /// The `--network` of the peers that start from now on.
+    name: &'static str,
+}
+
+impl Hosts {
+    fn new(number: u64) -> Self {
+        let mut world = World::new(number);
+        (world.keyed, world.keeps_neighbours) = (number % 2 == 1, true);
+        world.conditions.is_orderly = true;
+        world.trace.in_words();
+        Self { world, number, name: "simulated" }
+    }
+
+    /// Starts a new process with an empty disk.
+    fn start(&mut self, place: u8, named: &[u8]) -> NodeId {
+        let named = Membership::Open(named.iter().copied().map(peer_addr).collect());
+        let config = fast_config(peer_addr(place), &Network::without_seeds(self.name));
+        let id = self.world.add(peer_addr(place), Kind::Peer(config.membership(named)));
+        self.world.start(id);
+        id
+    }
+
+    /// Starts a network whose members all name these peers, and writes the keys.
+    fn network(&mut self, places: &[u8], named: &[u8], keys: &[&str]) -> Vec<NodeId> {
+        let ids: Vec<NodeId> = places.iter().map(|place| self.start(*place, named)).collect();
+        self.pass(3);
+        keys.iter().for_each(|key| self.put(ids[0], key));
+        self.pass(1);
+        self.assert_network(&ids, keys);
+        ids
+    }
+
+    fn pass(&mut self, seconds: u32) {
+        self.world.run_for(SECOND * seconds);
+    }
+
+    fn put(&mut self, id: NodeId, key: &str) {
+        let request = Request::put(key, Value::new(&1.into()).unwrap());
+        self.world.command(id, PeerCommand::Store { token: 1, request, seen: None });
+    }
+
+    fn restart_empty(&mut self, ids: &[NodeId]) {
+        ids.iter().for_each(|id| self.world.crash(*id));
+        self.pass(1);
+        for id in ids {
+            self.world.lose_replica_disk(*id);
+            self.world.start(*id);
+        }
+    }
+
+    fn peer(&self, id: NodeId) -> &PeerMachine {
+        self.world.nodes[id].peer().unwrap()
+    }
+
+    fn logged(&self, event: &str) -> usize {
+        self.world.trace.words().matches(event).count()
+    }
+
+    /// Checks that these peers are ready, and have exactly each other and these keys.
+    #[track_caller]
+    fn assert_network(&self, ids: &[NodeId], keys: &[&str]) {
+        let all: BTreeSet<Addr> = ids.iter().map(|id| self.world.nodes[*id].addr).collect();
+        for id in ids {
+            let (peer, at) = (self.peer(*id), (self.number, self.world.nodes[*id].addr));
+            let members: BTreeSet<Addr> = peer.members().members().map(|(it, _)| *it).collect();
+            assert_eq!(members, all, "{at:?}");
+            let stored: Vec<&str> = peer.replica().store().keys().map(|key| &**key).collect();
+            assert_eq!(stored, keys, "{at:?}");
+            assert!(peer.is_ready(), "{at:?}: {}", peer.readiness().reason);
+        }
+    }
+}
+
+/// Networks A and B with one key each. A has lost its member at place 3, which all of A name, and a
+/// member of B runs there.
+fn reused_address(number: u64) -> (Hosts, Vec<NodeId>, Vec<NodeId>) {
+    let mut hosts = Hosts::new(number);
+    let mut a = hosts.network(&[0, 1, 2, 3], &[0, 1, 2, 3], &["a"]);
+    let mut b = hosts.network(&[10, 11], &[10], &["b"]);
+    hosts.world.crash(a.remove(3));
+    b.push(hosts.start(3, &[10]));
+    hosts.pass(10);
+    hosts.assert_network(&a, &["a"]);
+    (hosts, a, b)
+}
+
+#[test]
+fn a_reused_address_does_not_join_two_networks() {
+    // Each bit of the number selects a variant. The lowest one selects encryption.
+    for_all(numbers(64, 256), |number| {
+        let has = |bit: u32| number >> bit & 1 == 1;
+        let (is_named, is_at_once, is_silent, is_b_late, is_empty) =
+            (has(1), has(2), has(3), has(4), has(5));
+        let keys: [&[&str]; 2] = if is_empty { [&[], &[]] } else { [&["a"], &["b"]] };
+        let mut hosts = Hosts::new(number);
+        let named: &[u8] = if is_named { &[0, 5] } else { &[0] };
+        let mut a = hosts.network(&[0, 1, 2, 3, 4, 5], named, keys[0]);
+        let mut b = hosts.network(&[10, 11], &[10], keys[1]);
+        let old = a.remove(5);
+        if is_silent {
+            // The host vanishes, so the links of its member stay open.
+            hosts.world.conditions.one_way.push((bits(&[old]), bits(&a)));
+        }
+        hosts.world.crash(old);
+        hosts.pass(if is_at_once { 0 } else { 10 });
+        let stranger = hosts.start(5, &[10, 11]);
+        if is_b_late {
+            b.iter().for_each(|id| hosts.world.hang(*id));
+            hosts.pass(2);
+            b.iter().for_each(|id| hosts.world.resume(*id));
+        }
+        hosts.pass(20);
+        b.push(stranger);
+        hosts.assert_network(&a, keys[0]);
+        hosts.assert_network(&b, keys[1]);
+        assert!(hosts.logged(TAKEN) > 0 && hosts.logged(JOINED) == 0, "number {number}");
+        let started = hosts.peer(stranger).started().millis();
+        assert_eq!(hosts.peer(stranger).incarnation(), started, "no peer has accused it");
+    });
+}
+
+#[test]
+fn a_peer_with_another_network_name_does_not_keep_the_dead_member_alive() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        let mut a = hosts.network(&[0, 1, 2], &[0], &["a"]);
+        hosts.world.crash(a.remove(2));
+        hosts.name = "other";
+        hosts.start(2, &[2]);
+        hosts.pass(10);
+        hosts.assert_network(&a, &["a"]);
+    });
+}
+
+#[test]
+fn networks_that_swap_addresses_stay_apart() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        let a = hosts.network(&[0, 1, 2], &[0], &["a"]);
+        let b = hosts.network(&[10, 11, 12], &[10], &["b"]);
+        [a[1], a[2], b[2]].into_iter().for_each(|id| hosts.world.crash(id));
+        let (new_a, new_b) = (hosts.start(12, &[0]), hosts.start(1, &[10]));
+        hosts.pass(5);
+        // Both its address and that of its only contact were A's.
+        let last = hosts.start(2, &[1]);
+        hosts.pass(20);
+        hosts.assert_network(&[a[0], new_a], &["a"]);
+        hosts.assert_network(&[b[0], b[1], new_b, last], &["b"]);
+    });
+}
+
+#[test]
+fn members_that_restart_with_their_data_do_not_join_the_network_at_a_known_address() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        let mut a = hosts.network(&[0, 1, 2], &[0, 1, 2], &["a"]);
+        let mut b = hosts.network(&[10, 11], &[10], &["b"]);
+        // Each has the third one as a contact and as an earlier neighbour.
+        a.iter().for_each(|id| hosts.world.crash(*id));
+        a.pop();
+        b.push(hosts.start(2, &[10]));
+        hosts.pass(3);
+        a.iter().for_each(|id| hosts.world.start(*id));
+        hosts.pass(20);
+        hosts.assert_network(&a, &["a"]);
+        hosts.assert_network(&b, &["b"]);
+    });
+}
+
+#[test]
+fn a_single_peer_with_data_is_not_taken_in_at_a_reused_address() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        let b = hosts.network(&[2], &[2], &["b"]);
+        hosts.world.crash(b[0]);
+        let mut a = hosts.network(&[0, 1, 2], &[0, 1, 2], &["a"]);
+        hosts.world.crash(a.remove(2));
+        hosts.world.places.insert(peer_addr(2), b[0]);
+        hosts.world.start(b[0]);
+        hosts.pass(20);
+        hosts.assert_network(&a, &["a"]);
+        hosts.assert_network(&b, &["b"]);
+    });
+}
+
+#[test]
+fn naming_a_peer_joins_two_networks_with_a_warning() {
+    for_all(numbers(24, 240), |number| {
+        let (mut hosts, a, b) = reused_address(number);
+        // The links between the networks open at once, and overtake each other.
+        hosts.world.conditions.latency.1 = Duration::from_millis(50);
+        // It misses the join, and has only the founding of B afterwards.
+        hosts.world.crash(b[1]);
+        let mut all = [&a[..], &b[..]].concat();
+        let admit = |place| {
+            let order = OperatorCommand::Admit(peer_addr(place));
+            PeerCommand::Operate { token: 1, order }
+        };
+        match number % 3 {
+            0 => hosts.world.command(a[1], admit(3)),
+            1 => hosts.world.command(b[2], admit(1)),
+            _ => all.push(hosts.start(20, &[0, 10])),
+        }
+        hosts.pass(10);
+        hosts.world.start(b[1]);
+        hosts.pass(10);
+        hosts.assert_network(&all, &["a", "b"]);
+        assert!(hosts.logged(JOINED) > 0, "number {number}");
+    });
+}
+
+#[test]
+fn a_member_that_restarts_empty_gets_its_data_before_it_is_ready() {
+    for_all(numbers(6, 60), |number| {
+        let mut hosts = Hosts::new(number);
+        let mut ids = hosts.network(&[0, 1, 2, 3, 4], &[0], &["a"]);
+        let restarted = ids[usize::from(number % 3 > 0)];
+        if number % 3 > 0 {
+            // Its only contact refuses connections, or does not answer.
+            let contact = ids.remove(0);
+            hosts.world.crash(contact);
+            if number % 3 == 2 {
+                hosts.world.cut(bits(&[contact]));
+            }
+            hosts.pass(10);
+        }
+        hosts.restart_empty(&[restarted]);
+        for _ in 0..1_000 {
+            let peer = hosts.peer(restarted);
+            assert!(
+                !peer.is_ready() || peer.replica().store().keys().len() == 1,
+                "number {number}"
+            );
+            hosts.world.run_for(Duration::from_millis(1));
+        }
+        assert_eq!(hosts.peer(restarted).replica().store().keys().len(), 1, "number {number}");
+        hosts.pass(10);
+        hosts.assert_network(&ids, &["a"]);
+        assert_eq!(hosts.logged(TAKEN) + hosts.logged(JOINED), 0, "number {number}");
+    });
+}
+
+#[test]
+fn halves_find_each_other_after_restarts_and_with_new_members() {
+    for_all(numbers(6, 60), |number| {
+        let mut hosts = Hosts::new(number);
+        let mut ids = hosts.network(&[0, 1, 2, 3, 4], &[0], &["a"]);
+        let (left, right) = (ids[..2].to_vec(), ids[2..].to_vec());
+        // The next node to be added is on the left too.
+        hosts.world.cut(bits(&left) | 1 << ids.len());
+        hosts.pass(20);
+        match number % 3 {
+            0 => {
+                ids.iter().for_each(|id| hosts.world.crash(*id));
+                ids.iter().for_each(|id| hosts.world.start(*id));
+            }
+            1 => hosts.restart_empty(&[left[1], right[0]]),
+            _ => hosts.restart_empty(&left),
+        }
+        hosts.pass(20);
+        ids.extend([hosts.start(10, &[1]), hosts.start(11, &[3])]);
+        hosts.pass(10);
+        hosts.put(left[0], "left");
+        hosts.put(right[1], "right");
+        hosts.pass(60);
+        hosts.world.heal();
+        hosts.pass(20);
+        hosts.assert_network(&ids, &["a", "left", "right"]);
+        assert_eq!(hosts.logged(JOINED) > 0, number % 3 == 2, "number {number}");
+    });
+}
+
+#[test]
+fn a_member_that_nobody_reaches_stays_dead_until_its_address_works_again() {
+    for_all(numbers(12, 60), |number| {
+        let mut hosts = Hosts::new(number);
+        let places: Vec<u8> = (0..[2, 3, 9][number as usize % 3]).collect();
+        let all = hosts.network(&places, &[0], &["a"]);
+        let mut others = all.clone();
+        let lost = others.remove(number as usize % all.len());
+        let addr = hosts.world.nodes[lost].addr;
+        let error = if number % 2 == 0 { OpenError::Unreachable } else { OpenError::TimedOut };
+        hosts.world.conditions.unaccepting = Some((lost, error));
+        if number % 4 < 2 {
+            hosts.world.break_links_of(lost);
+        }
+        hosts.pass(15);
+        let incarnation = hosts.peer(lost).incarnation();
+        for _ in 0..60 {
+            hosts.assert_network(&others, &["a"]);
+            let status = |id: &NodeId| hosts.peer(*id).members().get(&addr).map(|it| it.status);
+            assert!(others.iter().all(|id| status(id) == Some(Status::Dead)), "number {number}");
+            let readiness = hosts.peer(lost).readiness();
+            assert!(!readiness.ready && readiness.reason.contains("--advertise"), "{readiness:?}");
+            hosts.pass(1);
+        }
+        assert_eq!(hosts.peer(lost).incarnation(), incarnation, "number {number}");
+        assert_eq!(hosts.logged("address unreachable"), 1, "number {number}");
+        hosts.put(others[0], "b");
+        hosts.world.conditions.unaccepting = None;
+        hosts.pass(5);
+        hosts.assert_network(&all, &["a", "b"]);
+    });
+}
+
+#[test]
+fn a_member_whose_address_has_passed_to_another_network_is_dropped() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        let mut a = hosts.network(&[0, 1, 2], &[0], &["a"]);
+        let mut b = hosts.network(&[10], &[10], &["b"]);
+        let moved = a.remove(2);
+        b.push(hosts.start(2, &[10]));
+        hosts.world.break_links_of(moved);
+        hosts.pass(20);
+        hosts.assert_network(&a, &["a"]);
+        hosts.assert_network(&b, &["b"]);
+        assert!(!hosts.peer(moved).is_ready(), "number {number}");
+    });
+}
+
+#[test]
+fn a_member_stays_while_one_neighbour_reaches_it() {
+    for_all(numbers(4, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        let ids = hosts.network(&[0, 1, 2, 3], &[0], &["a"]);
+        hosts.world.conditions.undialling = bits(&ids[2..]);
+        for _ in 0..120 {
+            hosts.pass(1);
+            hosts.assert_network(&ids, &["a"]);
+        }
+    });
+}
+
+#[test]
+fn two_members_that_could_not_dial_each_other_join_again() {
+    let withdrawals = for_all(numbers(8, 60), |number| {
+        let mut hosts = Hosts::new(number);
+        let ids = hosts.network(&[0, 1], &[0], &["a"]);
+        let healthy = hosts.world.conditions.clone();
+        // The link is slow, so each may withdraw before it learns that the other has.
+        hosts.world.conditions.latency = (SECOND, SECOND);
+        hosts.world.conditions.undialling = bits(&ids);
+        hosts.pass(30);
+        hosts.world.conditions = healthy;
+        hosts.pass(10);
+        hosts.assert_network(&ids, &["a"]);
+        hosts.logged("address unreachable")
+    });
+    assert!(withdrawals.len() < 8 || withdrawals.contains(&2), "{withdrawals:?}");
+}
