@@ -130,7 +130,7 @@ mod tests {
         fs::write(dir.path().join("identity.new"), "12").unwrap();
         let secret = open_secret(dir.path()).unwrap();
         let file = dir.path().join(SECRET);
-        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, PRIVATE);
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(open_secret(dir.path()).unwrap().identity(), secret.identity());
         assert!(!dir.path().join("identity.new").exists());
         fs::set_permissions(&file, fs::Permissions::from_mode(0o604)).unwrap();
@@ -138,7 +138,7 @@ mod tests {
         // Group access is accepted, because the file belongs to the process's own Unix group.
         fs::set_permissions(&file, fs::Permissions::from_mode(0o660)).unwrap();
         assert_eq!(open_secret(dir.path()).unwrap().identity(), secret.identity());
-        fs::set_permissions(&file, fs::Permissions::from_mode(PRIVATE)).unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
         fs::write(&file, "").unwrap();
         assert!(matches!(open_secret(dir.path()), Err(StorageError::Damaged { .. })));
         assert_eq!(fs::read(&file).unwrap(), b"", "it is left as it is");
