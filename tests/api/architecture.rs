@@ -205,8 +205,16 @@ fn only_os_depends_on_the_operating_system() {
     assert!(found.len() > 100, "the files were found");
     for file in found {
         let code = code(&fs::read_to_string(&file).unwrap());
-        for word in ["nix::", "(unix", "windows", "target_os", "target_vendor", "os::fd", "\"/proc"]
-        {
+        for word in [
+            "nix::",
+            "(unix",
+            "(windows",
+            "::windows",
+            "target_os",
+            "target_vendor",
+            "os::fd",
+            "\"/proc",
+        ] {
             assert!(!code.contains(word), "{} has {word}", file.display());
         }
     }

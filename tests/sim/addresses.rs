@@ -180,6 +180,22 @@ fn networks_that_swap_addresses_stay_apart() {
 }
 
 #[test]
+fn an_empty_peer_that_names_an_address_of_the_other_network_is_not_taken_in() {
+    for_all(numbers(2, 20), |number| {
+        let (mut hosts, mut a, mut b) = reused_address(number);
+        hosts.world.crash(a.remove(2));
+        // Its only contact was a member of A, and does not answer in time.
+        hosts.world.hang(b[2]);
+        b.push(hosts.start(2, &[3]));
+        hosts.pass(1);
+        hosts.world.resume(b[2]);
+        hosts.pass(20);
+        hosts.assert_network(&a, &["a"]);
+        hosts.assert_network(&b, &["b"]);
+    });
+}
+
+#[test]
 fn members_that_restart_with_their_data_do_not_join_the_network_at_a_known_address() {
     for_all(numbers(2, 20), |number| {
         let mut hosts = Hosts::new(number);

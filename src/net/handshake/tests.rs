@@ -441,10 +441,12 @@ fn connect_errors_are_classified_by_what_they_prove() {
 async fn a_pending_connect_to_this_machine_counts_as_refused_where_refusals_are_slow() {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let listener = socket.listen(0).unwrap();
+    let listener = socket.listen(1).unwrap();
     let (at, limit) = (listener.local_addr().unwrap(), Duration::from_millis(250));
-    let _queued = connect(at, true, None).await.unwrap();
-    assert!(timeout(limit, connect(at, true, None)).await.is_err(), "it is pending");
+    let mut queued = Vec::new();
+    while let Ok(stream) = timeout(limit, connect(at, false, None)).await {
+        queued.push(stream.unwrap());
+    }
     let error = connect(at, true, Some(limit)).await.unwrap_err();
     assert_eq!(evidence_of(&error, || true), DialError::Final(OpenError::Unreachable));
 }

@@ -8,9 +8,9 @@
 //! peer's origin, from which the caller recognises such a member. It then dials again and joins it
 //! (docs/design/failure-detection.md).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::proto::base::address::Addr;
+use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
@@ -39,6 +39,8 @@ pub(super) struct Contacts {
 #[derive(Debug, Default)]
 pub(super) struct Strangers {
     redials: RateLimit,
+    /// Addresses at which another network has answered, each with the incarnation of its last member.
+    taken: BTreeMap<Addr, Incarnation>,
     /// Whether the last records had a founding of another network.
     has_joined: bool,
     /// The replicas that had written before the last join, and until when they are compared with the
@@ -64,7 +66,17 @@ impl Strangers {
                 && cx.members.alive(&peer).is_some_and(|record| record.incarnation > 0);
             return if is_replaced { OpenError::Garbage } else { OpenError::Refused(refusal) };
         };
-        if !is_former_member(cx, contacts, peer, &origin) {
+        let last_run = |address: &Addr| cx.members.get(address).map(|record| record.incarnation);
+        self.taken.retain(|address, last| last_run(address) == Some(*last));
+        let is_ours = |address: &Addr| {
+            let is_known = last_run(address).is_some() || contacts.named.contains(address);
+            is_known && !self.taken.contains_key(address)
+        };
+        if !is_former_member(cx, is_ours, peer, &origin) {
+            // A network that was founded at an address of this one may be a part of it that has lost its data.
+            if matches!(&origin, Origin::Founded { founding, .. } if !is_ours(&founding.by)) {
+                self.taken.extend(last_run(&peer).map(|last| (peer, last)));
+            }
             if origin != Origin::Undecided {
                 warn_of_stranger(cx, peer);
             }
@@ -176,9 +188,12 @@ pub fn log_refusal(cx: &mut Context, from: Addr, origin: &Origin) {
 /// Whether the peer with this origin is a member of this network that has lost its data. All its
 /// contacts must be addresses of this network. If it has data or members again, this peer must
 /// name it as well, and its network must be a new start at an address of this one.
-fn is_former_member(cx: &Context, ours: &Contacts, peer: Addr, origin: &Origin) -> bool {
-    let is_ours =
-        |address: &Addr| cx.members.get(address).is_some() || ours.named.contains(address);
+fn is_former_member(
+    cx: &Context,
+    is_ours: impl Fn(&Addr) -> bool,
+    peer: Addr,
+    origin: &Origin,
+) -> bool {
     match origin {
         Origin::Undecided => false,
         Origin::Blank { contacts } => contacts.iter().all(is_ours),
