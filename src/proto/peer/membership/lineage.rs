@@ -93,6 +93,16 @@ impl Lineage {
         }
     }
 
+    /// Invites the named addresses again whose members are gone. Called at the first founding: this
+    /// peer was never in one network with them, for example because they were leaving when it started.
+    pub(super) fn renew_invitations(&mut self, members: &Registry) {
+        let gone = self.met.iter().filter(|(peer, _)| members.alive(peer).is_none());
+        let gone: Vec<_> = gone
+            .map(|(peer, met)| (*peer, members.get(peer).map_or(*met, |it| it.incarnation)))
+            .collect();
+        gone.into_iter().for_each(|(peer, incarnation)| self.invite(peer, incarnation));
+    }
+
     /// The state that outlasts a restart with data, as lines of text.
     pub fn to_text(&self) -> String {
         let foundings = self.foundings().map(|it| format!("founded {} {}\n", it.by, it.at));
@@ -138,6 +148,22 @@ mod tests {
             assert!(lineage.foundings().map(|it| it.at).eq((0..8).chain(32..40)));
             assert!(!lineage.add(Founding { at: 20, by: addr(1) }), "it is not forwarded");
         }
+    }
+
+    #[test]
+    fn a_contact_that_was_gone_before_the_first_founding_is_invited_until_its_next_run() {
+        let (mut lineage, mut members) = (Lineage::default(), Registry::new());
+        for (port, status) in [(1, Status::Left), (2, Status::Alive)] {
+            lineage.name(addr(port));
+            members.merge(addr(port), Record::plain(7, status, 1, []));
+        }
+        lineage.end_invitations(&members);
+        lineage.renew_invitations(&members);
+        lineage.end_invitations(&members);
+        assert!(lineage.is_invited(&addr(1)) && !lineage.is_invited(&addr(2)));
+        members.merge(addr(1), Record::plain(8, Status::Alive, 2, []));
+        lineage.end_invitations(&members);
+        assert!(!lineage.is_invited(&addr(1)));
     }
 
     #[test]

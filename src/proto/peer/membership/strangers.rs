@@ -99,6 +99,9 @@ impl Strangers {
             return;
         }
         self.has_joined |= had_network;
+        if !had_network {
+            cx.lineage.renew_invitations(&cx.members);
+        }
         let mut links = cx.links();
         links.retain(|other| *other != conn);
         let records = new.into_iter().map(Founding::to_record).collect();
@@ -141,6 +144,7 @@ pub(super) fn found_network(cx: &mut Context) {
     if cx.lineage.foundings().next().is_none() {
         let founding = Founding { at: cx.wall().millis(), by: cx.me() };
         cx.lineage.add(founding);
+        cx.lineage.renew_invitations(&cx.members);
     }
 }
 
