@@ -125,6 +125,10 @@ impl Lineage {
                 lineage.met.insert(peer, number);
             }
         }
+        // A peer that has stopped before its first founding was in no network with its contacts.
+        if lineage.foundings.is_empty() {
+            lineage.met.clear();
+        }
         lineage
     }
 }
@@ -161,6 +165,7 @@ mod tests {
         lineage.renew_invitations(&members);
         lineage.end_invitations(&members);
         assert!(lineage.is_invited(&addr(1)) && !lineage.is_invited(&addr(2)));
+        assert_eq!(Lineage::from_text(&lineage.to_text()).met_in(&addr(2)), None);
         members.merge(addr(1), Record::plain(8, Status::Alive, 2, []));
         lineage.end_invitations(&members);
         assert!(!lineage.is_invited(&addr(1)));
