@@ -502,6 +502,9 @@ fn a_host_name_invites_the_network_at_its_address_only_at_the_first_contact() {
     let (link, joins) = find(&mut stage, 7);
     assert!(joins);
     stage.welcome(link, addr(1), Role::Peer, 7);
+    // The contact passes on its founding, so the two have been in one network.
+    let founding = Founding { at: 5, by: addr(1) }.to_record();
+    stage.hear(link, Message::Members(Members::Changed(vec![founding])));
     stage.hear(link, Message::Members(Members::Changed(vec![told(1, 7, Status::Left)])));
     stage.pass(Duration::from_secs(10));
     assert!(!find(&mut stage, 8).1);
