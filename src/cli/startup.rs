@@ -22,7 +22,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
 use crate::proto::message::Role;
 
-/// What a process is, as far as its arguments show it.
+/// The facts about a node that follow from its arguments.
 pub(super) struct Starting {
     pub role: Role,
     pub me: Addr,
