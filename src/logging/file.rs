@@ -1,15 +1,20 @@
 //! The log in a file, to which any number of processes append.
 //!
-//! Each line is written in a single `write`. If a full disk leaves a partial line, it is removed or
-//! terminated with a newline. So it never merges with the next line.
+//! Each line is written in a single `write`, but a full disk or `kill -9` can cut that short. The
+//! partial line is then removed, blanked or terminated, so that the next line stays whole.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Seek, Write};
+use std::fs::{File, Metadata, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
 use super::{FILE_LINE_LIMIT, LogError, line_format};
 use crate::os;
+
+/// Size of the smallest memory page in bytes. Linux stops the `write` of a killed process only at a
+/// file offset that is a multiple of it.
+pub(super) const PAGE: u16 = 4_096;
 
 /// The open file. [`LogFile::reopen`] replaces it.
 #[derive(Debug)]
@@ -45,6 +50,9 @@ impl LogFile {
 pub(super) trait LineWriter: Write {
     /// Undoes the partial line in the last `bytes` bytes written. Returns false on failure.
     fn take_back(&mut self, path: &Path, bytes: usize) -> bool;
+
+    /// Blanks a line that a killed process has left unfinished before the last `bytes` bytes written.
+    fn mend_before(&mut self, _path: &Path, _bytes: usize) {}
 }
 
 impl LineWriter for File {
@@ -52,21 +60,64 @@ impl LineWriter for File {
     /// position marks the end of this process's last write. Another process could append between
     /// the check and the truncation, but the disk is full for it too.
     ///
-    /// If another process has already appended, the partial line's last byte is overwritten with a
-    /// newline. That keeps the following line intact.
+    /// If another process has already appended, the partial line is blanked.
     fn take_back(&mut self, path: &Path, bytes: usize) -> bool {
-        let (Ok(end), Ok(here)) = (self.stream_position(), self.metadata()) else { return false };
-        let Some(begin) = u64::try_from(bytes).ok().and_then(|bytes| end.checked_sub(bytes)) else {
+        let (Some(written), Ok(here)) = (last_written(self, bytes), self.metadata()) else {
             return false;
         };
-        if here.len() == end {
-            return self.set_len(begin).is_ok();
+        if here.len() == written.end {
+            return self.set_len(written.start).is_ok();
         }
-        // Open the file again, because a descriptor in append mode cannot write at an offset.
-        let Ok(again) = OpenOptions::new().write(true).open(path) else { return false };
-        let same = again.metadata().is_ok_and(|it| os::is_same_file(&it, &here));
-        same && end > begin && os::write_all_at(&again, b"\n", end - 1).is_ok()
+        open_again(self, path).is_some_and(|again| blank(&again, written.end, bytes).is_ok())
     }
+
+    /// Before a write, this check would race with the writes of other processes. After it, the
+    /// earlier bytes are final.
+    fn mend_before(&mut self, path: &Path, bytes: usize) {
+        let Some(Range { start, .. }) = last_written(self, bytes) else { return };
+        if start > 0
+            && start.is_multiple_of(PAGE.into())
+            && let Some(again) = open_again(self, path)
+        {
+            // After a failure the two lines stay merged, and the node goes on.
+            let _ = cut_line_before(&again, start).and_then(|bytes| blank(&again, start, bytes));
+        }
+    }
+}
+
+/// The offsets of the last `bytes` bytes written. None for a pipe or a device.
+fn last_written(file: &mut File, bytes: usize) -> Option<Range<u64>> {
+    let end = file.stream_position().ok()?;
+    Some(end.checked_sub(u64::try_from(bytes).ok()?)?..end)
+}
+
+/// A descriptor that can read, and write at an offset, as one in append mode cannot. None if the
+/// path leads to another file by now.
+fn open_again(file: &File, path: &Path) -> Option<File> {
+    let here = file.metadata().ok().filter(Metadata::is_file)?;
+    let again = OpenOptions::new().read(true).write(true).open(path).ok()?;
+    os::is_same_file(&again.metadata().ok()?, &here).then_some(again)
+}
+
+/// The length of the unfinished log line that ends at this offset, or 0. Text that does not begin with
+/// a year is not from a node, and does not count.
+fn cut_line_before(mut file: &File, end: u64) -> io::Result<usize> {
+    let start = file.seek(SeekFrom::Start(end.saturating_sub(FILE_LINE_LIMIT as u64)))?;
+    let mut before = Vec::new();
+    file.take(end - start).read_to_end(&mut before)?;
+    let line = before.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+    let is_log = line
+        .iter()
+        .zip(b"2000-")
+        .all(|(byte, like)| byte == like || byte.is_ascii_digit() && like.is_ascii_digit());
+    Ok(if is_log && line.len() < FILE_LINE_LIMIT { line.len() } else { 0 })
+}
+
+/// Overwrites the `bytes` bytes before this offset with a line of spaces. A newline alone would leave
+/// a cut value, such as port 60 for 6000.
+fn blank(file: &File, end: u64, bytes: usize) -> io::Result<()> {
+    let Some(spaces) = bytes.checked_sub(1) else { return Ok(()) };
+    os::write_all_at(file, (" ".repeat(spaces) + "\n").as_bytes(), end - bytes as u64)
 }
 
 /// Append mode keeps the lines of several processes apart: the system puts each write at the
@@ -100,6 +151,9 @@ impl<W: LineWriter> LogFile<W> {
             };
             let wrong = match done {
                 Ok(n) => {
+                    if n > 0 {
+                        open.to.mend_before(&self.path, n);
+                    }
                     let (done, rest) =
                         lines.split_at_checked(n.saturating_sub(end)).unwrap_or((lines, &[]));
                     let whole = done.last().is_none_or(|last| *last == b'\n');
@@ -228,14 +282,42 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_line_is_terminated_if_another_process_appended_to_it() {
+    fn a_partial_line_is_blanked_if_another_process_appended_to_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let mut mine = append(&path).unwrap();
         mine.write_all(b"whole\nhalf").unwrap();
         append(&path).unwrap().write_all(b"another\n").unwrap();
         assert!(mine.take_back(&path, 4));
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), "whole\nhal\nanother\n");
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "whole\n   \nanother\n");
+    }
+
+    #[test]
+    fn a_line_that_was_cut_at_a_page_is_blanked_by_the_next_writer() {
+        let dir = tempfile::tempdir().unwrap();
+        let size = 2 * usize::from(PAGE);
+        let long = format!("2026-12-26T{}", "ä".repeat(3_000));
+        let digits = "2026-".repeat(size / 5);
+        for (case, (last, is_cut)) in [
+            ("2", true),
+            ("2026-12-26T08:55:19.855968Z WARN seed ", true),
+            (&long, true),
+            ("2026-12-26T08:55:19.855968Z WARN seed whole\n", false),
+            ("a note without a newline", false),
+            (&digits, false),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let path = dir.path().join(case.to_string());
+            let file = LogFile::open(path.clone()).unwrap();
+            let earlier = "x".repeat(size - last.len() - 1) + "\n";
+            append(&path).unwrap().write_all([&earlier, last].concat().as_bytes()).unwrap();
+            file.write("next\n");
+            let left = if is_cut { " ".repeat(last.len() - 1) + "\n" } else { last.to_owned() };
+            let text = std::fs::read_to_string(&path).unwrap();
+            assert!(text == format!("{earlier}{left}next\n"), "case {case}");
+        }
     }
 
     fn record<W: LineWriter>(file: &LogFile<W>, record: &str) {

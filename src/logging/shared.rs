@@ -9,7 +9,7 @@ use std::{fmt, io};
 use chrono::{DateTime, Utc};
 
 use super::console::ConsoleOutput;
-use super::file::LogFile;
+use super::file::{LogFile, PAGE};
 use super::{AT, Sink, TARGET};
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
@@ -154,7 +154,7 @@ fn dispatch(
 /// Maximum number of bytes in one write to the file, unless a single line is longer. This is one
 /// page. `kill -9` or a full disk cut a `write` only between pages, so lines in one page are no
 /// more likely to be torn than single ones.
-const TOGETHER: usize = 4_096;
+const TOGETHER: usize = PAGE as usize;
 
 /// The file and console outputs, with the buffered lines of the current turn. Lines are written in
 /// batches, and no line is split across writes. One `write` per line took a tenth of the seeds'

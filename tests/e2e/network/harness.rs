@@ -8,16 +8,13 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use super::log::{Line, Log};
+use super::log::{Line, Log, PAGE};
 use crate::support::http;
 use crate::support::ports::Reserved;
 use crate::support::process::{
     PEER, SEED, clean_command, kill_and_reap, send_signal, wait_for_exit,
 };
 use crate::support::wait::{TIMEOUT, poll};
-
-/// Size of a memory page in bytes, on Linux with every tested architecture.
-const PAGE: u64 = 4_096;
 
 /// Log lines that a failure shows.
 const SHOWN_LINES: usize = 60;

@@ -13,6 +13,9 @@ use std::time::Duration;
 /// The greatest length of a line in bytes, including the newline.
 const LINE_LIMIT: usize = 8_000;
 
+/// Size of a memory page in bytes, on Linux with every tested architecture.
+pub const PAGE: u64 = 4_096;
+
 /// A line of the log.
 #[derive(Clone, Debug)]
 pub struct Line {
@@ -120,12 +123,32 @@ fn words(text: &str) -> Option<Vec<String>> {
     (!quoted).then_some(words)
 }
 
+/// Parses the bytes from this offset of the file through the next newline. None for a blank line.
+///
+/// `kill -9` can cut a line at the end of a page. The next writer blanks the part before its own line,
+/// but this reader may be faster. So a whole line may begin at a page without a newline before it.
+fn parse_at(offset: u64, bytes: &[u8]) -> Result<Option<Line>, String> {
+    let parse = |bytes: &[u8]| {
+        let text = str::from_utf8(bytes).map_err(|_| format!("not UTF-8: {bytes:?}"))?;
+        if text.len() > LINE_LIMIT {
+            return Err(format!("{} bytes: {text}", text.len()));
+        }
+        Line::parse(text.trim_end_matches('\n'))
+    };
+    let is_page_start = |at: &usize| (offset + u64::try_from(*at).unwrap()).is_multiple_of(PAGE);
+    if is_page_start(&bytes.len()) && bytes.trim_ascii().is_empty() {
+        return Ok(None);
+    }
+    let after_cut = (1..bytes.len()).filter(is_page_start).find_map(|at| parse(&bytes[at..]).ok());
+    after_cut.map_or_else(|| parse(bytes), Ok).map(Some)
+}
+
 /// The lines of a network's log that have been read.
 #[derive(Debug, Default)]
 pub struct Log {
     path: PathBuf,
+    /// The offset behind the last whole line that was read.
     read_to: u64,
-    rest: Vec<u8>,
     lines: Vec<Line>,
 }
 
@@ -143,16 +166,14 @@ impl Log {
     pub fn read_more(&mut self) {
         let Ok(mut file) = File::open(&self.path) else { return };
         file.seek(SeekFrom::Start(self.read_to)).unwrap();
-        let fresh = file.read_to_end(&mut self.rest).unwrap();
-        self.read_to += u64::try_from(fresh).unwrap();
-        let Some(end) = self.rest.iter().rposition(|byte| *byte == b'\n') else { return };
-        let whole: Vec<u8> = self.rest.drain(..=end).collect();
-        for line in String::from_utf8(whole).expect("the log is UTF-8").lines() {
-            assert!(line.len() < LINE_LIMIT, "a line of {} bytes: {line}", line.len() + 1);
-            match Line::parse(line) {
-                Ok(line) => self.lines.push(line),
-                Err(wrong) => panic!("torn or misshapen line: {wrong}"),
+        let mut fresh = Vec::new();
+        file.read_to_end(&mut fresh).unwrap();
+        for bytes in fresh.split_inclusive(|byte| *byte == b'\n').filter(|it| it.ends_with(b"\n")) {
+            match parse_at(self.read_to, bytes) {
+                Ok(line) => self.lines.extend(line),
+                Err(wrong) => panic!("torn or misshapen line at byte {}: {wrong}", self.read_to),
             }
+            self.read_to += u64::try_from(bytes.len()).unwrap();
         }
     }
 
@@ -267,4 +288,16 @@ fn the_log_parser_rejects_lines_outside_the_contract() {
     ] {
         assert!(Line::parse(bad).is_err(), "{bad:?}");
     }
+}
+
+#[test]
+fn the_log_parser_accepts_a_cut_line_only_at_the_end_of_a_page() {
+    let cut = "2026-12-26T08:55:19.855968Z WARN seed ";
+    let next = "2026-12-26T08:55:19.858203Z INFO peer 127.0.0.1:34963 neighbour down degree=3";
+    let (merged, blanked) = (format!("{cut}{next}\n"), format!("{}\n", " ".repeat(cut.len() - 1)));
+    let offset = 3 * PAGE - u64::try_from(cut.len()).unwrap();
+    assert_eq!(parse_at(offset, merged.as_bytes()).unwrap().unwrap().raw, next);
+    assert!(parse_at(offset, blanked.as_bytes()).unwrap().is_none());
+    assert!(parse_at(offset + 1, merged.as_bytes()).is_err());
+    assert!(parse_at(offset + 1, blanked.as_bytes()).is_err());
 }
