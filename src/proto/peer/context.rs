@@ -28,7 +28,6 @@ use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Effect};
 use crate::proto::membership::registry::{MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Registry, Status};
-use crate::proto::message::lineage::Introduction;
 use crate::proto::message::{Hello, Purpose, Role};
 
 /// Fraction of its interval by which a periodic timer may fire early, to coalesce with a ping
@@ -211,38 +210,43 @@ impl Context {
         dial: Dial,
         within: Duration,
     ) -> Conn {
+        let hello = self.hello(to, purpose, false);
+        self.open(to, hello, dial, within)
+    }
+
+    fn open(&mut self, to: Addr, hello: Hello, dial: Dial, within: Duration) -> Conn {
         let conn = self.connections.dial(dial);
-        let hello = self.hello(purpose, &self.lineage.introduction(to));
         self.turn().open(conn, to, hello, within);
         conn
     }
 
-    fn hello(&self, purpose: Purpose, introduction: &Introduction) -> Hello {
+    /// The hello for `to`. With `joins`, a peer of another network without seeds accepts it too.
+    fn hello(&self, to: Addr, purpose: Purpose, joins: bool) -> Hello {
         let hello =
             self.config.network.hello(Role::Peer, self.config.me, self.own.incarnation(), purpose);
         match self.authority() {
-            Authority::Peers => Hello { config: introduction.to_config(), ..hello },
+            Authority::Peers => {
+                Hello { config: self.lineage.introduction(to, joins).to_config(), ..hello }
+            }
             Authority::Seeds | Authority::Nobody => hello,
         }
     }
 
     /// Opens a link to a particular peer, unless there is one or it is being opened.
     pub fn call(&mut self, peer: Addr) {
-        self.call_with(peer, &self.lineage.introduction(peer));
+        self.open_link(peer, false);
     }
 
     /// As [`call`](Self::call), but the peer accepts the link even if it belongs to another network.
     pub fn call_to_join(&mut self, peer: Addr) {
-        self.call_with(peer, &Introduction::new(peer, true, self.lineage.foundings()));
+        self.open_link(peer, true);
     }
 
-    fn call_with(&mut self, peer: Addr, introduction: &Introduction) {
+    fn open_link(&mut self, peer: Addr, joins: bool) {
         let dial = Dial::Link(peer);
         if !self.neighbours.contains_key(&peer) && !self.connections.is_dialling(dial) {
-            let (conn, hello) =
-                (self.connections.dial(dial), self.hello(Purpose::Link, introduction));
-            let within = self.config.detection.probe_timeout;
-            self.turn().open(conn, peer, hello, within);
+            let hello = self.hello(peer, Purpose::Link, joins);
+            self.open(peer, hello, dial, self.config.detection.probe_timeout);
         }
     }
 

@@ -50,8 +50,8 @@ impl Lineage {
 
     /// The introduction for a connection to `to`. A probe of a host name only finds an address, so
     /// any network may answer it.
-    pub fn introduction(&self, to: Addr) -> Introduction {
-        Introduction::new(to, self.is_invited(&to) || to.is_of_name(), self.foundings())
+    pub fn introduction(&self, to: Addr, joins: bool) -> Introduction {
+        Introduction::new(to, joins || self.is_invited(&to) || to.is_of_name(), self.foundings())
     }
 
     /// Notes an address of the settings. It is invited unless it has been a member.
@@ -183,9 +183,12 @@ mod tests {
         let mut restarted = Lineage::from_text(&format!("met x\n{}founded", lineage.to_text()));
         assert_eq!(restarted.to_text(), "founded 127.0.0.1:9 5\nmet 127.0.0.1:1 7\n");
         [1, 2].into_iter().for_each(|port| restarted.name(addr(port)));
-        assert!(!restarted.introduction(addr(1)).joins && restarted.introduction(addr(2)).joins);
+        assert!(
+            !restarted.introduction(addr(1), false).joins
+                && restarted.introduction(addr(2), false).joins
+        );
         restarted.invite(addr(1), 8);
         restarted.end_invitations(&members);
-        assert!(restarted.introduction(addr(1)).joins);
+        assert!(restarted.introduction(addr(1), false).joins);
     }
 }
