@@ -10,16 +10,13 @@
 //! any process that may link is trusted that far. A peer keeps dialling removed members, and peers
 //! in its settings that it has never seen. So two halves of a network that took each other for dead
 //! join again. A peer of another network at such an address refuses the link (`strangers`).
-//!
-//! A replica has *caught up* once it has all data that one existing replica had. If all replicas
-//! are new, the oldest has nothing to fetch, and counts as caught up. An empty replica first waits
-//! a moment, because it may have lost its data. Its old network then finds it (`search`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
 
+use super::catch_up::{CatchUp, Progress, Surroundings};
 use super::host_names::HostNames;
 use super::search;
 use super::strangers::{self, Contacts, Strangers};
@@ -27,7 +24,6 @@ use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::event::{Event, Severity};
@@ -54,25 +50,8 @@ const MAX_LINES: usize = 16;
 /// anti-entropy requests it once, and a new link twice.
 const LISTS_A_MINUTE: u32 = 60;
 
-/// Time for which an empty peer waits to be found before it founds a network. It is no longer than
-/// a request waits by default. A peer that is linked with one of its contacts waits half as long,
-/// because programs that start several new peers write to them within a second.
-const LOOK_TIME: Duration = Duration::from_secs(1);
-/// Time for which an empty peer waits for its contacts before a network that it does not name may
-/// take it in. Two more rounds of the search fit into the rest of [`LOOK_TIME`].
-const CONTACTS_FIRST: Duration = Duration::from_millis(400);
 /// Time after its loss for which a peer is searched for, unless it is a contact. It covers a reboot.
 const SEARCH_TIME: Duration = Duration::from_secs(600);
-
-/// How far the replica of this peer has caught up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
-    /// It waits for the data of other replicas.
-    Waits,
-    /// It has no data. Until this time a peer with data may still connect.
-    LooksUntil(Time),
-    CaughtUp,
-}
 
 /// Why a running peer is no member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,18 +92,9 @@ pub struct Seedless {
     /// Peers from the settings, and peers that an operator has admitted here. Each is dialled while
     /// it is not a member.
     contacts: BTreeSet<Addr>,
-    /// Contacts that have not answered yet. They may have data that this replica lacks.
-    untried: BTreeSet<Addr>,
     names: HostNames,
     strangers: Strangers,
-    /// By link: the writes that a neighbour had when it reported that it has caught up.
-    ahead: BTreeMap<Conn, VersionVector>,
-    caught_up: bool,
-    started: Time,
-    /// Whether the store was empty at the start. The peer may have lost its disk.
-    was_empty: bool,
-    /// Whether a process has probed this peer. Its old network may be about to open a link.
-    was_probed: bool,
+    catch_up: CatchUp,
     absence: Option<Absence>,
     /// Past members, and when this peer learned of each death or leave.
     gone: BTreeMap<Addr, Time>,
@@ -166,17 +136,17 @@ impl Seedless {
     }
 
     pub fn has_caught_up(&self) -> bool {
-        self.caught_up
+        self.catch_up.is_done()
     }
 
     /// Whether this peer has the member list of its network.
     pub fn has_list(&self) -> bool {
-        self.caught_up || !self.ahead.is_empty()
+        self.catch_up.has_list()
     }
 
     /// Notes that a process has probed this peer.
     pub fn mark_probed(&mut self) {
-        self.was_probed = true;
+        self.catch_up.mark_probed();
     }
 
     /// Whether the wait for contacts given by host name is over.
@@ -209,7 +179,8 @@ impl Seedless {
             cx.lineage.name(*peer);
             cx.report(PeerEvent::Expected(*peer));
         }
-        self.begin(cx.now(), store, contacts);
+        self.catch_up.begin(cx.now(), store, &contacts);
+        self.contacts.extend(contacts);
         self.names.begin(cx.now() + cx.config.detection.suspect_timeout, names);
         self.find_names(cx);
         self.schedule_search(cx);
@@ -221,24 +192,22 @@ impl Seedless {
         cx.report(PeerEvent::MembersChanged);
     }
 
-    fn begin(&mut self, now: Time, store: &StoreState, contacts: Vec<Addr>) {
-        (self.started, self.was_empty) = (now, store.context().is_empty());
-        self.untried.extend(&contacts);
-        self.contacts.extend(contacts);
-    }
-
     // Lists of members.
 
     /// Sends this peer's list over a new link, if it opened the link or has not caught up yet.
     pub fn greet(&self, cx: &mut Context, conn: Conn, opened_here: bool) {
-        if opened_here || !self.caught_up {
+        if opened_here || !self.catch_up.is_done() {
             let records = all_records(cx);
             cx.turn().send(conn, Members::Handshake(records));
         }
     }
 
     fn peers_message(&self, store: &StoreState, records: Vec<(Addr, Record)>) -> Members {
-        Members::Peers { records, context: store.context().clone(), caught_up: self.caught_up }
+        Members::Peers {
+            records,
+            context: store.context().clone(),
+            caught_up: self.catch_up.is_done(),
+        }
     }
 
     /// Handles a neighbour's message about members. With seeds it is a breach.
@@ -280,7 +249,7 @@ impl Seedless {
         reply: AwaitedReply,
     ) {
         let is_link = cx.connections.is_link(conn);
-        self.strangers.note_past(cx, self.ahead.values().chain([store.context()]));
+        self.strangers.note_past(cx, self.catch_up.contexts_ahead().chain([store.context()]));
         match reply {
             AwaitedReply::Nothing => {}
             AwaitedReply::SendList => {
@@ -290,16 +259,16 @@ impl Seedless {
                 }
             }
             AwaitedReply::Fetch { context, caught_up } => {
-                self.untried.remove(&from);
+                self.catch_up.mark_tried(&from);
                 let context = Some(context).filter(|context| is_link && context.is_sane());
                 if let Some(context) = &context {
                     self.strangers.compare_pasts(cx, from, context);
                 }
                 if let Some(context) = context.clone()
                     && caught_up
-                    && !self.caught_up
+                    && !self.catch_up.is_done()
                 {
-                    self.ahead.insert(conn, context);
+                    self.catch_up.follow(conn, context);
                     cx.report(PeerEvent::NeighbourAhead(conn));
                 }
                 cx.report(PeerEvent::ReplicaAnswered { peer: from, context });
@@ -537,10 +506,9 @@ impl Seedless {
     }
 
     fn named(&self, now: Time) -> Contacts {
-        let are_tried = self.untried.is_empty() && self.names.are_tried(now);
         Contacts {
             named: self.contacts.iter().copied().chain(self.names.addresses()).collect(),
-            are_awaited: !are_tried && now < self.started + CONTACTS_FIRST,
+            are_awaited: self.catch_up.awaits_contacts(now, self.names.are_tried(now)),
         }
     }
 
@@ -661,7 +629,7 @@ impl Seedless {
             }
         };
         if !may_have_data {
-            self.untried.remove(&peer);
+            self.catch_up.mark_tried(&peer);
             cx.report(PeerEvent::ReplicaAnswered { peer, context: None });
         }
     }
@@ -698,8 +666,11 @@ impl Seedless {
     fn name_found(&mut self, cx: &mut Context, (name, welcome): (Addr, &Welcome)) {
         let peer = welcome.from;
         // Wait for this contact's list, unless it is a neighbour and so sends its list anyway.
-        if self.names.found(name, peer) && !cx.neighbours.contains_key(&peer) && !self.caught_up {
-            self.untried.insert(peer);
+        if self.names.found(name, peer)
+            && !cx.neighbours.contains_key(&peer)
+            && !self.catch_up.is_done()
+        {
+            self.catch_up.wait_for(peer);
         }
         cx.lineage.name(peer);
         cx.lineage.end_invitations(&cx.members);
@@ -793,30 +764,31 @@ impl Seedless {
     /// Handles the end of a link. Returns whether this replica was waiting for data over it.
     pub fn link_down(&mut self, conn: Conn) -> bool {
         self.lists_sent.remove(&conn);
-        self.ahead.remove(&conn).is_some()
+        self.catch_up.link_down(conn)
     }
 
-    /// Until when this peer waits to be found by a network that has its data. None if it does not.
-    fn looks_until(&self, now: Time, has_link: bool) -> Option<Time> {
-        let has_contacts = !self.contacts.is_empty() || !self.names.is_empty();
-        let time = match (has_link, has_contacts) {
-            (true, true) => LOOK_TIME / 2,
-            (false, _) if self.was_probed => LOOK_TIME * 2,
-            _ => LOOK_TIME,
-        };
-        Some(self.started + time).filter(|until| self.was_empty && !self.caught_up && now < *until)
+    fn surroundings(&self, cx: &Context) -> Surroundings {
+        Surroundings {
+            has_link: !cx.neighbours.is_empty(),
+            has_contacts: !self.contacts.is_empty() || !self.names.is_empty(),
+            are_names_tried: self.names.are_tried(cx.now()),
+        }
     }
 
     /// Keeps the clients of a replica that started empty waiting, however long that takes. Returns
     /// whether it does: while it may still be found, and while it lacks the data of a running peer.
     pub fn keep_waiting(&mut self, cx: &Context, has_fetched: bool) -> bool {
-        if let Some(until) = self.looks_until(cx.now(), !cx.neighbours.is_empty()) {
+        if let Some(until) = self.catch_up.looks_until(cx.now(), self.surroundings(cx)) {
             self.timers.set(Timer::First, until);
             return true;
         }
         let runs = |(peer, record): (&Addr, &Record)| *peer != cx.me() && record.incarnation > 0;
         let has_others = || !cx.neighbours.is_empty() || cx.members.members().any(runs);
-        self.was_empty && !self.caught_up && self.absence.is_none() && !has_fetched && has_others()
+        self.catch_up.was_empty()
+            && !self.catch_up.is_done()
+            && self.absence.is_none()
+            && !has_fetched
+            && has_others()
     }
 
     /// Checks whether this replica has all data that an existing one had, or is the first of a
@@ -827,12 +799,13 @@ impl Seedless {
         (overlay, store, initial_sync): (&Overlay, &StoreState, &InitialSync),
     ) {
         let is_calling = cx.connections.dialled_links() > 0 || initial_sync.is_asking();
-        if self.caught_up || initial_sync.is_under_way() && is_calling {
+        if self.catch_up.is_done() || initial_sync.is_under_way() && is_calling {
             return;
         }
         let me = cx.me();
-        let silent = self.contacts_to_call(me, &cx.members);
-        let progress = self.progress(cx.now(), (me, &cx.members), store, cx.neighbours.is_empty());
+        let silent = self.catch_up.contacts_to_call(me, &cx.members);
+        let around = self.surroundings(cx);
+        let progress = self.catch_up.progress(cx.now(), (me, &cx.members), store, around);
         for peer in silent {
             // A contact whose dial just failed is retried only after its cooldown.
             if !overlay.is_avoided(cx.now(), &peer) {
@@ -853,48 +826,6 @@ impl Seedless {
         let mine = cx.members.get(&me).map(|record| (me, record.clone()));
         let (links, records) = (cx.links(), mine.into_iter().chain(cx.lineage.records()).collect());
         cx.turn().send_many(links, self.peers_message(store, records));
-    }
-
-    /// The running contacts that have not sent their member list yet. Empty unless this is the
-    /// oldest running peer, with no data to fetch. The other peers wait for the oldest without
-    /// dialling it, so the oldest must dial them.
-    fn contacts_to_call(&mut self, me: Addr, members: &Registry) -> Vec<Addr> {
-        // A contact that is no longer a member is not waited for.
-        self.untried.retain(|peer| members.alive(peer).is_some());
-        if !self.waits_for_nobody(me, members) {
-            return Vec::new();
-        }
-        let runs = |peer: &&Addr| members.alive(peer).is_some_and(|r| r.incarnation > 0);
-        self.untried.iter().filter(runs).copied().collect()
-    }
-
-    fn progress(
-        &mut self,
-        now: Time,
-        (me, members): (Addr, &Registry),
-        store: &StoreState,
-        has_no_link: bool,
-    ) -> Progress {
-        let are_tried = self.untried.is_empty() && self.names.are_tried(now);
-        let is_first = self.waits_for_nobody(me, members) && are_tried;
-        if is_first && let Some(until) = self.looks_until(now, !has_no_link) {
-            return Progress::LooksUntil(until);
-        }
-        if !is_first && !self.ahead.values().any(|theirs| store.covers(theirs)) {
-            return Progress::Waits;
-        }
-        self.caught_up = true;
-        self.ahead.clear();
-        self.untried.clear();
-        Progress::CaughtUp
-    }
-
-    /// Whether this is the oldest running peer, and no neighbour has data for it to fetch. If all
-    /// replicas are new, the oldest must go first, or they would wait for each other forever.
-    fn waits_for_nobody(&self, me: Addr, members: &Registry) -> bool {
-        let running = members.members().filter(|(_, record)| record.incarnation > 0);
-        let oldest = running.map(|(peer, record)| (record.at, *peer)).min();
-        self.ahead.is_empty() && oldest.is_none_or(|(_, peer)| peer == me)
     }
 }
 
@@ -934,7 +865,6 @@ mod tests {
     use super::*;
 
     const NOW: Time = Time::from_millis(1_000);
-    const LOOK: Duration = LOOK_TIME;
 
     fn addr(port: u16) -> Addr {
         ([127, 0, 0, 1], port).into()
@@ -944,69 +874,11 @@ mod tests {
         Record::plain(incarnation, status, at, Vec::new())
     }
 
-    /// Members by number, incarnation and time of joining.
-    fn members(of: &[(u16, Incarnation, u64)]) -> Registry {
-        let mut members = Registry::new();
-        for (number, incarnation, at) in of {
-            members.merge(addr(*number), record(*incarnation, Status::Alive, *at));
-        }
-        members
-    }
-
-    #[test]
-    fn the_first_peer_of_a_network_is_caught_up_and_a_waiting_peer_is_not() {
-        let me = addr(1);
-        let store = StoreState::new("1".into());
-        let far = VersionVector::from_iter([("2".into(), 7)]);
-        // The other members by number, incarnation and time of joining; whether there is a link;
-        // the link over which a neighbour reported more data; the time since the start; the
-        // progress.
-        type Case<'a> = (&'a str, &'a [(u16, u64, u64)], bool, Option<Conn>, Duration, Progress);
-        let looks = Progress::LooksUntil(NOW + LOOK);
-        let (waits, caught_up) = (Progress::Waits, Progress::CaughtUp);
-        let table: &[Case<'_>] = &[
-            ("alone, it looks for others", &[], false, None, LOOK / 2, looks),
-            ("and is the first if nobody has called", &[], false, None, LOOK, caught_up),
-            ("also beside an empty peer", &[(2, 9, 5)], true, None, LOOK / 2, looks),
-            ("with a link, if it is the oldest", &[(2, 9, 5)], true, None, LOOK, caught_up),
-            ("it waits if it is not", &[(2, 9, 0)], true, None, LOOK, waits),
-            ("and for the data of another", &[(2, 9, 5)], true, Some(2), LOOK, waits),
-        ];
-        for (what, others, linked, ahead, after, expected) in table {
-            let mut seedless = Seedless::default();
-            seedless.begin(NOW, &store, Vec::new());
-            seedless.ahead.extend(ahead.iter().map(|conn| (*conn, far.clone())));
-            let mut all = members(others);
-            all.merge(me, record(8, Status::Alive, 1));
-            let progress = seedless.progress(NOW + *after, (me, &all), &store, !linked);
-            assert_eq!(progress, *expected, "{what}");
-            assert_eq!(seedless.has_caught_up(), *expected == caught_up, "{what}");
-        }
-    }
-
-    #[test]
-    fn the_oldest_peer_dials_running_contacts_and_waits_for_other_members() {
-        let (me, running, starting) = (addr(1), addr(2), addr(3));
-        let mut seedless = Seedless::default();
-        let store = StoreState::new("1".into());
-        seedless.begin(NOW, &store, vec![running, starting]);
-        let mut all = members(&[(1, 8, 1), (2, 9, 5), (3, 0, 0)]);
-        assert_eq!(seedless.contacts_to_call(me, &all), [running]);
-        assert!(seedless.contacts_to_call(running, &all).is_empty(), "it is not the oldest");
-        let progress = |seedless: &mut Seedless, all: &Registry| {
-            seedless.progress(NOW + LOOK, (me, all), &store, false)
-        };
-        assert_eq!(progress(&mut seedless, &all), Progress::Waits);
-        seedless.untried.remove(&running);
-        all.merge(starting, record(0, Status::Dead, 3));
-        assert!(seedless.contacts_to_call(me, &all).is_empty());
-        assert_eq!(progress(&mut seedless, &all), Progress::CaughtUp);
-    }
-
     #[test]
     fn old_records_are_dropped_and_do_not_come_back_in_that_incarnation() {
         let mut seedless = Seedless::default();
-        let mut all = members(&[(1, 8, 1)]);
+        let mut all = Registry::new();
+        all.merge(addr(1), record(8, Status::Alive, 1));
         all.merge(addr(2), record(5, Status::Dead, 0));
         seedless.drop_long_gone(NOW, &mut all);
         seedless.drop_long_gone(NOW + RETENTION, &mut all);
