@@ -287,6 +287,43 @@ fn a_member_that_restarts_empty_gets_its_data_before_it_is_ready() {
 }
 
 #[test]
+fn the_first_peer_returns_to_its_network_after_a_newcomer_has_taken_it_in() {
+    for_all(numbers(6, 60), |number| {
+        let mut hosts = Hosts::new(number);
+        let mut ids = hosts.network(&[0, 1, 2], &[0], &["a"]);
+        hosts.world.crash(ids[0]);
+        // It names only the first peer, so it founds a network.
+        let newcomer = hosts.start(10, &[0]);
+        hosts.pass(5);
+        ids[1..].iter().for_each(|id| hosts.world.hang(*id));
+        hosts.world.lose_replica_disk(ids[0]);
+        hosts.world.start(ids[0]);
+        hosts.pass(3);
+        hosts.put(newcomer, "b");
+        hosts.pass(1);
+        hosts.assert_network(&[ids[0], newcomer], &["b"]);
+        ids[1..].iter().for_each(|id| hosts.world.resume(*id));
+        hosts.pass(20);
+        ids.push(newcomer);
+        hosts.assert_network(&ids, &["a", "b"]);
+    });
+}
+
+#[test]
+fn a_peer_at_a_reused_address_stays_apart_after_its_only_contact_is_removed() {
+    for_all(numbers(2, 20), |number| {
+        let (mut hosts, a, mut b) = reused_address(number);
+        let order = OperatorCommand::Remove(peer_addr(10));
+        hosts.world.command(b[2], PeerCommand::Operate { token: 1, order });
+        hosts.pass(1);
+        hosts.world.crash(b.remove(0));
+        hosts.pass(20);
+        hosts.assert_network(&a, &["a"]);
+        hosts.assert_network(&b, &["b"]);
+    });
+}
+
+#[test]
 fn halves_find_each_other_after_restarts_and_with_new_members() {
     for_all(numbers(6, 60), |number| {
         let mut hosts = Hosts::new(number);

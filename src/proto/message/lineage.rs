@@ -82,7 +82,8 @@ pub(crate) enum Origin {
     Undecided,
     /// The peer has no data and has had no other member.
     Blank { contacts: Vec<Addr> },
-    /// The peer has data or members. `founding` is the first one of its network.
+    /// The peer has data or members. `founding` is the first one of its network. A peer that started
+    /// empty and names no other gives its own address and the present time.
     Founded { founding: Founding, contacts: Vec<Addr> },
 }
 

@@ -92,6 +92,8 @@ pub struct Seedless {
     /// Peers from the settings, and peers that an operator has admitted here. Each is dialled while
     /// it is not a member.
     contacts: BTreeSet<Addr>,
+    /// Whether an operator has removed a peer here, which may have been the only contact.
+    has_removed: bool,
     names: HostNames,
     strangers: Strangers,
     catch_up: CatchUp,
@@ -506,9 +508,12 @@ impl Seedless {
     }
 
     fn named(&self, now: Time) -> Contacts {
+        let named: Vec<Addr> =
+            self.contacts.iter().copied().chain(self.names.addresses()).collect();
         Contacts {
-            named: self.contacts.iter().copied().chain(self.names.addresses()).collect(),
             are_awaited: self.catch_up.awaits_contacts(now, self.names.are_tried(now)),
+            is_untied: self.catch_up.was_empty() && named.is_empty() && !self.has_removed,
+            named,
         }
     }
 
@@ -746,6 +751,7 @@ impl Seedless {
     pub fn remove(&mut self, cx: &mut Context, peer: Addr) -> OperatorReply {
         let Some(known) = cx.members.alive(&peer) else { return OperatorReply::NoMember };
         let record = record_now(cx, known.incarnation, Status::Left);
+        self.has_removed = true;
         self.contacts.remove(&peer);
         self.names.removed(&peer);
         cx.lineage.forget(&peer);

@@ -34,6 +34,9 @@ pub(super) struct Contacts {
     pub named: Vec<Addr>,
     /// Whether this peer has just started, and the answer of one of them is due.
     pub are_awaited: bool,
+    /// Whether this peer started empty and has named no other since. Then it belongs to the network
+    /// that found it first.
+    pub is_untied: bool,
 }
 
 #[derive(Debug, Default)]
@@ -171,8 +174,13 @@ pub(super) fn origin(cx: &Context, store: &StoreState, contacts: Contacts) -> Op
     let has_past = !store.context().is_empty()
         || cx.lineage.foundings().any(|founding| founding.by != me)
         || cx.members.iter().any(|(peer, record)| *peer != me && record.incarnation > 0);
-    let Contacts { named: contacts, are_awaited } = contacts;
+    let Contacts { named: contacts, are_awaited, is_untied } = contacts;
     match cx.lineage.foundings().next().filter(|_| has_past) {
+        // A newcomer may have been faster than the old network, which must still recognise this peer.
+        Some(_) if is_untied => {
+            let founding = Founding { at: cx.wall().millis(), by: me };
+            Some(Origin::Founded { founding, contacts })
+        }
         Some(founding) => Some(Origin::Founded { founding, contacts }),
         None if contacts.is_empty() => None,
         None if are_awaited => Some(Origin::Undecided),
