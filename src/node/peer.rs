@@ -7,14 +7,14 @@ use std::time::Duration;
 use super::handle::StartError;
 use super::handle::{Handle, Node};
 #[cfg(feature = "durable")]
-use super::kept_lineage::{LineageFile, keep_lineage};
+use super::kept_lineage::keep_lineage;
 #[cfg(feature = "durable")]
 use super::kept_neighbours::keep_neighbours;
 use super::listener::Port;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
 use crate::proto::peer::PeerMachine;
 #[cfg(feature = "durable")]
-use crate::storage::{NeighboursFile, OpenReplica, TagsFile};
+use crate::storage::{LineageFile, NeighboursFile, OpenReplica, TagsFile};
 
 /// Maximum time that leaving takes (docs/CONTRACT.md).
 const LEAVE_LIMIT: Duration = Duration::from_secs(2);
@@ -100,11 +100,11 @@ impl Peer {
         config.check()?;
         let (me, network, port) = (config.me, config.network.clone(), port.into());
         let neighbours = (!network.has_seeds()).then(|| NeighboursFile::of(replica.directory()));
-        let lineage = (!network.has_seeds()).then(|| LineageFile::of(replica.directory()));
+        let lineage = (!network.has_seeds()).then(|| LineageFile::open(replica.directory()));
         let machine = signing(PeerMachine::new(config, super::random_seed()), &port);
         let machine = machine
             .recovered(replica.take_store())
-            .with_lineage(&lineage.as_ref().map(LineageFile::read).unwrap_or_default())
+            .with_lineage(lineage.as_ref().map_or("", LineageFile::text))
             .linked_before(neighbours.as_ref().map(NeighboursFile::read).unwrap_or_default());
         let peer = Self::run_durable(machine, port, me, network, |(durable, failed)| {
             replica.start(durable, failed)

@@ -7,12 +7,14 @@
 #[cfg(feature = "encryption")]
 mod identity;
 mod journal;
+mod lineage;
 mod neighbours;
 mod registry;
 mod replica;
 mod tags;
 mod volume;
 
+use std::io::Write as _;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
@@ -27,6 +29,7 @@ use redb::{Builder, Database, DatabaseError, ReadableTable, TableDefinition, Wri
 pub(crate) use identity::secret_file;
 #[cfg(feature = "encryption")]
 pub use identity::{has_secret, open_known_seeds, open_secret};
+pub(crate) use lineage::LineageFile;
 pub(crate) use neighbours::NeighboursFile;
 pub use registry::{OpenStore, RegistryStore};
 pub use replica::{OpenReplica, ReplicaStore};
@@ -178,6 +181,18 @@ fn open(dir: &Path, name: &str) -> Result<(Database, PathBuf), StorageError> {
     // leftover and can be removed.
     remove_if_there(&unfinished).map_err(failed)?;
     Ok((database, file))
+}
+
+/// Replaces the content of a small file. After a crash or a power cut it has the old or the new
+/// content, and the new one once this has returned.
+fn replace_durably(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let unfinished = dir.join(format!("{name}{UNFINISHED}"));
+    let mut file = fs::File::create(&unfinished)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    drop(file);
+    fs::rename(&unfinished, dir.join(name))?;
+    os::sync_dir(dir)
 }
 
 fn remove_if_there(file: &Path) -> io::Result<()> {

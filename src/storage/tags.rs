@@ -4,14 +4,13 @@
 //! since takes the new setting, and every other tag stays as the operator left it. So the later
 //! decision wins, wherever it was made.
 
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{StorageError, UNFINISHED};
-use crate::os::sync_dir;
+use super::{StorageError, replace_durably};
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
 
 /// Name of the file.
@@ -84,12 +83,7 @@ impl TagsFile {
     }
 
     fn write(&self) -> io::Result<()> {
-        let unfinished = self.dir.join(format!("{FILE}{UNFINISHED}"));
-        let mut file = File::create(&unfinished)?;
-        file.write_all(&serde_json::to_vec(&self.kept)?)?;
-        file.sync_all()?;
-        fs::rename(&unfinished, self.dir.join(FILE))?;
-        sync_dir(&self.dir)
+        replace_durably(&self.dir, FILE, &serde_json::to_vec(&self.kept)?)
     }
 }
 
@@ -115,7 +109,7 @@ mod tests {
     #[test]
     fn a_damaged_file_is_an_error_that_names_it() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(FILE), "{\"tags\"").unwrap();
+        std::fs::write(dir.path().join(FILE), "{\"tags\"").unwrap();
         let error = TagsFile::open(dir.path(), TagMap::new()).unwrap_err().to_string();
         assert!(error.contains("tags.json is damaged"), "{error}");
     }

@@ -1,6 +1,7 @@
 //! Networks without seeds in which an address passes to another network, or stops leading to its
 //! member.
 
+use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 
@@ -75,10 +76,26 @@ fn a_reused_address_joins_two_networks_only_on_request() {
 #[test]
 fn a_reused_address_joins_two_networks_with_one_key_only_on_request() {
     let replicas = Replicas::on_loopback(4);
-    let mut file = std::fs::OpenOptions::new();
+    let mut file = fs::OpenOptions::new();
     let file = file.write(true).create(true).mode(0o600).open(replicas.path("key")).unwrap();
     assert!(clean_command(PEER).arg("--generate-key").stdout(file).status().unwrap().success());
     reuse_an_address(replicas, &["--key-file", "key"]);
+}
+
+#[test]
+fn the_lineage_is_stored_once_the_disk_allows_it() {
+    let mut replicas = Replicas::on_loopback(1);
+    let addrs = replicas.addrs.clone();
+    let dir = replicas.path(&format!("data/peer-{}-{}", addrs[0].ip(), addrs[0].port()));
+    // A directory in place of the unfinished file makes each write fail.
+    fs::create_dir_all(dir.join("lineage.new")).unwrap();
+    replicas.start(0, &addrs, &[]);
+    replicas.wait_for_view(&[0]);
+    put(addrs[0], "a", json!(1));
+    assert!(!dir.join("lineage").exists());
+    fs::remove_dir(dir.join("lineage.new")).unwrap();
+    let text = until("the file is written", || fs::read_to_string(dir.join("lineage")).ok());
+    assert!(text.starts_with(&format!("founded {} ", addrs[0])), "{text}");
 }
 
 #[test]
