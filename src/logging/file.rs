@@ -15,6 +15,8 @@ use crate::os;
 /// Size of the smallest memory page in bytes. Linux stops the `write` of a killed process only at a
 /// file offset that is a multiple of it.
 pub(super) const PAGE: u16 = 4_096;
+/// The form of the time with which each line begins. Every digit stands for any digit.
+const LINE_START: &[u8] = b"2000-01-01T00:00:00.000000Z ";
 
 /// The open file. [`LogFile::reopen`] replaces it.
 #[derive(Debug)]
@@ -99,8 +101,8 @@ fn open_again(file: &File, path: &Path) -> Option<File> {
     os::is_same_file(&again.metadata().ok()?, &here).then_some(again)
 }
 
-/// The length of the unfinished log line that ends at this offset, or 0. Text that does not begin with
-/// a year is not from a node, and does not count.
+/// The length of the unfinished log line that ends at this offset, or 0. Text that begins otherwise
+/// is not from a node, and does not count.
 fn cut_line_before(mut file: &File, end: u64) -> io::Result<usize> {
     let start = file.seek(SeekFrom::Start(end.saturating_sub(FILE_LINE_LIMIT as u64)))?;
     let mut before = Vec::new();
@@ -108,7 +110,7 @@ fn cut_line_before(mut file: &File, end: u64) -> io::Result<usize> {
     let line = before.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
     let is_log = line
         .iter()
-        .zip(b"2000-")
+        .zip(LINE_START)
         .all(|(byte, like)| byte == like || byte.is_ascii_digit() && like.is_ascii_digit());
     Ok(if is_log && line.len() < FILE_LINE_LIMIT { line.len() } else { 0 })
 }
@@ -296,15 +298,16 @@ mod tests {
     fn a_line_that_was_cut_at_a_page_is_blanked_by_the_next_writer() {
         let dir = tempfile::tempdir().unwrap();
         let size = 2 * usize::from(PAGE);
-        let long = format!("2026-12-26T{}", "ä".repeat(3_000));
-        let digits = "2026-".repeat(size / 5);
+        let long = format!("2026-12-26T08:55:19.855968Z {}", "ä".repeat(3_000));
+        let too_long = long.clone() + &"x".repeat(2_000);
         for (case, (last, is_cut)) in [
             ("2", true),
             ("2026-12-26T08:55:19.855968Z WARN seed ", true),
             (&long, true),
             ("2026-12-26T08:55:19.855968Z WARN seed whole\n", false),
             ("a note without a newline", false),
-            (&digits, false),
+            ("2026-12-26T09:30:38Z deploy started", false),
+            (&too_long, false),
         ]
         .into_iter()
         .enumerate()
