@@ -324,6 +324,23 @@ fn a_peer_at_a_reused_address_stays_apart_after_its_only_contact_is_removed() {
 }
 
 #[test]
+fn a_peer_at_a_reused_address_stays_apart_after_a_contact_that_never_ran_is_removed() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        let mut a = hosts.network(&[0, 1, 2], &[0], &["a"]);
+        hosts.world.crash(a.remove(0));
+        let stranger = hosts.start(0, &[10]);
+        hosts.pass(3);
+        hosts.put(stranger, "b");
+        let order = OperatorCommand::Remove(peer_addr(10));
+        hosts.world.command(stranger, PeerCommand::Operate { token: 2, order });
+        hosts.pass(20);
+        hosts.assert_network(&a, &["a"]);
+        hosts.assert_network(&[stranger], &["b"]);
+    });
+}
+
+#[test]
 fn halves_find_each_other_after_restarts_and_with_new_members() {
     for_all(numbers(6, 60), |number| {
         let mut hosts = Hosts::new(number);

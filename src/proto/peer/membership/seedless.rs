@@ -43,6 +43,8 @@ use crate::proto::peer::overlay::Overlay;
 /// Maximum number of records in a network without seeds, those of past members included. Each peer
 /// keeps all of them.
 const MAX_RECORDS: usize = 4_096;
+/// Maximum number of removed contacts that are remembered. One is enough to show another network.
+const MAX_REMOVED: usize = 16;
 /// Maximum number of changes logged individually. A larger batch, such as the list received on
 /// joining, gets one summary line.
 const MAX_LINES: usize = 16;
@@ -92,8 +94,8 @@ pub struct Seedless {
     /// Peers from the settings, and peers that an operator has admitted here. Each is dialled while
     /// it is not a member.
     contacts: BTreeSet<Addr>,
-    /// Whether an operator has removed a peer here, which may have been the only contact.
-    has_removed: bool,
+    /// The first contacts that an operator has removed here.
+    removed_contacts: BTreeSet<Addr>,
     names: HostNames,
     strangers: Strangers,
     catch_up: CatchUp,
@@ -508,12 +510,11 @@ impl Seedless {
     }
 
     fn named(&self, now: Time) -> Contacts {
-        let named: Vec<Addr> =
-            self.contacts.iter().copied().chain(self.names.addresses()).collect();
         Contacts {
+            named: self.contacts.iter().copied().chain(self.names.addresses()).collect(),
             are_awaited: self.catch_up.awaits_contacts(now, self.names.are_tried(now)),
-            is_untied: self.catch_up.was_empty() && named.is_empty() && !self.has_removed,
-            named,
+            removed: self.removed_contacts.iter().copied().collect(),
+            was_empty: self.catch_up.was_empty(),
         }
     }
 
@@ -751,8 +752,10 @@ impl Seedless {
     pub fn remove(&mut self, cx: &mut Context, peer: Addr) -> OperatorReply {
         let Some(known) = cx.members.alive(&peer) else { return OperatorReply::NoMember };
         let record = record_now(cx, known.incarnation, Status::Left);
-        self.has_removed = true;
-        self.contacts.remove(&peer);
+        let was_named = self.contacts.remove(&peer) || self.names.addresses().any(|at| at == peer);
+        if was_named && self.removed_contacts.len() < MAX_REMOVED {
+            self.removed_contacts.insert(peer);
+        }
         self.names.removed(&peer);
         cx.lineage.forget(&peer);
         cx.members.edit().merge(peer, record.clone());

@@ -34,9 +34,10 @@ pub(super) struct Contacts {
     pub named: Vec<Addr>,
     /// Whether this peer has just started, and the answer of one of them is due.
     pub are_awaited: bool,
-    /// Whether this peer started empty and has named no other since. Then it belongs to the network
-    /// that found it first.
-    pub is_untied: bool,
+    /// Contacts that an operator has removed. They still show to which network this peer belongs.
+    pub removed: Vec<Addr>,
+    /// Whether the store was empty at the start.
+    pub was_empty: bool,
 }
 
 #[derive(Debug, Default)]
@@ -174,10 +175,11 @@ pub(super) fn origin(cx: &Context, store: &StoreState, contacts: Contacts) -> Op
     let has_past = !store.context().is_empty()
         || cx.lineage.foundings().any(|founding| founding.by != me)
         || cx.members.iter().any(|(peer, record)| *peer != me && record.incarnation > 0);
-    let Contacts { named: contacts, are_awaited, is_untied } = contacts;
+    let Contacts { named, are_awaited, removed, was_empty } = contacts;
+    let contacts = [named, removed].concat();
     match cx.lineage.foundings().next().filter(|_| has_past) {
         // A newcomer may have been faster than the old network, which must still recognise this peer.
-        Some(_) if is_untied => {
+        Some(_) if was_empty && contacts.is_empty() => {
             let founding = Founding { at: cx.wall().millis(), by: me };
             Some(Origin::Founded { founding, contacts })
         }
