@@ -103,7 +103,7 @@ pub fn read_network(name: &str, path: &Path) -> Result<Network, ConfigError> {
 pub fn read_again(path: &Path) -> Result<ConfiguredSeeds, ConfigError> {
     let written = written(path);
     let mut seeds: Vec<_> = read_seeds(path)?.iter().map(|seed| seed.address).collect();
-    seeds.sort();
+    seeds.sort_unstable();
     Ok(ConfiguredSeeds { seeds, written })
 }
 

@@ -109,6 +109,7 @@ pub mod proto;
 #[cfg(feature = "durable")]
 #[doc(hidden)]
 pub mod storage;
+mod task;
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod views;

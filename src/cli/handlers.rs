@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::exit_reason::{ExitReason, warn};
@@ -20,6 +19,7 @@ use crate::console::fleet::parameters_of;
 use crate::console::{self, AnyCommand, Style};
 use crate::os::{Signal, SignalListener};
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
+use crate::task::Tasks;
 
 /// Maximum number of commands that answer queries at the same time. Further queries are refused.
 const MAX_ANSWERING: usize = 32;
@@ -165,13 +165,13 @@ async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), 
 async fn answer(client: Client, name: &str, program: &Program) -> Result<(), ExitReason> {
     let path = format!("/queries/{}", encoded(name));
     let mut feed = Feed::new(client.clone(), path, format!("answering the query {name}"));
-    let mut running = JoinSet::new();
+    let mut running = Tasks::new();
     loop {
         let (kind, query) = feed.next().await?;
         if !kind.is_empty() {
             continue;
         }
-        while running.try_join_next().is_some() {}
+        running.forget_ended();
         let details = [("QUERY", name), ("ORIGIN", text_of(&query, "from"))];
         if running.len() < MAX_ANSWERING {
             let job = Job::start(program, ("query", &details), true);

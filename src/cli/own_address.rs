@@ -115,7 +115,9 @@ async fn of_routes(listen: IpAddr, port: u16, contacts: &[Addr]) -> Option<IpAdd
     };
     let _ = timeout(LOOKUP_TIMEOUT, resolve).await;
     // A list that names this process has the address to use.
-    targets.sort_by_cached_key(|to| to.port() != port || !interfaces::is_own(*to));
+    let (own, others): (Vec<_>, Vec<_>) =
+        targets.into_iter().partition(|to| to.port() == port && interfaces::is_own(*to));
+    let targets = [own, others].concat();
     let sources: Vec<_> = targets.iter().filter_map(|to| source_for(*to)).collect();
     let reaches_all = unresolved == 0 && sources.len() == targets.len();
     let own = interfaces::addresses();

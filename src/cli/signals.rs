@@ -19,6 +19,7 @@ use crate::proto::machine::commands::ConfiguredSeeds;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
 use crate::storage::{open_known_seeds, open_secret};
+use crate::task;
 
 /// Window in which a second stop signal is ignored as a duplicate. `timeout` and terminals signal
 /// both a process and its group, and the duplicate would abort the graceful leave.
@@ -129,7 +130,7 @@ impl Signals {
         let node = node.clone();
         let tell = move |read| {
             let node = node.clone();
-            tokio::spawn(async move { node.configure(read).await });
+            task::spawn(async move { node.configure(read).await });
         };
         self.config = Some((config.to_owned(), Box::new(tell)));
     }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use axum::Router;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
-use tokio::task::{JoinHandle, JoinSet};
 
 use super::exit_reason::ExitReason;
 use super::service_status::{self, Readiness};
@@ -21,6 +20,7 @@ use crate::node::{self, EventLog, Handle, Hosted, Log, NodeLog, Port};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
 use crate::proto::message::Role;
+use crate::task::{self, Task, Tasks};
 
 /// The facts about a node that follow from its arguments.
 pub(super) struct Starting {
@@ -45,7 +45,7 @@ pub(super) struct Startup {
     /// The status for systemd.
     status: watch::Sender<String>,
     /// Tasks that the node replaces. They end when this is dropped.
-    tasks: JoinSet<()>,
+    tasks: Tasks<()>,
 }
 
 impl Startup {
@@ -59,7 +59,7 @@ impl Startup {
         let is_followed = has_console || common.http.is_some();
         let followed = is_followed.then(|| EventLog::new(common.log_level.into()));
         let sinks = Log { followed, sink: Arc::new(handle.clone()), ..Log::default() };
-        let mut tasks = JoinSet::new();
+        let mut tasks = Tasks::new();
         let (mut port, source) = match common.http {
             None => (Port::from(listener), None),
             Some(at) if common.shares_port() => {
@@ -113,16 +113,16 @@ impl Startup {
 
     /// Hands HTTP and the reports to systemd over to the running node.
     pub fn finish<M: Hosted>(
-        mut self,
+        self,
         node: Handle<M>,
         routes: Option<Router>,
         readiness: fn(&M) -> Readiness,
     ) -> (Api, NodeLog) {
-        self.tasks.abort_all();
+        drop(self.tasks);
         if let Some(routes) = routes {
             self.stages.runs(routes, http::over_limits_of(&node));
         }
-        tokio::spawn(service_status::report(move || {
+        task::spawn(service_status::report(move || {
             let node = node.clone();
             async move { node.look(readiness).await.ok() }
         }));
@@ -131,7 +131,7 @@ impl Startup {
 }
 
 /// The HTTP API of a node, if there is one.
-pub(super) struct Api(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+pub(super) struct Api(Option<(oneshot::Sender<()>, Task<()>)>);
 
 impl Api {
     fn start(source: Option<Source>, stages: &Stages) -> Self {
@@ -140,7 +140,7 @@ impl Api {
         let stopped = async {
             let _ = stopped.await;
         };
-        Self(Some((stop, tokio::spawn(http::serve_stages(source, stages.current(), stopped)))))
+        Self(Some((stop, task::spawn(http::serve_stages(source, stages.current(), stopped)))))
     }
 
     /// Stops the API, and then the node, so that open requests are still answered.

@@ -19,6 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::task;
+
 /// Connect timeout. Even an intercontinental connection opens in well under a second.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the response headers and for each chunk of the body. It exceeds the time that a
@@ -70,6 +72,11 @@ pub(super) enum ExchangeError {
     Unanswered(String),
 }
 
+/// A socket or a pipe. It is boxed, so that hyper's connection is compiled once for both.
+pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
+
 /// A connection.
 pub(super) struct HttpConnection {
     sender: SendRequest<String>,
@@ -84,24 +91,21 @@ impl HttpConnection {
                     let stream =
                         TcpStream::connect(address).await.map_err(ExchangeError::Unreachable)?;
                     let _ = stream.set_nodelay(true);
-                    Self::over(stream).await
+                    Self::over(Box::new(stream)).await
                 }
                 #[cfg(feature = "programs")]
-                Server::Within(connect) => Self::over(connect()).await,
+                Server::Within(connect) => Self::over(Box::new(connect())).await,
             }
         };
         let late = |_| ExchangeError::Unreachable(io::ErrorKind::TimedOut.into());
         timeout(CONNECT_TIMEOUT, open).await.map_err(late)?
     }
 
-    pub async fn over<S>(stream: S) -> Result<Self, ExchangeError>
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    {
+    pub async fn over(stream: Box<dyn ByteStream>) -> Result<Self, ExchangeError> {
         let (sender, connection) =
             handshake(TokioIo::new(stream)).await.map_err(ExchangeError::Unsent)?;
         // The task ends when `sender` is dropped. Connection errors surface as failed requests.
-        tokio::spawn(async { _ = connection.await });
+        task::spawn(async { _ = connection.await });
         Ok(Self { sender, used: Instant::now() })
     }
 

@@ -31,7 +31,7 @@ impl Client {
         };
         let exchange = async {
             let (stream, socket) = connect.await.map_err(ExchangeError::Unreachable)?;
-            let mut connection = HttpConnection::over(stream).await?;
+            let mut connection = HttpConnection::over(Box::new(stream)).await?;
             Ok((connection.send_without_timeout(request).await?, socket))
         };
         let (answer, socket) = exchange.await.map_err(|error| error_of(&server, method, error))?;

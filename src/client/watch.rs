@@ -6,11 +6,11 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 use serde_json::Value;
-use tokio::task::JoinSet;
 
 use super::error::ClientError;
 use super::events::{Event, Events};
 use super::store::{Client, METADATA, encoded, taken};
+use crate::task::Tasks;
 
 /// A change of a key.
 ///
@@ -40,7 +40,7 @@ pub struct Watch {
     last: (usize, String),
     /// The reconnect in progress. It runs as a separate task, so that it survives a cancelled
     /// [`Watch::next`].
-    resuming: JoinSet<Result<Resumed, ClientError>>,
+    resuming: Tasks<Result<Resumed, ClientError>>,
 }
 
 /// A stream that continues a lost one.
@@ -63,7 +63,7 @@ impl Client {
         let path = format!("/kvs?watch=true&prefix={}", encoded(prefix));
         let events = Some(client.follow(&path, None).await?);
         let last = (client.servers.current, String::new());
-        Ok(Watch { client, path, events, last, resuming: JoinSet::new() })
+        Ok(Watch { client, path, events, last, resuming: Tasks::new() })
     }
 
     /// Marks a change as seen. Later reads by this client return that change or something newer,
@@ -113,7 +113,7 @@ impl Watch {
 
     /// Connects again. Returns false if changes may have been missed.
     fn poll_resume(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, ClientError>> {
-        if self.resuming.is_empty() {
+        if self.resuming.len() == 0 {
             self.resuming.spawn(resumed(self.client.clone(), self.path.clone(), self.last.clone()));
         }
         let stopped = || ClientError::Nonsense("the runtime has stopped".to_owned());

@@ -7,6 +7,7 @@ use clap::{Command, CommandFactory};
 
 use super::fleet_args::EVENT_VARIABLE;
 use super::lock_args::CLAIM_TOKEN;
+use crate::proto::base::sorted::sort;
 
 /// Prefix of all variables.
 const START: &str = "RUMORMILL_";
@@ -44,7 +45,7 @@ fn unknown(commands: &[Command], set: impl Iterator<Item = (String, String)>) ->
         name.starts_with(START) && !is_known && !is_of_kubernetes(name, value)
     };
     let mut wrong: Vec<String> = set.filter(is_wrong).map(|(name, _)| name).collect();
-    wrong.sort();
+    sort(&mut wrong);
     let told = |name: &String| format!("{name} is no option; {}", advice(name, &known));
     wrong.iter().map(told).collect()
 }

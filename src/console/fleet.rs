@@ -1,7 +1,5 @@
 //! Runs the commands for tags, queries, topics and keys, and formats their answers.
 
-use std::collections::BTreeMap;
-
 use serde_json::{Map, Value, json};
 
 use super::answer::{Failure, Output, all, plain, published, table};
@@ -9,6 +7,7 @@ use super::command::word;
 use crate::client::{Client, ClientError, encoded};
 use crate::config::fleet_args::{FLEET_WORDS, Filter, FleetCommand, TagChange};
 use crate::json::printable;
+use crate::proto::base::sorted::SortedMap;
 
 /// Parses a line at a prompt. None if it is another kind of command.
 pub fn parse(line: &str) -> Option<Result<FleetCommand, String>> {
@@ -141,7 +140,7 @@ fn unanswered(results: &Value) -> Option<String> {
             .is_empty()
             .then(|| "no member has these tags; members lists them".to_owned());
     }
-    let mut by_reason: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut by_reason: SortedMap<String, Vec<String>> = SortedMap::new();
     for result in unanswered {
         by_reason.entry(plain(&result["reason"])).or_default().push(member_of(result));
     }

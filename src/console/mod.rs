@@ -34,6 +34,7 @@ use crate::json::printable;
 use crate::logging::Screen;
 use crate::node::PeerHandle;
 use crate::os::{self, Signal, SignalListener, TerminalModes, is_at_terminal};
+use crate::task;
 
 /// The prompt on a terminal.
 const PROMPT: &str = "> ";
@@ -187,7 +188,7 @@ pub fn attached(runtime: Handle, client: Client, style: Style) -> io::Result<()>
         let _within = runtime.enter();
         SignalListener::new(Signal::Interrupt)?
     };
-    runtime.spawn(async move {
+    task::spawn_on(&runtime, async move {
         // While a line is being edited, Ctrl-C arrives as a key press, not as SIGINT.
         while interrupts.recv().await.is_some() {
             ends.end();

@@ -3,7 +3,6 @@
 //! A request with an undocumented body, parameter or field gets an error and changes nothing
 //! (docs/reference/http.md).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +21,7 @@ use super::openapi;
 use crate::json;
 use crate::node::{Handle, Hosted, Stopped};
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::ETag;
 
 /// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
@@ -274,8 +274,8 @@ pub fn pairs_of(uri: &Uri) -> Result<Vec<(String, String)>, ApiError> {
 /// # Errors
 ///
 /// 400 if the query is malformed or has a name twice.
-pub fn parameters_of(uri: &Uri) -> Result<BTreeMap<String, String>, ApiError> {
-    let mut parameters = BTreeMap::new();
+pub fn parameters_of(uri: &Uri) -> Result<SortedMap<String, String>, ApiError> {
+    let mut parameters = SortedMap::new();
     for (name, value) in pairs_of(uri)? {
         if parameters.contains_key(&name) && name != TAG {
             return Err(bad(format!("query parameter {name:?} is there twice")));
@@ -290,7 +290,7 @@ pub fn parameters_of(uri: &Uri) -> Result<BTreeMap<String, String>, ApiError> {
 /// # Errors
 ///
 /// 400 if it is neither true nor false.
-pub fn flag_of(parameters: &mut BTreeMap<String, String>, name: &str) -> Result<bool, ApiError> {
+pub fn flag_of(parameters: &mut SortedMap<String, String>, name: &str) -> Result<bool, ApiError> {
     match parameters.remove(name).as_deref() {
         None | Some("false") => Ok(false),
         Some("true") => Ok(true),

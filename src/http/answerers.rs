@@ -1,7 +1,6 @@
 //! The programs that answer queries at this peer. Each gets its queries as a stream of events, and
 //! sends each answer as a request of its own.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::body::Bytes;
@@ -15,6 +14,8 @@ use super::answer::{ApiError, Served, bad, ok, without_mark};
 use super::client_reader::{ClientReader, closed};
 use super::event_stream::{EventSender, Followers};
 use crate::node::{PeerHandle, QUERY_MARK, Request, Requests, Stopped, random_seed};
+use crate::proto::base::sorted::SortedMap;
+use crate::task;
 
 /// Maximum number of queries that wait for the answers of this peer's programs.
 const MAX_OPEN_QUERIES: usize = 1_024;
@@ -54,10 +55,10 @@ async fn reply(request: Request, answer: &Answer) -> bool {
 struct Programs {
     /// The name of the query and the stream of each program, by its number. The newest one of a name
     /// gets the queries, so that a restarted program need not wait until its old stream is found dead.
-    streams: BTreeMap<u64, (String, EventSender)>,
+    streams: SortedMap<u64, (String, EventSender)>,
     last_number: u64,
     /// The queries without an answer, by their id, each with the number of its program.
-    open: BTreeMap<String, (u64, Request)>,
+    open: SortedMap<String, (u64, Request)>,
 }
 
 impl Programs {
@@ -100,7 +101,7 @@ impl Answerers {
         reader: Option<ClientReader>,
     ) -> Served {
         let start = async || {
-            tokio::spawn(self.clone().dispatch(peer.queries().await?));
+            task::spawn(self.clone().dispatch(peer.queries().await?));
             Ok::<_, Stopped>(())
         };
         self.dispatcher.get_or_try_init(start).await?;
@@ -163,11 +164,11 @@ impl Drop for Registration {
     fn drop(&mut self) {
         let mut programs = self.0.lock();
         programs.streams.remove(&self.1);
-        let (lost, open): (BTreeMap<_, _>, _) =
+        let (lost, open): (SortedMap<_, _>, _) =
             std::mem::take(&mut programs.open).into_iter().partition(|(_, (of, _))| *of == self.1);
         programs.open = open;
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move {
+            task::spawn_on(&runtime, async move {
                 for (_, request) in lost.into_values() {
                     reply(request, &Answer::Error("its program has ended".to_owned())).await;
                 }

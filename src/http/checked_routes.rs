@@ -17,6 +17,8 @@ use tokio::runtime::Handle;
 
 use super::answer::{OverLimit, no_such_path, with_whole_body, wrong_method};
 use super::auth::{Gate, guarded};
+use super::routing::fallback;
+use crate::task;
 
 /// Size in bytes of the buffer for connections within this process.
 const PIPE: usize = 64 << 10;
@@ -32,7 +34,9 @@ pub struct CheckedRoutes {
 
 impl CheckedRoutes {
     pub fn new(routes: Router, gate: Option<Gate>, over_limit: OverLimit) -> Arc<Self> {
-        let routes = routes.fallback(no_such_path).method_not_allowed_fallback(wrong_method);
+        let routes = routes
+            .fallback(fallback(no_such_path))
+            .method_not_allowed_fallback(fallback(wrong_method));
         Arc::new(Self { routes: TowerToHyperService::new(routes), gate, over_limit })
     }
 
@@ -68,7 +72,7 @@ pub fn within(
         let routes = service_fn(move |request| Arc::clone(&api).answer(request));
         let connection = http1::Builder::new().serve_connection(TokioIo::new(server), routes);
         // The task ends when the client drops its side.
-        runtime.spawn(async { _ = connection.await });
+        task::spawn_on(&runtime, async { _ = connection.await });
         client
     }
 }

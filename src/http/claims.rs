@@ -1,7 +1,6 @@
 //! The routes of claims: taking, renewing and releasing a name, and finding its holder
 //! (docs/reference/http.md).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,6 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::response::sse::Event;
-use axum::routing::get;
 use axum::{Extension, Router};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -18,10 +16,13 @@ use tokio::time::{sleep, timeout};
 use super::answer::{ApiError, Served, as_documented, bad, flag_of, ok, parameters_of, path_of};
 use super::client_reader::{ClientReader, closed};
 use super::event_stream::{EventSender, Followers, SLOW, open_stream};
+use super::routing::{delete, get, put};
 use crate::json::parse_duration;
 use crate::node::{Claim, PeerHandle};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::{ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE};
 use crate::proto::message::claims::{LEASES, NamedClaim};
+use crate::task;
 
 /// Time for which a claim that does not wait ignores that its client has closed the connection. A client
 /// such as `nc -N` closes its sending side at once, and still reads the answer.
@@ -32,14 +33,14 @@ const RELEASING: Duration = Duration::from_millis(500);
 const WAITING_CHANGES: usize = 4_096;
 
 type Name = Result<Path<String>, PathRejection>;
-type Parameters = BTreeMap<String, String>;
+type Parameters = SortedMap<String, String>;
 
 /// Returns the routes of claims.
 pub fn routes(followers: Followers) -> Router<PeerHandle> {
     let holder = move |State(peer), uri, name| holder(peer, followers, uri, name);
     Router::new()
         .route("/claims", get(claims))
-        .route("/claims/{*name}", get(holder).put(claim).delete(release))
+        .route("/claims/{*name}", get(holder).merge(put(claim)).merge(delete(release)))
         .route_layer(from_fn(as_documented))
 }
 
@@ -160,7 +161,7 @@ async fn claim(
         return Ok(ok(&json!({ "token": claim.keep() })));
     }
     let (events, answer) = open_stream();
-    tokio::spawn(hold(claim, events, client));
+    task::spawn(hold(claim, events, client));
     Ok(answer)
 }
 

@@ -1,6 +1,5 @@
 //! Bounds the number of HTTP connections, and chooses the idle one that has to close.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,6 +8,8 @@ use std::task::{Context, Poll};
 use axum::body::{Body, Bytes, HttpBody};
 use hyper::body::{Frame, SizeHint};
 use tokio_util::sync::CancellationToken;
+
+use crate::proto::base::sorted::SortedMap;
 
 /// Maximum number of connections. Each takes a descriptor and some memory, and clients keep them
 /// open for later requests.
@@ -30,7 +31,7 @@ pub struct ConnectionLimits(Arc<Mutex<OpenConnections>>);
 #[derive(Debug, Default)]
 struct OpenConnections {
     /// By number, in the order in which they were opened.
-    open: BTreeMap<u64, ClientConnection>,
+    open: SortedMap<u64, ClientConnection>,
     /// Number of events so far. It serves as the clock of `idle`.
     now: u64,
 }

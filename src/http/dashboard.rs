@@ -10,9 +10,9 @@ use axum::extract::rejection::PathRejection;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 
 use super::answer::{ApiError, Served, as_documented, path_of};
+use super::routing::get;
 use crate::proto::base::address::Addr;
 use crate::proto::message::Role;
 

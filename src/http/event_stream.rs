@@ -8,22 +8,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::answer::{ApiError, OverLimit, Served, as_documented, bad, parameters_of};
+use super::routing::get;
 use crate::json::rfc3339;
 use crate::node::{EventLog, Follower, Logged, Missed, News};
 use crate::proto::base::limits::Limit;
 use crate::proto::message::Role;
+use crate::task;
 
 /// Maximum number of events that wait for one client. Each can be as large as a value. Older ones
 /// wait in a buffer that all clients share.
@@ -121,7 +121,7 @@ impl Followers {
         };
         let (client, answer) = open_stream();
         let sending = send(client.clone());
-        tokio::spawn(async move {
+        task::spawn(async move {
             tokio::select! {
                 ended = sending => if let Err(SendTimeoutError::Timeout(_)) = ended {
                     over_limit(Limit::SlowFollower);
@@ -154,18 +154,12 @@ async fn pass_on<T>(
 
 /// Returns the route of the log.
 pub fn routes(log: EventLog, followers: Followers) -> Router {
-    Router::new()
-        .route("/events", get(events))
-        .route_layer(from_fn(as_documented))
-        .with_state((log, followers))
+    let events = move |uri, headers| events(log, followers, uri, headers);
+    Router::new().route("/events", get(events)).route_layer(from_fn(as_documented))
 }
 
 /// Follows the log.
-async fn events(
-    State((log, followers)): State<(EventLog, Followers)>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Served {
+async fn events(log: EventLog, followers: Followers, uri: Uri, headers: HeaderMap) -> Served {
     let earlier = parameters_of(&uri)?.remove("last").map(|many| many.parse::<u64>());
     let earlier = earlier.transpose().map_err(|_| bad("last is a number of lines"))?;
     // Subscribe before responding, so that the client gets every line logged after the response.

@@ -8,7 +8,6 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::response::sse::Event;
-use axum::routing::get;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
@@ -16,6 +15,7 @@ use super::answer::{
     ApiError, Served, as_documented, bad, body_of, flag_of, json_of, ok, parameters_of,
 };
 use super::event_stream::{Followers, SLOW, last_id_of, missed_event_of};
+use super::routing::{get, post};
 use crate::json;
 use crate::node::PeerHandle;
 use crate::node::message_feed::{Batch, Cursor, MessageFeed, Start};
@@ -28,7 +28,9 @@ use crate::views::{self, MessageView};
 
 pub fn routes(followers: Followers) -> Router<PeerHandle> {
     let messages = move |peer, uri, headers| messages(peer, followers, uri, headers);
-    Router::new().route("/gossip", get(messages).post(publish)).route_layer(from_fn(as_documented))
+    Router::new()
+        .route("/gossip", get(messages).merge(post(publish)))
+        .route_layer(from_fn(as_documented))
 }
 
 async fn messages(

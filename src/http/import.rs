@@ -3,7 +3,6 @@
 //! Lines are streamed, so the size of the body does not matter. A tree of JSON takes up to a hundred
 //! times the bytes of its text. So a line is split without one, and each value is measured first.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use super::export::{BEGIN, END};
 use super::metadata::{METADATA, RequestMetadata, answer, wait_for_past};
 use crate::json::{self, NotExactly, TTL, parse_value};
 use crate::node::PeerHandle;
+use crate::proto::base::sorted::{SortedMap, sort_by_key};
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::request::StoreError;
 use crate::proto::kv::value::{MAX_VALUE, Value as StoredValue, ValueError};
@@ -57,13 +57,13 @@ struct KeyLine {
 }
 
 /// Splits a line into the texts of its fields.
-fn fields_of(line: &[u8]) -> Result<BTreeMap<&'static str, &[u8]>, String> {
+fn fields_of(line: &[u8]) -> Result<SortedMap<&'static str, &[u8]>, String> {
     if line.starts_with(b"\xff\xfe") || line.starts_with(b"\xfe\xff") {
         return Err("it is UTF-16; save the file as UTF-8".to_owned());
     }
     let not_json = |error| format!("it {}", NotExactly::NotJson(error));
     serde_json::from_slice::<IgnoredAny>(line).map_err(not_json)?;
-    let (mut fields, mut items) = (BTreeMap::new(), json::items(line));
+    let (mut fields, mut items) = (SortedMap::new(), json::items(line));
     while line.trim_ascii().starts_with(b"{")
         && let (Some(name), Some(text)) = (items.next(), items.next())
     {
@@ -180,7 +180,7 @@ struct Import<'a> {
     /// Number of keys written so far. A key counts once for each line that replaces its values.
     written: usize,
     /// The next writes by key, each with its line number.
-    batch: BTreeMap<Arc<str>, (u64, StoredValue)>,
+    batch: SortedMap<Arc<str>, (u64, StoredValue)>,
     /// Number of lines in the batch, including those that a later one has replaced, and their bytes.
     batch_size: (usize, usize),
     /// Number of keys since the first line of a framed export, while its last line is missing.
@@ -238,7 +238,7 @@ impl Import<'_> {
 
     async fn flush(&mut self) -> Result<(), ApiError> {
         let mut batch: Vec<_> = std::mem::take(&mut self.batch).into_iter().collect();
-        batch.sort_by_key(|(_, (number, _))| *number);
+        sort_by_key(&mut batch, |(_, (number, _))| *number);
         let Some(&(_, (first, _))) = batch.first() else { return Ok(()) };
         let edits =
             batch.iter().map(|(key, (_, it))| Edit { key: key.clone(), value: Some(it.clone()) });

@@ -1,6 +1,5 @@
 //! The routes for many keys: list them, follow their changes, and write several at once.
 
-use axum::Extension;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
@@ -57,7 +56,7 @@ fn asked_of(uri: &Uri) -> Result<ListQuery, ApiError> {
 /// Lists keys, or follows their changes.
 pub async fn read(
     State(peer): State<PeerHandle>,
-    Extension(followers): Extension<Followers>,
+    followers: Followers,
     uri: Uri,
     headers: HeaderMap,
     brought: RequestMetadata,

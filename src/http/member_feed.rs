@@ -1,6 +1,5 @@
 //! The recent changes of members and their tags, which all clients of a peer's stream share.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -10,9 +9,11 @@ use super::tags::TagFilter;
 use crate::json;
 use crate::node::{MemberEvents, PeerHandle, Recent, Stopped, TagChanges};
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::membership::registry::Status;
 use crate::proto::membership::tags::{TagMap, size_of};
+use crate::task;
 use crate::views::{self, MemberView};
 
 /// Maximum number and bytes of changes that are kept for clients that are slow or resume.
@@ -57,7 +58,7 @@ impl MemberFeed {
                 let members = peer.look(views::members).await?.into_iter();
                 let tags = members.map(|member| (member.address, member.tags)).collect();
                 let changes = Recent::new(MAX_MEMBER_CHANGES.0, MAX_MEMBER_CHANGES.1);
-                tokio::spawn(record(peer.clone(), subscriptions, tags, changes.clone()));
+                task::spawn(record(peer.clone(), subscriptions, tags, changes.clone()));
                 Ok(changes)
             })
             .await
@@ -68,7 +69,7 @@ impl MemberFeed {
 async fn record(
     peer: PeerHandle,
     (mut events, mut tag_changes): (MemberEvents, TagChanges),
-    mut tags: BTreeMap<Addr, TagMap>,
+    mut tags: SortedMap<Addr, TagMap>,
     changes: Recent<MemberChange>,
 ) -> Option<()> {
     let mut missed = 0;

@@ -7,12 +7,12 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::response::sse::Event;
-use axum::routing::get;
 use serde_json::{Map, Value, json};
 
 use super::answer::{ApiError, Served, as_documented, bad, flag_of, ok, parameters_of};
 use super::event_stream::{Followers, SLOW, last_of, missed_event_of, numbered};
 use super::member_feed::MemberFeed;
+use super::routing::get;
 use super::tags::TagFilter;
 use crate::json;
 use crate::node::{Missed, News, PeerHandle, Stopped};

@@ -24,6 +24,7 @@
 // | `client_stream`, `client_reader` | read and write one connection |
 // | `checked_routes`, `auth`, `cross_site`, `cors` | which requests reach a route |
 // | `stages` | the answers of a process that is starting |
+// | `routing` | one type for all handlers |
 // | `answer`, `openapi` | JSON answers and errors; the description of the API |
 // | `peer`, `seed`, `metrics`, `dashboard` | the routes of the two programs |
 // | `store`, `keys`, `dump`, `export`, `import` | the key-value store |
@@ -57,6 +58,7 @@ mod metrics;
 mod openapi;
 mod peer;
 mod queries;
+mod routing;
 mod seed;
 mod server;
 mod spread;

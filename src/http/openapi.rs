@@ -4,12 +4,12 @@
 //! The description lists every route with each of its status codes, and nothing else.
 //! `tests/e2e/http/openapi.rs` checks each answer against it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use axum::http::Method;
 use serde_json::{Value, json};
 
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::message::Role;
 
 const DOCUMENT: &str = include_str!("openapi.json");
@@ -48,13 +48,13 @@ pub fn description(role: Role) -> Value {
 #[derive(Debug, Default)]
 pub struct OperationInput {
     /// The names of its query parameters.
-    pub query: BTreeSet<String>,
+    pub query: SortedSet<String>,
     /// Whether it takes a body.
     pub body: bool,
 }
 
 /// The input of each operation, by path and method.
-static OPERATIONS: LazyLock<BTreeMap<String, BTreeMap<String, OperationInput>>> =
+static OPERATIONS: LazyLock<SortedMap<String, SortedMap<String, OperationInput>>> =
     LazyLock::new(|| {
         let document = document();
         let paths = document["paths"].as_object().into_iter().flatten();

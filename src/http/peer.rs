@@ -6,7 +6,6 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn;
-use axum::routing::{get, post};
 use serde_json::{Value, json};
 
 use super::answer::{
@@ -17,6 +16,7 @@ use super::event_stream::Followers;
 use super::members::require_members;
 use super::metadata::METADATA;
 use super::openapi::description;
+use super::routing::{delete, get, post, put};
 use super::{
     claims, dashboard, event_stream, gossip, members, metrics, queries, spread, store, tags,
 };
@@ -34,7 +34,7 @@ type PathOf<T> = Result<Path<T>, PathRejection>;
 pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
     let followers = Followers::new(over_limits_of(&peer));
     let page = dashboard::routes(Role::Peer, &peer.address());
-    let view = get(view).put(admit).delete(remove);
+    let view = get(view).merge(put(admit)).merge(delete(remove));
     Router::new()
         .route("/openapi.json", get(async || ok(&description(Role::Peer))))
         .route("/ready", get(ready))

@@ -8,10 +8,8 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
-use axum::routing::{get, put};
 use axum::{Extension, Router};
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::answer::{ApiError, Served, as_documented, bad, body_of, ok, parameters_of, path_of};
@@ -19,12 +17,14 @@ use super::answerers::{Answer, Answerers, Query, not_served};
 use super::client_reader::ClientReader;
 use super::event_stream::Followers;
 use super::members::{Selection, require_members};
+use super::routing::{get, post, put};
 use super::tags::TagFilter;
 use crate::json::parse_duration;
 use crate::node::{PeerHandle, RequestError};
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::peer::calls::{NOT_DELIVERED, NOT_SERVED};
+use crate::task::Tasks;
 
 /// Maximum length of a query's name in bytes.
 const MAX_QUERY_NAME: usize = 128;
@@ -51,7 +51,7 @@ pub fn routes(followers: Followers) -> Router<PeerHandle> {
         answerers.serve(&peer, &followers, name_of(name)?, reader.map(|it| it.0)).await
     };
     Router::new()
-        .route("/queries/{query}", get(serve).post(ask))
+        .route("/queries/{query}", get(serve).merge(post(ask)))
         .route("/answers/{id}", put(answer))
         .route_layer(from_fn(as_documented))
 }
@@ -91,7 +91,7 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
     require_members(&peer).await?;
     let members = selection.members(&peer).await?;
     let mut results = vec![Err(String::new()); members.len()];
-    let (mut waiting, mut asking, mut bytes) = (members.iter().enumerate(), JoinSet::new(), 0);
+    let (mut waiting, mut asking, mut bytes) = (members.iter().enumerate(), Tasks::new(), 0);
     loop {
         for (index, member) in waiting.by_ref().take(AT_ONCE - asking.len()) {
             let asked = ask_one(peer.clone(), member.address, request.clone(), deadline);

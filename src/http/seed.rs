@@ -6,7 +6,6 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware::from_fn;
 use axum::response::IntoResponse;
-use axum::routing::get;
 use serde_json::{Value, json};
 
 use super::answer::{
@@ -15,6 +14,7 @@ use super::answer::{
 };
 use super::event_stream::{self, Followers};
 use super::openapi::description;
+use super::routing::get;
 use super::{dashboard, metrics};
 use crate::node::{EventLog, SeedHandle};
 use crate::proto::base::address::Addr;

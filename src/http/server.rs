@@ -21,6 +21,7 @@ use super::client_stream::ClientStream;
 use super::connection_limits::{ConnectionLimits, ConnectionSlot, CountedBody};
 use super::stages::CurrentRoutes;
 use crate::proto::base::limits::Limit;
+use crate::task;
 
 /// Time that a client has to send the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,7 +102,8 @@ pub(crate) async fn serve_stages(
                 (api.now().over_limit)(Limit::HttpConnections);
                 continue;
             };
-            connections.spawn(serve_one(stream, slot, api.clone(), stopping.clone()));
+            let serving = serve_one(stream, slot, api.clone(), stopping.clone());
+            task::spawn(connections.track_future(serving));
         }
     };
     tokio::select! {

@@ -6,16 +6,17 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 
 use super::answer::{ApiError, Served, bad, ok, path_of};
 use crate::clock::wall_clock;
 use crate::node::PeerHandle;
 use crate::proto::base::address::Addr;
 use crate::proto::base::hex;
+use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorCommand, OperatorReply, Topic};
 use crate::proto::message::id::MessageId;
+use crate::task::Tasks;
 use crate::{json, views};
 
 /// Maximum number of members that are asked, in the order of their addresses. They show how a
@@ -61,7 +62,7 @@ async fn ask(peer: PeerHandle, member: Addr, id: MessageId) -> (Addr, Receipt) {
 /// Asks the members, a few at a time.
 async fn ask_all(peer: &PeerHandle, members: Vec<Addr>, id: MessageId) -> Vec<(Addr, Receipt)> {
     let mut told = Vec::with_capacity(members.len());
-    let mut asking = JoinSet::new();
+    let mut asking = Tasks::new();
     for member in members {
         if asking.len() >= AT_ONCE {
             told.extend(asking.join_next().await.and_then(Result::ok));
@@ -106,9 +107,9 @@ pub async fn answer(
             Err(reason) => silent.push((member, reason)),
         }
     }
-    arrivals.sort();
-    missing.sort();
-    silent.sort();
+    sort(&mut arrivals);
+    sort(&mut missing);
+    sort(&mut silent);
     let first = arrivals.first().map(|(at, _)| *at).unwrap_or_default();
     let arrival = |(at, member): &(Time, Addr)| {
         let after = at.since(first).min(Duration::from_secs(1 << 32)).as_micros() as u64;

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::{StatusCode, header};
-use axum::routing::{any, get};
+use axum::routing::any;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::answer::{ApiError, OverLimit, health, readiness};
 use super::auth::Gate;
 use super::checked_routes::CheckedRoutes;
+use super::routing::{fallback, get};
 
 /// Longest time for which a request is held while the data is loaded. Most starts are shorter, and their
 /// clients then see no error.
@@ -95,7 +96,7 @@ impl Stages {
 fn starting(gate: &Gate, seeds: usize, why: &str) -> Arc<CheckedRoutes> {
     let what = format!("this process is starting: {why}");
     let error = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what);
-    let refuse = any(move || async move { ([(header::RETRY_AFTER, "1")], error) });
+    let refuse = any(fallback(move || async move { ([(header::RETRY_AFTER, "1")], error) }));
     let why = why.to_owned();
     let routes = Router::new()
         .route("/health", get(health))

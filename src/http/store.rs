@@ -2,14 +2,13 @@
 
 use std::cmp::Ordering;
 
+use axum::Router;
 use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, put};
-use axum::{Extension, Router};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -23,6 +22,7 @@ use super::export::{EXPORT, export};
 use super::metadata::{
     METADATA, RequestMetadata, answer, explained, seen_of, shown, told, with_metadata,
 };
+use super::routing::{delete, get, post, put};
 use super::{accept, dump, import, keys};
 use crate::json::{self, TTL, parse_value};
 use crate::node::PeerHandle;
@@ -43,11 +43,15 @@ type KeyPath = Result<Path<String>, PathRejection>;
 const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_RANGE];
 
 pub fn routes(followers: Followers) -> Router<PeerHandle> {
+    let list = move |peer, uri, headers, brought, body| {
+        keys::read(peer, followers, uri, headers, brought, body)
+    };
+    let key = put(write).merge(get(read)).merge(delete(delete_key)).merge(post(import));
     Router::new()
-        .route("/kvs", get(keys::read).layer(Extension(followers)).post(keys::write))
-        .route("/kvs/sync", get(whole).put(reserved).delete(delete_reserved))
-        .route("/kvs/{*key}", put(write).get(read).delete(delete).post(import))
-        .route("/replica/kvs/{*key}", put(relayed_write).delete(relayed_delete))
+        .route("/kvs", get(list).merge(post(keys::write)))
+        .route("/kvs/sync", get(whole).merge(put(reserved)).merge(delete(delete_reserved)))
+        .route("/kvs/{*key}", key)
+        .route("/replica/kvs/{*key}", put(relayed_write).merge(delete(relayed_delete)))
         .route_layer(from_fn(|request, next| with_metadata(request, |it| unconditional(it, next))))
 }
 
@@ -179,7 +183,7 @@ async fn import(
     }
 }
 
-async fn delete(
+async fn delete_key(
     State(peer): State<PeerHandle>,
     headers: HeaderMap,
     key: KeyPath,

@@ -1,6 +1,5 @@
 //! The routes of this peer's own tags, and the query parameter that selects members by theirs.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
@@ -8,13 +7,14 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
-use axum::routing::get;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use super::answer::{ApiError, Served, TAG, as_documented, bad, ok, pairs_of, without_mark};
+use super::routing::{get, patch, put};
 use crate::json;
 use crate::node::PeerHandle;
 use crate::node::tag_keeper::TagError;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::membership::tags::TagMap;
 
 /// The tags that a member must all have.
@@ -42,7 +42,7 @@ impl TagFilter {
 
 pub fn routes() -> Router<PeerHandle> {
     Router::new()
-        .route("/tags", get(show).put(replace).patch(patch))
+        .route("/tags", get(show).merge(put(replace)).merge(patch(merge)))
         .route_layer(from_fn(as_documented))
 }
 
@@ -62,14 +62,18 @@ async fn replace(State(peer): State<PeerHandle>, body: Bytes) -> Served {
 }
 
 /// Applies a JSON merge patch (RFC 7396): a text sets a tag, and null removes it.
-async fn patch(State(peer): State<PeerHandle>, body: Bytes) -> Served {
+async fn merge(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     let wrong = || {
         bad(
             "the body has to be an object of texts and nulls, such as {\"role\": \"web\", \"old\": null}",
         )
     };
-    let patch: BTreeMap<Arc<str>, Option<Arc<str>>> =
+    let fields: Map<String, Value> =
         serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
+    let mut patch: SortedMap<Arc<str>, Option<Arc<str>>> = SortedMap::new();
+    for (name, value) in fields {
+        patch.insert(name.into(), serde_json::from_value(value).map_err(|_| wrong())?);
+    }
     check_names(patch.keys())?;
     let apply = |tags: &mut TagMap| {
         for (name, value) in patch {

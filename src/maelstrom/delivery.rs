@@ -16,11 +16,11 @@
 //! A node counts as older if it has a lower address. With batching, the oldest node is the hub,
 //! which forwards the gossip of all others.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, backoff};
 
 /// Reordering window. A body counts as lost if it is still missing this long after a later one
@@ -66,7 +66,7 @@ pub(super) struct DeliveryMark {
     /// Cumulative ack: all bodies of that run up to this number have arrived.
     up_to: u64,
     /// Selective acks: bodies after `up_to` that have arrived.
-    beyond: BTreeSet<u64>,
+    beyond: SortedSet<u64>,
 }
 
 impl DeliveryMark {
@@ -100,7 +100,7 @@ struct Unconfirmed {
 #[derive(Debug, Default)]
 struct Route {
     sent: u64,
-    open: BTreeMap<u64, Unconfirmed>,
+    open: SortedMap<u64, Unconfirmed>,
     heard: DeliveryMark,
     /// When a gap in the received sequence numbers appeared, and how often it has been reported.
     gap: Option<(Time, u32)>,
@@ -295,7 +295,7 @@ pub(super) struct Deliveries {
     others: Vec<String>,
     /// Number of nodes that are older than this one.
     older: usize,
-    ways: BTreeMap<String, Route>,
+    ways: SortedMap<String, Route>,
 }
 
 impl Deliveries {
@@ -304,7 +304,7 @@ impl Deliveries {
     pub fn new(run_id: u64, others: Vec<String>, older: usize) -> Self {
         // Programs that transport these messages may read numbers as floating point, which keeps 53
         // bits.
-        Self { run_id: run_id >> 11, others, older, ways: BTreeMap::new() }
+        Self { run_id: run_id >> 11, others, older, ways: SortedMap::new() }
     }
 
     fn way(&mut self, to: &str) -> &mut Route {

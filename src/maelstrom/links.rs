@@ -9,7 +9,6 @@
 //!
 //! All nodes run the same program, so they use its highest protocol version.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -19,6 +18,7 @@ use super::delivery::{Deliveries, Parcel};
 use crate::net::codec::{self, HIGHEST, VersionRange};
 use crate::proto::base::address::Addr;
 use crate::proto::base::hex::{self, Hex};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::{Conn, Effect, Input, OpenError};
 use crate::proto::message::signal::Signal;
@@ -42,14 +42,14 @@ type ConnName = (String, Conn, bool);
 #[derive(Debug)]
 pub(super) struct NodeLinks {
     me: Addr,
-    names: BTreeMap<Addr, String>,
-    addresses: BTreeMap<String, Addr>,
-    lines: BTreeMap<Conn, ConnName>,
-    conns: BTreeMap<ConnName, Conn>,
+    names: SortedMap<Addr, String>,
+    addresses: SortedMap<String, Addr>,
+    lines: SortedMap<Conn, ConnName>,
+    conns: SortedMap<ConnName, Conn>,
     /// Connections that are being opened, with their deadlines.
-    opening: BTreeMap<Conn, Time>,
+    opening: SortedMap<Conn, Time>,
     incoming_used: Conn,
-    queues: BTreeMap<String, FrameQueue>,
+    queues: SortedMap<String, FrameQueue>,
     company: Duration,
     delivery: Deliveries,
     /// Detects lost gossip in a full mesh. `None` if there is a hub.
@@ -80,8 +80,8 @@ impl NodeLinks {
         company: Duration,
         has_hub: bool,
     ) -> Self {
-        let addresses: BTreeMap<String, Addr> = all.collect();
-        let names: BTreeMap<Addr, String> =
+        let addresses: SortedMap<String, Addr> = all.collect();
+        let names: SortedMap<Addr, String> =
             addresses.iter().map(|(name, addr)| (*addr, name.clone())).collect();
         let others = names.iter().filter(|(addr, _)| **addr != me);
         let others = others.map(|(_, name)| name.clone()).collect();
@@ -90,11 +90,11 @@ impl NodeLinks {
             me,
             names,
             addresses,
-            lines: BTreeMap::new(),
-            conns: BTreeMap::new(),
-            opening: BTreeMap::new(),
+            lines: SortedMap::new(),
+            conns: SortedMap::new(),
+            opening: SortedMap::new(),
             incoming_used: 1,
-            queues: BTreeMap::new(),
+            queues: SortedMap::new(),
             company,
             delivery: Deliveries::new(run_id, others, older),
             sightings: (!has_hub).then(Sightings::default),
@@ -405,11 +405,11 @@ const LATE: Duration = Duration::from_millis(400);
 #[derive(Debug, Default)]
 pub(super) struct Sightings {
     /// The number of the newest message that this node has.
-    held: BTreeMap<Addr, u64>,
+    held: SortedMap<Addr, u64>,
     /// The number of the newest one that arrived directly.
-    direct: BTreeMap<Addr, u64>,
+    direct: SortedMap<Addr, u64>,
     /// A newer message at another node: its number, the time of the report, and that node.
-    ahead: BTreeMap<Addr, (u64, Time, String)>,
+    ahead: SortedMap<Addr, (u64, Time, String)>,
 }
 
 impl Sightings {

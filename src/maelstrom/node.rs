@@ -19,6 +19,7 @@ use super::links::NodeLinks;
 use super::workload::{self, Counter, Elements, Workload};
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Drops;
+use crate::proto::base::sorted::sort_by;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::machine::commands::{PeerCommand, PeerReply, PublishError};
@@ -249,7 +250,7 @@ impl Node {
         }
         // Shorter names come first, so that n2 counts as older than n10.
         all.push(name.clone());
-        all.sort_by(|one, other| (one.len(), one).cmp(&(other.len(), other)));
+        sort_by(&mut all, |one, other| (one.len(), one).cmp(&(other.len(), other)));
         all.dedup();
         let addresses: Vec<Addr> = (1..).zip(&all).map(|(number, _)| address(number)).collect();
         let me = all.iter().zip(&addresses).find(|(other, _)| **other == name);

@@ -3,12 +3,11 @@
 //! Some workloads use the names `add` and `read` for different things. `--workload` selects one.
 //! Without it, the first request that belongs to only one workload decides.
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::proto::base::hex::Hex;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::message::Gossip;
 
 /// A workload, as `--workload` names it.
@@ -31,7 +30,7 @@ type SortKey = (u8, i128, String);
 /// in the set once, and equal sets have equal digests.
 #[derive(Debug, Default)]
 pub(super) struct Elements {
-    all: BTreeMap<SortKey, Value>,
+    all: SortedMap<SortKey, Value>,
     kind: Option<Workload>,
 }
 
@@ -130,12 +129,12 @@ pub(super) struct Counter {
     run_id: u64,
     mine: i64,
     /// For each other run: the number of its newest message, and the total in that message.
-    others: BTreeMap<u64, (u64, i64)>,
+    others: SortedMap<u64, (u64, i64)>,
 }
 
 impl Counter {
     pub fn new(run_id: u64) -> Self {
-        Self { run_id, mine: 0, others: BTreeMap::new() }
+        Self { run_id, mine: 0, others: SortedMap::new() }
     }
 
     /// Adds to this node's total. Returns the text to gossip, or `None` if the total would

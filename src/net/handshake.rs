@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::codec::{self, DecodeError, EncodeError, ProtocolVersion, VersionRange};
@@ -26,6 +25,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::network::Network;
 use crate::proto::message::{Answer, Hello, Purpose, Refusal, Refused, Welcome};
+use crate::task::Tasks;
 
 #[cfg(feature = "encryption")]
 mod sealed;
@@ -356,7 +356,7 @@ async fn open_first(
     let share = within / u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
     let (pause, mut addresses) = (NEXT_ADDRESS_DELAY.min(share), addresses.into_iter());
     // Dropping this ends all dials that are still in progress.
-    let mut dials = JoinSet::new();
+    let mut dials = Tasks::new();
     let mut known = OpenError::Local;
     loop {
         if let Some(at) = addresses.next() {

@@ -5,7 +5,6 @@
 //! server that is down before it tries another one. If each dial ended its lookup, no lookup would
 //! ever finish.
 
-use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -14,6 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::OpenError;
 
 /// Maximum number of names that are looked up at the same time, each in a thread of its own. This
@@ -30,7 +30,7 @@ type LookupResult = (Instant, Vec<SocketAddr>);
 
 /// Lookups in progress, and those whose answers no dial has taken yet.
 struct Lookups {
-    of: Mutex<BTreeMap<Addr, watch::Receiver<Option<LookupResult>>>>,
+    of: Mutex<SortedMap<Addr, watch::Receiver<Option<LookupResult>>>>,
     resolve: fn(&str, u16) -> Vec<SocketAddr>,
 }
 
@@ -52,7 +52,7 @@ pub async fn look_up(to: Addr) -> Result<Vec<SocketAddr>, OpenError> {
 
 impl Lookups {
     const fn new(resolve: fn(&str, u16) -> Vec<SocketAddr>) -> Self {
-        Self { of: Mutex::new(BTreeMap::new()), resolve }
+        Self { of: Mutex::new(SortedMap::new()), resolve }
     }
 
     async fn look_up(&self, to: Addr) -> Result<Vec<SocketAddr>, OpenError> {

@@ -1,12 +1,13 @@
 //! The items that a subscriber has not read yet, and which of them it loses if it falls behind.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::{Delivery, MemberEvent};
 use crate::proto::membership::tags::{self, TagMap};
 
@@ -140,7 +141,7 @@ impl Change for (Addr, TagMap) {
 /// Unread changes. A long backlog drops obsolete changes, so its reader still arrives at the present
 /// state. A full one drops the oldest.
 pub struct ChangeBacklog<C: Change> {
-    changes: BTreeMap<u64, C>,
+    changes: SortedMap<u64, C>,
     /// The number of the latest unread change of each subject.
     latest: HashMap<C::Subject, u64>,
     numbers_used: u64,

@@ -21,6 +21,7 @@ use crate::proto::machine::claims::{
 use crate::proto::machine::commands::PeerCommand;
 use crate::proto::message::claims::NamedClaim;
 use crate::proto::peer::PeerMachine;
+use crate::task;
 
 /// The wait of [`Peer::claim`]: longer than any process runs.
 const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
@@ -85,7 +86,7 @@ impl CancelOnDrop {
         // It is sent at once if possible, so that the program's next claim cannot overtake it.
         if let Err(TrySendError::Full(cancel)) = self.peer.inbox.try_send(cancel) {
             let inbox = self.peer.inbox.clone();
-            self.runtime.spawn(async move { inbox.send(cancel).await.is_ok() });
+            task::spawn_on(&self.runtime, async move { inbox.send(cancel).await.is_ok() });
         }
     }
 }

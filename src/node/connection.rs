@@ -12,7 +12,6 @@ use tokio::io::AsyncReadExt;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::connection_limits::ConnectionSlots;
 use super::inbox::{Hosted, Inbound};
@@ -22,6 +21,7 @@ use crate::net::handshake::Opened;
 use crate::net::secure::Opener;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::Conn;
+use crate::task;
 
 /// Queued bytes above which the connection is congested. Gossip is then announced over it instead
 /// of pushed.
@@ -76,7 +76,7 @@ pub(super) struct Connection<M: Hosted> {
     congested: bool,
     /// Set while the socket is blocked. This task notifies the host when the socket accepts bytes
     /// again.
-    blocked: Option<AbortOnDropHandle<()>>,
+    blocked: Option<task::AbortOnDrop>,
     /// Set when a frame was dropped because the queue was full. The next flush reports the
     /// connection as broken.
     overfull: bool,
@@ -135,7 +135,7 @@ impl<M: Hosted> Connection<M> {
     pub fn listen(&mut self) {
         let Some((source, rest)) = self.unread.take() else { return };
         let (reader, closed) = oneshot::channel();
-        tokio::spawn(run_reader(self.conn, source, rest, self.inbox.clone(), closed));
+        task::spawn(run_reader(self.conn, source, rest, self.inbox.clone(), closed));
         self.reader = Some(reader);
     }
 
@@ -221,7 +221,7 @@ impl<M: Hosted> Connection<M> {
             drop(write);
             let _ = inbox.send(Inbound::Writable { conn }).await;
         };
-        self.blocked = Some(AbortOnDropHandle::new(tokio::spawn(waiting)));
+        self.blocked = Some(task::spawn(waiting).abort_on_drop());
     }
 
     /// Records that the connection accepts bytes again.

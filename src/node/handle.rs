@@ -3,14 +3,12 @@
 //! A handle sends requests to the host's inbox, and waits for the answers. It never touches the
 //! machine, so any task of the process may have one.
 
-#[cfg(feature = "http")]
-use std::collections::BTreeMap;
+use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 #[cfg(feature = "durable")]
@@ -22,6 +20,8 @@ use super::log::NodeLog;
 use crate::net::secure::Security;
 use crate::proto::base::address::Addr;
 #[cfg(feature = "http")]
+use crate::proto::base::sorted::SortedMap;
+#[cfg(feature = "http")]
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::ConfiguredSeeds;
 #[cfg(feature = "durable")]
@@ -29,6 +29,7 @@ use crate::proto::machine::config::InvalidConfig;
 use crate::proto::machine::network::Network;
 #[cfg(feature = "durable")]
 use crate::storage::StorageError;
+use crate::task::{self, Task};
 
 /// Fallback error message for when the node's task panicked or was aborted.
 const ENDED: &str = "the node has stopped by itself; the end of the log says why";
@@ -60,6 +61,8 @@ macro_rules! also_on_node {
     };
 }
 pub(super) use also_on_node;
+
+type BoxedLook<M> = Box<dyn FnOnce(&M) -> Box<dyn Any + Send> + Send>;
 
 /// The node has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -138,21 +141,31 @@ impl<M: Hosted> Handle<M> {
         &self,
         look: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
-        let look = |answer: oneshot::Sender<T>| {
-            Inbound::Look(Box::new(|machine| {
-                let _ = answer.send(look(machine));
-            }))
-        };
-        self.call(look).await
+        let seen = self.look_boxed(Box::new(|machine| Box::new(look(machine)))).await?;
+        seen.downcast().map(|seen| *seen).map_err(|_| Stopped)
+    }
+
+    /// The part of [`Handle::look`] that is compiled once for all closures and results.
+    async fn look_boxed(&self, look: BoxedLook<M>) -> Result<Box<dyn Any + Send>, Stopped> {
+        self.call(|answer| Inbound::Look(Box::new(|machine| _ = answer.send(look(machine))))).await
     }
 
     /// Sends the host an input that carries a reply channel, and waits for the reply.
-    pub(super) async fn call<T>(
+    pub(super) fn call<T>(
         &self,
         input: impl FnOnce(oneshot::Sender<T>) -> Inbound<M>,
-    ) -> Result<T, Stopped> {
+    ) -> impl Future<Output = Result<T, Stopped>> {
         let (answer, answered) = oneshot::channel();
-        self.inbox.send(input(answer)).await.map_err(|_| Stopped)?;
+        self.exchange(input(answer), answered)
+    }
+
+    /// The part of [`Handle::call`] that is compiled once for all closures.
+    async fn exchange<T>(
+        &self,
+        input: Inbound<M>,
+        answered: oneshot::Receiver<T>,
+    ) -> Result<T, Stopped> {
+        self.inbox.send(input).await.map_err(|_| Stopped)?;
         answered.await.map_err(|_| Stopped)
     }
 
@@ -162,7 +175,7 @@ impl<M: Hosted> Handle<M> {
     ///
     /// If the node has stopped.
     #[cfg(feature = "http")]
-    pub(crate) async fn waiting(&self) -> Result<BTreeMap<Conn, usize>, Stopped> {
+    pub(crate) async fn waiting(&self) -> Result<SortedMap<Conn, usize>, Stopped> {
         self.call(Inbound::Waiting).await
     }
 
@@ -217,11 +230,11 @@ impl<M: Hosted> Handle<M> {
 /// If this value is dropped, the node continues until its runtime ends.
 pub struct Node<M: Hosted> {
     pub(super) handle: Handle<M>,
-    task: JoinHandle<Result<(), String>>,
+    task: Task<Result<(), String>>,
     /// The result of `task`, once it has been awaited.
     outcome: Option<Result<(), String>>,
     /// The task that owns the port, until it has been awaited. The host aborts it when it ends.
-    listener: Option<JoinHandle<()>>,
+    listener: Option<Task<()>>,
 }
 
 impl<M: Hosted> fmt::Debug for Node<M> {
@@ -243,7 +256,7 @@ impl<M: Hosted> Node<M> {
 
     fn spawn(mut host: Host<M>, handle: Handle<M>) -> Self {
         let listener = host.listener_task.take();
-        Self { handle, task: tokio::spawn(host.run()), outcome: None, listener }
+        Self { handle, task: task::spawn(host.run()), outcome: None, listener }
     }
 
     fn prepare(machine: M, port: Port, address: Addr, network: Network) -> (Host<M>, Handle<M>) {

@@ -7,14 +7,14 @@
 //!
 //! An event is always logged before any message or reply can reveal it to another process.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
-use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio::task::AbortHandle;
 use tokio::time::{sleep_until, timeout};
 
 use super::connection::{Connection, Flushed};
@@ -29,11 +29,13 @@ use crate::net::handshake::{self, Opened};
 use crate::net::secure::Security;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::network::Network;
 use crate::proto::machine::{Batch, Conn, DiskRoom, Effect, EffectOf, Input, OpenError};
 use crate::proto::message::{Answer, Hello, Message, Purpose, Welcome};
+use crate::task::{self, Task, Tasks};
 
 /// Capacity of the inbox, in batches. When it is full, the reader tasks block, and TCP backpressure
 /// slows the remote senders.
@@ -103,7 +105,7 @@ pub(super) struct Host<M: Hosted> {
     inbox: mpsc::Receiver<Inbound<M>>,
     listener: AbortHandle,
     /// The task that owns the port, for the one who waits until the port is free.
-    pub listener_task: Option<JoinHandle<()>>,
+    pub listener_task: Option<Task<()>>,
     conns: Conns<M>,
     effects: Vec<EffectOf<M>>,
     /// Inputs that result from effects. The machine handles them next.
@@ -132,7 +134,7 @@ impl<M: Hosted> Host<M> {
     ) -> (Self, mpsc::Sender<Inbound<M>>) {
         let (sender, inbox) = mpsc::channel(INBOX);
         let (security, most) = (port.security.clone(), port.most.in_all);
-        let listener = tokio::spawn(listener::run(port, me, network, sender.clone()));
+        let listener = task::spawn(listener::run(port, me, network, sender.clone()));
         let host = Self {
             machine,
             waiters: M::Waiters::default(),
@@ -239,7 +241,7 @@ impl<M: Hosted> Host<M> {
         self.inbox.close();
         let writer = self.writer.take();
         let finish = move || writer.is_some_and(|writer| writer.finish());
-        if tokio::task::spawn_blocking(finish).await.unwrap_or(false) {
+        if task::spawn_blocking(finish).await.unwrap_or(false) {
             // Callers may still wait for a write that was on its way to the disk. They get their
             // answers now.
             self.on_inbound(self.clock.now(), Inbound::Durable(self.submitted));
@@ -480,7 +482,7 @@ struct Conns<M: Hosted> {
     security: Option<Security>,
     /// Number of open connections above which only probes are accepted.
     most: usize,
-    open: BTreeMap<Conn, Box<Connection<M>>>,
+    open: SortedMap<Conn, Box<Connection<M>>>,
     /// Incoming connections that the machine has not answered yet.
     arriving: HashMap<Conn, (Opened, Addr, ConnectionSlots)>,
     dialling: HashMap<Conn, AbortHandle>,
@@ -489,7 +491,7 @@ struct Conns<M: Hosted> {
     dirty: Vec<Conn>,
     encoder: Encoder,
     /// Tasks that send the remaining messages of closed connections.
-    farewells: JoinSet<()>,
+    farewells: Tasks<()>,
 }
 
 impl<M: Hosted> Conns<M> {
@@ -499,14 +501,14 @@ impl<M: Hosted> Conns<M> {
             inbox,
             security,
             most,
-            open: BTreeMap::new(),
+            open: SortedMap::new(),
             arriving: HashMap::new(),
             dialling: HashMap::new(),
             // Incoming connections get odd numbers. The machine numbers those that it opens itself.
             incoming_used: 1,
             dirty: Vec::new(),
             encoder: Encoder::default(),
-            farewells: JoinSet::new(),
+            farewells: Tasks::new(),
         }
     }
 
@@ -526,7 +528,7 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Number of bytes in each open connection's send queue.
-    pub fn waiting(&self) -> BTreeMap<Conn, usize> {
+    pub fn waiting(&self) -> SortedMap<Conn, usize> {
         self.open.iter().map(|(conn, connection)| (*conn, connection.waiting())).collect()
     }
 
@@ -579,7 +581,7 @@ impl<M: Hosted> Conns<M> {
     /// Opens a connection in a task of its own, which reports the result to the inbox.
     pub fn open(&mut self, conn: Conn, to: Addr, hello: Hello, within: Duration) {
         let (inbox, security) = (self.inbox.clone(), self.security.clone());
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             let result = handshake::open(to, &hello, within, security.as_ref()).await;
             let _ = inbox.send(Inbound::Dialled { conn, result }).await;
         });
@@ -708,7 +710,7 @@ impl<M: Hosted> Conns<M> {
 
     /// Reaps the finished tasks of closed connections.
     pub fn forget_farewells(&mut self) {
-        while self.farewells.try_join_next().is_some() {}
+        self.farewells.forget_ended();
     }
 
     /// Closes all open connections, and gives up those that are being opened.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::handle::{Handle, Stopped};
 use crate::proto::peer::PeerMachine;
 use crate::storage::LineageFile;
+use crate::task;
 
 /// Time after which a failed write is repeated. A quiet network has no event that would repeat it.
 const RETRY_TIME: Duration = Duration::from_secs(1);
@@ -21,7 +22,7 @@ pub async fn keep_lineage(peer: Handle<PeerMachine>, mut file: LineageFile) -> R
             continue;
         }
         let old = file.clone();
-        match tokio::task::spawn_blocking(move || old.replaced(text)).await {
+        match task::spawn_blocking(move || old.replaced(text)).await {
             Ok(Ok(new)) => file = new,
             // A failing disk is reported elsewhere.
             _ => tokio::time::sleep(RETRY_TIME).await,

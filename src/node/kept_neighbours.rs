@@ -4,6 +4,7 @@ use super::handle::{Handle, Stopped};
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::peer::PeerMachine;
 use crate::storage::NeighboursFile;
+use crate::task;
 
 /// Writes the neighbours to disk until the peer has stopped. If all links are lost, the last
 /// neighbours stay in the file, because the peer dials them after a restart.
@@ -18,7 +19,7 @@ pub async fn keep_neighbours(
             let file = file.clone();
             // A failed write only costs some seconds at the next start. A failing disk is reported
             // elsewhere.
-            let _ = tokio::task::spawn_blocking(move || file.write(&neighbours)).await;
+            let _ = task::spawn_blocking(move || file.write(&neighbours)).await;
         }
         while !matches!(
             events.next().await.ok_or(Stopped)?,

@@ -7,7 +7,6 @@
 //! One port may serve links and another protocol, such as HTTP. A link begins with the length of
 //! its hello, whose first byte is 0. No text protocol begins with that byte.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -26,10 +25,12 @@ use crate::net::handshake::{self, AcceptError, Opened};
 use crate::net::secure::Security;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::log_dedup::LogDedup;
 use crate::proto::machine::network::Network;
 use crate::proto::message::{Hello, Purpose, Refused};
+use crate::task;
 
 /// Maximum number of connections whose hello has not arrived. It is low, because such a connection
 /// costs an attacker nothing. An honest caller sends its hello within a round trip.
@@ -136,7 +137,7 @@ impl Port {
                     tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
                     continue;
                 };
-                tokio::spawn(async move {
+                task::spawn(async move {
                     if !handshake::is_link(&stream).await {
                         let _ = other.send(stream).await;
                     }
@@ -291,14 +292,14 @@ pub(super) async fn run<M: Hosted>(
         // the insert and leave a stale entry.
         let mut half_open = lock(&door.half_open);
         let opening = Arc::clone(&door).open(number, stream, from.into());
-        half_open.insert(number, tokio::spawn(opening).abort_handle());
+        half_open.insert(number, task::spawn(opening).abort_handle());
     }
 }
 
 /// Accepts connections, or closes them and logs the reason.
 struct Acceptor<M: Hosted> {
     /// Connections whose hello has not arrived, in the order in which they came.
-    half_open: Mutex<BTreeMap<u64, AbortHandle>>,
+    half_open: Mutex<SortedMap<u64, AbortHandle>>,
     network: Network,
     security: Option<Security>,
     inbox: mpsc::Sender<Inbound<M>>,

@@ -119,10 +119,10 @@ impl Peer {
             },
         )));
         if let Some(neighbours) = neighbours {
-            tokio::spawn(keep_neighbours(peer.handle(), neighbours));
+            crate::task::spawn(keep_neighbours(peer.handle(), neighbours));
         }
         if let Some(lineage) = lineage {
-            tokio::spawn(keep_lineage(peer.handle(), lineage));
+            crate::task::spawn(keep_lineage(peer.handle(), lineage));
         }
         Ok(peer)
     }

@@ -25,6 +25,7 @@ use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::machine::commands::{PeerCommand, ReplyTo};
 use crate::proto::peer::PeerMachine;
 use crate::proto::peer::calls::{CallCommand, NOT_DELIVERED, NOT_SERVED, REPLY_TIMEOUT};
+use crate::task;
 
 /// Time in the queue after which the host is asked whether a request's caller still waits. A program
 /// that keeps up does not pay for that question.
@@ -78,7 +79,7 @@ impl CommandSender {
             && let Some(runtime) = &self.runtime
         {
             let inbox = self.peer.inbox.clone();
-            runtime.spawn(async move { inbox.send(input).await.is_ok() });
+            task::spawn_on(runtime, async move { inbox.send(input).await.is_ok() });
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::proto::kv::value::Value;
 use crate::proto::kv::view::View;
 use crate::proto::kv::write::{Edit, Edited, Version};
 use crate::proto::machine::commands::PeerCommand;
+use crate::task;
 
 /// Maximum count and total bytes of the store changes buffered for resuming followers.
 const MAX_CHANGES: (usize, usize) = (16_384, 16 << 20);
@@ -313,12 +314,13 @@ async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StoreError> {
     match tokio::runtime::Handle::try_current() {
-        Ok(runtime) => runtime.spawn_blocking(work).await.map_err(|_| StoreError::Stopped),
+        Ok(_) => task::spawn_blocking(work).await.map_err(|_| StoreError::Stopped),
         Err(_) => Ok(work()),
     }
 }
 
-#[cfg(all(test, feature = "durable"))]
+#[cfg(feature = "durable")]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::node::bind;

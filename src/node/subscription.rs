@@ -3,13 +3,14 @@
 //! A [`Backlog`] bounds what one subscriber has not read. A dropped subscription is removed at once,
 //! so it costs neither memory nor time.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker, ready};
 
 use super::backlog::Backlog;
+use crate::proto::base::sorted::SortedMap;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Poisoning is safe to ignore, because no update under these locks can panic halfway.
@@ -36,7 +37,7 @@ fn update<B>(shared: &Mutex<Shared<B>>, change: impl FnOnce(&mut Shared<B>)) {
 }
 
 /// The subscriptions, by topic and number.
-type Topics<B> = HashMap<Option<Arc<str>>, BTreeMap<u64, Arc<Mutex<Shared<B>>>>>;
+type Topics<B> = HashMap<Option<Arc<str>>, SortedMap<u64, Arc<Mutex<Shared<B>>>>>;
 
 /// The host's side of all subscriptions of one kind. Dropping it ends them.
 #[derive(Default)]
@@ -64,14 +65,14 @@ impl<B: Backlog> Subscribers<B> {
         if topics.is_empty() {
             return;
         }
-        for shared in topics.get(&topic.map(Arc::from)).into_iter().flat_map(BTreeMap::values) {
+        for shared in topics.get(&topic.map(Arc::from)).into_iter().flat_map(SortedMap::values) {
             update(shared, |shared| shared.backlog.push(item.clone()));
         }
     }
 
     /// Changes the backlog of each subscriber, whatever its topic.
     pub fn update_all(&self, change: impl Fn(&mut B)) {
-        for shared in lock(&self.topics).values().flat_map(BTreeMap::values) {
+        for shared in lock(&self.topics).values().flat_map(SortedMap::values) {
             update(shared, |shared| change(&mut shared.backlog));
         }
     }
@@ -80,7 +81,7 @@ impl<B: Backlog> Subscribers<B> {
 impl<B> Drop for Subscribers<B> {
     fn drop(&mut self) {
         let topics = std::mem::take(&mut *lock(&self.topics));
-        for shared in topics.values().flat_map(BTreeMap::values) {
+        for shared in topics.values().flat_map(SortedMap::values) {
             update(shared, |shared| shared.is_closed = true);
         }
     }

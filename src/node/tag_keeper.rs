@@ -7,6 +7,7 @@ use super::handle::Stopped;
 use crate::proto::machine::config::{InvalidConfig, check_tags};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
+use crate::task;
 
 /// The file of the tags, if the peer has a data directory.
 #[derive(Default)]
@@ -19,7 +20,8 @@ impl TagKeeper {
     #[cfg(feature = "durable")]
     async fn store(&mut self, tags: &TagMap) -> std::io::Result<()> {
         if let Some((file, tags)) = self.file.clone().zip(Some(tags.clone())) {
-            self.file = Some(tokio::task::spawn_blocking(|| file.replaced(tags)).await??);
+            let written = task::spawn_blocking(|| file.replaced(tags)).await;
+            self.file = Some(written.map_err(std::io::Error::other)??);
         }
         Ok(())
     }
@@ -51,7 +53,7 @@ impl Handle<PeerMachine> {
     ) -> Result<TagMap, TagError> {
         let peer = self.clone();
         // A caller that gives up must not leave the tags on disk and unpublished.
-        let change = tokio::spawn(async move {
+        let change = task::spawn(async move {
             let keeper = peer.with_waiters(|waiting| Arc::clone(&waiting.tag_keeper)).await?;
             let mut keeper = keeper.lock().await;
             let mut tags = peer.tags_of(peer.address()).await?;

@@ -5,7 +5,6 @@
 //! whose identity was learned. The secret is generated once. It is complete on disk before it is
 //! used, and no other user can read it.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -15,6 +14,7 @@ use crate::net::secure::{KnownSeeds, Secret};
 use crate::os::{create_private, exposes_made};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::network::Network;
 
 /// Name of the file with the secret.
@@ -88,7 +88,7 @@ pub fn open_known_seeds(dir: &Path, network: &Network) -> Result<KnownSeeds, Sto
     };
     // If a seed has several lines, the last one wins. The file may have a seed that CONFIG does not
     // list yet.
-    let mut seeds: BTreeMap<Addr, Option<Identity>> =
+    let mut seeds: SortedMap<Addr, Option<Identity>> =
         learned.into_iter().map(|(seed, identity)| (seed, Some(identity))).collect();
     for seed in network.seeds() {
         let known = seeds.entry(*seed).or_default();

@@ -14,6 +14,7 @@ use super::{Backend, FileFormat, META, OpenDatabase, StorageError, Writer, open_
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::{IDENTITY, Identity};
 use crate::proto::base::signature::{SIGNATURE, Signature};
+use crate::proto::base::sorted::sort_by_key;
 use crate::proto::machine::Batch;
 use crate::proto::machine::claims::{StoredClaim, forgotten_claims};
 use crate::proto::machine::commands::{KeptLists, SeedChange};
@@ -329,7 +330,7 @@ fn read_all(database: &Database, file: &Path) -> Result<StoredRegistry, StorageE
         let unreadable = || damaged(format!("unreadable record of {:?}", key.value()));
         records.push(record.ok_or_else(unreadable)?);
     }
-    records.sort_unstable_by_key(|(addr, _)| *addr);
+    sort_by_key(&mut records, |(addr, _)| *addr);
     let meta = transaction.open_table(META).map_err(|e| damaged(e.to_string()))?;
     let kept = meta.get(STANDING_KEY).map_err(|e| damaged(e.to_string()))?;
     let standing = match kept.map(|kept| kept.value()) {

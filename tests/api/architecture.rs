@@ -220,6 +220,35 @@ fn only_os_depends_on_the_operating_system() {
     }
 }
 
+/// Generic code that is compiled anew for each type, and the files that may use it
+/// (CONTRIBUTING.md, "Build times").
+const COSTLY: [(&str, &[&str]); 7] = [
+    // Released types have these maps.
+    ("BTree", &["proto::membership::seed_list", "proto::membership::tags"]),
+    ("tokio::spawn", &["task"]),
+    ("tokio::task::spawn", &["task"]),
+    ("runtime.spawn", &[]),
+    ("JoinSet", &["task"]),
+    ("axum::routing::{", &["http::routing"]),
+    ("axum::routing::get", &[]),
+];
+
+#[test]
+fn code_that_is_slow_to_compile_stays_in_its_places() {
+    let mut found = Vec::new();
+    files(&root().join("src"), ".rs", &mut found);
+    found.retain(|file| !is_test(file));
+    let read = |file: &PathBuf| (module_of(file), code(&fs::read_to_string(file).unwrap()));
+    let modules: Vec<(String, String)> = found.iter().map(read).collect();
+    for (word, allowed) in COSTLY {
+        let users = modules.iter().filter(|(_, code)| code.contains(word));
+        let users: Vec<&str> = users.map(|(module, _)| module.as_str()).collect();
+        assert_eq!(users, allowed, "{word}: see \"Build times\" in CONTRIBUTING.md");
+    }
+    // The test profile turns debug assertions off.
+    assert!(modules.iter().all(|(_, code)| !code.contains("debug_assert")));
+}
+
 /// The folders of `proto`, lowest first. Folders of one layer do not import each other.
 const LAYERS: [&[&str]; 7] = [
     &["base"],
@@ -269,7 +298,7 @@ fn pages_named(text: &str) -> impl Iterator<Item = (&str, usize)> {
 #[test]
 fn pages_named_in_the_code_exist() {
     let mut found = Vec::new();
-    for dir in ["src", "tests", "benches", "examples", "docs"] {
+    for dir in ["src", "tests", "benches", "examples", "tools", "docs"] {
         files(&root().join(dir), if dir == "docs" { ".md" } else { ".rs" }, &mut found);
     }
     found.retain(|file| !file.ends_with("tests/api/architecture.rs"));
@@ -303,7 +332,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn files_constants_and_tests_named_in_the_docs_exist() {
     let mut found = Vec::new();
-    for dir in ["src", "tests", "benches", "examples"] {
+    for dir in ["src", "tests", "benches", "examples", "tools"] {
         files(&root().join(dir), ".rs", &mut found);
     }
     let read = |file: &PathBuf| fs::read_to_string(file).unwrap();

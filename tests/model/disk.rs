@@ -3,10 +3,11 @@
 //!
 //! Writes take place in their order. So a crash always keeps a first part of the pending ones.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::machine::claims::StoredClaim;
 use rumormill::proto::machine::commands::{KeptLists, SeedChange};
 use rumormill::proto::membership::change::BootstrapStage;
@@ -20,7 +21,7 @@ pub struct Disk {
     pub founders: Vec<u64>,
     pub registry: Registry,
     pub lists: KeptLists,
-    pub claims: BTreeMap<Arc<str>, StoredClaim>,
+    pub claims: SortedMap<Arc<str>, StoredClaim>,
     /// Batches that are not durable yet.
     pub unsynced: VecDeque<(u64, Vec<SeedChange>)>,
 }

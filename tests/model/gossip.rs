@@ -5,11 +5,12 @@
 //! from which the machines follow. Two orders of independent events then lead to the same state.
 //! The model plays the seed. Connections keep their order, as TCP does.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::machine::config::PeerConfig;
@@ -52,11 +53,11 @@ struct GossipState {
     inputs: [Vec<(Time, Input)>; PEERS],
     now: [Time; PEERS],
     incoming: [Conn; PEERS],
-    to_seed: BTreeSet<End>,
-    ends: BTreeMap<End, End>,
-    queues: BTreeMap<End, VecDeque<Message>>,
+    to_seed: SortedSet<End>,
+    ends: SortedMap<End, End>,
+    queues: SortedMap<End, VecDeque<Message>>,
     /// Messages that were sent from each end.
-    sent: BTreeSet<(End, MessageId)>,
+    sent: SortedSet<(End, MessageId)>,
     twice: bool,
     published: u8,
     ticks: u8,
@@ -107,10 +108,10 @@ impl Gossip {
             inputs: Default::default(),
             now: [NOW; PEERS],
             incoming: [1; PEERS],
-            to_seed: BTreeSet::new(),
-            ends: BTreeMap::new(),
-            queues: BTreeMap::new(),
-            sent: BTreeSet::new(),
+            to_seed: SortedSet::new(),
+            ends: SortedMap::new(),
+            queues: SortedMap::new(),
+            sent: SortedSet::new(),
             twice: false,
             published: 0,
             ticks: 0,

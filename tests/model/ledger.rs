@@ -1,8 +1,7 @@
 //! The facts of a run by which the model judges it: results of probes, votes, and granted changes.
 
-use std::collections::BTreeSet;
-
 use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::machine::OpenError;
 use rumormill::proto::membership::change::ChangeKind;
 use rumormill::proto::membership::registry::{Record, Status};
@@ -44,7 +43,7 @@ type Accept = (ChangeKind, usize, Incarnation, u64, usize);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ledger {
-    accepts: BTreeSet<Accept>,
+    accepts: SortedSet<Accept>,
     /// The latest granted state of each peer.
     granted: [Entry; PEERS],
     pub histories: [History; PEERS],
@@ -52,7 +51,7 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn new(granted: [Entry; PEERS]) -> Self {
-        Self { accepts: BTreeSet::new(), granted, histories: granted.map(History::new) }
+        Self { accepts: SortedSet::new(), granted, histories: granted.map(History::new) }
     }
 
     /// Sets these states as the beginning of the run.

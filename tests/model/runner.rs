@@ -1,6 +1,5 @@
 //! Runs the checker over a scenario, and prints its result.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use rand::rngs::SmallRng;
@@ -10,6 +9,8 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use super::scenario::{Scenario, is_exhaustive};
 use super::seed_model::{Action, DECIDED, SeedModel};
+
+use rumormill::proto::base::sorted::SortedMap;
 
 /// Threads of one checker. Several tests run at the same time.
 const THREADS: usize = 2;
@@ -35,7 +36,7 @@ pub fn holds(scenario: Scenario, states: usize) {
 }
 
 /// The first path to a state that breaks a property, by property, and the first one to [`DECIDED`].
-type Discoveries = BTreeMap<&'static str, Vec<Action>>;
+type Discoveries = SortedMap<&'static str, Vec<Action>>;
 
 /// Walks from the start to a final state with random events, again and again. The walks are the
 /// same in each run.

@@ -5,13 +5,13 @@
 //! stands for the process in the hash of the whole state. The fingerprint leaves out only the
 //! generator of the pauses before a redial.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, Hash, Hasher};
 use std::time::Duration;
 
 use ahash::RandomState;
 use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::commands::{KeptLists, SeedChange, SeedCommand};
 use rumormill::proto::machine::config::SeedConfig;
@@ -65,12 +65,12 @@ pub struct SeedProcess {
     pub now: Time,
     pub disk: Disk,
     /// Probes under way, each with its peer.
-    pub probes: BTreeMap<Conn, usize>,
+    pub probes: SortedMap<Conn, usize>,
     /// The connection of each peer to this seed.
     pub clients: [Option<Conn>; PEERS],
     incoming: Conn,
     /// Every record that became durable since the disk was new.
-    pub heard: BTreeSet<DurableRecord>,
+    pub heard: SortedSet<DurableRecord>,
     /// Whether the process is no seed any more, and has stopped for good.
     pub is_retired: bool,
     fingerprint: u64,
@@ -85,10 +85,10 @@ impl SeedProcess {
             machine: None,
             now: BEGINNING,
             disk: Disk::default(),
-            probes: BTreeMap::new(),
+            probes: SortedMap::new(),
             clients: [None; PEERS],
             incoming: 1,
-            heard: BTreeSet::new(),
+            heard: SortedSet::new(),
             is_retired: false,
             fingerprint: 0,
         }

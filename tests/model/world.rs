@@ -5,10 +5,11 @@
 //! peer reaches its seed at once, because a line of the script may happen at any time. The answer
 //! of the seed arrives at once, too.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rumormill::proto::base::address::Incarnation;
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::event::Event;
 use rumormill::proto::machine::{Conn, EffectOf, Machine, OpenError};
@@ -64,7 +65,7 @@ pub struct Reading {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct World {
     pub processes: [Arc<SeedProcess>; SEEDS],
-    pub links: BTreeMap<LinkName, Link>,
+    pub links: SortedMap<LinkName, Link>,
     pub peers: [Option<PeerProcess>; PEERS],
     /// Lines of the script that have happened, as bits.
     pub said: u32,
@@ -95,7 +96,7 @@ impl World {
                     (scenario.flaw, scenario.claim_flaw),
                 ))
             }),
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             peers: scenario.peers.map(|peer| peer.map(life)),
             said: 0,
             reading: Reading::default(),

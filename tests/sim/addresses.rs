@@ -1,10 +1,10 @@
 //! Addresses in networks without seeds: one that passes to another network, and one that stops
 //! leading to its member.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::value::Value;
 use rumormill::proto::machine::OpenError;
@@ -89,10 +89,10 @@ impl Hosts {
     /// Checks that these peers are ready, and have exactly each other and these keys.
     #[track_caller]
     fn assert_network(&self, ids: &[NodeId], keys: &[&str]) {
-        let all: BTreeSet<Addr> = ids.iter().map(|id| self.world.nodes[*id].addr).collect();
+        let all: SortedSet<Addr> = ids.iter().map(|id| self.world.nodes[*id].addr).collect();
         for id in ids {
             let (peer, at) = (self.peer(*id), (self.number, self.world.nodes[*id].addr));
-            let members: BTreeSet<Addr> = peer.members().members().map(|(it, _)| *it).collect();
+            let members: SortedSet<Addr> = peer.members().members().map(|(it, _)| *it).collect();
             assert_eq!(members, all, "{at:?}");
             let stored: Vec<&str> = peer.replica().store().keys().map(|key| &**key).collect();
             assert_eq!(stored, keys, "{at:?}");

@@ -8,11 +8,12 @@
 //! The model leaves out TCP's slow start and retransmissions, and the queues of routers. Handshakes
 //! take no bandwidth.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bincode::enc::write::SizeWriter;
 use rumormill::net::codec;
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::message::{Broadcast, Message, StoreSync};
 
@@ -203,7 +204,7 @@ pub struct Bandwidth {
     /// By node, like `sent`.
     rates: Vec<Rates>,
     sent: Vec<f64>,
-    flows: BTreeMap<Side, Flow>,
+    flows: SortedMap<Side, Flow>,
     /// The time of the one [`Action::Transmit`] that counts.
     due: Option<Time>,
 }

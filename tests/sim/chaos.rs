@@ -2,7 +2,6 @@
 //! afterwards.
 
 use std::any::Any;
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,6 +13,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
 use rumormill::proto::machine::network::Network;
@@ -397,7 +397,7 @@ fn check_runs(rule: Rule, quick: u64, deep: u64) {
     if runs == 1 {
         println!("{}", trace_tail(first, rule));
     }
-    let mut broken: BTreeMap<u8, u64> = BTreeMap::new();
+    let mut broken: SortedMap<u8, u64> = SortedMap::new();
     for violation in outcomes.iter().flat_map(|outcome| &outcome.violations) {
         *broken.entry(violation.invariant).or_default() += 1;
     }
@@ -421,6 +421,6 @@ fn one_number_replays_one_run() {
         |_| for_all(0..runs, |number| run_checked(number, Rule::Seeds, Flaw::None, true).hash);
     let [first, second] = [0, 1].map(hashes);
     assert_eq!(first, second, "two runs of one number differ");
-    let distinct: BTreeSet<u64> = first.iter().copied().collect();
+    let distinct: SortedSet<u64> = first.iter().copied().collect();
     assert_eq!(distinct.len(), first.len(), "two numbers give the same run");
 }

@@ -5,11 +5,12 @@
 //! which node probed which and with what result, which process had which incarnation, and which
 //! message was lost on which link.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::time::Duration;
 
 use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::VersionVector;
 use rumormill::proto::kv::request::StoreChange;
@@ -97,14 +98,14 @@ pub struct Checks {
     seen: usize,
     /// The time of the last fault, once the run is calm.
     pub calm_since: Option<Time>,
-    dials: BTreeMap<(NodeId, Conn), Addr>,
+    dials: SortedMap<(NodeId, Conn), Addr>,
     probe_results: HashMap<(NodeId, Addr), Vec<(Time, ProbeResult)>>,
     /// Seeds that voted for each change after a probe of their own.
-    votes: HashMap<Transition, BTreeSet<NodeId>>,
+    votes: HashMap<Transition, SortedSet<NodeId>>,
     logged: HashSet<(ProcessId, Transition)>,
     committed: HashSet<Transition>,
     /// The last incarnation of each peer that a quorum of seeds confirmed.
-    answered: BTreeMap<Addr, Incarnation>,
+    answered: SortedMap<Addr, Incarnation>,
     /// Which process at an address had which incarnation, and which one runs there now.
     lives: HashMap<(Addr, Incarnation), u32>,
     running: HashMap<Addr, (u32, Incarnation)>,
@@ -112,10 +113,10 @@ pub struct Checks {
     sent: HashMap<(Side, MessageId), bool>,
     /// The identities of large messages, by origin, incarnation and number.
     identities: HashMap<(Addr, Incarnation, u64), (Gossip, MessageId)>,
-    pub published: BTreeMap<MessageId, Publication>,
+    pub published: SortedMap<MessageId, Publication>,
     /// Published messages that need not reach every peer.
-    pub unpromised: BTreeSet<MessageId>,
-    pub delivered: HashMap<ProcessId, BTreeSet<MessageId>>,
+    pub unpromised: SortedSet<MessageId>,
+    pub delivered: HashMap<ProcessId, SortedSet<MessageId>>,
     /// When each process was first registered.
     pub registered: HashMap<ProcessId, Time>,
     /// Writes to the store.
@@ -130,18 +131,18 @@ impl Checks {
             violations: Vec::new(),
             seen: 0,
             calm_since: None,
-            dials: BTreeMap::new(),
+            dials: SortedMap::new(),
             probe_results: HashMap::new(),
             votes: HashMap::new(),
             logged: HashSet::new(),
             committed: HashSet::new(),
-            answered: BTreeMap::new(),
+            answered: SortedMap::new(),
             lives: HashMap::new(),
             running: HashMap::new(),
             sent: HashMap::new(),
             identities: HashMap::new(),
-            published: BTreeMap::new(),
-            unpromised: BTreeSet::new(),
+            published: SortedMap::new(),
+            unpromised: SortedSet::new(),
             delivered: HashMap::new(),
             registered: HashMap::new(),
             stores: Stores::default(),
@@ -266,7 +267,7 @@ impl Checks {
 
     /// A confirmed registration must be known to every quorum of seeds that may vote, even after a
     /// minority of the disks is lost (invariant 2).
-    pub fn disks(&mut self, disks: &BTreeMap<NodeId, Disk<SeedState>>) {
+    pub fn disks(&mut self, disks: &SortedMap<NodeId, Disk<SeedState>>) {
         let mut forgotten = Vec::new();
         let lists = disks.values().filter_map(|disk| disk.kept.lists.lists.last());
         let in_force = lists.max_by_key(|list| list.number);
@@ -389,7 +390,7 @@ impl Checks {
         if !self.logged.insert(((id, node.life), change)) {
             self.violate(1, node.addr, format!("logs {whose} twice"));
         }
-        let votes = self.votes.get(&change).map_or(0, BTreeSet::len).min(said);
+        let votes = self.votes.get(&change).map_or(0, SortedSet::len).min(said);
         // The quorum of the seed list under which the seeds voted.
         let quorum = of / 2 + 1;
         if votes < quorum {

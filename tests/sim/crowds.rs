@@ -1,11 +1,11 @@
 //! 2,500 members join within seconds and vanish. They must be removed within a minute, and the
 //! other members must not be disturbed.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
 use rumormill::proto::machine::network::Network;
@@ -155,7 +155,7 @@ fn a_crowd_that_fails_at_once_is_removed_within_a_minute_without_disruption() {
         );
         let after: Vec<_> = peers.iter().map(|id| world.nodes[*id].incarnation()).collect();
         assert_eq!(after, lives, "nobody had to refute anything");
-        let addrs: BTreeSet<Addr> = peers.iter().map(|id| world.nodes[*id].addr).collect();
+        let addrs: SortedSet<Addr> = peers.iter().map(|id| world.nodes[*id].addr).collect();
         for id in &peers {
             let neighbours = world.nodes[*id].peer().map(|peer| peer.neighbours());
             let neighbours = neighbours.unwrap_or_default();

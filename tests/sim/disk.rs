@@ -1,12 +1,13 @@
 //! Simulated disks. Synced writes stay; others may be lost in a crash; a whole disk can be lost
 //! too.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::claims::{StoredClaim, forgotten_claims};
 use rumormill::proto::machine::commands::{KeptLists, SeedChange};
@@ -73,7 +74,7 @@ pub struct SeedState {
     pub founders: Vec<u64>,
     pub registry: Registry,
     pub lists: KeptLists,
-    pub claims: BTreeMap<Arc<str>, StoredClaim>,
+    pub claims: SortedMap<Arc<str>, StoredClaim>,
 }
 
 impl Content for SeedState {

@@ -3,7 +3,6 @@
 //! At most a minority of the seeds is without its disk at the same time; a seed counts as such
 //! until it votes again. With more losses the network could keep no promise.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::value::Value;
@@ -45,7 +45,7 @@ pub struct FaultInjector {
     weights: Vec<u32>,
     undo: Vec<(Time, Undo)>,
     pub seeds: Vec<NodeId>,
-    leaving: BTreeSet<NodeId>,
+    leaving: SortedSet<NodeId>,
     tokens: u64,
     /// The token of the last request of each client of the store.
     clients: [u64; CLIENTS],
@@ -71,7 +71,7 @@ impl FaultInjector {
             weights,
             undo: Vec::new(),
             seeds,
-            leaving: BTreeSet::new(),
+            leaving: SortedSet::new(),
             tokens: 0,
             clients: [0; CLIENTS],
             anchor: None,

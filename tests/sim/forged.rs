@@ -1,11 +1,11 @@
 //! Malicious peers: they register and answer probes like any peer, and report a healthy peer as
 //! dead.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
 use rumormill::proto::machine::network::Network;
@@ -42,9 +42,9 @@ pub struct Liar {
     network: Network,
     incarnation: Incarnation,
     accused: Option<Incarnation>,
-    members: BTreeMap<Addr, Incarnation>,
+    members: SortedMap<Addr, Incarnation>,
     /// Open connections with their target and purpose. Those to seeds stay open.
-    opened: BTreeMap<Conn, (Addr, Purpose)>,
+    opened: SortedMap<Conn, (Addr, Purpose)>,
     used: Conn,
     request: u64,
     next: Option<Time>,
@@ -59,8 +59,8 @@ impl Liar {
             network,
             incarnation: 0,
             accused: None,
-            members: BTreeMap::new(),
-            opened: BTreeMap::new(),
+            members: SortedMap::new(),
+            opened: SortedMap::new(),
             used: 0,
             request: 0,
             next: None,

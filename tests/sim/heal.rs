@@ -1,12 +1,12 @@
 //! After a partition that lasted longer than the suspect timeout, the two sides reconnect by
 //! themselves. Lost messages reach every peer within two rounds of anti-entropy.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::machine::config::PeerConfig;
 use rumormill::proto::message::id::MessageId;
@@ -47,7 +47,7 @@ fn publish(world: &mut World, id: NodeId, token: u64) {
 }
 
 /// The messages that a peer holds.
-fn held(world: &World, id: NodeId) -> BTreeSet<MessageId> {
+fn held(world: &World, id: NodeId) -> SortedSet<MessageId> {
     let peer = world.nodes[id].peer().unwrap();
     peer.rumors().list().iter().map(|(_, entry)| *entry.id).collect()
 }

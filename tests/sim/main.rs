@@ -2,14 +2,14 @@
 //!
 //! A run follows from one number. So no clock is read, no loop iterates over a hash map, and every
 //! random generator is seeded with that number. `RUMORMILL_SIM_SEED=N` replays one number and writes
-//! its whole trace into a file. `examples/simulate.rs` includes this file without the tests.
+//! its whole trace into a file. `tools/simulate.rs` includes this file without the tests.
 //!
 //! - [`world`] holds time, the nodes and the queue of events; [`wire`] is its network.
 //! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with
 //!   the clients of [`workload`]. [`slow_chaos`] does so in random networks with faults.
 //! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
 //!   network that had time to heal.
-//! - [`watch`] records what `examples/simulate.rs` shows. [`large`] is a network that grows.
+//! - [`watch`] records what `tools/simulate.rs` shows. [`large`] is a network that grows.
 //! - [`keys`] gives every process an identity, in half of the worlds with seeds.
 //! - [`stores`] knows what each replica of the store must show.
 //! - [`chaos`] injects faults and lets the network heal, [`open`] does so without seeds.

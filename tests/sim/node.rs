@@ -1,9 +1,10 @@
 //! A simulated process: a machine, its connections, and whether it runs.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::kv::request::StoreChange;
 use rumormill::proto::machine::commands::{PeerCommand, PeerReply, SeedChange, SeedCommand};
@@ -178,7 +179,7 @@ pub struct Node {
     pub disk_lost_at: Option<Time>,
     pub body: Option<Body>,
     /// Open and half-open connections: the link of each, and which of its ends this node has.
-    pub conns: BTreeMap<Conn, (usize, usize)>,
+    pub conns: SortedMap<Conn, (usize, usize)>,
     /// The last number given to an incoming connection since the last start.
     pub incoming: Conn,
     /// The greatest connection number that the machine has used since the last start.
@@ -208,7 +209,7 @@ impl Node {
             disks_lost: 0,
             disk_lost_at: None,
             body: None,
-            conns: BTreeMap::new(),
+            conns: SortedMap::new(),
             incoming: 1,
             opened: 0,
             wake: None,

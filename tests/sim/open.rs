@@ -1,10 +1,10 @@
 //! Networks without seeds: malicious reports must not remove any member, partitions must heal, and
 //! an operator's commands must work.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
 use rumormill::proto::machine::config::Membership;
@@ -42,16 +42,16 @@ fn network(number: u64, peers: u8) -> (World, Vec<NodeId>) {
     (world, ids)
 }
 
-fn known_to(world: &World, id: NodeId) -> BTreeSet<Addr> {
+fn known_to(world: &World, id: NodeId) -> SortedSet<Addr> {
     let peer = world.nodes[id].peer().unwrap();
     peer.members().members().map(|(addr, _)| *addr).collect()
 }
 
-fn all_know(world: &World, ids: &[NodeId], members: &BTreeSet<Addr>) -> bool {
+fn all_know(world: &World, ids: &[NodeId], members: &SortedSet<Addr>) -> bool {
     ids.iter().all(|id| known_to(world, *id) == *members)
 }
 
-fn addrs(places: std::ops::Range<u8>) -> BTreeSet<Addr> {
+fn addrs(places: std::ops::Range<u8>) -> SortedSet<Addr> {
     places.map(peer_addr).collect()
 }
 

@@ -3,10 +3,10 @@
 //! A program knows only the replies of its peer, and the time that it was told is left. A client in
 //! another process keeps working for that time, also if its peer has crashed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::claims::{ClaimCommand, ClaimRequest, ClaimTerm};
 use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
@@ -58,7 +58,7 @@ struct Name {
     /// Time up to which a program held the name, or a candidate that then failed may have held it.
     taken_until: Time,
     /// The last request for a vote of each peer that did not hold the name.
-    candidates: BTreeMap<NodeId, Time>,
+    candidates: SortedMap<NodeId, Time>,
 }
 
 /// Since when the network lets a peer reach a working seed, and since when it does.
@@ -70,9 +70,9 @@ pub struct Programs {
     pub all: Vec<Program>,
     /// The programs that are not done.
     open: Vec<ProgramId>,
-    names: BTreeMap<Arc<str>, Name>,
+    names: SortedMap<Arc<str>, Name>,
     /// By peer and seed. Only [`World::check_waits`] fills it.
-    reaches: BTreeMap<(NodeId, NodeId), Reach>,
+    reaches: SortedMap<(NodeId, NodeId), Reach>,
     seeds: usize,
     pub grants: u64,
     pub violations: Vec<String>,

@@ -1,9 +1,8 @@
 //! Checks of a network that had time to heal: invariants 3, 4, 5 and 7 (docs/design/invariants.md),
 //! and a connected overlay.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use rumormill::proto::base::address::{Addr, Incarnation};
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::kv::store::StoreState;
 use rumormill::proto::seed::SeedMachine;
 
@@ -14,11 +13,11 @@ use super::world::World;
 
 /// The invariants that do not hold yet.
 pub fn unsettled(world: &World) -> Vec<Violation> {
-    unsettled_except(world, &BTreeSet::new())
+    unsettled_except(world, &SortedSet::new())
 }
 
 /// The invariants that do not hold yet, if the `excused` peers may miss messages.
-pub fn unsettled_except(world: &World, excused: &BTreeSet<NodeId>) -> Vec<Violation> {
+pub fn unsettled_except(world: &World, excused: &SortedSet<NodeId>) -> Vec<Violation> {
     let mut found = Vec::new();
     registries(world, &mut found);
     lists(world, &mut found);
@@ -87,13 +86,13 @@ pub fn lists(world: &World, found: &mut Vec<Violation>) {
     let in_force = seeds.first().map(|seed| seed.seed_list().seeds.len());
     let configured =
         in_force.unwrap_or_else(|| world.nodes.iter().filter(|node| node.is_seed()).count());
-    let mut expected: BTreeMap<Addr, Incarnation> = BTreeMap::new();
+    let mut expected: SortedMap<Addr, Incarnation> = SortedMap::new();
     if configured == 0 {
         let peers = world.nodes.iter().filter(|node| node.is_peer());
         expected.extend(peers.filter_map(|node| Some((node.addr, node.incarnation()?))));
     }
     // A malicious peer may be registered too.
-    let known: BTreeSet<Addr> =
+    let known: SortedSet<Addr> =
         seeds.iter().flat_map(|seed| seed.registry().members().map(|(addr, _)| *addr)).collect();
     for addr in known {
         let incarnation = |seed: &&SeedMachine| Some(seed.registry().alive(&addr)?.incarnation);
@@ -105,7 +104,7 @@ pub fn lists(world: &World, found: &mut Vec<Violation>) {
     }
     for peer in world.nodes.iter().filter_map(|node| node.peer().map(|peer| (node.addr, peer))) {
         let (addr, peer) = peer;
-        let members: BTreeMap<Addr, Incarnation> =
+        let members: SortedMap<Addr, Incarnation> =
             peer.members().members().map(|(addr, record)| (*addr, record.incarnation)).collect();
         if members != expected {
             let what = format!("knows {members:?}, and there are {expected:?}");
@@ -136,7 +135,7 @@ fn stores(world: &World, found: &mut Vec<Violation>) {
 }
 
 /// A message that any running peer has is on all peers that were members when it was published.
-fn messages(world: &World, excused: &BTreeSet<NodeId>, found: &mut Vec<Violation>) {
+fn messages(world: &World, excused: &SortedSet<NodeId>, found: &mut Vec<Violation>) {
     let Some(checks) = &world.checks else { return };
     let lives: Vec<_> = world.peers_up().into_iter().map(|id| (id, world.nodes[id].life)).collect();
     for (id, publication) in checks.published.iter().filter(|it| !checks.unpromised.contains(it.0))

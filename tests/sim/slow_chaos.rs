@@ -1,13 +1,13 @@
 //! Random networks with limited links, large payloads and some faults. Afterwards each member has
 //! every accepted message, unless it was much slower than the rest or had a fault of its own.
 
-use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::gossip::MAX_PAYLOAD;
 
 use super::bandwidth::{FULL_QUEUES_OF_READERS, Rates};
@@ -61,7 +61,7 @@ struct Run {
     rng: SmallRng,
     load: Workload,
     /// Peers that may miss messages.
-    excused: BTreeSet<NodeId>,
+    excused: SortedSet<NodeId>,
     undo: Vec<Undo>,
 }
 
@@ -73,7 +73,7 @@ impl Run {
         load.world.tally.add("runs without seeds", u64::from(seeds == 0));
         let latency = *[2, 2, 10, 40].choose(&mut rng).unwrap();
         load.world.conditions.latency.1 = Duration::from_millis(latency);
-        Self { rng, load, excused: BTreeSet::new(), undo: Vec::new() }
+        Self { rng, load, excused: SortedSet::new(), undo: Vec::new() }
     }
 
     /// Draws a number such that each order of magnitude is equally likely.
@@ -276,7 +276,7 @@ fn networks_with_limited_links_lose_no_accepted_message() {
     for (number, (of_run, broken)) in numbers.clone().zip(&outcomes) {
         tally.merge(of_run);
         // A promise is named before the first colon. Only its first breach is printed.
-        let mut named = BTreeSet::new();
+        let mut named = SortedSet::new();
         for breach in broken.iter().filter(|breach| named.insert(breach.split(':').next())) {
             println!("RUMORMILL_SIM_SEED={number}: {breach:.300}");
         }

@@ -11,10 +11,10 @@
 //! them that are still there, and no value that the client was never shown. If a client saw that a
 //! value is gone, no replica serves it that value later.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rumormill::proto::base::replica_name::Replica;
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::version_vector::{Dot, Seen, VersionVector};
 use rumormill::proto::kv::request::{Done, Reply, StoreChange, StoreError, seen_of};
 use rumormill::proto::kv::store::StoreState;
@@ -26,10 +26,10 @@ use super::disk::Content;
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaDisk {
     name: Option<Replica>,
-    context: BTreeMap<Replica, u64>,
+    context: SortedMap<Replica, u64>,
     lamport: u64,
     seals: Vec<Arc<Write>>,
-    versions: BTreeMap<Arc<str>, Vec<Version>>,
+    versions: SortedMap<Arc<str>, Vec<Version>>,
 }
 
 impl Content for ReplicaDisk {
@@ -100,19 +100,19 @@ fn had_seen(write: &Write, past: &VersionVector, dot: &Dot) -> bool {
 /// Every write of a run.
 #[derive(Default)]
 pub struct Stores {
-    writes: BTreeMap<Dot, Arc<Write>>,
+    writes: SortedMap<Dot, Arc<Write>>,
     /// The seals among all writes.
-    seals: BTreeMap<Dot, Arc<Write>>,
+    seals: SortedMap<Dot, Arc<Write>>,
     /// For each open request its keys, and the token of the earlier answer whose metadata the
     /// client sent.
-    asking: BTreeMap<u64, (Vec<Arc<str>>, Option<u64>)>,
+    asking: SortedMap<u64, (Vec<Arc<str>>, Option<u64>)>,
     /// The writes that a client had seen when a request was answered, by token.
-    knew: BTreeMap<u64, BTreeSet<Dot>>,
+    knew: SortedMap<u64, SortedSet<Dot>>,
     /// The writes whose values were gone for the client. It had replaced them itself, or had seen a
     /// value whose writer had.
-    gone: BTreeMap<u64, BTreeSet<Dot>>,
-    gone_at: BTreeMap<Dot, BTreeSet<Dot>>,
-    knew_at: BTreeMap<Dot, BTreeSet<Dot>>,
+    gone: SortedMap<u64, SortedSet<Dot>>,
+    gone_at: SortedMap<Dot, SortedSet<Dot>>,
+    knew_at: SortedMap<Dot, SortedSet<Dot>>,
 }
 
 impl Stores {
@@ -208,7 +208,7 @@ impl Stores {
         &mut self,
         token: u64,
         edits: impl Iterator<Item = (&'a Arc<str>, &'a Edited)>,
-        known: Option<&BTreeSet<Dot>>,
+        known: Option<&SortedSet<Dot>>,
         store: &StoreState,
     ) -> Option<String> {
         let (mut knows, mut wrong) = (known.cloned().unwrap_or_default(), None);
@@ -237,10 +237,10 @@ impl Stores {
         &mut self,
         token: u64,
         key: &str,
-        mut gone: BTreeSet<Dot>,
+        mut gone: SortedSet<Dot>,
         shown: impl IntoIterator<Item = &'a Dot>,
     ) {
-        let shown: BTreeSet<&Dot> = shown.into_iter().collect();
+        let shown: SortedSet<&Dot> = shown.into_iter().collect();
         let known = self.knew.get(&token).into_iter().flatten();
         let of_key = |dot: &&Dot| self.writes.get(dot).is_some_and(|write| &*write.key == key);
         gone.extend(known.filter(of_key).filter(|dot| !shown.contains(dot)).cloned());
@@ -250,19 +250,19 @@ impl Stores {
 
     /// The writes that a client has seen after it was shown a write: the write itself, and those
     /// that its own client had seen.
-    fn behind(&self, dot: &Dot) -> BTreeSet<Dot> {
+    fn behind(&self, dot: &Dot) -> SortedSet<Dot> {
         let mut all = match (self.knew_at.get(dot), self.writes.get(dot)) {
             (Some(known), _) => known.clone(),
             // The client got no answer, or sent no metadata. So only the write's own version vector
             // counts.
             (None, Some(write)) => self.told(write),
-            (None, None) => BTreeSet::new(),
+            (None, None) => SortedSet::new(),
         };
         all.insert(dot.clone());
         all
     }
 
-    fn told(&self, write: &Write) -> BTreeSet<Dot> {
+    fn told(&self, write: &Write) -> SortedSet<Dot> {
         let past = self.full(&write.past.clock);
         self.writes.keys().filter(|dot| had_seen(write, &past, dot)).cloned().collect()
     }
@@ -298,7 +298,7 @@ impl Stores {
         &mut self,
         token: u64,
         dot: Dot,
-        known: Option<BTreeSet<Dot>>,
+        known: Option<SortedSet<Dot>>,
         store: &StoreState,
     ) -> Option<String> {
         let write = self.writes.get(&dot)?.clone();
@@ -324,8 +324,8 @@ impl Stores {
     /// Returns an error if a replica shows wrong values.
     pub fn judge(&self, store: &StoreState) -> Option<String> {
         let context = &self.full(store.context());
-        let mut stands: BTreeMap<&str, BTreeSet<&Dot>> = BTreeMap::new();
-        let mut writes: BTreeMap<&str, Vec<&Write>> = BTreeMap::new();
+        let mut stands: SortedMap<&str, SortedSet<&Dot>> = SortedMap::new();
+        let mut writes: SortedMap<&str, Vec<&Write>> = SortedMap::new();
         for (replica, count) in context.iter() {
             for count in 1..=count {
                 let dot = Dot { replica: replica.clone(), count };
@@ -352,7 +352,7 @@ impl Stores {
             });
         }
         stands.retain(|_, dots| !dots.is_empty());
-        let shown: BTreeMap<&str, BTreeSet<&Dot>> =
+        let shown: SortedMap<&str, SortedSet<&Dot>> =
             store.iter().map(|(key, of)| (&**key, of.iter().map(|v| &v.dot).collect())).collect();
         (shown != stands).then(|| format!("shows {shown:?}, and by what it has seen {stands:?}"))
     }

@@ -1,10 +1,10 @@
 //! Records for the output of a run: counts of log lines, and when each message reached each peer.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill::net::codec;
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::event::Event;
 use rumormill::proto::message::id::MessageId;
@@ -22,8 +22,8 @@ pub struct Spread {
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
     /// How often each line was logged.
-    pub lines: BTreeMap<String, u64>,
-    pub messages: BTreeMap<MessageId, Spread>,
+    pub lines: SortedMap<String, u64>,
+    pub messages: SortedMap<MessageId, Spread>,
     /// The bytes that all nodes have sent to each other, if they are counted. Counting is slow.
     pub sent: Option<u64>,
     frame: Vec<u8>,

@@ -1,10 +1,11 @@
 //! Clients that publish and write over limited links, and the record of what each peer delivered.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::gossip::MAX_PAYLOAD;
 use rumormill::proto::kv::request::Request;
@@ -69,11 +70,11 @@ pub struct Workload {
     pub world: World,
     pub peers: Vec<NodeId>,
     /// The accepted messages, each with its publisher and the time at which it was due.
-    pub accepted: BTreeMap<MessageId, (NodeId, Time)>,
+    pub accepted: SortedMap<MessageId, (NodeId, Time)>,
     /// When each peer delivered each message.
-    pub delivered: BTreeMap<NodeId, BTreeMap<MessageId, Time>>,
+    pub delivered: SortedMap<NodeId, SortedMap<MessageId, Time>>,
     network: Network,
-    clients: BTreeMap<NodeId, Client>,
+    clients: SortedMap<NodeId, Client>,
     tokens: u64,
 }
 
@@ -126,7 +127,7 @@ impl Workload {
         let id = self.world.add(me, Kind::Peer(config));
         self.world.start(id);
         self.peers.push(id);
-        self.delivered.insert(id, BTreeMap::new());
+        self.delivered.insert(id, SortedMap::new());
         id
     }
 

@@ -1,12 +1,13 @@
 //! Time, the nodes, and the queue of events.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::identity::Identity;
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::Seen;
 use rumormill::proto::kv::request::seen_of;
@@ -74,11 +75,11 @@ pub struct World {
     queue: Queue,
     pub nodes: Vec<Node>,
     /// The disks of seeds.
-    pub disks: BTreeMap<NodeId, Disk<SeedState>>,
+    pub disks: SortedMap<NodeId, Disk<SeedState>>,
     /// The disks of peers.
-    pub replica_disks: BTreeMap<NodeId, Disk<ReplicaDisk>>,
+    pub replica_disks: SortedMap<NodeId, Disk<ReplicaDisk>>,
     /// The lineage and the neighbours that each peer had at its last end, unless it has lost its disk.
-    peer_files: BTreeMap<NodeId, (String, Vec<Addr>)>,
+    peer_files: SortedMap<NodeId, (String, Vec<Addr>)>,
     /// True if a peer without seeds dials the neighbours of its last run.
     pub keeps_neighbours: bool,
     /// True if disks survive crashes.
@@ -89,7 +90,7 @@ pub struct World {
     pub keeps_identities: bool,
     /// The identities of the other seeds that each seed has stored, in the order in which it met
     /// them.
-    pub(super) met: BTreeMap<NodeId, Vec<(Addr, Identity)>>,
+    pub(super) met: SortedMap<NodeId, Vec<(Addr, Identity)>>,
     pub(super) places: HashMap<Addr, NodeId>,
     pub(super) links: Vec<Link>,
     pub conditions: Conditions,
@@ -106,7 +107,7 @@ pub struct World {
     pub tally: Tally,
     /// The version vectors that clients of the store were given, by the token of their last
     /// request.
-    pub sessions: BTreeMap<u64, Seen>,
+    pub sessions: SortedMap<u64, Seen>,
     /// One member list that all peers share, if set. It saves the memory that many peers need.
     pub shared: Option<SharedMembers>,
     /// The programs that claim names, if there are any.
@@ -122,14 +123,14 @@ impl World {
             now: START,
             queue: Queue::default(),
             nodes: Vec::new(),
-            disks: BTreeMap::new(),
-            replica_disks: BTreeMap::new(),
-            peer_files: BTreeMap::new(),
+            disks: SortedMap::new(),
+            replica_disks: SortedMap::new(),
+            peer_files: SortedMap::new(),
             keeps_neighbours: false,
             disks_survive: false,
             keyed: false,
             keeps_identities: false,
-            met: BTreeMap::new(),
+            met: SortedMap::new(),
             places: HashMap::new(),
             links: Vec::new(),
             conditions: Conditions::default(),
@@ -140,7 +141,7 @@ impl World {
             watch: None,
             replies: None,
             tally: Tally::default(),
-            sessions: BTreeMap::new(),
+            sessions: SortedMap::new(),
             shared: None,
             programs: None,
             claim_flaw: ClaimFlaw::None,

@@ -5,9 +5,8 @@
 //! it was denied or never answered, because it may have taken effect. The request for a death
 //! begins when a seed first proposes it, and has no answer. Only a list shows that it happened.
 
-use std::collections::BTreeSet;
-
 use rumormill::proto::base::address::Incarnation;
+use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::membership::registry::Status;
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
@@ -68,8 +67,8 @@ pub type Requester = u64;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct History {
     tester: LinearizabilityTester<Requester, Membership>,
-    open: BTreeSet<Requester>,
-    begun: BTreeSet<Requester>,
+    open: SortedSet<Requester>,
+    begun: SortedSet<Requester>,
     pub linearizable: bool,
 }
 
@@ -77,8 +76,8 @@ impl History {
     pub fn new(start: Entry) -> Self {
         Self {
             tester: LinearizabilityTester::new(Membership(start)),
-            open: BTreeSet::new(),
-            begun: BTreeSet::new(),
+            open: SortedSet::new(),
+            begun: SortedSet::new(),
             linearizable: true,
         }
     }

@@ -1,11 +1,11 @@
 //! The identities of the seeds, pinned by CONFIG or on first use.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::network::Network;
 
 /// The identity of a seed could not be written to disk.
@@ -28,7 +28,7 @@ pub struct KnownSeeds(Mutex<KnownIdentities>);
 struct KnownIdentities {
     /// The seeds, each with its identity if that is known. Seeds may be added, because they can be
     /// replaced.
-    of: BTreeMap<Addr, Option<Identity>>,
+    of: SortedMap<Addr, Option<Identity>>,
     keep: PersistFn,
 }
 

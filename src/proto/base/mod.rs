@@ -13,6 +13,7 @@ pub mod planted;
 pub(super) mod planted;
 pub mod replica_name;
 pub mod signature;
+pub mod sorted;
 pub mod time;
 pub mod timers;
 pub mod version_vector;

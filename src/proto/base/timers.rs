@@ -1,20 +1,19 @@
 //! The timers of a machine. Each has a name, and is set at most once. They fire in deadline order,
 //! with ties broken by name.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::time::Time;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 
 /// A set of named timers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Timers<T> {
-    order: BTreeSet<(Time, T)>,
-    at: BTreeMap<T, Time>,
+    order: SortedSet<(Time, T)>,
+    at: SortedMap<T, Time>,
 }
 
 impl<T: Ord + Clone> Default for Timers<T> {
     fn default() -> Self {
-        Self { order: BTreeSet::new(), at: BTreeMap::new() }
+        Self { order: SortedSet::new(), at: SortedMap::new() }
     }
 }
 

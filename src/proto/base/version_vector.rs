@@ -6,7 +6,6 @@
 //! order. A client may also have seen *single writes* out of sequence, such as write 7 after writes
 //! 1 to 3 ([`Seen`]).
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,6 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::replica_name::{self, Name, Replica};
+use crate::proto::base::sorted::{SortedMap, sort};
 
 /// The identity of one write.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -336,7 +336,7 @@ impl Seen {
     /// Folds contiguous single writes into `clock`: count 3 plus dot 4 becomes count 4. Then drops
     /// the entries of the floor that the version vector covers.
     fn normalize(&mut self) {
-        self.extra.sort();
+        sort(&mut self.extra);
         self.extra.dedup();
         self.absorb(|clock, single| clock.get(&single.replica) + 1 >= single.count);
     }
@@ -437,7 +437,7 @@ impl Seen {
 
 impl fmt::Display for VersionVector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let map: BTreeMap<&str, u64> = self.iter().map(|(name, count)| (&**name, count)).collect();
+        let map: SortedMap<&str, u64> = self.iter().map(|(name, count)| (&**name, count)).collect();
         write!(f, "{map:?}")
     }
 }

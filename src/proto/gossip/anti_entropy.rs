@@ -20,6 +20,7 @@ use super::list::{MAX_MESSAGES, MessageList};
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use super::reconcile::{self, Findings, PendingQuestion};
 use super::uplink::LARGE;
+use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::event::Severity;
@@ -267,7 +268,7 @@ impl Plumtree {
                 settled || !is_unoffered && (link.guest || received <= link.since)
             }
         });
-        lacking.sort_unstable();
+        sort(&mut lacking);
         lacking.dedup();
         self.counters.resent += resent;
         lacking

@@ -4,8 +4,6 @@
 //! An announcement names messages by their origin and runs of numbers. Many announcements share one
 //! frame, so they stay far smaller than the messages. A message is never sent twice over a link.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use super::MAX_PAYLOAD;
@@ -14,6 +12,7 @@ use super::plumtree::{
 };
 use super::runs::{gather, is_sane};
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -104,13 +103,14 @@ impl Plumtree {
     fn add_missing(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, name: (Tag, u64)) -> bool {
         let Some(link) = self.links.get_mut(&conn) else { return false };
         let is_full = self.missing.len() >= MAX_MISSING || link.missing >= MAX_MISSING_OF_LINK;
-        if let Entry::Vacant(position) = self.missing.entry(name) {
+        if !self.missing.contains_key(&name) {
             if is_full {
                 turn.over_limit(Limit::Announced, Some(link.peer));
                 return false;
             }
             link.missing += 1;
-            position.insert(MissingMessage { first_announcer: conn, ..MissingMessage::default() });
+            let missing = MissingMessage { first_announcer: conn, ..MissingMessage::default() };
+            self.missing.insert(name, missing);
         }
         self.add_announcer(conn, name);
         true
@@ -171,7 +171,7 @@ impl Plumtree {
     /// Requests announced messages that have not arrived. All requests that are due to the same
     /// announcer share one frame.
     pub(super) fn request_missing(&mut self, turn: &mut PeerTurn<'_>, first: (Tag, u64)) {
-        let mut wants: BTreeMap<Conn, BTreeMap<Tag, Vec<u64>>> = BTreeMap::new();
+        let mut wants: SortedMap<Conn, SortedMap<Tag, Vec<u64>>> = SortedMap::new();
         let delay = self.graft_delay();
         let mut next = Some(first);
         let mut asked = 0;

@@ -15,7 +15,6 @@
 //! deliveries do not pay for it.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,6 +26,7 @@ use super::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 pub use crate::compat::proto::gossip_list::*;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::message::id::{MessageId, message_id, published};
 use crate::proto::message::{Gossip, Tag};
@@ -181,7 +181,7 @@ pub struct MessageList {
     /// `fresh` and messages published before their origin's `compared_from`.
     index: IdIndex,
     /// IDs that are in `index` although their messages are not stored.
-    placeholders: BTreeSet<MessageId>,
+    placeholders: SortedSet<MessageId>,
     indexed: u64,
     fresh: Vec<u64>,
     /// Latest time of publication among the messages dropped for lack of room, by this peer's

@@ -5,10 +5,10 @@
 //! once no other neighbour offers anything from it. The report does not keep a message out, so a
 //! neighbour that lies about its floor suppresses nothing.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::list::MessageList;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
@@ -33,7 +33,7 @@ struct Dropped {
 
 #[derive(Debug, Default)]
 pub(super) struct MissedMessages {
-    origins: BTreeMap<Tag, Dropped>,
+    origins: SortedMap<Tag, Dropped>,
     /// Number of messages that were reported.
     pub count: u64,
 }

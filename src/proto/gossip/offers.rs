@@ -4,7 +4,6 @@
 //! any peer behind it has no room. A peer waits only for lower numbers of the same origin, so waiting
 //! peers form no cycle. No peer waits for a slow neighbour (docs/design/slow-links.md).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::MAX_PAYLOAD;
@@ -12,6 +11,7 @@ use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES, MAX_MESSAGES_OF_PE
 use super::owed::{MAX_OFFERED, fits_offer};
 use super::plumtree::{Link, Plumtree, PlumtreeTimer};
 use super::uplink::NextOffer;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::event::Severity;
@@ -148,8 +148,8 @@ impl Plumtree {
 
     /// For each origin with owed messages: the lowest number that is owed, and the approximate count and
     /// bytes of the messages from there on.
-    fn backlogs(&self, links: &[&Link]) -> BTreeMap<Tag, (u64, (usize, usize))> {
-        let mut lowest: BTreeMap<Tag, u64> = BTreeMap::new();
+    fn backlogs(&self, links: &[&Link]) -> SortedMap<Tag, (u64, (usize, usize))> {
+        let mut lowest: SortedMap<Tag, u64> = SortedMap::new();
         for (tag, next) in links.iter().flat_map(|link| link.owed.due_origins()) {
             lowest.entry(tag).and_modify(|it| *it = next.min(*it)).or_insert(next);
         }

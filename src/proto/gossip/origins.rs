@@ -4,7 +4,7 @@
 //! The number of origins is bounded, and fake origins cannot crowd out members. For each peer this
 //! file also limits the rate of its messages, and estimates its clock.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use super::runs::RunSet;
 use super::{AGE_ERROR, MAX_AGE};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::message::id::{published, tag};
 use crate::proto::message::{Gossip, Tag};
@@ -190,10 +191,10 @@ pub(super) struct OriginTable {
     slots: Vec<Option<OriginState>>,
     free: Vec<usize>,
     by_name: HashMap<(Addr, Incarnation), usize>,
-    by_tag: BTreeMap<Tag, usize>,
-    peers: BTreeMap<Addr, PeerUsage>,
+    by_tag: SortedMap<Tag, usize>,
+    peers: SortedMap<Addr, PeerUsage>,
     /// Origins that were not members when their first message arrived.
-    non_members: BTreeSet<usize>,
+    non_members: SortedSet<usize>,
 }
 
 impl OriginTable {

@@ -4,12 +4,13 @@
 //! push had to be left out. Owed messages are offered by origin and in order of their numbers, until the
 //! neighbour requests or declines them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::time::Duration;
 
 use super::list::MessageList;
 use super::runs::{BitWindow, gather, is_sane};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::message::signal::{Answer, Offer};
 use crate::proto::message::{Runs, Tag};
@@ -52,7 +53,7 @@ struct Declined {
 pub(super) struct Owed {
     /// Log positions of the messages. Those that the neighbour is known to have no longer count.
     positions: BitWindow,
-    origins: BTreeMap<Tag, OwedRange>,
+    origins: SortedMap<Tag, OwedRange>,
     /// The origin of the last offer. Origins take turns.
     last_origin: Tag,
     /// The first log position after the link came up.
@@ -71,7 +72,7 @@ impl Owed {
     pub fn new(list: &MessageList) -> Self {
         Self {
             positions: BitWindow::starting(list.first_position()),
-            origins: BTreeMap::new(),
+            origins: SortedMap::new(),
             last_origin: Tag::default(),
             first_due: list.next_position(),
             put_off: None,

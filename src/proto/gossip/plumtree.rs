@@ -20,7 +20,6 @@
 //! A message crosses a link at most once in each direction, and is delivered to the application
 //! once.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +40,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::Signing;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::commands::{Delivery, PeerReply, PublishError};
@@ -268,13 +268,13 @@ pub struct Plumtree {
     pub(super) watches_parent: bool,
     pub(super) list: MessageList,
     pub(super) unverified: UnverifiedMessages,
-    pub(super) links: BTreeMap<Conn, Link>,
+    pub(super) links: SortedMap<Conn, Link>,
     pub(super) tree: TreePosition,
-    pub(super) missing: BTreeMap<(Tag, u64), MissingMessage>,
+    pub(super) missing: SortedMap<(Tag, u64), MissingMessage>,
     pub(crate) uplink: Uplink,
     pub(super) downlink: DownlinkRate,
     /// The links to which messages are owed.
-    pub(super) creditors: BTreeSet<Conn>,
+    pub(super) creditors: SortedSet<Conn>,
     pub(super) missed: MissedMessages,
     pub(super) timers: Timers<PlumtreeTimer>,
     pub(super) counters: Counters,
@@ -291,12 +291,12 @@ impl Plumtree {
             watches_parent: config.topology.overlay == Overlay::ScaleFree,
             list: MessageList::default(),
             unverified: UnverifiedMessages::default(),
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             tree: TreePosition::default(),
-            missing: BTreeMap::new(),
+            missing: SortedMap::new(),
             uplink: Uplink::default(),
             downlink: DownlinkRate::default(),
-            creditors: BTreeSet::new(),
+            creditors: SortedSet::new(),
             missed: MissedMessages::default(),
             timers: Timers::default(),
             counters: Counters::default(),

@@ -7,9 +7,10 @@
 //!
 //! Only links whose other side has sent a signal are known here.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
@@ -189,7 +190,7 @@ pub(crate) enum NextOffer {
 
 #[derive(Debug, Default)]
 pub(crate) struct Uplink {
-    links: BTreeMap<Conn, Outflow>,
+    links: SortedMap<Conn, Outflow>,
     /// Links that need a mark at the end of this turn.
     unmarked: Vec<Conn>,
     /// Bytes a second at which this peer has lately fetched messages.

@@ -4,11 +4,11 @@
 //! forged dependency may never arrive, so the buffer is bounded. The oldest entry is evicted first,
 //! because an honest write waits only while its dependency is in transit.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::write::Write;
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::version_vector::Dot;
 
 /// Maximum number of writes that wait for their causal past, and their maximum bytes.
@@ -25,10 +25,10 @@ struct BufferedWrite {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct CausalBuffer {
-    writes: BTreeMap<Dot, BufferedWrite>,
+    writes: SortedMap<Dot, BufferedWrite>,
     /// Pairs of a missing write and a write that waits for it.
-    by_cause: BTreeSet<(Dot, Dot)>,
-    by_arrival: BTreeMap<u64, Dot>,
+    by_cause: SortedSet<(Dot, Dot)>,
+    by_arrival: SortedMap<u64, Dot>,
     arrivals: u64,
     bytes: usize,
 }

@@ -7,7 +7,6 @@
 //! marks an unseen version as seen.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +19,7 @@ use super::store::StoreState;
 use super::write::{MAX_ENDED, Write};
 use crate::proto::base::replica_name;
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Seen, VersionVector};
 use crate::proto::machine::turn::PeerTurn;
@@ -107,7 +107,7 @@ impl StoreState {
                 .map(|(addr, incarnation)| (addr, incarnation, replica, count))
         });
         let usual: Vec<(SocketAddr, u64, &Replica, u64)> = usual.collect();
-        let mut newest: BTreeMap<SocketAddr, u64> = BTreeMap::new();
+        let mut newest: SortedMap<SocketAddr, u64> = SortedMap::new();
         for &(addr, incarnation, ..) in &usual {
             newest.entry(addr).and_modify(|of| *of = incarnation.max(*of)).or_insert(incarnation);
         }

@@ -9,7 +9,7 @@
 //! as a whole, and an invalid one changes nothing.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::snapshot::{Merged, Snapshot};
@@ -18,6 +18,7 @@ use super::table::{CHANGE, Garbage, MAX_STEP, Table};
 use super::write::{Version, Write, size_of, sort_versions};
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::message::Runs;
 
@@ -36,7 +37,7 @@ pub(super) struct Merge {
     /// The contexts of this replica and of the sender at the beginning.
     ours: VersionVector,
     theirs: VersionVector,
-    standing: BTreeMap<Replica, Runs>,
+    standing: SortedMap<Replica, Runs>,
     /// The keys of the snapshot that are not merged yet.
     news: VecDeque<Entry>,
     /// Number of further keys that may lose a version. Each such key needs its own overwrite or
@@ -200,7 +201,7 @@ impl StoreState {
         if self.covers(&snapshot.context) {
             return Ok(Merged::default());
         }
-        let keys: BTreeMap<_, _> = snapshot.versions.into_iter().collect();
+        let keys: SortedMap<_, _> = snapshot.versions.into_iter().collect();
         snapshot.versions = keys.into_iter().collect();
         let (mut merge, mut changed) = (Merge::begin(self, &mut snapshot)?, Vec::new());
         while !merge.step(&mut changed)? {}
@@ -226,7 +227,7 @@ fn unseen(store: &StoreState, snapshot: &Snapshot) -> u64 {
     unseen.fold(0, u64::saturating_add)
 }
 
-fn is_standing(standing: &BTreeMap<Replica, Runs>, dot: &Dot) -> bool {
+fn is_standing(standing: &SortedMap<Replica, Runs>, dot: &Dot) -> bool {
     standing.get(&dot.replica).is_some_and(|of| {
         let after = of.partition_point(|(first, _)| *first <= dot.count);
         let before = after.checked_sub(1).and_then(|index| of.get(index));

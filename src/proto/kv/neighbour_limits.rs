@@ -1,8 +1,8 @@
 //! Per-neighbour rate limits on the work and traffic that a neighbour can cause at this replica.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Conn;
@@ -59,7 +59,7 @@ pub(super) struct Limits {
 
 /// The state of each neighbour.
 #[derive(Debug, Default)]
-pub(super) struct NeighbourLimits(BTreeMap<Conn, NeighbourState>);
+pub(super) struct NeighbourLimits(SortedMap<Conn, NeighbourState>);
 
 impl NeighbourLimits {
     fn of(&mut self, conn: Conn) -> &mut NeighbourState {

@@ -14,7 +14,6 @@
 //! does so when other replicas have seen more of its writes than it has itself
 //! (docs/design/store.md).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +33,7 @@ pub use crate::compat::proto::kv_replica::*;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
@@ -103,7 +103,7 @@ pub struct Replication {
     pub(super) store: StoreState,
     pub(super) config: StoreConfig,
     pub(super) durability: DurableQueue,
-    blocked: BTreeMap<u64, BlockedRequest>,
+    blocked: SortedMap<u64, BlockedRequest>,
     neighbours: NeighbourLimits,
     /// Incarnations that had ended at the last check, with their last writes.
     pub(super) ended_lives: VersionVector,
@@ -155,7 +155,7 @@ impl Replication {
             store,
             config,
             durability: DurableQueue::default(),
-            blocked: BTreeMap::new(),
+            blocked: SortedMap::new(),
             neighbours: NeighbourLimits::default(),
             ended_lives: VersionVector::new(),
             announced: AnnouncedContext::default(),
@@ -333,7 +333,7 @@ impl Replication {
     fn persist_applied(&mut self, turn: &mut PeerTurn<'_>, applied: &[Arc<Write>]) {
         self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
         let keys = applied.iter().filter(|write| !write.is_seal()).map(|write| write.key.clone());
-        let keys: BTreeSet<Arc<str>> = keys.collect();
+        let keys: SortedSet<Arc<str>> = keys.collect();
         let writes = applied.iter().cloned().map(StoreChange::Write);
         let changes = writes.chain(self.versions_of(keys.iter().cloned())).collect();
         self.durability.persist(turn, changes);
@@ -638,7 +638,7 @@ impl Replication {
         };
         let mut tokens: Vec<(u64, u64)> =
             self.blocked.iter().map(|(token, waiting)| (order(waiting), *token)).collect();
-        tokens.sort_unstable();
+        sort(&mut tokens);
         for (_, token) in tokens {
             let is_ready =
                 self.blocked.get(&token).is_some_and(|BlockedRequest { request, seen }| {

@@ -1,6 +1,5 @@
 //! The requests of clients with their answers, and what a replica persists and counts.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use super::condition::{Condition, ETag};
@@ -10,6 +9,7 @@ pub use super::write::{Edit, Edited};
 use super::write::{Version, Write, size_of};
 pub use crate::compat::proto::kv_request::*;
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::version_vector::{Seen, VersionVector};
 
 /// Maximum number of writes in one batch. A batch runs in a single turn, which blocks all other
@@ -223,7 +223,7 @@ fn check_edits<'a>(
     if edits.len() > MAX_EDITS {
         return Err(StoreError::TooManyEdits);
     }
-    let mut keys = BTreeSet::new();
+    let mut keys = SortedSet::new();
     for Edit { key, value } in edits {
         if let Some(value) = value {
             check_write(key, value, max_key).map_err(|error| error.of(key))?;

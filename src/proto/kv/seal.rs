@@ -17,12 +17,12 @@
 //! seals in dependency order.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::write::Write;
 use crate::proto::base::replica_name::{self, Replica, SEAL_SIGN};
+use crate::proto::base::sorted::{SortedMap, sort, sort_by_key};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 
@@ -62,10 +62,10 @@ struct EndedIncarnation {
 #[derive(Clone, Debug, Default)]
 pub struct Seals {
     records: Vec<SealRecord>,
-    by_sealer: BTreeMap<Replica, Vec<u32>>,
+    by_sealer: SortedMap<Replica, Vec<u32>>,
     /// The ended incarnations of each address, in ascending order. This map never shrinks. To save
     /// memory, it holds incarnation numbers instead of full replica names.
-    ended: BTreeMap<SocketAddr, Vec<EndedIncarnation>>,
+    ended: SortedMap<SocketAddr, Vec<EndedIncarnation>>,
 }
 
 /// A view of a version vector that also includes the writes covered by its seals.
@@ -263,7 +263,7 @@ impl Seals {
         let lacking =
             self.records.iter().zip(0_u32..).filter(|(_, seal)| !view.covers_seal(*seal, None));
         let mut lacking: Vec<(&SealRecord, u32)> = lacking.collect();
-        lacking.sort_by_key(|(kept, _)| (kept.depth, &kept.dot));
+        sort_by_key(&mut lacking, |&(kept, _)| (kept.depth, &kept.dot));
         lacking.into_iter().map(|(_, seal)| seal).collect()
     }
 
@@ -274,7 +274,7 @@ impl Seals {
 
     /// Rebuilds the original writes for these seal indexes, in the given order.
     pub(super) fn writes(&self, seals: &[u32]) -> Vec<Arc<Write>> {
-        let mut ends: BTreeMap<u32, Vec<Dot>> = seals.iter().map(|seal| (*seal, vec![])).collect();
+        let mut ends: SortedMap<u32, Vec<Dot>> = seals.iter().map(|seal| (*seal, vec![])).collect();
         if ends.is_empty() {
             return Vec::new();
         }
@@ -289,7 +289,7 @@ impl Seals {
         let writes = seals.iter().filter_map(|seal| {
             let SealRecord { dot, past, lamport, at, .. } = self.records.get(*seal as usize)?;
             let mut replaces = ends.remove(seal)?;
-            replaces.sort();
+            sort(&mut replaces);
             Some(Arc::new(Write {
                 own: dot.count.saturating_sub(1),
                 dot: dot.clone(),

@@ -9,7 +9,7 @@
 //! or of two requests are never put together, and no part may be missing. A snapshot that is larger
 //! than it claims, or larger than any store, is refused.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use super::table::{Garbage, MAX_STEP, Table};
 use super::write::{Version, Write};
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{MAX_COUNT, VersionVector};
 use crate::proto::gossip::runs;
@@ -80,7 +81,7 @@ impl StoreState {
 
     /// The present state without the seals, which may be many.
     pub fn snapshot_without_seals(&self, seen: &VersionVector) -> Snapshot {
-        let mut standing: BTreeMap<&Replica, Vec<u64>> = BTreeMap::new();
+        let mut standing: SortedMap<&Replica, Vec<u64>> = SortedMap::new();
         let mut versions = Vec::new();
         let theirs = self.seals.view(seen);
         for (key, of) in self.iter() {
@@ -152,7 +153,7 @@ struct SnapshotServe {
     context: VersionVector,
     lamport: u64,
     /// Number of writes that the receiver has seen of each replica with current versions.
-    known: BTreeMap<Replica, u64>,
+    known: SortedMap<Replica, u64>,
     parts: u64,
     /// Seals that are still to be sent, by number.
     seals: VecDeque<u32>,
@@ -175,16 +176,16 @@ pub(super) struct SnapshotTransfers {
     /// Maximum bytes of one snapshot.
     pub limit: u64,
     rounds: u64,
-    serving: BTreeMap<Conn, SnapshotServe>,
+    serving: SortedMap<Conn, SnapshotServe>,
     /// Time at which the last snapshot was begun over each link.
-    begun: BTreeMap<Conn, Time>,
+    begun: SortedMap<Conn, Time>,
     /// The data of ended transfers and merges.
     pub garbage: Garbage,
 }
 
 impl Default for SnapshotTransfers {
     fn default() -> Self {
-        let (serving, begun) = (BTreeMap::new(), BTreeMap::new());
+        let (serving, begun) = (SortedMap::new(), SortedMap::new());
         let garbage = Garbage::default();
         Self { fetching: None, limit: MAX_FETCHED, rounds: 0, serving, begun, garbage }
     }

@@ -3,12 +3,13 @@
 //! A copy of a table shares nearly all memory with its original. So a snapshot or an export keeps
 //! the state of one moment while writes continue.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::write::{Version, size_of};
 use crate::proto::base::cow_map::{CowMap, Cursor};
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::Dot;
 
@@ -26,9 +27,9 @@ pub(super) struct Table {
     versions: CowMap<Arc<str>, Arc<[Version]>>,
     /// The dots of all current versions, by replica. Clients can read only these versions, so
     /// client metadata can omit all other dots.
-    live: BTreeMap<Replica, CowMap<u64, ()>>,
+    live: SortedMap<Replica, CowMap<u64, ()>>,
     /// By the replica that wrote the value.
-    deadlines: BTreeMap<Replica, Deadlines>,
+    deadlines: SortedMap<Replica, Deadlines>,
     /// Number of versions with a time to live but no deadline.
     undated: usize,
     /// Bytes of the keys and their versions.
@@ -40,11 +41,11 @@ impl Table {
         &self.versions
     }
 
-    pub fn live(&self) -> &BTreeMap<Replica, CowMap<u64, ()>> {
+    pub fn live(&self) -> &SortedMap<Replica, CowMap<u64, ()>> {
         &self.live
     }
 
-    pub fn deadlines(&self) -> &BTreeMap<Replica, Deadlines> {
+    pub fn deadlines(&self) -> &SortedMap<Replica, Deadlines> {
         &self.deadlines
     }
 
@@ -117,7 +118,7 @@ impl Table {
 }
 
 fn remove<K: Clone + Ord, V: Clone>(
-    index: &mut BTreeMap<Replica, CowMap<K, V>>,
+    index: &mut SortedMap<Replica, CowMap<K, V>>,
     replica: &Replica,
     key: &K,
 ) {
@@ -180,9 +181,10 @@ impl Garbage {
             && let Some(table) = self.tables.last_mut()
         {
             let freed = table.versions.drop_chunk().or_else(|| {
-                let mut deadlines = table.deadlines.last_entry()?;
-                let freed = deadlines.get_mut().drop_chunk();
-                freed.or_else(|| Some(deadlines.remove().len()))
+                let (replica, mut deadlines) = table.deadlines.pop_last()?;
+                let Some(freed) = deadlines.drop_chunk() else { return Some(0) };
+                table.deadlines.insert(replica, deadlines);
+                Some(freed)
             });
             if freed.is_none() {
                 self.tables.pop();

@@ -7,12 +7,12 @@
 //! Skew is logged at most once an hour per process. Memory is bounded, however many senders report
 //! a wrong time.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::event::Event;
 use super::turn::Turn;
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 
 /// Skew below this is ignored. Networks delay messages, and not every clock is synchronised.
@@ -35,9 +35,9 @@ const MAX_ORIGINS: usize = 1_024;
 #[derive(Clone, Debug, Default)]
 pub struct Clocks {
     /// By how much each clock is ahead, in milliseconds, and when that was last logged.
-    offsets: BTreeMap<Addr, (i64, Time)>,
+    offsets: SortedMap<Addr, (i64, Time)>,
     /// Processes whose clocks were within `TOLERANCE` in a handshake or ping, and when.
-    agreed: BTreeMap<Addr, Time>,
+    agreed: SortedMap<Addr, Time>,
     /// Nothing is measured before this time, because this process slept.
     unsure_until: Time,
 }

@@ -9,6 +9,7 @@ use super::Conn;
 use super::claims::{ClaimError, ClaimRequest, StoredClaim};
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::sorted::sort_by_key;
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::request::{KeyChange, Reply, Request};
 use crate::proto::membership::change::BootstrapStage;
@@ -145,7 +146,7 @@ impl KeptLists {
                     self.lists.retain(|kept| kept.number != list.number);
                     self.lists.push(list.clone());
                 }
-                self.lists.sort_by_key(|list| list.number);
+                sort_by_key(&mut self.lists, |list| list.number);
             }
             SeedChange::Vow(vow) => self.vow = vow.clone(),
             SeedChange::Config(written) => self.config = Some(*written),

@@ -5,11 +5,10 @@
 //! starting point. Until seeds report the list in force, the process treats its CONFIG as list
 //! number 1.
 
-use std::collections::BTreeMap;
-
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signer;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::membership::seed_list::{FORCED_STEP, SeedList};
 use crate::proto::message::{Hello, Purpose, Refused, Role};
 
@@ -29,13 +28,13 @@ pub struct Network {
     pub name: String,
     /// The lists by number, each with its digest. The last one is in force, unless this process
     /// lacks a later one.
-    lists: BTreeMap<u64, (SeedList, [u8; 32])>,
+    lists: SortedMap<u64, (SeedList, [u8; 32])>,
     /// The list in force and its digest.
     in_force: (SeedList, [u8; 32]),
     /// Whether `in_force` is only assumed from CONFIG, because no seed has reported a list yet.
     assumed: bool,
     /// The identities of seeds that are in the settings, or that seeds have proven to this process.
-    identities: BTreeMap<Addr, Identity>,
+    identities: SortedMap<Addr, Identity>,
 }
 
 /// Advice for an operator whose CONFIG does not list the seeds in force.
@@ -50,8 +49,8 @@ impl Network {
     pub fn new(name: impl Into<String>, seeds: impl IntoIterator<Item = Addr>) -> Self {
         let first = SeedList::first(seeds);
         let digest = first.digest();
-        let lists = BTreeMap::from([(first.number, (first.clone(), digest))]);
-        let (name, in_force, identities) = (name.into(), (first, digest), BTreeMap::new());
+        let lists = SortedMap::from([(first.number, (first.clone(), digest))]);
+        let (name, in_force, identities) = (name.into(), (first, digest), SortedMap::new());
         Self { name, lists, in_force, assumed: true, identities }
     }
 
@@ -192,7 +191,7 @@ impl Network {
     #[doc(hidden)]
     pub fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
         let (mut before, mut proven) = (self.list(), 0);
-        let mut named: BTreeMap<Addr, Identity> = BTreeMap::new();
+        let mut named: SortedMap<Addr, Identity> = SortedMap::new();
         for (index, list) in lists.iter().enumerate() {
             if list.number <= before.number {
                 continue;
@@ -312,7 +311,7 @@ mod tests {
 
     #[test]
     fn an_unsigned_seed_list_cannot_authorise_the_next() {
-        let identities: BTreeMap<Addr, Identity> =
+        let identities: std::collections::BTreeMap<Addr, Identity> =
             [1, 2, 3].map(|port| (seed(port), Toy(9).identity())).into();
         let told = SeedList { identities: identities.clone(), ..list(1, &[1, 2, 3]) };
         let mut next = SeedList { identities, ..list(2, &[1, 2]) };

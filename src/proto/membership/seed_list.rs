@@ -3,7 +3,7 @@
 //! A list differs from the one before it by one seed more or one less, so that quorums of the two
 //! always overlap (docs/design/seed-list.md).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -12,6 +12,7 @@ use super::registry::hash_addr;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::{Signature, Statement};
+use crate::proto::base::sorted::SortedSet;
 
 /// A list imposed by `--force-new-network` is numbered with the next multiple of this: 1,000
 /// follows 7. The gap exceeds the number of lists that the other seeds could have agreed on
@@ -63,7 +64,7 @@ impl Difference {
 impl SeedList {
     /// The first list of a network.
     pub fn first(seeds: impl IntoIterator<Item = Addr>) -> Self {
-        let seeds: BTreeSet<Addr> = seeds.into_iter().collect();
+        let seeds: SortedSet<Addr> = seeds.into_iter().collect();
         let (identities, accepts) = (BTreeMap::new(), BTreeMap::new());
         let seeds: Vec<Addr> = seeds.into_iter().collect();
         let names = names_of(&seeds);

@@ -9,7 +9,7 @@
 //! The links of the overlay are not used. Either side may close a link at any time, which would lose
 //! the requests in flight. Large replies would also delay gossip.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use super::connections::{Dial, Session};
 use super::context::Context;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::gossip::MAX_PAYLOAD;
@@ -123,12 +124,12 @@ pub(super) struct DirectCalls {
     /// Whether the program accepts requests.
     is_serving: bool,
     /// The requests that wait for a reply, by `id_of` their command.
-    pending: BTreeMap<u64, PendingCall>,
+    pending: SortedMap<u64, PendingCall>,
     /// Their number for each member.
-    pending_at: BTreeMap<Addr, usize>,
+    pending_at: SortedMap<Addr, usize>,
     /// The connection for new requests to each member.
-    routes: BTreeMap<Addr, Conn>,
-    opened: BTreeMap<Conn, CallConnection>,
+    routes: SortedMap<Addr, Conn>,
+    opened: SortedMap<Conn, CallConnection>,
     outbox: CallOutbox,
     alarm: Alarm,
 }
@@ -220,7 +221,7 @@ impl DirectCalls {
     }
 
     /// The connections on which a request waits for its reply.
-    fn busy(&self) -> BTreeSet<Conn> {
+    fn busy(&self) -> SortedSet<Conn> {
         self.pending.values().filter_map(|call| call.conn).collect()
     }
 
@@ -388,7 +389,7 @@ impl DirectCalls {
     fn replace_abandoned(&mut self, cx: &mut Context) {
         let abandoned = self.opened.iter().filter(|(_, opened)| opened.has_abandoned);
         let abandoned: Vec<_> = abandoned.map(|(conn, it)| (*conn, it.to, it.since)).collect();
-        let busy = if abandoned.is_empty() { BTreeSet::new() } else { self.busy() };
+        let busy = if abandoned.is_empty() { SortedSet::new() } else { self.busy() };
         for (conn, to, since) in abandoned {
             let to_member = || self.opened.values().filter(|other| other.to == to).count();
             if cx.now() < since + MIN_CONNECTION_AGE {
@@ -426,7 +427,7 @@ struct CallOutbox {
     /// When to send again, or to drop messages that have waited too long.
     alarm: Alarm,
     /// Connections that are still being opened, or are congested.
-    blocked: BTreeSet<Conn>,
+    blocked: SortedSet<Conn>,
     /// Unsent messages, oldest first, each with a time by which its caller will have given up.
     unsent: VecDeque<(Conn, Calls, Time)>,
     /// Counted size of the unsent messages.
@@ -441,7 +442,7 @@ impl CallOutbox {
         if self.bytes <= MAX_UNSENT {
             return None;
         }
-        let mut sizes: BTreeMap<Conn, usize> = BTreeMap::new();
+        let mut sizes: SortedMap<Conn, usize> = SortedMap::new();
         for (conn, message, _) in &self.unsent {
             *sizes.entry(*conn).or_default() += counted_size(message);
         }

@@ -2,11 +2,11 @@
 //!
 //! A connection serves one purpose at a time.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::machine::Conn;
@@ -126,10 +126,10 @@ impl Dial {
 /// All connections: the open ones and those that are being opened.
 #[derive(Debug, Default)]
 pub(super) struct Connections {
-    open: BTreeMap<Conn, Session>,
+    open: SortedMap<Conn, Session>,
     /// Identities that were proven over encrypted connections.
-    proven: BTreeMap<Conn, Identity>,
-    dials: BTreeMap<Conn, Dial>,
+    proven: SortedMap<Conn, Identity>,
+    dials: SortedMap<Conn, Dial>,
     last_number: Conn,
     /// When the oldest one-off session is overdue.
     overdue: Alarm,
@@ -228,7 +228,7 @@ impl Connections {
 
     /// The connections that are being opened.
     #[cfg(test)]
-    pub fn dials(&self) -> BTreeMap<Conn, Dial> {
+    pub fn dials(&self) -> SortedMap<Conn, Dial> {
         self.dials.clone()
     }
 }

@@ -5,12 +5,12 @@
 //! none answers, the peer serves its clients within [`ANSWER_TIMEOUT`]. Without seeds, an empty
 //! replica waits for as long as a running peer may have its data (`seedless`).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::context::{Authority, Context};
 use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
@@ -35,10 +35,10 @@ const MAX_TRIED: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct InitialSync {
     /// Replicas that have not answered yet, each with the time of the request.
-    asked: BTreeMap<Addr, Time>,
-    tried: BTreeSet<Addr>,
+    asked: SortedMap<Addr, Time>,
+    tried: SortedSet<Addr>,
     /// The writes that other replicas had when they answered.
-    targets: BTreeMap<Addr, VersionVector>,
+    targets: SortedMap<Addr, VersionVector>,
     /// When the wait for the first answer started.
     since: Time,
     /// Number of missing writes, and when it last became smaller.

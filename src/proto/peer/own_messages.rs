@@ -62,13 +62,13 @@ fn moment_of(port: u16, now: Time) -> Time {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use super::*;
+    use crate::proto::base::sorted::SortedSet;
 
     #[test]
     fn no_two_ports_share_a_message_timestamp() {
-        let mut moments = BTreeSet::new();
+        let mut moments = SortedSet::new();
         for port in 0..=u16::MAX {
             let (now, late) = (1_797_884_065_658_635, 1_797_884_065_658_935);
             let moment = moment_of(port, Time::from_micros(now)).micros();

@@ -3,12 +3,12 @@
 //! All work that is due once in a ping interval runs with the round of pings, so that an idle peer
 //! rarely wakes up.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
 
 use super::context::{Context, seniority};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::machine::Conn;
@@ -29,7 +29,7 @@ const PING_WHILE_ARRIVING: Duration = Duration::from_secs(1);
 pub(super) struct Pings {
     next_round: Alarm,
     /// When each link was last pinged because a message took long to arrive.
-    reassured: BTreeMap<Conn, Time>,
+    reassured: SortedMap<Conn, Time>,
     /// When the wall clock was last set. Pings carry its time, so earlier ones measure nothing.
     clock_set: Time,
 }

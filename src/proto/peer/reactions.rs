@@ -1,6 +1,5 @@
 //! Which parts of a peer act on each event.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::PeerMachine;
@@ -11,6 +10,7 @@ use super::membership::seed_reports::{Changes, MemberChange};
 use super::membership::seedless::Seedless;
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::machine::Remote;
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::machine::event::Severity;
@@ -299,7 +299,7 @@ impl PeerMachine {
     /// Selects the changes about this peer, or about members that some part tracks. These are few,
     /// even when ten thousand members vanish.
     fn relevant<'a>(&self, changes: &'a [MemberChange]) -> Vec<&'a MemberChange> {
-        let mut known: BTreeSet<Addr> = self.detector.known_peers().copied().collect();
+        let mut known: SortedSet<Addr> = self.detector.known_peers().copied().collect();
         known.extend(self.overlay.avoided().chain(self.cx.neighbours.keys()));
         known.insert(self.cx.me());
         let index = |peer: &Addr| changes.binary_search_by_key(peer, MemberChange::peer).ok();

@@ -4,13 +4,13 @@
 //! and with each round of anti-entropy, the two sides compare a sum of their tables. So a change
 //! that was lost arrives later, and a new member gets all tags.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::context::Context;
 use super::tag_fetch::TagFetch;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::frames;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::PeerReply;
@@ -33,7 +33,7 @@ const RESTART_RISE: Incarnation = 16;
 /// The tags that this peer knows, its own included.
 #[derive(Debug, Default)]
 pub(super) struct TagTable {
-    members: BTreeMap<Addr, TaggedMember>,
+    members: SortedMap<Addr, TaggedMember>,
     /// The sum of the hashes of all entries.
     sum: u64,
     /// The member whose tags were sent last after a comparison.
@@ -43,7 +43,7 @@ pub(super) struct TagTable {
     fetch: TagFetch,
     /// The last tags of former members, each with the incarnation that ended. They are not sent to
     /// other peers, and are not part of the sum.
-    former: BTreeMap<Addr, (Incarnation, TagMap)>,
+    former: SortedMap<Addr, (Incarnation, TagMap)>,
 }
 
 impl TagTable {

@@ -9,12 +9,12 @@
 //! distances are wrong or late. All paths end at the oldest member, the root, and a newcomer
 //! changes no other peer's path.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::{Context, older, seniority};
 use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::Alarm;
 use crate::proto::gossip::plumtree::Plumtree;
@@ -56,7 +56,7 @@ const MIN_CHANGE: Duration = Duration::from_micros(2_500);
 pub(super) struct Tree {
     choice: ParentChoice,
     /// The path through each link about which anything is known.
-    paths: BTreeMap<Conn, RootDistance>,
+    paths: SortedMap<Conn, RootDistance>,
     /// When a changed distance is announced.
     announcement: Alarm,
 }

@@ -18,7 +18,6 @@
 //! A seed whose disk is intact also compares its registry before it votes, if it reaches the others
 //! soon enough.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::context::SeedContext;
@@ -26,6 +25,7 @@ use super::event::SeedEvent;
 use super::pending_writes::PendingWrite;
 use super::seed_connections::SeedStage;
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
@@ -76,7 +76,7 @@ pub(super) struct Bootstrap {
     /// The bootstrap stage on disk, or the later stage that is being written.
     next_stage: BootstrapStage,
     /// The founder marks: one unique number from each seed that founded this network.
-    founders: BTreeSet<u64>,
+    founders: SortedSet<u64>,
     timers: Timers<BootstrapTimer>,
     /// Before this time, this seed founds a network only if it reaches all other seeds.
     needs_all_until: Time,
@@ -216,7 +216,7 @@ impl Bootstrap {
             cx.persist(vec![PendingWrite::Lists(first)]);
         }
         self.next_stage = stage;
-        let mut marks: BTreeSet<u64> = BTreeSet::new();
+        let mut marks: SortedSet<u64> = SortedSet::new();
         if stage == BootstrapStage::Founding {
             // Marks are unique: no seed starts twice in one microsecond, and each has its own
             // index.
@@ -235,7 +235,7 @@ impl Bootstrap {
         cx.persist(vec![PendingWrite::Stage(stage)]);
     }
 
-    fn add_founders(&mut self, cx: &mut SeedContext<'_>, marks: &BTreeSet<u64>) {
+    fn add_founders(&mut self, cx: &mut SeedContext<'_>, marks: &SortedSet<u64>) {
         let new: Vec<u64> = marks.difference(&self.founders).copied().collect();
         if !new.is_empty() && self.founders.len() + new.len() <= MAX_FOUNDERS {
             self.founders.extend(&new);

@@ -9,7 +9,6 @@
 //!
 //! Each seed still votes by its own probe, so no member that answers is removed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::ballot::{ChangeKey, key};
@@ -18,6 +17,7 @@ use super::event::SeedEvent;
 use super::status::ReportedLinks;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
@@ -81,9 +81,9 @@ pub(super) struct DeathReport {
 /// The reports of members. The first report of a death opens a case.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Reports {
-    reporters: BTreeMap<MemberId, BTreeSet<Addr>>,
+    reporters: SortedMap<MemberId, SortedSet<Addr>>,
     /// For each member, the number of undecided deaths that it has reported.
-    counts: BTreeMap<Addr, usize>,
+    counts: SortedMap<Addr, usize>,
     deadlines: Timers<MemberId>,
 }
 
@@ -138,8 +138,8 @@ struct Suspect {
 struct MemberProbes {
     waiting: Vec<Suspect>,
     /// Silent members. They are probed after all others, and only once.
-    silent: BTreeMap<Addr, Incarnation>,
-    under_way: BTreeMap<Conn, Suspect>,
+    silent: SortedMap<Addr, Incarnation>,
+    under_way: SortedMap<Conn, Suspect>,
     unanswered: Vec<Suspect>,
     /// Time at which the members without an answer are probed again.
     again: Option<Time>,
@@ -176,19 +176,19 @@ impl MemberProbes {
 /// The members that are silent or have closed their connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Absences {
-    silent_since: BTreeMap<Addr, Time>,
+    silent_since: SortedMap<Addr, Time>,
     searched: Time,
     /// Members whose connection has ended, and the time to probe them.
-    closed: BTreeSet<(Time, Addr)>,
+    closed: SortedSet<(Time, Addr)>,
     closed_searched: Time,
 }
 
 /// The members that have sent something lately, with the time of the last message of each.
-struct Present(BTreeMap<Addr, Time>);
+struct Present(SortedMap<Addr, Time>);
 
 impl Present {
     fn new(messages: impl Iterator<Item = (Addr, Time)>) -> Self {
-        let mut latest: BTreeMap<Addr, Time> = BTreeMap::new();
+        let mut latest: SortedMap<Addr, Time> = SortedMap::new();
         for (peer, at) in messages {
             let known = latest.entry(peer).or_insert(at);
             *known = at.max(*known);
@@ -426,7 +426,7 @@ impl DeathDetector {
 
     /// Counts the members that have reported a death to this seed or to the proposer.
     pub fn evidence(&self, registry: &Registry, change: &Change) -> Evidence {
-        let mut reporters: BTreeSet<Addr> = change.reporters.iter().copied().collect();
+        let mut reporters: SortedSet<Addr> = change.reporters.iter().copied().collect();
         if let Some(here) = self
             .reports
             .reporters

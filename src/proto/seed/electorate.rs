@@ -13,7 +13,6 @@
 //!
 //! Over plain links there are no identities. A record then counts if it lists a quorum of voters.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +23,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::{Signature, Signer, Signing, Statement};
+use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::proto::machine::commands::ConfiguredSeeds;
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::network::Network;
@@ -74,9 +74,9 @@ pub(super) struct Electorate {
     signing: IgnoredInEq<Signing>,
     /// The identities of each seed, the present one first. Signatures of earlier identities stay
     /// valid.
-    identities: BTreeMap<Addr, Vec<Identity>>,
+    identities: SortedMap<Addr, Vec<Identity>>,
     /// The seeds that vouch for each record that is not proven yet.
-    unproven: BTreeMap<Transition, BTreeSet<Addr>>,
+    unproven: SortedMap<Transition, SortedSet<Addr>>,
 }
 
 /// Returns what a seed of `list` signs when it accepts a change in `network`.
@@ -102,7 +102,7 @@ fn transition(change: &Change) -> Transition {
 
 impl Electorate {
     pub fn new(config: SeedConfig) -> Self {
-        let (identities, unproven) = (BTreeMap::new(), BTreeMap::new());
+        let (identities, unproven) = (SortedMap::new(), SortedMap::new());
         Self { config, signing: IgnoredInEq::default(), identities, unproven }
     }
 
@@ -232,7 +232,7 @@ impl Electorate {
     pub fn next_list(&self, now: u64, seeds: Vec<Addr>) -> SeedList {
         let identity = |seed: &Addr| Some((*seed, self.met_identity(seed)?));
         let identities = seeds.iter().filter_map(identity).collect();
-        let (number, accepts) = (self.list().number + 1, BTreeMap::new());
+        let (number, accepts) = (self.list().number + 1, Default::default());
         let before = self.list().statement(&self.network().name).0;
         let names = names_of(&seeds);
         SeedList { number, since: now, before, seeds, names, identities, accepts }
@@ -285,8 +285,8 @@ impl Electorate {
     }
 
     /// The identities in those lists that were signed by a quorum of the list before them.
-    fn identities_in_lists(&self) -> BTreeMap<Addr, Identity> {
-        let mut identities = BTreeMap::new();
+    fn identities_in_lists(&self) -> SortedMap<Addr, Identity> {
+        let mut identities = SortedMap::new();
         for pair in self.network().lists_after(0).windows(2) {
             let [before, next] = pair else { continue };
             let signed = self.signatures((before, next), &identities);
@@ -369,7 +369,7 @@ impl Electorate {
     fn signatures(
         &self,
         (before, list): (&SeedList, &SeedList),
-        named: &BTreeMap<Addr, Identity>,
+        named: &SortedMap<Addr, Identity>,
     ) -> usize {
         let Some(signer) = self.signing.as_ref() else { return 0 };
         let statement = list.statement(&self.network().name);
@@ -480,7 +480,7 @@ impl Electorate {
         transition: Transition,
         votes: Option<(&SeedList, &Record)>,
         enough: usize,
-    ) -> BTreeSet<Addr> {
+    ) -> SortedSet<Addr> {
         let mut vouchers = self.unproven.get(&transition).cloned().unwrap_or_default();
         vouchers.insert(*sender);
         let Some((list, record)) = votes else { return vouchers };
@@ -490,7 +490,7 @@ impl Electorate {
         // Signature checks dominate the cost, so stop at `enough`. Check this seed's own signature
         // first, because that is cheapest.
         let own = self.signing.as_ref().map(|signer| signer.identity());
-        signed.sort_by_key(|(voter, _)| self.met_identity(voter) != own);
+        sort_by_key(&mut signed, |(voter, _)| self.met_identity(voter) != own);
         for (voter, signature) in signed {
             if vouchers.len() < enough
                 && !vouchers.contains(voter)
@@ -594,7 +594,7 @@ mod tests {
     #[test]
     fn one_seed_alone_cannot_remove_another() {
         let seeds: Vec<Addr> = (0..3).map(seed).collect();
-        let identities: BTreeMap<Addr, Identity> =
+        let identities: std::collections::BTreeMap<Addr, Identity> =
             seeds.iter().map(|seed| (*seed, Toy(1).identity())).collect();
         let first = SeedList::first(seeds.clone());
         let next = |before: &SeedList, seeds: &[Addr]| {
@@ -664,7 +664,7 @@ mod tests {
         };
         let networks =
             [network(5), Network::new("two", (0..5).map(seed)), Network::new("test", [seed(1)])];
-        let all: BTreeSet<[u8; 32]> = networks.iter().flat_map(all_of).collect();
+        let all: SortedSet<[u8; 32]> = networks.iter().flat_map(all_of).collect();
         assert_eq!(all.len(), 15);
     }
 

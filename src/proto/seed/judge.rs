@@ -8,7 +8,7 @@
 //! - A peer that leaves has to answer that it is leaving. A member that has moved to another
 //!   address must no longer answer at the old one.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::ballot::{Accept, BallotId, ChangeKey, Vote, key};
@@ -20,6 +20,7 @@ use super::probe_queue::{NextProbe, ProbeQueue};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Event;
@@ -57,7 +58,7 @@ const ACCEPT_LASTS: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct OpenVote {
     change: Change,
-    ballots: BTreeSet<BallotId>,
+    ballots: SortedSet<BallotId>,
     /// Whether this is the second, deciding probe. Two are needed when many members are reported
     /// dead at once.
     is_second_probe: bool,
@@ -86,20 +87,20 @@ struct HeldProposal {
 pub(super) struct Judge {
     /// Proposals that wait until this seed may vote, oldest first.
     held: VecDeque<HeldProposal>,
-    open: BTreeMap<ChangeKey, OpenVote>,
+    open: SortedMap<ChangeKey, OpenVote>,
     /// Number of deaths in `open`.
     open_deaths: usize,
-    probes: BTreeMap<Conn, ChangeKey>,
+    probes: SortedMap<Conn, ChangeKey>,
     queue: ProbeQueue,
-    accepts: BTreeMap<ChangeKey, RecentAccept>,
+    accepts: SortedMap<ChangeKey, RecentAccept>,
     accepts_by_age: VecDeque<(Time, ChangeKey)>,
     /// Members that were recently reported dead, with the time of the latest report.
-    accused: BTreeMap<Addr, Time>,
+    accused: SortedMap<Addr, Time>,
     accused_swept: Time,
     /// Timers for the second probes that are needed when many members are reported dead at once.
     second_probes: Timers<ChangeKey>,
     /// Deaths whose probe has failed and whose ping is still open, with the error and the deadline.
-    failed_probes: BTreeMap<Addr, (ChangeKey, OpenError)>,
+    failed_probes: SortedMap<Addr, (ChangeKey, OpenError)>,
     ping_deadlines: Timers<Addr>,
 }
 
@@ -193,13 +194,13 @@ impl Judge {
             objection.map(Err)
         };
         if let Some(decided) = decided {
-            self.vote(cx, &change, BTreeSet::from([ballot]), decided);
+            self.vote(cx, &change, SortedSet::from([ballot]), decided);
             return;
         }
         if change.kind == ChangeKind::Dead {
             self.accused.insert(change.peer, cx.turn.now);
         }
-        let (key, ballots) = (key(&change), BTreeSet::from([ballot]));
+        let (key, ballots) = (key(&change), SortedSet::from([ballot]));
         self.insert(key, OpenVote { change, ballots, is_second_probe: false, pinged: None });
         if key.0 == ChangeKind::Dead || self.queue.is_free() {
             self.probe(cx, key);
@@ -416,7 +417,7 @@ impl Judge {
         &mut self,
         cx: &mut SeedContext<'_>,
         change: &Change,
-        ballots: BTreeSet<BallotId>,
+        ballots: SortedSet<BallotId>,
         outcome: Result<String, Objection>,
     ) {
         let known = cx.registry.last_incarnation(cx.turn.now, &change.peer);

@@ -7,7 +7,6 @@
 //!
 //! Each promise is on disk before it is sent.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -16,6 +15,7 @@ use rand::{RngExt, SeedableRng};
 use crate::proto::base::address::Addr;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::signature::Signature;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::Reconfiguration;
@@ -33,7 +33,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_m
 const RECENT: Duration = Duration::from_secs(60);
 
 /// A request to all seeds, and the seeds that have answered it.
-pub(super) type PaxosQuestion = (Reconfiguration, BTreeSet<Addr>);
+pub(super) type PaxosQuestion = (Reconfiguration, SortedSet<Addr>);
 
 /// This seed's attempt to have a list accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -47,9 +47,9 @@ struct Proposal {
     /// used instead.
     list: SeedList,
     /// The seeds that have promised, each with the list that it had accepted before.
-    promises: BTreeMap<Addr, Option<(Round, SeedList)>>,
+    promises: SortedMap<Addr, Option<(Round, SeedList)>>,
     /// The seeds that have accepted the list, once a quorum has promised.
-    accepts: Option<BTreeMap<Addr, Option<Signature>>>,
+    accepts: Option<SortedMap<Addr, Option<Signature>>>,
 }
 
 /// A proposer and an acceptor.
@@ -159,7 +159,7 @@ impl Paxos {
         self.latest = (self.latest + 1).max(wall.micros());
         let round = Round { number: self.latest, by: me };
         let number = list.number;
-        let (is_durable, promises, accepts) = (false, BTreeMap::new(), None);
+        let (is_durable, promises, accepts) = (false, SortedMap::new(), None);
         self.attempt = Some(Proposal { round, began: now, is_durable, list, promises, accepts });
         self.wake = Some(now + REPEAT);
         Reconfiguration::Prepare { list: number, round }
@@ -228,7 +228,7 @@ impl Paxos {
         {
             attempt.list.since = list.since;
         }
-        attempt.accepts = Some(BTreeMap::new());
+        attempt.accepts = Some(SortedMap::new());
         Some(Reconfiguration::Accept { round, list: attempt.list.clone() })
     }
 

@@ -4,7 +4,7 @@
 //! of changed records. A peer that has missed updates requests only those. The list plus all later
 //! updates equals the registry, except for changes not sent yet.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::membership::change::{BootstrapStage, Change, ChangeKind};
@@ -110,7 +111,7 @@ enum Known {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PeerRequests {
     /// Peers whose records have changed since the last update.
-    changed: BTreeSet<Addr>,
+    changed: SortedSet<Addr>,
     update_at: Option<Time>,
     sent: IgnoredInEq<SentUpdates>,
 }
@@ -158,7 +159,7 @@ impl PeerRequests {
     pub fn send_update(
         &mut self,
         cx: &mut SeedContext<'_>,
-        waiting: impl FnOnce(bool) -> BTreeSet<Conn>,
+        waiting: impl FnOnce(bool) -> SortedSet<Conn>,
     ) {
         cx.registry.update_sent();
         let digest = cx.registry.status_digest();

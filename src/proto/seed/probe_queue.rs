@@ -5,12 +5,13 @@
 //! wait in one queue for each IP, and the queues are served round-robin. When all slots are busy,
 //! the oldest probe is aborted to make room.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use super::ballot::ChangeKey;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 
@@ -29,9 +30,9 @@ const MAX_PROBE_DELAY: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ProbeQueue {
     /// Start of each probe. Connection numbers rise, so the first one is the oldest.
-    under_way: BTreeMap<Conn, Time>,
+    under_way: SortedMap<Conn, Time>,
     /// The waiting changes of each IP, with the time at which each began to wait.
-    waiting: BTreeMap<IpAddr, VecDeque<(Time, ChangeKey)>>,
+    waiting: SortedMap<IpAddr, VecDeque<(Time, ChangeKey)>>,
     waiting_count: usize,
     /// The IP whose queue was served last.
     last: Option<IpAddr>,

@@ -8,7 +8,6 @@
 //! unreachable seeds lowered the quorum, both halves of a partitioned network could decide on their
 //! own.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::ballot::{Accept, BallotId, ChangeKey, RequestId, Vote, key};
@@ -20,6 +19,7 @@ use super::seed_registry::MEMBERS_A_FRAME;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::frames;
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::Conn;
@@ -45,11 +45,11 @@ const NO_QUORUM_TIMEOUT: Duration = Duration::from_millis(600);
 /// The open ballots by number, at most one for each change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Proposals {
-    ballots: BTreeMap<u64, Ballot>,
-    by_change: BTreeMap<ChangeKey, u64>,
+    ballots: SortedMap<u64, Ballot>,
+    by_change: SortedMap<ChangeKey, u64>,
     last_ballot: u64,
     /// Number of waiting requests of each connection.
-    requests: BTreeMap<Conn, usize>,
+    requests: SortedMap<Conn, usize>,
     deadlines: Timers<u64>,
 }
 
@@ -88,8 +88,8 @@ impl Proposals {
 
     /// Returns the connections of peers that wait to be registered. These peers are not sent
     /// registry changes. If `has_update`, their ballots record that they have missed some.
-    pub fn waiting_to_join(&mut self, has_update: bool) -> BTreeSet<Conn> {
-        let mut waiting = BTreeSet::new();
+    pub fn waiting_to_join(&mut self, has_update: bool) -> SortedSet<Conn> {
+        let mut waiting = SortedSet::new();
         for ballot in self.ballots.values_mut().filter(|b| b.change.kind == ChangeKind::Join) {
             ballot.missed_update |= has_update;
             waiting.extend(ballot.requests.iter().map(|request| request.conn));
@@ -391,7 +391,7 @@ impl Proposals {
         let voted = |voter| (voter, Accept { reason: "voted before".into(), signature: None });
         ballot.accepts = cx.electorate.voters(&record).map(voted).collect();
         let decision = Box::new(ballot.decision(cx.turn.wall(), me, true));
-        let durable = BTreeSet::from([me]);
+        let durable = SortedSet::from([me]);
         ballot.stage = Stage::Committing { record: record.clone(), durable };
         let ballot = self.open(Self::deadline(cx, ballot.change.kind), ballot);
         cx.broadcast(Council::Commit { ballot, peer: *peer, record, decision });
@@ -456,18 +456,18 @@ pub enum Stage {
     /// Seeds are voting.
     Voting,
     /// A quorum has accepted. `durable` are the seeds that have the record on disk.
-    Committing { record: Record, durable: BTreeSet<Addr> },
+    Committing { record: Record, durable: SortedSet<Addr> },
 }
 
 /// The votes on one change, and the requests that wait for the outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Ballot {
     pub change: Change,
-    pub accepts: BTreeMap<Addr, Accept>,
-    pub rejects: BTreeMap<Addr, String>,
+    pub accepts: SortedMap<Addr, Accept>,
+    pub rejects: SortedMap<Addr, String>,
     /// Greatest incarnation of the peer that any counted voter has a record of.
     pub known: Incarnation,
-    pub requests: BTreeSet<RequestId>,
+    pub requests: SortedSet<RequestId>,
     /// Whether the requesting peers missed registry changes while they waited for this ballot. A
     /// grant includes the whole member list. After a denial, the changes must be sent separately.
     pub missed_update: bool,
@@ -490,10 +490,10 @@ impl Ballot {
     pub fn new(change: Change) -> Self {
         Self {
             change,
-            accepts: BTreeMap::new(),
-            rejects: BTreeMap::new(),
+            accepts: SortedMap::new(),
+            rejects: SortedMap::new(),
             known: 0,
-            requests: BTreeSet::new(),
+            requests: SortedSet::new(),
             missed_update: false,
             stage: Stage::Voting,
         }
@@ -523,7 +523,7 @@ impl Ballot {
         }
         if self.accepts.len() >= quorum {
             let record = self.record(list);
-            self.stage = Stage::Committing { record: record.clone(), durable: BTreeSet::new() };
+            self.stage = Stage::Committing { record: record.clone(), durable: SortedSet::new() };
             return VoteEffect::Accepted(record);
         }
         if list.seeds.len() - self.rejects.len() < quorum {

@@ -7,7 +7,6 @@
 //! A seed accepts the next list only after it has compared its registry with a quorum under the
 //! present one. So every quorum of the list in force has all granted changes.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::bootstrap::Bootstrap;
@@ -20,6 +19,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::Signature;
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::ConfiguredSeeds;
@@ -118,7 +118,7 @@ impl Config {
                 Some(added) => next.push(*added),
                 None => next.retain(|seed| !difference.removed.contains(seed)),
             }
-            next.sort();
+            next.sort_unstable();
             ConfigState::Wants(next)
         } else {
             ConfigState::TooFar
@@ -132,7 +132,7 @@ pub(super) struct SeedListChanges {
     config: Config,
     paxos: Paxos,
     /// Processes that have connected as seeds and are not in the list.
-    applicants: BTreeSet<Addr>,
+    applicants: SortedSet<Addr>,
     /// Time since which this seed has not reached a quorum.
     alone_since: IgnoredInEq<Option<Time>>,
 }
@@ -142,7 +142,7 @@ impl SeedListChanges {
         Self {
             config: Config { read, is_new: None, was_removed: false },
             paxos: Paxos::new(rng_seed),
-            applicants: BTreeSet::new(),
+            applicants: SortedSet::new(),
             alone_since: IgnoredInEq(None),
         }
     }
@@ -482,7 +482,7 @@ impl SeedListChanges {
             return;
         }
         let question = self.paxos.propose(cx.turn.now, cx.turn.wall(), me, next);
-        self.ask(cx, (question, BTreeSet::new()));
+        self.ask(cx, (question, SortedSet::new()));
     }
 
     /// Sends a request to all seeds that have not answered it. The other seeds get it only once the
@@ -608,7 +608,7 @@ impl SeedListChanges {
                 let question = self.paxos.promised(seed, (round, accepted), in_force, renew);
                 let is_first = seed == cx.electorate.me() && self.paxos.round_persisted(round);
                 if let Some(question) = question {
-                    self.ask(cx, (question, BTreeSet::new()));
+                    self.ask(cx, (question, SortedSet::new()));
                 } else if is_first
                     && let Some((question, mut answered)) = self.paxos.repeat(cx.turn.now)
                 {

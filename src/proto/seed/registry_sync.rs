@@ -17,7 +17,6 @@
 //! such a member as alive, it could bring the member back. So a record is removed only after *all*
 //! seeds have it on disk. A seed that is down prevents every removal.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -32,6 +31,7 @@ use super::pending_writes::PendingWrite;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::change::{BootstrapStage, Decision, Fingerprint};
@@ -76,8 +76,8 @@ struct Leaf {
 /// Fingerprints are computed on demand, and cached until a record below them changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct HashTree {
-    leaves: BTreeMap<u16, Leaf>,
-    branches: BTreeMap<u16, Fingerprint>,
+    leaves: SortedMap<u16, Leaf>,
+    branches: SortedMap<u16, Fingerprint>,
     root: Option<[u8; 32]>,
 }
 
@@ -246,7 +246,7 @@ impl HashTree {
         let mut lacking = Vec::new();
         let mut wanted: Fingerprints = Vec::new();
         for (index, theirs) in theirs {
-            let mut theirs: BTreeSet<Fingerprint> = theirs.into_iter().collect();
+            let mut theirs: SortedSet<Fingerprint> = theirs.into_iter().collect();
             for (print, peer, record) in self.records(registry, index) {
                 if !theirs.remove(&print) {
                     lacking.push((peer, record.clone()));
@@ -263,7 +263,7 @@ impl HashTree {
     fn find(&self, registry: &Registry, wanted: &Fingerprints) -> Vec<(Addr, Record)> {
         let mut found = Vec::new();
         for (index, prints) in wanted {
-            let prints: BTreeSet<&Fingerprint> = prints.iter().collect();
+            let prints: SortedSet<&Fingerprint> = prints.iter().collect();
             let records = self.records(registry, *index);
             let records = records.filter(|(print, ..)| prints.contains(print));
             found.extend(records.map(|(_, peer, record)| (peer, record.clone())));
@@ -278,7 +278,7 @@ struct Removal {
     round: u64,
     lives: Vec<(Addr, Incarnation)>,
     /// Seeds that have not acknowledged the records.
-    waiting: BTreeSet<Addr>,
+    waiting: SortedSet<Addr>,
 }
 
 /// The comparisons with other seeds, and the removals.
@@ -286,7 +286,7 @@ struct Removal {
 pub(super) struct RegistrySync {
     tree: IgnoredInEq<HashTree>,
     /// The latest record count and root hash of each seed, including this one.
-    held: IgnoredInEq<BTreeMap<Addr, Held>>,
+    held: IgnoredInEq<SortedMap<Addr, Held>>,
     removal: Option<Removal>,
     last_round: u64,
     remove_at: Option<Time>,

@@ -9,7 +9,6 @@
 //! Candidates are processes that may become seeds soon. They are sent the same messages as seeds,
 //! but have no vote.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -19,6 +18,7 @@ use super::electorate::Electorate;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
@@ -107,7 +107,7 @@ struct OtherSeed {
     conn: Option<Conn>,
     last_message: Time,
     /// Connections from it, or from impostors. Messages to it are sent over all of them.
-    calls: BTreeSet<Conn>,
+    calls: SortedSet<Conn>,
     /// Number of failed attempts since the last connection, and the last error.
     failures: u32,
     failure: IgnoredInEq<Option<OpenError>>,
@@ -172,13 +172,13 @@ pub(super) enum DialResult {
 /// All connections of a seed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SeedConnections {
-    open: BTreeMap<Conn, SeedSession>,
+    open: SortedMap<Conn, SeedSession>,
     /// The connections of peers, by the address that each claims.
-    of_peers: BTreeSet<(Addr, Conn)>,
+    of_peers: SortedSet<(Addr, Conn)>,
     last_conn: Conn,
     /// Time at which the present member list was last sent over each connection.
-    list_sent: BTreeMap<Conn, Time>,
-    seeds: BTreeMap<Addr, OtherSeed>,
+    list_sent: SortedMap<Conn, Time>,
+    seeds: SortedMap<Addr, OtherSeed>,
     /// Whether this process is a seed itself, and so counts for a quorum.
     is_listed: bool,
     /// Source of jitter for the redial backoff.
@@ -191,10 +191,10 @@ impl SeedConnections {
     pub fn new(seeds: impl Iterator<Item = Addr>, rng_seed: u64) -> Self {
         let seed = |seed| (seed, OtherSeed { is_seed: true, ..OtherSeed::default() });
         Self {
-            open: BTreeMap::new(),
-            of_peers: BTreeSet::new(),
+            open: SortedMap::new(),
+            of_peers: SortedSet::new(),
             last_conn: 0,
-            list_sent: BTreeMap::new(),
+            list_sent: SortedMap::new(),
             seeds: seeds.map(seed).collect(),
             is_listed: true,
             random: IgnoredInEq(SmallRng::seed_from_u64(rng_seed)),
@@ -268,8 +268,8 @@ impl SeedConnections {
 
     /// Closes all connections, and drops the reports of the other seeds.
     pub fn restart(&mut self, turn: &mut SeedTurn<'_>) {
-        let others: BTreeSet<Addr> = self.seeds().collect();
-        let none = BTreeSet::new();
+        let others: SortedSet<Addr> = self.seeds().collect();
+        let none = SortedSet::new();
         let (_, dials) = self.replace_seeds(&none, &none, true);
         self.replace_seeds(&others, &none, true);
         self.list_sent.clear();
@@ -344,8 +344,8 @@ impl SeedConnections {
     /// connections to close.
     fn replace_seeds(
         &mut self,
-        seeds: &BTreeSet<Addr>,
-        candidates: &BTreeSet<Addr>,
+        seeds: &SortedSet<Addr>,
+        candidates: &SortedSet<Addr>,
         is_listed: bool,
     ) -> (Vec<Addr>, Vec<Conn>) {
         self.is_listed = is_listed;
@@ -358,22 +358,23 @@ impl SeedConnections {
                 closed.extend(seed.conn.into_iter().chain(seed.dialling));
             }
         }
-        let new = seeds.union(candidates).filter(|seed| !self.seeds.contains_key(seed));
-        let new: Vec<Addr> = new.copied().collect();
+        let mut new = seeds.clone();
+        new.extend(candidates);
+        new.retain(|seed| !self.seeds.contains_key(seed));
         for addr in &new {
             self.seeds.insert(*addr, OtherSeed::default());
         }
         for (addr, seed) in &mut self.seeds {
             seed.is_seed = seeds.contains(addr);
         }
-        (new, closed)
+        (new.into_iter().collect(), closed)
     }
 
     /// Sets the other seeds from the list in force, before this seed has any connection.
     pub fn set_seeds(&mut self, electorate: &Electorate) {
         let (me, seeds) = (electorate.me(), electorate.seeds());
         let others = seeds.iter().copied().filter(|seed| *seed != me).collect();
-        self.replace_seeds(&others, &BTreeSet::new(), electorate.is_listed());
+        self.replace_seeds(&others, &SortedSet::new(), electorate.is_listed());
     }
 
     /// Sets the other seeds from the list in force. Dials new seeds and candidates, and closes the
@@ -382,10 +383,10 @@ impl SeedConnections {
         &mut self,
         turn: &mut SeedTurn<'_>,
         electorate: &Electorate,
-        mut candidates: BTreeSet<Addr>,
+        mut candidates: SortedSet<Addr>,
     ) {
         let me = electorate.me();
-        let mut seeds: BTreeSet<Addr> = electorate.seeds().iter().copied().collect();
+        let mut seeds: SortedSet<Addr> = electorate.seeds().iter().copied().collect();
         candidates.retain(|candidate| !seeds.contains(candidate) && *candidate != me);
         let is_listed = seeds.remove(&me);
         let (new, closed) = self.replace_seeds(&seeds, &candidates, is_listed);

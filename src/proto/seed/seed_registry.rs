@@ -3,7 +3,7 @@
 //!
 //! Every change of a record goes through [`SeedRegistry`], which updates this data as well.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::ops::Deref;
 
@@ -11,6 +11,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::membership::change::{Change, ChangeKind};
 use crate::proto::membership::registry::{Merge, RETENTION, Record, Registry, Status};
@@ -49,7 +50,7 @@ fn source(peer: &Addr) -> SourceKey {
 /// bring the member back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct DroppedLives {
-    last: BTreeMap<Addr, (Incarnation, Time)>,
+    last: SortedMap<Addr, (Incarnation, Time)>,
     /// Expiry queue for `last`: when each peer's record was dropped, oldest first. A peer occurs
     /// once per dropped record.
     order: VecDeque<(Time, Addr)>,
@@ -85,7 +86,7 @@ pub(super) struct Added {
 pub(super) struct SeedRegistry {
     registry: Registry,
     /// Number of members per source (IPv4 address or IPv6 /64 prefix).
-    sources: BTreeMap<SourceKey, usize>,
+    sources: SortedMap<SourceKey, usize>,
     /// Cache of the member list for peers, in frames. Empty when invalidated.
     list: IgnoredInEq<Vec<(Records, bool)>>,
     dropped: DroppedLives,

@@ -1,11 +1,12 @@
 //! Data for operators: the decisions about each member, and the links that peers report. No vote
 //! depends on either.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::frames::frames;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::membership::change::{Decision, LinkReport};
 use crate::proto::membership::registry::Registry;
@@ -29,7 +30,7 @@ const NEIGHBOURS_A_FRAME: usize = 16_384;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct History {
     /// The decisions about each member, oldest first.
-    of: BTreeMap<Addr, VecDeque<Decision>>,
+    of: SortedMap<Addr, VecDeque<Decision>>,
     /// The member of each decision, oldest first. The oldest decision is dropped first.
     order: VecDeque<Addr>,
     /// The latest decisions about any member, oldest first.
@@ -112,9 +113,9 @@ impl History {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ReportedLinks {
     /// The latest report of each member's present incarnation.
-    reports: BTreeMap<Addr, LinkReport>,
+    reports: SortedMap<Addr, LinkReport>,
     /// Peers with a report that the other seeds lack.
-    unsent: BTreeSet<Addr>,
+    unsent: SortedSet<Addr>,
 }
 
 impl ReportedLinks {

@@ -1,12 +1,12 @@
 //! The entries of the journal, and their sum: the changes that the database still lacks.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::request::StoreChange;
@@ -110,8 +110,8 @@ pub(super) struct Head {
 /// The latest versions of some keys.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
-    written: BTreeMap<Arc<str>, Vec<Version>>,
-    deleted: BTreeSet<Arc<str>>,
+    written: SortedMap<Arc<str>, Vec<Version>>,
+    deleted: SortedSet<Arc<str>>,
     /// Approximate bytes that `written` takes in the database.
     bytes: u64,
 }

@@ -1,11 +1,11 @@
 //! Checks the API's description against real answers. All other tests of this program pass each of
 //! their answers to it.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::sync::LazyLock;
 
 use rumormill::http::description;
+use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::message::Role;
 use serde_json::{Value, json};
 
@@ -142,11 +142,11 @@ fn fits(document: &Value, schema: &Value, value: &Value) -> Result<(), String> {
 }
 
 /// The paths of all routes in the code.
-fn routes() -> BTreeSet<String> {
+fn routes() -> SortedSet<String> {
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/src/http");
     let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
     let files = files.filter(|file| file.is_file()).map(fs::read_to_string);
-    let mut paths = BTreeSet::new();
+    let mut paths = SortedSet::new();
     for text in files.map(Result::unwrap) {
         for call in text.split(".route(").skip(1) {
             paths.extend(
@@ -220,7 +220,7 @@ fn the_openapi_document_is_consistent() {
             assert!(document.pointer(pointer).is_some(), "{pointer}");
         }
         let paths = document["paths"].as_object().unwrap();
-        let mut names = BTreeSet::new();
+        let mut names = SortedSet::new();
         for (path, operations) in paths {
             for operation in operations.as_object().unwrap().values() {
                 let name = operation["operationId"].as_str().unwrap();

@@ -1,13 +1,14 @@
 //! A peer dies, hangs or comes back: suspicion, witnesses, votes of the seeds, and repair of the
 //! overlay.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::harness::Network;
 use super::log::{Log, between};
 use crate::support::ports::Reserved;
+
+use rumormill::proto::base::sorted::SortedSet;
 
 /// Waits until every seed has committed the death of a peer, and returns the time of the last
 /// commit.
@@ -57,7 +58,7 @@ fn a_killed_peer_is_voted_out_within_a_second_and_its_links_are_replaced() {
     let seeds = network.seeds();
     let left: Vec<SocketAddr> = peers.iter().copied().filter(|peer| *peer != victim).collect();
     network.wait_for("the confirmation at every reporter", |log| {
-        let reporters: BTreeSet<_> =
+        let reporters: SortedSet<_> =
             log.about(victim, "peer-level consensus").map(|line| line.addr).collect();
         let confirmed = |peer| log.of_node(peer, "dead node confirmed").count() == 1;
         (reporters.len() >= 2 && reporters.into_iter().all(confirmed)).then_some(())
@@ -99,11 +100,11 @@ fn a_killed_peer_is_voted_out_within_a_second_and_its_links_are_replaced() {
     }
     assert!(log.about(victim, "dead-node proposed").count() >= 1);
     for line in log.about(victim, "dead-node proposed") {
-        let reporters: BTreeSet<SocketAddr> = line.list("reporters").into_iter().collect();
+        let reporters: SortedSet<SocketAddr> = line.list("reporters").into_iter().collect();
         assert!(reporters.len() >= 2, "{:?}", line.raw);
         assert!(reporters.iter().all(|reporter| left.contains(reporter)), "{:?}", line.raw);
     }
-    let voters: BTreeSet<SocketAddr> = log
+    let voters: SortedSet<SocketAddr> = log
         .about(victim, "vote")
         .filter(|line| line.value("on") == "dead-node" && line.value("accept") == "true")
         .map(|line| line.addr)

@@ -1,6 +1,5 @@
 //! Runs real seeds and peers in a directory of their own, and reads their shared log.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::net::SocketAddr;
@@ -16,6 +15,8 @@ use crate::support::process::{
 };
 use crate::support::wait::{TIMEOUT, poll};
 
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
+
 /// Log lines that a failure shows.
 const SHOWN_LINES: usize = 60;
 
@@ -24,7 +25,7 @@ pub struct Network {
     pub log: Log,
     dir: tempfile::TempDir,
     seeds: Vec<Reserved>,
-    running: BTreeMap<SocketAddr, Child>,
+    running: SortedMap<SocketAddr, Child>,
     started: usize,
     /// Environment variables for the processes that start from here on.
     pub env: Vec<(&'static str, String)>,
@@ -38,7 +39,7 @@ impl Network {
         let lines: Vec<String> = seeds.iter().map(|seed| format!("{}\n", seed.addr)).collect();
         fs::write(dir.path().join("config.txt"), lines.concat()).unwrap();
         let log = Log::of(dir.path().join("outputfile.txt"));
-        Self { log, dir, seeds, running: BTreeMap::new(), started: 0, env: Vec::new() }
+        Self { log, dir, seeds, running: SortedMap::new(), started: 0, env: Vec::new() }
     }
 
     /// Three running seeds that are connected and vote. A seed that is killed earlier has nothing
@@ -225,7 +226,7 @@ impl Network {
     pub fn wait_for_overlay(
         &mut self,
         peers: &[SocketAddr],
-    ) -> BTreeMap<SocketAddr, BTreeSet<SocketAddr>> {
+    ) -> SortedMap<SocketAddr, SortedSet<SocketAddr>> {
         let enough = 3.min(peers.len() - 1);
         self.wait_for("a connected overlay of links known at both ends", |log| {
             let overlay = log.overlay(peers);
@@ -270,8 +271,8 @@ impl Drop for Network {
     }
 }
 
-fn is_connected(overlay: &BTreeMap<SocketAddr, BTreeSet<SocketAddr>>) -> bool {
-    let mut reached = BTreeSet::new();
+fn is_connected(overlay: &SortedMap<SocketAddr, SortedSet<SocketAddr>>) -> bool {
+    let mut reached = SortedSet::new();
     let mut open: Vec<SocketAddr> = overlay.keys().next().copied().into_iter().collect();
     while let Some(peer) = open.pop() {
         if reached.insert(peer) {

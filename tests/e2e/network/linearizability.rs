@@ -5,7 +5,6 @@
 //! A list counts as answered when two seeds return the same, as a quorum read without a write-back
 //! must.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,6 +13,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
 use rumormill::proto::message::{Message, ToSeed};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
@@ -58,7 +58,7 @@ impl Recorder {
 
     /// Checks whether the history of each peer fits a single registry. Returns the number of
     /// operations of each kind.
-    fn judge(&self) -> BTreeMap<Kind, usize> {
+    fn judge(&self) -> SortedMap<Kind, usize> {
         let (_, moments) = &*self.0.lock().unwrap();
         let answered: Vec<Requester> = moments
             .iter()
@@ -67,9 +67,9 @@ impl Recorder {
                 Moment::Asked(..) => None,
             })
             .collect();
-        let mut histories: BTreeMap<Addr, LinearizabilityTester<Requester, Membership>> =
-            BTreeMap::new();
-        let mut counts: BTreeMap<Kind, usize> = BTreeMap::new();
+        let mut histories: SortedMap<Addr, LinearizabilityTester<Requester, Membership>> =
+            SortedMap::new();
+        let mut counts: SortedMap<Kind, usize> = SortedMap::new();
         for moment in moments {
             match moment {
                 // A read of the list without an answer has no effect.

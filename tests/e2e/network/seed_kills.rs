@@ -1,6 +1,5 @@
 //! Seeds are killed again and again, and no confirmed change is lost.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -9,6 +8,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::node::{self, Peer};
 use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::machine::config::PeerConfig;
 use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
 use rumormill::proto::membership::registry::{Record, Status};
@@ -39,7 +39,7 @@ fn net(network: &Network) -> Net {
 }
 
 /// The registry of each seed, or `None` if one of them does not answer.
-async fn lists(stub: &Stub, seeds: &[SocketAddr]) -> Option<Vec<BTreeMap<Addr, Record>>> {
+async fn lists(stub: &Stub, seeds: &[SocketAddr]) -> Option<Vec<SortedMap<Addr, Record>>> {
     let mut all = Vec::new();
     for seed in seeds {
         all.push(stub.call(*seed).await.ok()?.list().await.ok()?.into_iter().collect());
@@ -55,7 +55,7 @@ fn no_answered_registration_is_lost_when_all_seeds_are_killed_under_load() {
     let runtime = Runtime::new().unwrap();
     let mut rng = SmallRng::seed_from_u64(1);
     let mut stubs: Vec<Stub> = Vec::new();
-    let mut answered: BTreeSet<Addr> = BTreeSet::new();
+    let mut answered: SortedSet<Addr> = SortedSet::new();
     let rounds = from_env("RUMORMILL_ROUNDS").unwrap_or(quick_or_deep(QUICK_ROUNDS, DEEP_ROUNDS));
     for round in 0..rounds {
         let (sender, mut granted) = mpsc::unbounded_channel();
@@ -101,7 +101,7 @@ fn no_answered_registration_is_lost_when_all_seeds_are_killed_under_load() {
         let held = poll(|| {
             let known = runtime.block_on(lists(&stubs[0], &seeds))?;
             seen = known;
-            let alive = |list: &BTreeMap<Addr, Record>, peer: &Addr| {
+            let alive = |list: &SortedMap<Addr, Record>, peer: &Addr| {
                 list.get(peer).is_some_and(|record| record.status == Status::Alive)
             };
             let all = seen.iter().all(|list| answered.iter().all(|peer| alive(list, peer)));
@@ -164,7 +164,7 @@ fn seeds_killed_at_random_converge_to_the_correct_registry() {
     }
     let peers: Vec<Peer> =
         peers.into_iter().filter_map(|peer| runtime.block_on(peer).unwrap()).collect();
-    let right: BTreeSet<Addr> = peers.iter().map(Peer::address).collect();
+    let right: SortedSet<Addr> = peers.iter().map(Peer::address).collect();
     let stub = runtime.block_on(Stub::start(&net));
     let mut seen = Vec::new();
     // The killed peers are reported dead by their neighbours or by a restarted seed.
@@ -179,7 +179,7 @@ fn seeds_killed_at_random_converge_to_the_correct_registry() {
         settled.is_some(),
         "after {kills} kills members are {:?}, and should be {right:?}; the seeds differ in {:?}",
         seen.iter().map(members).collect::<Vec<_>>(),
-        seen.iter().flat_map(BTreeMap::keys).filter(differ).map(told).collect::<Vec<_>>()
+        seen.iter().flat_map(SortedMap::keys).filter(differ).map(told).collect::<Vec<_>>()
     );
     println!("{kills} seeds killed, {} records, {} members", seen[0].len(), right.len());
     assert!(seen[0].len() > STORM_PEERS);
@@ -190,7 +190,7 @@ fn seeds_killed_at_random_converge_to_the_correct_registry() {
     });
 }
 
-fn members(list: &BTreeMap<Addr, Record>) -> BTreeSet<Addr> {
+fn members(list: &SortedMap<Addr, Record>) -> SortedSet<Addr> {
     let alive = list.iter().filter(|(_, record)| record.status == Status::Alive);
     alive.map(|(addr, _)| *addr).collect()
 }

@@ -1,7 +1,6 @@
 //! Checks the files in `contrib` against the programs: names of metrics and options, and when a
 //! service counts as started.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -13,6 +12,8 @@ use crate::support::process::{PEER, SEED, clean_command};
 use crate::support::require::require;
 use crate::support::wait::until;
 
+use rumormill::proto::base::sorted::SortedSet;
+
 /// The text of all files below a directory.
 fn texts(dir: &Path) -> String {
     let read =
@@ -22,7 +23,7 @@ fn texts(dir: &Path) -> String {
 
 /// The words in a text that begin with `start` and continue with letters for which `is_part` is
 /// true.
-fn words(text: &str, start: &str, is_part: impl Fn(char) -> bool) -> BTreeSet<String> {
+fn words(text: &str, start: &str, is_part: impl Fn(char) -> bool) -> SortedSet<String> {
     let rest = text.split(start).skip(1);
     let words = rest.map(|rest| rest.split(|c| !is_part(c)).next().unwrap_or_default());
     words.filter(|word| !word.is_empty()).map(|word| format!("{start}{word}")).collect()

@@ -5,13 +5,13 @@
 //! half of them reads. Latency is the time from the answer to a broadcast until the last node has
 //! the value.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::maelstrom::{DEFAULT_BATCH, Node, Options, Out};
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -36,13 +36,13 @@ pub struct Network {
     added: Vec<bool>,
     /// The time of each node's next timer.
     wakes: Vec<Option<Time>>,
-    lines: BTreeMap<(Time, u64), (usize, String)>,
+    lines: SortedMap<(Time, u64), (usize, String)>,
     sequence: u64,
     latency: Duration,
     pub loss: f64,
     /// Loses each line between two nodes whose number is a multiple of this; 0 loses none.
     pub every: u64,
-    sent: BTreeMap<(usize, usize), u64>,
+    sent: SortedMap<(usize, usize), u64>,
     pub groups: Option<Groups>,
     /// Positions of the nodes in a ring in which each one reaches only the nearest: together with
     /// itself a majority.
@@ -52,7 +52,7 @@ pub struct Network {
     pub messages: u64,
     /// For each value the time of its broadcast, the number of nodes that have it, and when the
     /// latest of them got it.
-    spread: BTreeMap<u64, (Time, usize, Time)>,
+    spread: SortedMap<u64, (Time, usize, Time)>,
     seen: Vec<Vec<u64>>,
     replies: Vec<String>,
 }
@@ -69,17 +69,17 @@ impl Network {
             nodes: (0..many as u64).map(|seed| Node::new(options.clone(), seed)).collect(),
             added: vec![false; many],
             wakes: vec![None; many],
-            lines: BTreeMap::new(),
+            lines: SortedMap::new(),
             sequence: 0,
             latency: ms(100),
             loss: 0.0,
             every: 0,
-            sent: BTreeMap::new(),
+            sent: SortedMap::new(),
             groups: None,
             ring: None,
             rng: SmallRng::seed_from_u64(number),
             messages: 0,
-            spread: BTreeMap::new(),
+            spread: SortedMap::new(),
             seen: vec![Vec::new(); many],
             replies: Vec::new(),
         };

@@ -3,10 +3,11 @@
 //! During an import or a mass expiry, several links deliver thousands of writes at once. A turn
 //! applies only some hundred. The others wait here in their order, with the contexts between them.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::{Breach, Conn, Limit, Paths, PeerTurn, Replication, StoreSync, Time, Write};
+use crate::proto::base::sorted::SortedSet;
 
 /// Maximum number of received writes that one turn applies or buffers. In a large store each takes some
 /// microseconds.
@@ -29,7 +30,7 @@ pub(super) struct Backlog {
     /// The time of the last turn that has applied writes, and their number.
     applied: (Time, usize),
     /// Links on which a waiting message was invalid. Their next message closes them.
-    breached: BTreeSet<Conn>,
+    breached: SortedSet<Conn>,
 }
 
 /// Approximate bytes of a message that may have to wait. None for those of snapshots, which have

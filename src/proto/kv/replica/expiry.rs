@@ -9,13 +9,13 @@
 //! receives such deletes from one that comes before it. So one replica makes nearly all deletes,
 //! however many values expire at once.
 
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{PeerTurn, Replica, ReplicaTimer, Replication, STEP_PAUSE, Seen, Time, Write};
 use crate::proto::base::cow_map::Cursor;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::write::Edit;
 
 /// How long other replicas wait for the writer of an expired value to delete it.
@@ -34,7 +34,7 @@ const FRESH: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     /// By writer: the last time at which an earlier replica in the order deleted an expired value.
-    deleted_elsewhere: BTreeMap<Replica, Time>,
+    deleted_elsewhere: SortedMap<Replica, Time>,
     /// Time at which this replica began to serve. Others may have begun at the same time.
     serving_since: Time,
     /// Earliest time of the next deletes.

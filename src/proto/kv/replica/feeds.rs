@@ -6,7 +6,6 @@
 //!
 //! A neighbour of an earlier release knows no offers. It gets all pushes, and a repair for its context.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use super::{
     ANNOUNCE_DELAY, Conn, FETCH_TIMEOUT, FRAME, Paths, PeerTurn, ReplicaTimer, Replication,
     StoreSync, Time, VersionVector, Write,
 };
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::gossip::uplink::{LARGE, NextOffer, Uplink};
 use crate::proto::kv::message::Exchange;
 
@@ -58,9 +58,9 @@ impl Source {
 
 #[derive(Debug, Default)]
 pub(super) struct Feeds {
-    links: BTreeMap<Conn, Feed>,
+    links: SortedMap<Conn, Feed>,
     /// The links that need an offer.
-    creditors: BTreeSet<Conn>,
+    creditors: SortedSet<Conn>,
     source: Option<Source>,
     /// Time at which a pushed write was last applied.
     last_push: Time,

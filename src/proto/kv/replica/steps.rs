@@ -4,7 +4,7 @@
 //! Each does a bounded step in a turn, and a timer continues it. So the machine answers its clients,
 //! its neighbours and the seeds in between.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use super::{
     Replication, STEP_PAUSE, Severity, Snapshot, Time, Write, WriteError,
 };
 use crate::proto::base::cow_map::Cursor;
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::merge::Merge;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::table::{MAX_STEP, Table};
@@ -195,7 +196,7 @@ impl Replication {
         changes.extend(versions);
         changes.push(StoreChange::Seen(self.store.context().clone(), self.store.lamport()));
         self.durability.persist(turn, changes);
-        let changed: BTreeSet<Arc<str>> = changed.into_iter().collect();
+        let changed: SortedSet<Arc<str>> = changed.into_iter().collect();
         self.notify_follower(turn, (changed, missed));
         self.schedule_expiry();
         self.schedule_compaction(turn);

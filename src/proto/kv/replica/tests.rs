@@ -122,7 +122,7 @@ fn reordered_relayed_writes_are_all_applied() {
             Effect::Reply(PeerReply::Stored { token, reply: Ok(_) }) => Some(*token),
             _ => None,
         };
-        let answered: BTreeSet<u64> = stage.effects.iter().filter_map(answered).collect();
+        let answered: SortedSet<u64> = stage.effects.iter().filter_map(answered).collect();
         assert_eq!(answered, (1..=count).collect());
     }
 }
@@ -552,7 +552,7 @@ fn replicas_at_unused_addresses_are_sealed() {
         ended,
         (9..14)
             .map(|port| format!("127.0.0.1:{port}@1"))
-            .collect::<BTreeSet<_>>()
+            .collect::<SortedSet<_>>()
             .into_iter()
             .collect::<Vec<_>>()
     );

@@ -7,12 +7,12 @@
 //! The lease counts from the moment at which the request was sent. So it is over here before any seed
 //! votes for another holder, as long as no clock runs 5 % faster than another one.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::to_seeds::send_to_all;
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LEASES, REPEAT, ToVoter, VoteRequest,
@@ -54,12 +54,12 @@ pub(super) struct Lease {
     /// Number of the seed list to which the votes belong.
     list: u64,
     /// The requests that a seed may still grant: when each was sent, and up to when it would count.
-    requests: BTreeMap<Time, Time>,
+    requests: SortedMap<Time, Time>,
     last_sent: Time,
     /// For each seed, the latest request that it has granted and the time up to which its vote counts.
-    granted: BTreeMap<Addr, (Time, Time)>,
+    granted: SortedMap<Addr, (Time, Time)>,
     /// The seeds whose last answer was a refusal.
-    refused: BTreeSet<Addr>,
+    refused: SortedSet<Addr>,
     /// Time up to which a quorum has granted the name, and when the last of these votes arrived. A
     /// request that is sent after that confirms it.
     unconfirmed: Option<(Time, Time)>,
@@ -79,10 +79,10 @@ impl Lease {
         Self {
             token,
             list: cx.config.network.told_number(),
-            requests: BTreeMap::new(),
+            requests: SortedMap::new(),
             last_sent: Time::default(),
-            granted: BTreeMap::new(),
-            refused: BTreeSet::new(),
+            granted: SortedMap::new(),
+            refused: SortedSet::new(),
             unconfirmed: None,
             valid_until: Time::default(),
             was_valid: false,
@@ -192,7 +192,7 @@ impl Lease {
         *latest = (latest.0.max(sent), latest.1.max(until));
         let of_quorum = |of: fn(&(Time, Time)) -> Time| {
             let mut times: Vec<Time> = self.granted.values().map(of).collect();
-            times.sort_unstable();
+            sort(&mut times);
             times.into_iter().nth_back(cx.quorum().saturating_sub(1))
         };
         let (Some(sent), Some(until)) = (of_quorum(|it| it.0), of_quorum(|it| it.1)) else {
@@ -205,7 +205,7 @@ impl Lease {
             self.valid_until = self.valid_until.max(confirmed);
             self.was_valid |= now < self.valid_until;
         }
-        self.requests = self.requests.split_off(&sent);
+        self.requests.retain(|at, _| *at >= sent);
         (self.unconfirmed, self.round_trip) = (Some((until, now)), now.since(sent));
         true
     }

@@ -3,13 +3,13 @@
 //! A claim is reported if a quorum of seeds has voted for it. If the seeds that answer leave that open,
 //! it is reported only if its peer has renewed a vote as the holder. So no mere candidate is reported.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::to_seeds::send;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::claims::ClaimError;
@@ -31,7 +31,7 @@ struct Lookup {
     name: Option<Arc<str>>,
     watches: bool,
     /// The last report of each seed, and its time.
-    reports: BTreeMap<Addr, (Time, Vec<ReportedVote>)>,
+    reports: SortedMap<Addr, (Time, Vec<ReportedVote>)>,
     /// Time at which the lookup fails without a quorum.
     deadline: Time,
     /// Time since which the reports of a quorum leave a claim open.
@@ -46,13 +46,13 @@ impl Lookup {
     /// The claims according to the reports, and whether the remaining seeds could change that.
     fn claims(&self, cx: &Context, flaw: ClaimFlaw) -> (Vec<NamedClaim>, bool) {
         let silent = cx.config.network.seeds().len().saturating_sub(self.reports.len());
-        let mut tally: BTreeMap<_, (usize, bool, &NamedClaim)> = BTreeMap::new();
+        let mut tally: SortedMap<_, (usize, bool, &NamedClaim)> = SortedMap::new();
         for ReportedVote { claim, is_renewed } in self.reports.values().flat_map(|it| &it.1) {
             let key = (&claim.name, claim.token, claim.holder);
             let votes = tally.entry(key).or_insert((0, false, claim));
             (votes.0, votes.1) = (votes.0 + 1, votes.1 || *is_renewed);
         }
-        let (mut claims, mut is_open) = (BTreeMap::new(), false);
+        let (mut claims, mut is_open) = (SortedMap::new(), false);
         for (votes, is_renewed, claim) in tally.into_values() {
             let may_have_quorum = votes < cx.quorum() && votes + silent >= cx.quorum();
             is_open |= may_have_quorum;
@@ -101,7 +101,7 @@ impl Lookup {
 /// All open lookups, by the number of their requests.
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
-    open: BTreeMap<u64, Lookup>,
+    open: SortedMap<u64, Lookup>,
     timers: Timers<u64>,
 }
 
@@ -118,7 +118,7 @@ impl Lookups {
             command,
             name,
             watches,
-            reports: BTreeMap::new(),
+            reports: SortedMap::new(),
             deadline: now + ANSWER_TIMEOUT,
             open_since: None,
             next: now,

@@ -18,7 +18,6 @@ mod releases;
 mod ticket;
 mod to_seeds;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +26,7 @@ use self::name_claims::{Common, NameClaims, reply};
 use super::context::{Authority, Context};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::machine::claims::{ClaimCommand, ClaimError, ClaimRequest, ClaimTerm};
@@ -37,7 +37,7 @@ use crate::proto::message::claims::{Claims, FencingToken, LEASES, MAX_NAME, ToCl
 /// All claims of this peer.
 #[derive(Debug, Default)]
 pub(super) struct PeerClaims {
-    names: BTreeMap<Arc<str>, NameClaims>,
+    names: SortedMap<Arc<str>, NameClaims>,
     /// The next step of each name.
     timers: Timers<Arc<str>>,
     common: Common,

@@ -3,7 +3,7 @@
 //! A waiting claim takes a ticket that is greater than all those that a quorum of seeds knows. The
 //! first one stands in the seeds' lines. When it has its turn at a quorum, it requests their votes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use super::ticket::OwnTicket;
 use super::to_seeds::send_to_all;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::machine::claims::{ClaimError, ClaimRequest, ClaimTerm};
 use crate::proto::machine::commands::{CommandId, PeerReply};
@@ -45,7 +46,7 @@ pub(super) struct Common {
     last_request: u64,
     pub releases: Releases,
     /// The names whose validity has changed, with the token and the new end.
-    pub renewals: BTreeMap<Arc<str>, (u64, Time)>,
+    pub renewals: SortedMap<Arc<str>, (u64, Time)>,
     pub flaw: ClaimFlaw,
 }
 
@@ -148,7 +149,7 @@ pub(super) struct NameClaims {
     /// Oldest first.
     waiting: VecDeque<Waiter>,
     /// The number of the last request for its last ticket that each seed has answered.
-    answered: BTreeMap<Addr, u64>,
+    answered: SortedMap<Addr, u64>,
     /// Time of the next such request.
     next_request: Time,
     ticket: OwnTicket,
@@ -167,7 +168,7 @@ impl NameClaims {
             name,
             held: None,
             waiting: VecDeque::new(),
-            answered: BTreeMap::new(),
+            answered: SortedMap::new(),
             next_request: Time::default(),
             ticket: OwnTicket::default(),
             attempt: None,

@@ -1,13 +1,13 @@
 //! The releases of this peer that some seed has not acknowledged. Each is sent again over a new
 //! connection with that seed. Until a quorum has it, the peer also keeps dialling the seeds.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::lease::Lease;
 use super::to_seeds::send;
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::message::claims::{LEASES, MAX_NAMES, REPEAT, ToVoter};
@@ -24,14 +24,14 @@ type Key = (Arc<str>, u64);
 struct Release {
     held: bool,
     lease: Duration,
-    acknowledged: BTreeSet<Addr>,
+    acknowledged: SortedSet<Addr>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Releases {
-    open: BTreeMap<Key, Release>,
+    open: SortedMap<Key, Release>,
     /// The releases that no quorum has acknowledged.
-    unconfirmed: BTreeSet<Key>,
+    unconfirmed: SortedSet<Key>,
     /// The time at which each release is dropped.
     expiries: Timers<Key>,
     /// Time of the next repetition.
@@ -58,7 +58,7 @@ impl Releases {
         // Seeds that are down count the lease anew when they start.
         self.expiries.set(key.clone(), cx.now() + lease.longest + LEASES.1);
         self.unconfirmed.insert(key.clone());
-        let release = Release { held, lease: lease.longest, acknowledged: BTreeSet::new() };
+        let release = Release { held, lease: lease.longest, acknowledged: SortedSet::new() };
         self.open.insert(key.clone(), release);
         self.send(cx, &key, None);
     }

@@ -3,13 +3,13 @@
 //! The peer stands in a line only while it could get the name there. Otherwise a waiter that cannot
 //! win would be first for ever, and block all others. It keeps its ticket while it stands aside.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::to_seeds::send;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::claims::ClaimError;
 use crate::proto::message::claims::{LineState, REPEAT, Ticket, ToVoter};
@@ -28,11 +28,11 @@ const HURRIED: Duration = Duration::from_millis(25);
 pub(super) struct OwnTicket {
     ticket: Option<Ticket>,
     /// The time of the last answer of each seed that is ready.
-    heard: BTreeMap<Addr, Time>,
+    heard: SortedMap<Addr, Time>,
     /// The last answer of each seed for this ticket.
-    states: BTreeMap<Addr, LineState>,
+    states: SortedMap<Addr, LineState>,
     /// The seeds in whose lines this peer stands.
-    stands_at: BTreeSet<Addr>,
+    stands_at: SortedSet<Addr>,
     /// Time since which the name is free at some seeds, but not at a quorum.
     stuck_since: Option<Time>,
     /// Time at which the ticket was last sent to all seeds.

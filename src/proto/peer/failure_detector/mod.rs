@@ -19,7 +19,6 @@
 
 mod probes;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -32,6 +31,7 @@ use super::event::PeerEvent;
 use super::membership::own_state::SeedQuorum;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::{Timers, earliest};
 use crate::proto::machine::commands::MemberEvent;
@@ -90,7 +90,7 @@ struct Suspicion {
     hard: bool,
     /// Whether this peer probed only because of a notice.
     asked: bool,
-    witnesses: BTreeSet<Addr>,
+    witnesses: SortedSet<Addr>,
     /// The `Dead Node:` text of the report, once this peer has reported the death.
     reported: Option<String>,
     follow_ups: u32,
@@ -102,7 +102,7 @@ struct Suspicion {
 
 impl Suspicion {
     fn new(incarnation: Incarnation, hard: bool, asked: bool) -> Self {
-        let witnesses = BTreeSet::new();
+        let witnesses = SortedSet::new();
         Self {
             incarnation,
             hard,
@@ -143,16 +143,16 @@ enum Timer {
 #[derive(Debug, Default)]
 pub(super) struct FailureDetector {
     probes: Probes,
-    suspicions: BTreeMap<Addr, Suspicion>,
+    suspicions: SortedMap<Addr, Suspicion>,
     /// Members that only this peer does not reach: the number of rests so far, and the end of the last.
-    rests: BTreeMap<Addr, (u32, Time)>,
+    rests: SortedMap<Addr, (u32, Time)>,
     /// Members that announced their leave: in which incarnation, and when.
-    departing: BTreeMap<Addr, (Incarnation, Time)>,
+    departing: SortedMap<Addr, (Incarnation, Time)>,
     /// Peers that were found dead before a record of their registration arrived.
-    unregistered_dead: BTreeSet<Addr>,
+    unregistered_dead: SortedSet<Addr>,
     /// Configured peers that have never been seen, and when the wait for each began. They get one
     /// suspect timeout to start up.
-    expected: BTreeMap<Addr, Time>,
+    expected: SortedMap<Addr, Time>,
     notice_lines: RateLimit,
     timers: Timers<Timer>,
 }

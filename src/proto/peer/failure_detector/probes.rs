@@ -7,13 +7,13 @@
 //! A timeout counts only if this process was not suspended during the probe. Without other
 //! evidence, a member becomes a suspect only after timeouts that span the suspect timeout.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
 
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
@@ -68,7 +68,7 @@ pub(super) struct Finding {
 pub(super) struct Probe {
     pub peer: Addr,
     pub incarnation: Incarnation,
-    pub reasons: BTreeSet<Reason>,
+    pub reasons: SortedSet<Reason>,
     started: Time,
     /// Whether this is the second attempt, after a first one that proved nothing.
     second: bool,
@@ -135,12 +135,12 @@ enum Timer {
 /// The probes of a peer.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    under_way: BTreeMap<Conn, Probe>,
+    under_way: SortedMap<Conn, Probe>,
     /// Members whose link was lost and that this peer will probe after a delay, with the
     /// incarnation that was linked.
-    lost: BTreeMap<Addr, Incarnation>,
+    lost: SortedMap<Addr, Incarnation>,
     /// Members whose probes timed out, each with the start time of its first unanswered probe.
-    unanswered: BTreeMap<Addr, Time>,
+    unanswered: SortedMap<Addr, Time>,
     /// Silence and failures that began before this time prove nothing, because this process slept.
     awake_since: Time,
     timers: Timers<Timer>,
@@ -184,7 +184,7 @@ impl Probes {
             cx.turn().over_limit(Limit::Notices, Some(peer));
             return;
         }
-        self.open(cx, MemberId { peer, incarnation }, BTreeSet::from([reason]), false);
+        self.open(cx, MemberId { peer, incarnation }, SortedSet::from([reason]), false);
     }
 
     /// Adds a reason to a probe that is under way. Returns false if there is none.
@@ -206,7 +206,7 @@ impl Probes {
         &mut self,
         cx: &mut Context,
         MemberId { peer, incarnation }: MemberId,
-        reasons: BTreeSet<Reason>,
+        reasons: SortedSet<Reason>,
         second: bool,
     ) {
         let conn = cx.dial(peer, Purpose::Probe, Dial::Probe(peer));
@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     fn probe(peer: Addr, reason: Reason, started: Time, second: bool) -> Probe {
-        Probe { peer, incarnation: 1, reasons: BTreeSet::from([reason]), started, second }
+        Probe { peer, incarnation: 1, reasons: SortedSet::from([reason]), started, second }
     }
 
     #[test]
@@ -385,7 +385,7 @@ mod tests {
         for incarnation in 2..1_000 {
             assert!(probes.join(&peer, notice(1, incarnation)) && probes.join(&peer, notice(3, 1)));
         }
-        let expected = BTreeSet::from([Reason::Drawn, notice(1, 999), notice(3, 1)]);
+        let expected = SortedSet::from([Reason::Drawn, notice(1, 999), notice(3, 1)]);
         assert_eq!(probes.under_way[&9].reasons, expected);
     }
 

@@ -4,10 +4,10 @@
 //! are new, the oldest has nothing to fetch, and counts as caught up. An empty replica first waits
 //! a moment, because it may have lost its data. Its old network then finds it (`search`).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
@@ -45,9 +45,9 @@ pub struct Surroundings {
 #[derive(Debug, Default)]
 pub struct CatchUp {
     /// Contacts that have not answered yet. They may have data that this replica lacks.
-    untried: BTreeSet<Addr>,
+    untried: SortedSet<Addr>,
     /// By link: the writes that a neighbour had when it reported that it has caught up.
-    ahead: BTreeMap<Conn, VersionVector>,
+    ahead: SortedMap<Conn, VersionVector>,
     is_done: bool,
     started: Time,
     /// Whether the store was empty at the start. The peer may have lost its disk.

@@ -4,10 +4,10 @@
 //! the peer that answers there may become one. A name is looked up again while there is no member
 //! at its address, because the host's IP may have changed.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::membership::registry::Registry;
 
@@ -18,10 +18,10 @@ const FIND_AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::
 #[derive(Debug, Default)]
 pub(super) struct HostNames {
     /// The peer address last found for each host name.
-    found: BTreeMap<Addr, Option<Addr>>,
+    found: SortedMap<Addr, Option<Addr>>,
     /// Host names without a conclusive probe yet. A replica there may have data that this one
     /// lacks.
-    untried: BTreeSet<Addr>,
+    untried: SortedSet<Addr>,
     /// Deadline after which this replica stops waiting for an answer from the hosts in `untried`.
     wait_until: Time,
     /// Number of consecutive lookup rounds in which some host name led to no member.

@@ -4,9 +4,8 @@
 //! a member that was away during the join still has one in common with the others. `strangers` has
 //! the rules that use this state.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::membership::registry::{Record, Registry};
 use crate::proto::message::lineage::{Founding, Introduction};
 
@@ -20,12 +19,12 @@ const MAX_MET: usize = 4_096;
 /// The foundings of this peer's network, and the addresses that its operator has named.
 #[derive(Debug, Default)]
 pub struct Lineage {
-    foundings: BTreeSet<Founding>,
+    foundings: SortedSet<Founding>,
     /// Named addresses before their first contact, each with the incarnation that its record has
     /// until then. The process there may belong to any network.
-    invited: BTreeMap<Addr, Incarnation>,
+    invited: SortedMap<Addr, Incarnation>,
     /// Named addresses that have been members, each with the incarnation at the first contact.
-    met: BTreeMap<Addr, Incarnation>,
+    met: SortedMap<Addr, Incarnation>,
 }
 
 impl Lineage {

@@ -5,11 +5,10 @@
 //! fail for a suspect timeout, it ends its own membership (`seedless`). No other peer could do that,
 //! since a running peer refutes each report of its death.
 
-use std::collections::BTreeSet;
-
 use rand::seq::IndexedRandom;
 
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::{OpenResult, Remote};
@@ -29,7 +28,7 @@ pub struct Reachability {
     /// Time of the first failed probe since then.
     failing_since: Option<Time>,
     /// The neighbours whose probes have failed since then.
-    witnesses: BTreeSet<Addr>,
+    witnesses: SortedSet<Addr>,
     probes: RateLimit,
 }
 

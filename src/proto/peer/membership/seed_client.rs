@@ -5,7 +5,6 @@
 //! or hangs costs at most [`NEXT_SEED_AFTER`], after which another one gets the same request.
 //! `quorum_view` evaluates the seeds' reports about members.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use super::seed_reports::{Changes, SeedReport};
 use super::shared_members::SharedMembers;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::signature::{Signer, Signing};
+use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::commands::MemberEvent;
@@ -151,11 +151,11 @@ enum Timer {
 pub struct SeedClient {
     /// The reports of the seeds about members.
     view: QuorumView,
-    seeds: BTreeMap<Addr, KnownSeed>,
-    requests: BTreeMap<u64, OpenRequest>,
+    seeds: SortedMap<Addr, KnownSeed>,
+    requests: SortedMap<u64, OpenRequest>,
     last_request: u64,
     /// Seeds that have accepted this incarnation.
-    accepted: BTreeSet<Addr>,
+    accepted: SortedSet<Addr>,
     /// Stack of seeds still to try in this attempt.
     next: Vec<Addr>,
     failed_attempts: u32,
@@ -168,7 +168,7 @@ pub struct SeedClient {
     /// Whether the first poll after the registration is still to be sent.
     first_refresh: bool,
     /// Seed lists received from each seed that this peer has not adopted yet.
-    lists: BTreeMap<Addr, Vec<SeedList>>,
+    lists: SortedMap<Addr, Vec<SeedList>>,
     /// The seeds in CONFIG, which may differ from the seeds in force.
     configured: Vec<Addr>,
     /// Whether CONFIG was read again and differs from the seeds in force.
@@ -664,7 +664,7 @@ impl SeedClient {
             .for_each(|it| self.timers.cancel(it));
         self.timers.set(Timer::Leave, cx.now() + LEAVE_TIMEOUT);
         let mut seeds: Vec<Addr> = cx.config.network.seeds().to_vec();
-        seeds.sort_by_key(|seed| self.is_connected(seed));
+        sort_by_key(&mut seeds, |seed| self.is_connected(seed));
         self.next = seeds;
         self.ask_next_to_leave(cx);
     }

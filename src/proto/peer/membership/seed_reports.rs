@@ -4,7 +4,6 @@
 //! nothing while all agree.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use smallvec::SmallVec;
@@ -13,6 +12,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::cow_map::CowMap;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::membership::registry::{Record, Registry, Status};
 use crate::proto::message::Records;
@@ -146,12 +146,12 @@ fn is_same_transition(one: Option<&Record>, other: Option<&Record>) -> bool {
 pub struct SeedViews {
     quorum: usize,
     seeds: usize,
-    of: BTreeMap<Addr, SeedReports>,
+    of: SortedMap<Addr, SeedReports>,
 }
 
 impl SeedViews {
     pub fn new(seeds: usize, quorum: usize) -> Self {
-        Self { quorum, seeds, of: BTreeMap::new() }
+        Self { quorum, seeds, of: SortedMap::new() }
     }
 
     /// Replaces the seeds. Reports of removed seeds no longer count.
@@ -177,7 +177,7 @@ impl SeedViews {
     }
 
     /// Members for which some seed's report differs from the accepted record.
-    pub fn disputed(&self) -> BTreeSet<Addr> {
+    pub fn disputed(&self) -> SortedSet<Addr> {
         self.of.values().flat_map(|view| view.differs.keys()).collect()
     }
 
@@ -233,9 +233,7 @@ impl SeedViews {
         // The single-pass comparison below needs both lists sorted by address. Honest seeds send
         // sorted lists, but a million unsorted records would stall this peer for seconds.
         let mut records: Vec<&(Addr, Record)> = records.collect();
-        if !records.is_sorted_by_key(|(peer, _)| *peer) {
-            records.sort_by_key(|(peer, _)| *peer);
-        }
+        sort_by_key(&mut records, |(peer, _)| *peer);
         records.dedup_by_key(|(peer, _)| *peer);
         let mut ours = accepted.iter().peekable();
         for reported in records {

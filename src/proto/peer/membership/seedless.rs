@@ -11,7 +11,6 @@
 //! in its settings that it has never seen. So two halves of a network that took each other for dead
 //! join again. A peer of another network at such an address refuses the link (`strangers`).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
@@ -22,6 +21,7 @@ use super::search;
 use super::strangers::{self, Contacts, Strangers};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::kv::store::StoreState;
@@ -93,20 +93,20 @@ enum Timer {
 pub struct Seedless {
     /// Peers from the settings, and peers that an operator has admitted here. Each is dialled while
     /// it is not a member.
-    contacts: BTreeSet<Addr>,
+    contacts: SortedSet<Addr>,
     /// The first contacts that an operator has removed here.
-    removed_contacts: BTreeSet<Addr>,
+    removed_contacts: SortedSet<Addr>,
     names: HostNames,
     strangers: Strangers,
     catch_up: CatchUp,
     absence: Option<Absence>,
     /// Past members, and when this peer learned of each death or leave.
-    gone: BTreeMap<Addr, Time>,
+    gone: SortedMap<Addr, Time>,
     /// Past members whose records were dropped: the last incarnation, and when. Other peers may
     /// still send such a record, and it must not come back.
-    dropped: BTreeMap<Addr, (Incarnation, Time)>,
+    dropped: SortedMap<Addr, (Incarnation, Time)>,
     /// By link: limits how often a neighbour gets the whole list.
-    lists_sent: BTreeMap<Conn, RateLimit>,
+    lists_sent: SortedMap<Conn, RateLimit>,
     /// The neighbours before a restart. They may have newer data than this peer's disk.
     earlier_neighbours: Vec<Addr>,
     timers: Timers<Timer>,
@@ -535,7 +535,7 @@ impl Seedless {
         });
         let mut recent: Vec<(u64, Addr)> =
             recent.filter_map(|(peer, _)| Some((cx.members.get(peer)?.at, *peer))).collect();
-        recent.sort_unstable();
+        sort(&mut recent);
         lost.extend(recent.into_iter().rev().map(|(_, peer)| peer));
         if !lost.is_empty() {
             self.schedule_search(cx);

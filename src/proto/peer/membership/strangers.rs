@@ -8,10 +8,9 @@
 //! peer's origin, from which the caller recognises such a member. It then dials again and joins it
 //! (docs/design/failure-detection.md).
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
@@ -44,12 +43,12 @@ pub(super) struct Contacts {
 pub(super) struct Strangers {
     redials: RateLimit,
     /// Addresses at which another network has answered, each with the incarnation of its last member.
-    taken: BTreeMap<Addr, Incarnation>,
+    taken: SortedMap<Addr, Incarnation>,
     /// Whether the last records had a founding of another network.
     has_joined: bool,
     /// The replicas that had written before the last join, and until when they are compared with the
     /// contexts of new neighbours. A join opens many links at once, and any may bring the founding first.
-    past: Option<(BTreeSet<Replica>, Time)>,
+    past: Option<(SortedSet<Replica>, Time)>,
 }
 
 impl Strangers {
@@ -95,7 +94,8 @@ impl Strangers {
 
     /// Adopts the foundings among a neighbour's records, and forwards the new ones.
     pub(super) fn learn(&mut self, cx: &mut Context, conn: Conn, records: &[(Addr, Record)]) {
-        let theirs: BTreeSet<Founding> = records.iter().filter_map(Founding::from_record).collect();
+        let theirs: SortedSet<Founding> =
+            records.iter().filter_map(Founding::from_record).collect();
         let had_network = cx.lineage.foundings().next().is_some();
         let mut new: Vec<Founding> = theirs.into_iter().filter(|it| cx.lineage.add(*it)).collect();
         new.retain(|it| cx.lineage.foundings().any(|kept| kept == *it));
@@ -125,13 +125,13 @@ impl Strangers {
             let writers = ours.flat_map(VersionVector::iter).map(|(replica, _)| replica.clone());
             let until = cx.now() + cx.config.detection.suspect_timeout;
             self.past =
-                Some((writers.collect::<BTreeSet<_>>(), until)).filter(|it| !it.0.is_empty());
+                Some((writers.collect::<SortedSet<_>>(), until)).filter(|it| !it.0.is_empty());
         }
     }
 
     /// Warns if a neighbour's store has writes, but none of those that this network had before a join.
     pub(super) fn compare_pasts(&mut self, cx: &mut Context, peer: Addr, theirs: &VersionVector) {
-        let differs = |(ours, _): &mut (BTreeSet<Replica>, Time)| {
+        let differs = |(ours, _): &mut (SortedSet<Replica>, Time)| {
             !theirs.is_empty() && !theirs.iter().any(|(replica, _)| ours.contains(replica))
         };
         if self.past.take_if(differs).is_some() {

@@ -9,7 +9,6 @@
 
 pub(super) mod neighbours;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
@@ -23,6 +22,7 @@ use super::event::PeerEvent;
 use super::failure_detector::FailureDetector;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::commands::MemberEvent;
@@ -71,10 +71,10 @@ enum Timer {
 pub(super) struct Overlay {
     had_links: bool,
     /// Members in their dial cooldown, and when each cooldown ends.
-    avoided: BTreeMap<Addr, Time>,
+    avoided: SortedMap<Addr, Time>,
     /// Members with flapping links: the number of consecutive early breaks, when that count
     /// expires, and the incarnation at the last break.
-    brief: BTreeMap<Addr, (u32, Time, Incarnation)>,
+    brief: SortedMap<Addr, (u32, Time, Incarnation)>,
     timers: Timers<Timer>,
 }
 
@@ -468,7 +468,7 @@ impl Overlay {
         };
         let beta = 1.0 / (cx.config.topology.exponent - 1.0);
         let zipf = Zipf::new(others as f64, beta).ok()?;
-        let mut tried = BTreeSet::new();
+        let mut tried = SortedSet::new();
         for _ in 0..RANK_DRAWS {
             // Ranks count from 1. The cast saturates, so a rank that is too great does no harm.
             let rank = if uniform {

@@ -1,9 +1,9 @@
 //! The neighbours of this peer. Every part reads them, and only `overlay` changes them.
 
-use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 
@@ -26,16 +26,16 @@ pub struct Neighbour {
 
 /// The links of the overlay that are up.
 #[derive(Debug, Default)]
-pub struct Neighbours(BTreeMap<Addr, Neighbour>);
+pub struct Neighbours(SortedMap<Addr, Neighbour>);
 
 impl Neighbours {
-    pub(super) fn edit(&mut self) -> &mut BTreeMap<Addr, Neighbour> {
+    pub(super) fn edit(&mut self) -> &mut SortedMap<Addr, Neighbour> {
         &mut self.0
     }
 }
 
 impl Deref for Neighbours {
-    type Target = BTreeMap<Addr, Neighbour>;
+    type Target = SortedMap<Addr, Neighbour>;
 
     fn deref(&self) -> &Self::Target {
         &self.0

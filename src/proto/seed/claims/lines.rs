@@ -4,11 +4,11 @@
 //! a wrong one cannot lead to two holders. Each waiter repeats its ticket, which rebuilds the line
 //! after a restart.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::SeedTurn;
@@ -29,12 +29,12 @@ type Rank = (Ticket, Addr, Conn);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Line {
     /// The waiters, each with the time of its last message.
-    order: BTreeMap<Rank, Time>,
-    ranks: BTreeMap<Conn, Rank>,
+    order: SortedMap<Rank, Time>,
+    ranks: SortedMap<Conn, Rank>,
     /// The waiter whose turn it is.
     called: Option<Rank>,
     /// The watchers by connection and request number, each with the time of its last message.
-    watchers: BTreeMap<(Conn, u64), Time>,
+    watchers: SortedMap<(Conn, u64), Time>,
     /// Waiting peers that take no tickets, in the order of their requests.
     without_ticket: Vec<Conn>,
 }
@@ -65,7 +65,7 @@ impl Line {
 /// The lines of all names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Lines {
-    lines: BTreeMap<Arc<str>, Line>,
+    lines: SortedMap<Arc<str>, Line>,
     /// The greatest ticket so far. A new waiter takes a greater one.
     last_ticket: Ticket,
     /// Sum of the lengths of all lines.

@@ -13,7 +13,7 @@
 mod lines;
 mod name_votes;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::{ClaimFlaw, Flaw};
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::claims::StoredClaim;
@@ -52,9 +53,9 @@ type ForeignVote = (Arc<str>, (Addr, u64), Time);
 /// The votes of this seed on names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ClaimVotes {
-    names: BTreeMap<Arc<str>, NameVotes>,
+    names: SortedMap<Arc<str>, NameVotes>,
     /// The names without a vote, by their last token. The first one is forgotten when room is needed.
-    free: BTreeSet<(u64, Arc<str>)>,
+    free: SortedSet<(u64, Arc<str>)>,
     /// The greatest token among the names that were forgotten, and among those that other seeds have
     /// reported. New claims have to be greater.
     floor: u64,
@@ -64,12 +65,12 @@ pub(super) struct ClaimVotes {
     adopted_under: u64,
     /// The votes in the last table of each other seed. A table can arrive just before the seed list
     /// under which it has to be adopted.
-    foreign: BTreeMap<Addr, Vec<ForeignVote>>,
+    foreign: SortedMap<Addr, Vec<ForeignVote>>,
     lines: Lines,
     /// Time before which no waiter gets its turn.
     opens: Time,
     /// The names whose write is delayed, each with its deadline and the answers that wait for it.
-    delayed: BTreeMap<Arc<str>, (Time, Answers)>,
+    delayed: SortedMap<Arc<str>, (Time, Answers)>,
     /// The start of each write that is not on disk yet, oldest first.
     writing: VecDeque<Time>,
     timers: Timers<Arc<str>>,

@@ -1,11 +1,12 @@
 //! Tests of several real seeds, which are connected by a wire that counts bytes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::super::electorate::accept_statement;
 use super::*;
 use crate::net::codec;
 use crate::proto::base::signature::toy::Toy;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::{ConfiguredSeeds, SeedChange};
 use crate::proto::membership::registry::RETENTION;
 use crate::proto::message::{Answer, Council};
@@ -16,7 +17,7 @@ pub(super) struct Cluster {
     disks: Vec<(BootstrapStage, Registry)>,
     now: Time,
     /// Maps each end of a connection to the other end. An end is (seed, connection number).
-    wires: BTreeMap<(usize, Conn), (usize, Conn)>,
+    wires: SortedMap<(usize, Conn), (usize, Conn)>,
     inbox: VecDeque<(usize, Input<SeedCommand>)>,
     used: Conn,
     pub(super) network: Network,
@@ -45,7 +46,7 @@ impl Cluster {
             seeds: (0..count).map(|_| None).collect(),
             disks,
             now: NOW,
-            wires: BTreeMap::new(),
+            wires: SortedMap::new(),
             inbox: VecDeque::new(),
             used: 1,
             network: Network::new("test", (0..count).map(seed_addr)),

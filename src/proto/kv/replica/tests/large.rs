@@ -134,7 +134,7 @@ fn a_snapshot_is_merged_in_steps_beside_writes_and_shown_as_a_whole() {
     let late = receiver.get("k999")[0].value.deadline().unwrap().since(NOW + TTL);
     assert!(late < Duration::from_millis(10), "the deadline has moved by {late:?}");
     // The disk applies pieces when the snapshot ends.
-    let (mut disk, mut pieces) = (BTreeMap::new(), Vec::new());
+    let (mut disk, mut pieces) = (SortedMap::new(), Vec::new());
     for batch in &mesh.disks[1].0 {
         let keys = batch.iter().filter_map(|change| match change {
             StoreChange::Versions(key, versions) => Some((key, &versions[..])),

@@ -1,0 +1,260 @@
+//! A list in short chunks, so that an insert or a removal in its middle moves few items.
+
+use std::borrow::Borrow;
+use std::ops::{Bound, Index, IndexMut};
+use std::{mem, slice, vec};
+
+/// Maximum number of items in a chunk. A change shifts half a chunk on average, and a split shifts
+/// the list of chunks.
+pub(super) const CHUNK: usize = 64;
+
+/// The place of an item, or the end of its chunk. It is valid until the column changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    chunk: usize,
+    index: usize,
+}
+
+/// No chunk is empty. The lengths of the chunks follow from the positions of the changes alone, so
+/// two columns that get the same changes have their items at the same positions.
+#[derive(Clone)]
+pub(super) struct Column<T> {
+    chunks: Vec<Vec<T>>,
+}
+
+impl<T> Column<T> {
+    pub const fn new() -> Self {
+        Self { chunks: Vec::new() }
+    }
+
+    pub fn first(&self) -> Option<Position> {
+        if self.chunks.is_empty() { None } else { Some(Position::default()) }
+    }
+
+    pub fn last(&self) -> Option<Position> {
+        let chunk = self.chunks.len().checked_sub(1)?;
+        Some(Position { chunk, index: self.chunks[chunk].len() - 1 })
+    }
+
+    /// The position behind the last item.
+    fn end(&self) -> Position {
+        match self.last() {
+            Some(Position { chunk, index }) => Position { chunk, index: index + 1 },
+            None => Position::default(),
+        }
+    }
+
+    /// The position of the first item at or behind `at`. Unlike all other methods it takes a position
+    /// at which an item was just removed, and [`Position::next`].
+    pub fn occupied(&self, mut at: Position) -> Option<Position> {
+        while at.index >= self.chunks.get(at.chunk)?.len() {
+            at = Position { chunk: at.chunk + 1, index: 0 };
+        }
+        Some(at)
+    }
+
+    /// Inserts an item before the one at `at`, and returns its position.
+    pub fn insert(&mut self, mut at: Position, item: T) -> Position {
+        if self.chunks.is_empty() {
+            // Most columns never get a second chunk.
+            self.chunks.reserve_exact(1);
+            self.chunks.insert(0, Vec::new());
+        } else if self.chunks[at.chunk].len() == CHUNK {
+            // Items that arrive in order fill their chunks.
+            let middle = if at == self.end() { CHUNK } else { CHUNK / 2 };
+            let upper = self.chunks[at.chunk].split_off(middle);
+            self.chunks.insert(at.chunk + 1, upper);
+            if at.index >= middle {
+                at = Position { chunk: at.chunk + 1, index: at.index - middle };
+            }
+        }
+        self.chunks[at.chunk].insert(at.index, item);
+        at
+    }
+
+    pub fn remove(&mut self, at: Position) -> T {
+        let chunk = &mut self.chunks[at.chunk];
+        let item = chunk.remove(at.index);
+        if chunk.is_empty() {
+            self.chunks.remove(at.chunk);
+        } else if chunk.len() < chunk.capacity() / 8 {
+            // A few survivors in each chunk must not keep the memory of a large table.
+            chunk.shrink_to_fit();
+        }
+        item
+    }
+
+    pub fn iter(&self) -> Iter<'_, T> {
+        Iter { front: [].iter(), middle: self.chunks.iter(), back: [].iter() }
+    }
+
+    /// The items from `start` up to `end`, without the one at `end`.
+    pub fn between(&self, start: Position, end: Position) -> Iter<'_, T> {
+        let mut items = Iter { front: [].iter(), middle: [].iter(), back: [].iter() };
+        if start < end && start.chunk == end.chunk {
+            items.front = self.chunks[start.chunk][start.index..end.index].iter();
+        } else if start < end {
+            items.front = self.chunks[start.chunk][start.index..].iter();
+            items.middle = self.chunks[start.chunk + 1..end.chunk].iter();
+            items.back = self.chunks[end.chunk][..end.index].iter();
+        }
+        items
+    }
+
+    pub fn iter_mut(&mut self) -> IterMut<'_, T> {
+        IterMut { front: [].iter_mut(), rest: self.chunks.iter_mut() }
+    }
+
+    pub fn into_iter(self) -> IntoIter<T> {
+        let left = self.chunks.iter().map(Vec::len).sum();
+        IntoIter { left, front: Vec::new().into_iter(), rest: self.chunks.into_iter() }
+    }
+
+    /// In a sorted column, the position of `key`, or else the position at which to insert it.
+    pub fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
+    where
+        T: Borrow<Q>,
+    {
+        // The last chunk that does not begin behind the key, or else the first one.
+        let (mut chunk, mut behind) = (0, self.chunks.len());
+        while behind - chunk > 1 {
+            let middle = chunk + (behind - chunk) / 2;
+            if self.chunks[middle][0].borrow().cmp(key).is_le() {
+                chunk = middle;
+            } else {
+                behind = middle;
+            }
+        }
+        let Some(items) = self.chunks.get(chunk) else { return Err(Position::default()) };
+        match items.binary_search_by(|item| item.borrow().cmp(key)) {
+            Ok(index) => Ok(Position { chunk, index }),
+            Err(index) => Err(Position { chunk, index }),
+        }
+    }
+
+    /// In a sorted column, the arguments of [`Column::between`] for a range of keys.
+    pub fn span<Q: Ord + ?Sized>(&self, start: Bound<&Q>, end: Bound<&Q>) -> (Position, Position)
+    where
+        T: Borrow<Q>,
+    {
+        let edge = |key, is_behind| match self.search(key) {
+            Ok(at) if is_behind => at.next(),
+            Ok(at) | Err(at) => at,
+        };
+        let start = match start {
+            Bound::Included(key) => edge(key, false),
+            Bound::Excluded(key) => edge(key, true),
+            Bound::Unbounded => Position::default(),
+        };
+        let end = match end {
+            Bound::Included(key) => edge(key, true),
+            Bound::Excluded(key) => edge(key, false),
+            Bound::Unbounded => self.end(),
+        };
+        (start, end)
+    }
+}
+
+impl Position {
+    /// The position behind an item.
+    pub fn next(self) -> Self {
+        Self { index: self.index + 1, ..self }
+    }
+}
+
+impl<T> Index<Position> for Column<T> {
+    type Output = T;
+
+    fn index(&self, at: Position) -> &T {
+        &self.chunks[at.chunk][at.index]
+    }
+}
+
+impl<T> IndexMut<Position> for Column<T> {
+    fn index_mut(&mut self, at: Position) -> &mut T {
+        &mut self.chunks[at.chunk][at.index]
+    }
+}
+
+// `Iterator::flatten` would do for the three iterators, but it is compiled anew for each loop.
+
+#[derive(Debug)]
+pub struct Iter<'a, T> {
+    front: slice::Iter<'a, T>,
+    middle: slice::Iter<'a, Vec<T>>,
+    back: slice::Iter<'a, T>,
+}
+
+impl<T> Clone for Iter<'_, T> {
+    fn clone(&self) -> Self {
+        Self { front: self.front.clone(), middle: self.middle.clone(), back: self.back.clone() }
+    }
+}
+
+impl<'a, T> Iterator for Iter<'a, T> {
+    type Item = &'a T;
+
+    fn next(&mut self) -> Option<&'a T> {
+        if self.front.len() == 0 {
+            self.front = match self.middle.next() {
+                Some(chunk) => chunk.iter(),
+                None => mem::take(&mut self.back),
+            };
+        }
+        self.front.next()
+    }
+}
+
+impl<T> DoubleEndedIterator for Iter<'_, T> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        if self.back.len() == 0 {
+            self.back = match self.middle.next_back() {
+                Some(chunk) => chunk.iter(),
+                None => mem::take(&mut self.front),
+            };
+        }
+        self.back.next_back()
+    }
+}
+
+#[derive(Debug)]
+pub struct IterMut<'a, T> {
+    front: slice::IterMut<'a, T>,
+    rest: slice::IterMut<'a, Vec<T>>,
+}
+
+impl<'a, T> Iterator for IterMut<'a, T> {
+    type Item = &'a mut T;
+
+    fn next(&mut self) -> Option<&'a mut T> {
+        if self.front.len() == 0 {
+            self.front = self.rest.next()?.iter_mut();
+        }
+        self.front.next()
+    }
+}
+
+#[derive(Debug)]
+pub struct IntoIter<T> {
+    left: usize,
+    front: vec::IntoIter<T>,
+    rest: vec::IntoIter<Vec<T>>,
+}
+
+impl<T> Iterator for IntoIter<T> {
+    type Item = T;
+
+    fn next(&mut self) -> Option<T> {
+        if self.front.len() == 0 {
+            self.front = self.rest.next()?.into_iter();
+        }
+        self.left -= 1;
+        self.front.next()
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl<T> ExactSizeIterator for IntoIter<T> {}

@@ -1,0 +1,149 @@
+//! Starts every task of this crate. tokio compiles some thousand lines for each type of future that
+//! it spawns, so here all tasks have one type: a boxed future with a boxed result.
+
+use std::any::Any;
+use std::fmt;
+use std::future::poll_fn;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use tokio::runtime::Handle;
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio_util::task::AbortOnDropHandle;
+
+type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type AnyResult = Box<dyn Any + Send>;
+
+/// A task that is aborted when this is dropped.
+pub type AbortOnDrop = AbortOnDropHandle<AnyResult>;
+
+fn erased<T: Send + 'static>(mut future: Boxed<T>) -> Boxed<AnyResult> {
+    Box::pin(poll_fn(move |cx| Poll::Ready(Box::new(ready!(future.as_mut().poll(cx))) as _)))
+}
+
+/// A task has panicked or was aborted.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("its task has ended early")]
+pub struct Aborted;
+
+fn restored<T: 'static>(result: Result<AnyResult, tokio::task::JoinError>) -> Result<T, Aborted> {
+    result.ok().and_then(|any| any.downcast().ok()).map(|boxed| *boxed).ok_or(Aborted)
+}
+
+/// A running task, and the future of its result. The task goes on if this is dropped.
+pub struct Task<T>(JoinHandle<AnyResult>, PhantomData<fn() -> T>);
+
+/// Runs a future on the current runtime.
+pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> Task<T> {
+    Task(tokio::spawn(erased(Box::pin(future))), PhantomData)
+}
+
+/// Like [`spawn`], for callers that may be outside the runtime.
+pub fn spawn_on<T: Send + 'static>(
+    runtime: &Handle,
+    future: impl Future<Output = T> + Send + 'static,
+) -> Task<T> {
+    let _within = runtime.enter();
+    spawn(future)
+}
+
+/// Runs work that blocks on a thread of the current runtime that runs no task.
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
+    let work: Box<dyn FnOnce() -> AnyResult + Send> = Box::new(|| Box::new(work()));
+    Task(tokio::task::spawn_blocking(work), PhantomData)
+}
+
+impl<T> Task<T> {
+    pub fn abort(&self) {
+        self.0.abort();
+    }
+
+    pub fn abort_handle(&self) -> AbortHandle {
+        self.0.abort_handle()
+    }
+
+    pub fn abort_on_drop(self) -> AbortOnDrop {
+        AbortOnDrop::new(self.0)
+    }
+}
+
+impl<T: 'static> Future for Task<T> {
+    type Output = Result<T, Aborted>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(cx).map(restored)
+    }
+}
+
+/// Tasks that are aborted when this is dropped. Their results are taken in the order of their ends.
+pub struct Tasks<T>(JoinSet<AnyResult>, PhantomData<fn() -> T>);
+
+impl<T: Send + 'static> Tasks<T> {
+    pub fn new() -> Self {
+        Self(JoinSet::new(), PhantomData)
+    }
+
+    /// Number of tasks whose result has not been taken.
+    #[cfg(any(feature = "http", feature = "client"))]
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn spawn(&mut self, future: impl Future<Output = T> + Send + 'static) {
+        self.0.spawn(erased(Box::pin(future)));
+    }
+
+    /// `None` if no task is left.
+    pub fn poll_join_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<T, Aborted>>> {
+        Poll::Ready(ready!(self.0.poll_join_next(cx)).map(restored))
+    }
+
+    /// `None` if no task is left. Cancel safe.
+    pub async fn join_next(&mut self) -> Option<Result<T, Aborted>> {
+        poll_fn(|cx| self.poll_join_next(cx)).await
+    }
+
+    /// Drops the results of the tasks that have ended.
+    pub fn forget_ended(&mut self) {
+        while self.0.try_join_next().is_some() {}
+    }
+}
+
+impl<T> fmt::Debug for Tasks<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_task_returns_its_result_unless_it_ends_early() {
+        assert_eq!(spawn(async { "text" }).await.unwrap(), "text");
+        assert_eq!(spawn_blocking(|| 7).await.unwrap(), 7);
+        assert!(spawn_blocking::<()>(|| panic!("on purpose")).await.is_err());
+        let endless = spawn(pending::<()>());
+        endless.abort();
+        assert!(endless.await.is_err());
+    }
+
+    #[tokio::test]
+    async fn tasks_end_with_their_set() {
+        let (mut tasks, (held, released)) = (Tasks::new(), oneshot::channel::<()>());
+        tasks.spawn(async move {
+            let _held = held;
+            pending().await
+        });
+        tasks.spawn(async { 7 });
+        assert_eq!(tasks.join_next().await.unwrap().unwrap(), 7);
+        drop(tasks);
+        assert!(released.await.is_err());
+    }
+}
