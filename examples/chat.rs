@@ -4,8 +4,8 @@
 //!
 //!     peer 127.0.0.1 7000 --peers 127.0.0.1:7000 --http 127.0.0.1:8000 --gossip-count 0 --ephemeral
 //!     peer 127.0.0.1 7001 --peers 127.0.0.1:7000 --http 127.0.0.1:8001 --gossip-count 0 --ephemeral
-//!     cargo run --release -p demo --example chat -- ann 127.0.0.1:8000 127.0.0.1:8001
-//!     cargo run --release -p demo --example chat -- bob 127.0.0.1:8001 127.0.0.1:8000
+//!     cargo run -p demo --example chat -- ann 127.0.0.1:8000 127.0.0.1:8001
+//!     cargo run -p demo --example chat -- bob 127.0.0.1:8001 127.0.0.1:8000
 //!
 //! `/topic TEXT` changes the topic, `/who` lists those present, and Ctrl-D leaves.
 

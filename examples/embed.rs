@@ -1,7 +1,7 @@
 //! A program with an embedded peer: it publishes messages, follows members and keys, and keeps its
 //! data on disk.
 //!
-//! `cargo run --release -p demo --example embed` needs nothing else. It starts a seed and a second
+//! `cargo run -p demo --example embed` needs nothing else. It starts a seed and a second
 //! peer itself, and counts its own runs in `data/embed`.
 
 use std::error::Error;

@@ -1,5 +1,5 @@
 //! Three peers elect a leader. When it crashes, another one follows:
-//! `cargo run --release -p demo --example leader`.
+//! `cargo run -p demo --example leader`.
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A whole network in a few seconds, with real processes: `cargo run --release -p demo`.
+//! A whole network in a few seconds, with real processes: `cargo run -p demo`.
 //!
 //! Three seeds and eight peers register, link and gossip. One peer is killed and voted out, another
 //! one leaves. Everything shown is read from `outputfile.txt`, which is kept. All processes are

@@ -1,6 +1,6 @@
 //! Measures the cost of finding the difference between two sets of message ids.
 //!
-//! `cargo bench --bench reconciliation` compares the library's own algorithm, encoded as on a link,
+//! `cargo bench -p tools --bench reconciliation` compares the library's own algorithm, encoded as on a link,
 //! with the `negentropy` crate and with lists of number ranges by origin. Bytes are those of the
 //! comparison alone, in both directions, without the messages themselves and without the four bytes
 //! of length before each frame. A list of all ids takes 32 bytes for each.

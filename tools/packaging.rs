@@ -1,6 +1,6 @@
 //! Writes the man pages and shell completions of a package, from the programs' own options.
 //!
-//!     cargo run --example packaging -- target/packaging
+//!     cargo run -p tools --bin packaging -- target/packaging
 
 use std::fs::{self, File};
 use std::io;

@@ -1,7 +1,7 @@
 //! A whole network in simulated time: the real machines, on a network that delays and loses
 //! messages.
 //!
-//!     cargo run --release --example simulate -- --peers 1000 --seed 7 --loss 0.2
+//!     cargo run --release -p tools --bin simulate -- --peers 1000 --seed 7 --loss 0.2
 //!
 //! The same options always give the same run, because every random choice follows from `--seed`.
 //! The simulator is that of the tests (`tests/sim`).
