@@ -23,21 +23,20 @@ use crate::client::Client;
 use crate::config::advertise::Advertise;
 use crate::config::fleet_args::{AttachSyntax, FleetArgs};
 use crate::config::{
-    AttachArgs, Common, LockArgs, LogLevel, PeerArgs, SeedArgs, Token, may_list, read_token,
-    unknown_variables,
+    AttachArgs, Common, LockArgs, LogLevel, PeerArgs, PeerOptions, SeedOptions, Token, may_list,
+    read_token, unknown_variables,
 };
 use crate::console::{self, Command, Commands, Console, Failure, Style};
 use crate::http::{self, Gate, Origins};
 use crate::logging::{self, LogHandle, Screen};
-use crate::maelstrom;
 use crate::net::secure::{NetworkKey, NetworkKeys};
 use crate::node::{self, NodeLog, StartError};
-use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig, SeedConfig};
 use crate::proto::machine::event::Severity;
 use crate::proto::message::Role;
 use crate::storage::{OpenReplica, OpenStore, has_secret, open_secret, secret_file};
+use crate::{maelstrom, os};
 
 mod data_dir;
 mod exit_reason;
@@ -80,20 +79,21 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     warn_of_variables("seed");
     finish(
         "seed",
-        parse_node(args).and_then(|(mut args, advertise): (SeedArgs, _)| {
-            let advertise = advertised(&mut args.common, advertise);
-            // Printing the identity opens no port, so it needs no key.
-            args.common.insecure |= args.print_identity;
-            let config = args.resolve_with(&advertise).map_err(ExitReason::usage)?;
-            if args.print_identity {
-                return print_identity(&args.common);
-            }
-            let keys = args.common.keys().map_err(ExitReason::usage)?;
-            let gate = gate(&args.common)?;
-            run(&args.common, Screen::Stdout, |signals, log| {
-                seed((&args, &advertise), config, (keys, gate), signals, log)
-            })
-        }),
+        parse_node(args, |it: &mut SeedOptions| (&mut it.args.common, &mut it.node)).and_then(
+            |mut options| {
+                // Printing the identity opens no port, so it needs no key.
+                options.args.common.insecure |= options.args.print_identity;
+                let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
+                if args.print_identity {
+                    return print_identity(&args.common);
+                }
+                let keys = args.common.keys().map_err(ExitReason::usage)?;
+                let gate = gate(&args.common)?;
+                run(&args.common, Screen::Stdout, |signals, log| {
+                    seed(&options, config, keys, gate, signals, log)
+                })
+            },
+        ),
     )
 }
 
@@ -117,7 +117,7 @@ pub fn peer_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Warns about each environment variable that looks like a misspelt option.
 fn warn_of_variables(program: &str) {
     // `seed` and `peer` may share an environment file, so accept the variables of both.
-    let commands = [SeedArgs::command(), PeerArgs::command(), AttachArgs::command()];
+    let commands = [SeedOptions::command(), PeerOptions::command(), AttachArgs::command()];
     for unknown in unknown_variables(&commands) {
         warn(program, &unknown);
     }
@@ -127,21 +127,15 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
     if args.len() <= 1 {
         args.extend(implied_by_environment()?);
     }
-    let (mut args, advertise): (PeerArgs, _) = parse_node(args.drain(..))?;
-    let advertise = advertised(&mut args.common, advertise);
-    let config = args.resolve_with(&advertise).map_err(ExitReason::usage)?;
+    let options =
+        parse_node(args.drain(..), |it: &mut PeerOptions| (&mut it.args.common, &mut it.node))?;
+    let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
     let keys = args.common.keys().map_err(ExitReason::usage)?;
     let gate = gate(&args.common)?;
     let (commands, screen) = console::prepare(args.console);
     run(&args.common, screen, |signals, log| {
-        peer((&args, &advertise), config, (keys, gate, commands), signals, log)
+        peer(&options, config, keys, gate, commands, signals, log)
     })
-}
-
-/// Returns the value of `--advertise`, or else the IP that is listened on. Puts a given IP into `common`.
-fn advertised(common: &mut Common, given: Option<Advertise>) -> Advertise {
-    common.advertise = given.as_ref().and_then(Advertise::ip);
-    given.unwrap_or_else(|| common.advertised())
 }
 
 /// Reads the HTTP token and builds the access rules. Called before the node starts.
@@ -329,17 +323,17 @@ fn maelstrom_node(args: Vec<OsString>) -> Result<(), ExitReason> {
 /// Reloads CONFIG and the key file while the seed waits for its host name to resolve. An invalid
 /// file leaves the old settings in place.
 fn reread(
-    (args, advertise): (&SeedArgs, &Advertise),
+    options: &SeedOptions,
     config: &mut SeedConfig,
     keys: &mut Option<NetworkKeys>,
     voice: &NodeLog,
 ) {
-    if let Some(file) = &args.common.key_file
+    if let Some(file) = &options.args.common.key_file
         && let Some(read) = signals::reread_keys(file, voice)
     {
         *keys = Some(read);
     }
-    let read = args.resolve_with(advertise);
+    let read = options.resolve();
     signals::log_config(read.as_ref().map(|read| read.network.seeds()), voice);
     if let Ok(read) = read {
         *config = read;
@@ -347,12 +341,14 @@ fn reread(
 }
 
 async fn seed(
-    (args, advertise): (&SeedArgs, &Advertise),
+    options: &SeedOptions,
     mut config: SeedConfig,
-    (mut keys, gate): (Option<NetworkKeys>, Gate),
+    mut keys: Option<NetworkKeys>,
+    gate: Gate,
     mut signals: Signals,
     log: LogHandle,
 ) -> Result<(), ExitReason> {
+    let (args, advertise) = (&options.args, &options.node.advertise);
     let (listen, seeds) = (args.common.listen(), config.network.seeds().len());
     let starting = Starting { role: Role::Seed, me: config.me, seeds, has_console: false };
     let (mut startup, port) =
@@ -367,7 +363,7 @@ async fn seed(
         tokio::select! {
             asked = signals.asked(&log, &startup.log) => match asked {
                 SignalRequest::Stop => return Ok(()),
-                SignalRequest::Reread => reread((args, advertise), &mut config, &mut keys, &startup.log),
+                SignalRequest::Reread => reread(options, &mut config, &mut keys, &startup.log),
             },
             me = find => break me?,
         }
@@ -407,12 +403,15 @@ async fn seed(
 }
 
 async fn peer(
-    (args, advertise): (&PeerArgs, &Advertise),
+    options: &PeerOptions,
     mut config: PeerConfig,
-    (keys, gate, commands): (Option<NetworkKeys>, Gate, Option<Commands>),
+    keys: Option<NetworkKeys>,
+    gate: Gate,
+    commands: Option<Commands>,
     mut signals: Signals,
     log: LogHandle,
 ) -> Result<(), ExitReason> {
+    let (args, advertise) = (&options.args, &options.node.advertise);
     let listener = bind_peer(&args.common, advertise, &config).await?;
     let listen = listener.local_addr()?;
     let (me, seeds) = (advertise.address(listen), config.network.seeds().len());

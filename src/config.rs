@@ -15,12 +15,15 @@ mod args;
 mod environment;
 pub(crate) mod fleet_args;
 mod lock_args;
+mod options;
 mod secret_files;
 mod values;
 
 pub use args::{ArgsError, AttachArgs, Common, LogLevel, PeerArgs, SeedArgs, may_list};
 pub use environment::{command, unknown_variables};
 pub(crate) use lock_args::{CLAIM_TOKEN, LockArgs};
+#[doc(hidden)]
+pub use options::{NodeOptions, PeerOptions, SeedOptions};
 pub(crate) use secret_files::read_token;
 pub use secret_files::{KeyFileError, Token, TokenError, read_keys};
 

@@ -1,9 +1,8 @@
 //! Fuzzes files of state that are damaged or come from another program.
 #![no_main]
 
-use std::fs;
-use std::panic;
 use std::sync::LazyLock;
+use std::{fs, panic};
 
 use libfuzzer_sys::fuzz_target;
 use rumormill::storage::{OpenReplica, OpenStore};

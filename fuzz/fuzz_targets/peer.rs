@@ -5,7 +5,7 @@
 mod stage;
 
 use libfuzzer_sys::fuzz_target;
-use rumormill::proto::machine::Input;
+use rumormill::proto::machine::interface::Input;
 use rumormill::proto::membership::registry::{Record, Status};
 use rumormill::proto::message::{Message, Purpose, Role, ToPeer};
 use rumormill::proto::peer::PeerMachine;
@@ -20,7 +20,7 @@ fuzz_target!(|data: &[u8]| {
     stage.answer_all();
     let Some(seed) = stage.conns.first().copied() else { return };
     let granted = Message::ToPeer(ToPeer::Granted { request: 1, votes: 1 });
-    stage.give(Input::Received { conn: seed, message: granted });
+    stage.give(Input::Received { conn: seed, message: granted.into() });
     let alive = |port| {
         let incarnation = if port == 11 { stage.now.millis() } else { 1 };
         let (status, at, voters) = (Status::Alive, u64::from(port), vec![0]);
@@ -28,7 +28,7 @@ fuzz_target!(|data: &[u8]| {
     };
     let records = (11..17).map(alive).collect();
     let list = Message::ToPeer(ToPeer::List { request: 1, records, more: false });
-    stage.give(Input::Received { conn: seed, message: list });
+    stage.give(Input::Received { conn: seed, message: list.into() });
     for (port, purpose) in [
         (12, Purpose::Link),
         (13, Purpose::Link),

@@ -10,7 +10,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, Parser};
 
 use crate::config::advertise::Advertise;
-use crate::config::command;
+use crate::config::{Common, NodeOptions, command};
 use crate::console::Failure;
 
 /// Why a program ends, other than by a clean stop.
@@ -82,16 +82,21 @@ pub(super) fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Resu
     parse_with::<A, _>(command::<A>(), args, A::from_arg_matches_mut)
 }
 
-/// Parses the arguments of a node, and returns the value of `--advertise` beside them.
+/// Parses the arguments of a node, whose `parts` get the value of `--advertise`.
 pub(super) fn parse_node<A: Parser>(
     args: impl IntoIterator<Item = OsString>,
-) -> Result<(A, Option<Advertise>), ExitReason> {
+    parts: fn(&mut A) -> (&mut Common, &mut NodeOptions),
+) -> Result<A, ExitReason> {
     const ID: &str = "advertise";
     let command = command::<A>()
         .mut_args(|arg| if arg.get_id() == ID { arg.value_parser(Advertise::parse) } else { arg });
     parse_with::<A, _>(command, args, |matches| {
-        let advertise = matches.remove_one(ID);
-        Ok((A::from_arg_matches_mut(matches)?, advertise))
+        let given: Option<Advertise> = matches.remove_one(ID);
+        let mut options = A::from_arg_matches_mut(matches)?;
+        let (common, node) = parts(&mut options);
+        common.advertise = given.as_ref().and_then(Advertise::ip);
+        node.advertise = given.unwrap_or_else(|| common.advertised());
+        Ok(options)
     })
 }
 

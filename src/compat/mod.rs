@@ -1,9 +1,19 @@
-//! Names and paths of earlier releases, so that programs written against them still compile.
+//! The past: the names and types of earlier releases, and the encoding of earlier protocol versions.
 //!
-//! Each module here has what one module of the crate once had. That module re-exports it with a single
-//! `pub use crate::compat::…::*`. No other code uses these names; `tests/api/architecture.rs` checks it.
+//! | file | job |
+//! | --- | --- |
+//! | `version_10` | converts messages, hellos and answers to and from protocol versions 9 and 10 |
+//! | `machine`, `hosted` | the released interface of a machine, and its conversion to the product's |
+//! | `client`, `net`, `node`, `proto` | the released names and functions of these modules |
+//!
+//! A module re-exports its released names with a single `pub use crate::compat::…::*`. The codec uses
+//! `version_10`. No other code uses anything here; `tests/api/architecture.rs` checks it.
 
 #[cfg(feature = "client")]
 mod client;
+mod hosted;
+pub(crate) mod machine;
 pub(crate) mod net;
+mod node;
 pub(crate) mod proto;
+pub(crate) mod version_10;

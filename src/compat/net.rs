@@ -1,18 +1,201 @@
-//! Released names inside `net`.
+//! Released names inside `net`, and the functions that take the types of protocol version 10. They
+//! work in every version.
 
 pub mod codec {
     use std::borrow::Cow;
 
-    use crate::net::codec::ProtocolVersion;
+    use crate::compat::version_10;
+    use crate::net::codec::{
+        self, DecodeError, EncodeError, Encoder, Frame, Opening, ProtocolVersion, VERSION_10,
+        VersionRange,
+    };
     pub use crate::net::codec::{ProtocolVersion as Version, VersionRange as Versions};
-    use crate::proto::message::Message;
+    use crate::proto::base::identity::Identity;
+    use crate::proto::message::{Answer, Envelope, Hello, Message};
+
+    /// The versions whose hello has the released form.
+    const RELEASED: VersionRange = VersionRange::new(VERSION_10.number(), VERSION_10.number());
 
     /// Returns the message. The codec itself handles the forms of all versions.
     pub fn said_in(_: ProtocolVersion, message: &Message) -> Option<Cow<'_, Message>> {
         Some(Cow::Borrowed(message))
     }
+
+    /// Up to version 10 a message is sent as it is.
+    fn envelope_of(message: &Message, version: ProtocolVersion) -> Envelope {
+        match version <= VERSION_10 {
+            true => Envelope::Base(message.clone()),
+            false => version_10::read(message.clone(), None),
+        }
+    }
+
+    /// Appends a message as a frame, in the form that it has in this version.
+    ///
+    /// # Errors
+    ///
+    /// If it does not fit a frame. The buffer is then unchanged.
+    pub fn encode(
+        message: &Message,
+        version: ProtocolVersion,
+        buffer: &mut Vec<u8>,
+    ) -> Result<(), EncodeError> {
+        codec::encode_envelope(&envelope_of(message, version), version, buffer)
+    }
+
+    impl Encoder {
+        /// Encodes a message as a frame, with the same bytes as [`encode`].
+        ///
+        /// # Errors
+        ///
+        /// As [`encode`].
+        pub fn encode(
+            &mut self,
+            message: &Message,
+            version: ProtocolVersion,
+        ) -> Result<Frame<'_>, EncodeError> {
+            self.encode_envelope(&envelope_of(message, version), version)
+        }
+    }
+
+    /// Decodes the message in a frame, in the form that it has in this version.
+    ///
+    /// # Errors
+    ///
+    /// If the frame is anything but exactly one message, or `Message` has no form for it.
+    pub fn decode(frame: &[u8], version: ProtocolVersion) -> Result<Message, DecodeError> {
+        let envelope = codec::take_envelope(frame, version)?;
+        version_10::into_message(envelope).ok_or(DecodeError::Version(VERSION_10))
+    }
+
+    /// Appends a hello as a frame: magic, the versions that the caller speaks, then the rest.
+    ///
+    /// # Errors
+    ///
+    /// If it does not fit a frame.
+    pub fn encode_hello(
+        hello: &Hello,
+        speaks: VersionRange,
+        buffer: &mut Vec<u8>,
+    ) -> Result<(), EncodeError> {
+        codec::encode_greeting(&version_10::read_hello(hello.clone()), speaks, buffer)
+    }
+
+    impl Opening<'_> {
+        /// The hello of a plain link.
+        ///
+        /// # Errors
+        ///
+        /// If the caller has sent anything else.
+        pub fn hello(&self) -> Result<Hello, DecodeError> {
+            self.greeting().map(version_10::write_hello)
+        }
+    }
+
+    /// The content of an encrypted handshake: the caller's identity, and its hello.
+    ///
+    /// # Errors
+    ///
+    /// If it does not fit a frame.
+    pub fn encode_inner_hello(me: &Identity, hello: &Hello) -> Result<Vec<u8>, EncodeError> {
+        codec::encode_inner_greeting(me, &version_10::read_hello(hello.clone()), RELEASED)
+    }
+
+    /// Decodes the content of an encrypted handshake: the caller's identity, and its hello.
+    ///
+    /// # Errors
+    ///
+    /// If the bytes are anything else.
+    pub fn decode_inner_hello(bytes: &[u8]) -> Result<(Identity, Hello), DecodeError> {
+        let (identity, greeting) = codec::decode_inner_greeting(bytes, RELEASED)?;
+        Ok((identity, version_10::write_hello(greeting)))
+    }
+
+    /// Appends the answer to a hello as a frame: the version that both sides use from then on, then
+    /// the rest.
+    ///
+    /// # Errors
+    ///
+    /// If it does not fit a frame.
+    pub fn encode_answer(
+        answer: &Answer,
+        version: ProtocolVersion,
+        buffer: &mut Vec<u8>,
+    ) -> Result<(), EncodeError> {
+        codec::encode_response(&version_10::read_answer(answer.clone()), version, buffer)
+    }
+
+    /// Decodes the answer to a hello, and the version that the other side chose from the range
+    /// `speaks`.
+    ///
+    /// # Errors
+    ///
+    /// If there is no common version, or the frame is not exactly one answer.
+    pub fn decode_answer(
+        frame: &[u8],
+        speaks: VersionRange,
+    ) -> Result<(ProtocolVersion, Answer), DecodeError> {
+        let (version, response) = codec::decode_response(frame, speaks)?;
+        Ok((version, version_10::write_answer(response)))
+    }
 }
 
 pub mod handshake {
+    use std::time::Duration;
+
+    use tokio::net::TcpStream;
+
+    use crate::compat::hosted::released_error;
+    use crate::compat::version_10;
+    use crate::net::codec::{EncodeError, ProtocolVersion};
     pub use crate::net::handshake::HELLO_TIMEOUT as HELLO_PATIENCE;
+    use crate::net::handshake::{self, AcceptError, Opened};
+    use crate::net::secure::Security;
+    use crate::proto::base::address::Addr;
+    use crate::proto::base::identity::Identity;
+    use crate::proto::machine::OpenError;
+    use crate::proto::machine::network::Network;
+    use crate::proto::message::{Answer, Hello, Welcome};
+
+    /// Encodes an answer, ready to be written. If the link is encrypted, the identity of this process
+    /// precedes it.
+    ///
+    /// # Errors
+    ///
+    /// If it does not fit a frame.
+    pub fn answer_bytes(
+        me: Option<&Identity>,
+        answer: &Answer,
+        version: ProtocolVersion,
+    ) -> Result<Vec<u8>, EncodeError> {
+        handshake::response_bytes(me, &version_10::read_answer(answer.clone()), version)
+    }
+
+    /// Reads the hello of an incoming connection. With `security`, the link has to be encrypted.
+    ///
+    /// # Errors
+    ///
+    /// The reason why there is no valid hello.
+    pub async fn accept(
+        stream: TcpStream,
+        network: &Network,
+        security: Option<&Security>,
+    ) -> Result<(Opened, Hello), AcceptError> {
+        let (opened, greeting) = handshake::read_greeting(stream, network, security).await?;
+        Ok((opened, version_10::write_hello(greeting)))
+    }
+
+    /// Opens a link `within` the given time: connects, sends the hello, and reads the answer.
+    ///
+    /// # Errors
+    ///
+    /// The failure, classified for the machine.
+    pub async fn open(
+        to: Addr,
+        hello: &Hello,
+        within: Duration,
+        security: Option<&Security>,
+    ) -> Result<(Opened, Welcome), OpenError> {
+        let greeting = version_10::read_hello(hello.clone());
+        handshake::greet(to, &greeting, within, security).await.map_err(released_error)
+    }
 }

@@ -6,6 +6,7 @@ use crate::proto::gossip::list::MessageList;
 use crate::proto::machine::event::Event;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::seed_list::SeedList;
+use crate::proto::message::Message;
 use crate::proto::seed::SeedMachine;
 
 /// The modules that were directly in `proto`.
@@ -122,6 +123,13 @@ pub mod peer {
 
 pub mod seed {
     pub use crate::proto::message::seed as message;
+}
+
+impl Message {
+    /// Whether this message may jump the connection's send queue.
+    pub fn goes_ahead(&self) -> bool {
+        super::version_10::read(self.clone(), None).goes_ahead()
+    }
 }
 
 #[doc(hidden)]

@@ -1,24 +1,19 @@
 //! The options of `seed`, `peer` and `peer --attach`, and the checks between them. The doc comment of an option is
-//! its help text.
+//! its help text. These types are released, so a new option is a field in `options`.
 
-use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{BoolishValueParser, RangedU64ValueParser};
-use clap::error::ErrorKind;
-use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, Args, FromArgMatches, Parser, ValueEnum};
+use clap::{Arg, ArgAction, Args, Parser, ValueEnum};
 
 use super::advertise::Advertise;
 use super::secret_files::{Token, TokenError, read_token};
 use super::{ConfigError, KeyFileError, read_keys, read_network, values, written};
 use crate::http::Origin;
 use crate::logging::{LogOptions, Screen, level_of};
-use crate::maelstrom;
 use crate::net::secure::NetworkKeys;
-use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine::config::{
@@ -26,6 +21,7 @@ use crate::proto::machine::config::{
 };
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::{DEFAULT_NETWORK, Network};
+use crate::{maelstrom, os};
 
 /// A mistake in CONFIG, in another file, or in a combination of arguments.
 #[derive(Debug, thiserror::Error)]
@@ -481,50 +477,6 @@ pub struct PeerArgs {
 }
 
 impl PeerArgs {
-    /// Parses the arguments of a Maelstrom node.
-    ///
-    /// # Errors
-    ///
-    /// If clap refuses an argument, or IP, PORT or CONFIG is given.
-    pub fn parse_maelstrom(
-        args: impl IntoIterator<Item = OsString>,
-    ) -> Result<(Self, maelstrom::Options), clap::Error> {
-        let positional = |arg: Arg, value| arg.required(false).default_value(value);
-        let mut command = super::command::<Self>()
-            .mut_arg("ip", |arg| positional(arg, "127.0.0.1"))
-            .mut_arg("port", |arg| positional(arg, "0"))
-            .mut_arg("config", |_| {
-                clap::Arg::new("config").index(3).value_parser(clap::value_parser!(PathBuf))
-            });
-        let matches = command.try_get_matches_from_mut(args)?;
-        let is_given = |id: &str| {
-            matches.value_source(id).is_some_and(|source| source != ValueSource::DefaultValue)
-        };
-        if ["ip", "port", "config"].into_iter().any(is_given) {
-            let text = "--maelstrom takes no IP, PORT and CONFIG; leave them out";
-            return Err(command.error(ErrorKind::ArgumentConflict, text));
-        }
-        let args = Self::from_arg_matches(&matches)?;
-        let mut options = maelstrom::Options::new(args.batch);
-        options.workload = args.workload;
-        let peer = &mut options.peer;
-        let set = |id, to: &mut Duration, value| {
-            if is_given(id) {
-                *to = value;
-            }
-        };
-        let detection = &mut peer.detection;
-        set("suspect_timeout", &mut detection.suspect_timeout, args.suspect_timeout);
-        set("sync_interval", &mut peer.sync.sync_interval, args.sync_interval);
-        set("probe_timeout", &mut detection.probe_timeout, args.common.probe_timeout);
-        let usual = detection.ping_interval;
-        detection.ping_interval = ping(args.ping_interval, usual, detection.suspect_timeout)
-            .map_err(|error| command.error(ErrorKind::ArgumentConflict, error))?;
-        peer.sync.fanout = args.fanout;
-        peer.topology.links = args.links;
-        Ok((args, options))
-    }
-
     /// Returns the peer's settings. With port 0, the caller replaces `me` once a port is bound.
     ///
     /// # Errors
@@ -591,7 +543,7 @@ impl PeerArgs {
 
 /// Lets a flag take an optional value, as in `--ephemeral=false`. This allows the command line to
 /// turn off a flag that the environment has set.
-fn switch(arg: Arg) -> Arg {
+pub(super) fn switch(arg: Arg) -> Arg {
     if !matches!(arg.get_action(), ArgAction::SetTrue) || arg.get_env().is_none() {
         return arg;
     }
@@ -611,7 +563,7 @@ const PING: Duration = Duration::from_secs(5);
 
 /// Returns the ping interval. If none is given, the default is capped at a third of the suspect
 /// timeout. One lost ping then causes no suspicion.
-fn ping(
+pub(super) fn ping(
     given: Option<Duration>,
     usual: Duration,
     suspect: Duration,
@@ -742,18 +694,20 @@ pub(super) fn address(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
+    use std::ffi::OsString;
 
     use super::*;
+    use crate::config::{PeerOptions, SeedOptions};
 
     #[test]
     fn seed_and_peer_arguments_pass_the_checks_of_clap() {
-        SeedArgs::command().debug_assert();
-        PeerArgs::command().debug_assert();
+        SeedOptions::command().debug_assert();
+        PeerOptions::command().debug_assert();
     }
 
     #[test]
     fn every_option_has_its_environment_variable() {
-        for command in [SeedArgs::command(), PeerArgs::command()] {
+        for command in [SeedOptions::command(), PeerOptions::command()] {
             for option in command.get_opts() {
                 let long = option.get_long().unwrap();
                 let name = format!("RUMORMILL_{}", long.to_uppercase().replace('-', "_"));

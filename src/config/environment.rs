@@ -72,7 +72,7 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{AttachArgs, PeerArgs, SeedArgs};
+    use super::super::{AttachArgs, PeerOptions, SeedOptions};
     use super::*;
 
     #[test]
@@ -90,7 +90,7 @@ mod tests {
             ("RUMORMILL_JSON", "1", None),
             ("PATH", "/bin", None),
         ] {
-            let commands = [SeedArgs::command(), PeerArgs::command(), AttachArgs::command()];
+            let commands = [SeedOptions::command(), PeerOptions::command(), AttachArgs::command()];
             let told = unknown(&commands, [(name.to_owned(), value.to_owned())].into_iter());
             let expected = says.is_some();
             assert_eq!(told.len(), usize::from(expected), "{name}={value}: {told:?}");

@@ -13,14 +13,14 @@ use tokio::sync::OnceCell;
 use super::answer::{ApiError, Served, bad, ok, without_mark};
 use super::client_reader::{ClientReader, closed};
 use super::event_stream::{EventSender, Followers};
-use crate::node::{PeerHandle, QUERY_MARK, Request, Requests, Stopped, random_seed};
+use crate::node::{PeerHandle, Request, Requests, Stopped, random_seed};
 use crate::proto::base::sorted::SortedMap;
 use crate::task;
 
 /// Maximum number of queries that wait for the answers of this peer's programs.
 const MAX_OPEN_QUERIES: usize = 1_024;
 
-/// A query between two peers: `QUERY_MARK`, and then this as JSON.
+/// A query between two peers. It is sent as JSON.
 #[derive(Serialize, Deserialize)]
 pub struct Query {
     pub query: String,
@@ -30,7 +30,7 @@ pub struct Query {
 impl Query {
     pub fn encode(&self) -> Bytes {
         // Writing texts to memory cannot fail.
-        [QUERY_MARK, &serde_json::to_vec(self).unwrap_or_default()].concat().into()
+        serde_json::to_vec(self).unwrap_or_default().into()
     }
 }
 
@@ -64,9 +64,8 @@ struct Programs {
 impl Programs {
     /// Sends a query to its program. Returns the program's number, or why no program gets it.
     fn offer(&mut self, id: &str, request: &Request) -> Result<u64, String> {
-        let json = request.payload.strip_prefix(QUERY_MARK).unwrap_or_default();
         let Query { query, payload } =
-            serde_json::from_slice(json).map_err(|_| "the query is malformed")?;
+            serde_json::from_slice(&request.payload).map_err(|_| "the query is malformed")?;
         let newest = self.streams.iter().rev().find(|(_, (name, _))| *name == query);
         let (number, (_, stream)) = newest.ok_or_else(|| not_served(&query))?;
         self.open.retain(|_, (_, request)| !request.time_left().is_zero());

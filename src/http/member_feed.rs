@@ -6,15 +6,14 @@ use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
 use super::tags::TagFilter;
-use crate::json;
 use crate::node::{MemberEvents, PeerHandle, Recent, Stopped, TagChanges};
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::membership::registry::Status;
 use crate::proto::membership::tags::{TagMap, size_of};
-use crate::task;
 use crate::views::{self, MemberView};
+use crate::{json, task};
 
 /// Maximum number and bytes of changes that are kept for clients that are slow or resume.
 const MAX_MEMBER_CHANGES: (usize, usize) = (4_096, 4 << 20);

@@ -23,7 +23,8 @@ use crate::json::parse_duration;
 use crate::node::{PeerHandle, RequestError};
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::peer::calls::{NOT_DELIVERED, NOT_SERVED};
+use crate::proto::machine::calls::CallError;
+use crate::proto::message::call::{CallKind, MAX_QUERY, Undelivered};
 use crate::task::Tasks;
 
 /// Maximum length of a query's name in bytes.
@@ -84,7 +85,7 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
         _ => return Err(bad("the body has to be an object, such as {\"payload\": \"text\"}")),
     };
     let request = Query { query: query.clone(), payload }.encode();
-    if request.len() > MAX_PAYLOAD {
+    if request.len() > MAX_QUERY {
         let what = format!("a query has at most {MAX_PAYLOAD} bytes as JSON, with its name");
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, what));
     }
@@ -94,7 +95,8 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
     let (mut waiting, mut asking, mut bytes) = (members.iter().enumerate(), Tasks::new(), 0);
     loop {
         for (index, member) in waiting.by_ref().take(AT_ONCE - asking.len()) {
-            let asked = ask_one(peer.clone(), member.address, request.clone(), deadline);
+            let asked =
+                ask_one(peer.clone(), member.address, query.clone(), request.clone(), deadline);
             asking.spawn(async move { (index, asked.await) });
         }
         let Some(Ok((index, mut result))) = asking.join_next().await else { break };
@@ -110,9 +112,6 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
     for (member, result) in members.iter().zip(results) {
         let (list, field, text) = match result {
             Ok(answer) => (&mut answers, "answer", answer),
-            Err(reason) if reason.starts_with(NOT_SERVED) => {
-                (&mut unanswered, "reason", not_served(&query))
-            }
             Err(reason) => (&mut unanswered, "reason", reason),
         };
         let mut shown = json!({ "member": member.address, field: text });
@@ -128,6 +127,7 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
 async fn ask_one(
     peer: PeerHandle,
     member: Addr,
+    query: String,
     request: Bytes,
     deadline: Instant,
 ) -> Result<String, String> {
@@ -135,15 +135,16 @@ async fn ask_one(
     if left.is_zero() {
         return Err("the time was over before it was asked".to_owned());
     }
-    match peer.request_within(member, request, left).await {
+    let reply = peer.send_request(member, CallKind::Query, request, left).await;
+    match reply.map_err(|_| RequestError::Stopped.to_string())? {
         Ok(reply) => match serde_json::from_slice(&reply) {
             Ok(Answer::Answer(text)) => Ok(text),
             Ok(Answer::Error(reason)) => Err(reason),
             Err(_) => Err("its reply is no answer to a query; upgrade that peer".to_owned()),
         },
-        Err(RequestError::NoReply(reason)) => {
-            Err(reason.trim_end_matches(NOT_DELIVERED).to_owned())
+        Err(CallError::Undelivered(Undelivered::NotServed)) => Err(not_served(&query)),
+        Err(CallError::Undelivered(Undelivered::Other(why)) | CallError::Unanswered(why)) => {
+            Err(why)
         }
-        Err(error) => Err(error.to_string()),
     }
 }

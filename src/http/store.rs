@@ -28,11 +28,10 @@ use crate::json::{self, TTL, parse_value};
 use crate::node::PeerHandle;
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::condition::{Condition, ETag};
-use crate::proto::kv::request;
 use crate::proto::kv::request::{KeyError, StoreError, check_key, check_new_key};
 use crate::proto::kv::store::{MAX_KEY, RESERVED_KEY};
-use crate::proto::kv::value;
 use crate::proto::kv::write::Edit;
+use crate::proto::kv::{request, value};
 use crate::proto::machine::event::Severity;
 
 type KeyPath = Result<Path<String>, PathRejection>;

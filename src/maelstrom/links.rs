@@ -20,9 +20,9 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::hex::{self, Hex};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
-use crate::proto::machine::{Conn, Effect, Input, OpenError};
-use crate::proto::message::signal::Signal;
-use crate::proto::message::{Answer, AntiEntropy, Broadcast, Hello, Message};
+use crate::proto::machine::interface::{Effect, Input, OpenFailure};
+use crate::proto::machine::{Conn, OpenError};
+use crate::proto::message::{AntiEntropy, Broadcast, Envelope, Hello, Message};
 
 /// Maximum number of connections. A network of some hundred nodes needs thousands.
 const MAX_LINES: usize = 16_384;
@@ -114,7 +114,7 @@ impl NodeLinks {
         let late = self.opening.iter().filter(|(_, until)| **until <= now);
         let late: Vec<Conn> = late.map(|(conn, _)| *conn).collect();
         late.iter().for_each(|conn| self.forget(*conn));
-        let failed = |conn| Input::OpenFailed { conn, error: OpenError::TimedOut };
+        let failed = |conn| Input::OpenFailed { conn, error: OpenError::TimedOut.into() };
         late.into_iter().map(failed).collect()
     }
 
@@ -168,9 +168,9 @@ impl NodeLinks {
                 let mut bytes = Vec::new();
                 let name = self.names.get(&to).cloned();
                 let Some(name) = name.filter(|_| {
-                    codec::encode_hello(&hello, VersionRange::ours(), &mut bytes).is_ok()
+                    codec::encode_greeting(&hello, VersionRange::ours(), &mut bytes).is_ok()
                 }) else {
-                    return Some(Input::OpenFailed { conn, error: OpenError::Unreachable });
+                    return Some(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
                 };
                 let within = self.delivery.reply_timeout(now, &name, within);
                 self.remember(conn, (name, conn, true));
@@ -179,10 +179,10 @@ impl NodeLinks {
             }
             Effect::Answer { conn, answer } => {
                 let mut bytes = Vec::new();
-                if codec::encode_answer(&answer, HIGHEST, &mut bytes).is_ok() {
+                if codec::encode_response(&answer, HIGHEST, &mut bytes).is_ok() {
                     self.queue(now, conn, "answer", &bytes, Duration::ZERO);
                 }
-                if matches!(answer, Answer::Refused(_)) {
+                if !answer.is_welcome() {
                     self.forget(conn);
                 }
             }
@@ -197,11 +197,11 @@ impl NodeLinks {
         None
     }
 
-    fn send(&mut self, now: Time, conns: &[Conn], message: &Message) {
+    fn send(&mut self, now: Time, conns: &[Conn], message: &Envelope) {
         // Maelstrom counts messages, and its links have no limit. Without a signal no offer is made.
-        let is_signal = matches!(message, Message::Broadcast(Broadcast::Have(it)) if Signal::read(it).is_some());
+        let is_signal = matches!(message, Envelope::Flow(_));
         let mut bytes = Vec::new();
-        if is_signal || codec::encode(message, HIGHEST, &mut bytes).is_err() {
+        if is_signal || codec::encode_envelope(message, HIGHEST, &mut bytes).is_err() {
             return;
         }
         for conn in conns {
@@ -209,8 +209,10 @@ impl NodeLinks {
             self.queue(now, *conn, "say", &bytes, wait);
             let matters = matches!(
                 message,
-                Message::Broadcast(Broadcast::Gossip(_))
-                    | Message::AntiEntropy(AntiEntropy::Digest { .. })
+                Envelope::Base(
+                    Message::Broadcast(Broadcast::Gossip(_))
+                        | Message::AntiEntropy(AntiEntropy::Digest { .. })
+                )
             );
             if matters
                 && let Some((name, ..)) = self.lines.get(conn)
@@ -222,7 +224,8 @@ impl NodeLinks {
     }
 
     /// Returns how long a message may be held for batching with others to the same node.
-    fn wait(&self, conn: Conn, message: &Message) -> Duration {
+    fn wait(&self, conn: Conn, message: &Envelope) -> Duration {
+        let Envelope::Base(message) = message else { return BATCH_DELAY };
         match message {
             Message::Broadcast(Broadcast::Gossip(_)) => {
                 // Delay only gossip to an older node (lower address), which may be the hub. Gossip
@@ -326,7 +329,7 @@ impl NodeLinks {
         let opening = self.opening.contains_key(&conn);
         self.forget(conn);
         if opening {
-            Input::OpenFailed { conn, error: OpenError::Unreachable }
+            Input::OpenFailed { conn, error: OpenError::Unreachable.into() }
         } else {
             Input::Closed { conn }
         }
@@ -345,22 +348,24 @@ impl NodeLinks {
         Ok(match (what, conn) {
             ("open", None) if theirs => {
                 let hello = codec::decode_opening(&bytes)
-                    .and_then(|opening| opening.hello())
+                    .and_then(|opening| opening.greeting())
                     .map_err(text)?;
                 let conn = self.take_in(from, &hello, name)?;
                 Some(Input::Incoming { conn, hello })
             }
             ("answer", Some(conn)) if !theirs && self.opening.remove(&conn).is_some() => {
-                match codec::decode_answer(&bytes, VersionRange::ours()).map_err(text)? {
-                    (_, Answer::Welcome(welcome)) => Some(Input::Opened { conn, welcome }),
-                    (_, Answer::Refused(refusal)) => {
+                let (_, response) =
+                    codec::decode_response(&bytes, VersionRange::ours()).map_err(text)?;
+                match OpenFailure::check(response) {
+                    Ok(welcome) => Some(Input::Opened { conn, welcome }),
+                    Err(error) => {
                         self.forget(conn);
-                        Some(Input::OpenFailed { conn, error: OpenError::Refused(refusal) })
+                        Some(Input::OpenFailed { conn, error })
                     }
                 }
             }
             ("say", Some(conn)) => {
-                let message = codec::decode(&bytes, HIGHEST).map_err(text)?;
+                let message = codec::decode_envelope(&bytes, HIGHEST, Some(from)).map_err(text)?;
                 Some(Input::Received { conn, message })
             }
             ("close", Some(conn)) => Some(self.closed(conn)),

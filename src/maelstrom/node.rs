@@ -22,11 +22,13 @@ use crate::proto::base::limits::Drops;
 use crate::proto::base::sorted::sort_by;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::commands::{PeerCommand, PeerReply, PublishError};
+use crate::proto::machine::commands::{
+    PeerCommand, PeerReply, PublishError, ToHost, ToPeerMachine,
+};
 use crate::proto::machine::config::{Membership, Overlay, PeerConfig};
 use crate::proto::machine::event::Event;
+use crate::proto::machine::interface::{Effect, EffectOf, Input, StateMachine};
 use crate::proto::machine::network::Network;
-use crate::proto::machine::{Effect, EffectOf, Input, Machine};
 use crate::proto::message::Gossip;
 use crate::proto::peer::PeerMachine;
 
@@ -105,7 +107,7 @@ struct RunningNode {
     machine: PeerMachine,
     links: NodeLinks,
     effects: Vec<EffectOf<PeerMachine>>,
-    inputs: VecDeque<Input<PeerCommand>>,
+    inputs: VecDeque<Input<ToPeerMachine>>,
     /// Payloads waiting to be gossiped, in order.
     unsaid: Outbox,
     elements: Elements,
@@ -414,14 +416,16 @@ impl Node {
             node.machine.handle(now, input, &mut node.effects);
             for effect in std::mem::take(&mut node.effects) {
                 match effect {
-                    Effect::Reply(PeerReply::Deliver(delivery)) => node.receive(&delivery.gossip),
+                    Effect::Reply(ToHost::Base(PeerReply::Deliver(delivery))) => {
+                        node.receive(&delivery.gossip)
+                    }
                     Effect::Log(event) => {
                         self.out.extend(event.counted(now, &mut node.drops).map(Out::Event));
                     }
                     Effect::Persist { batch, .. } => {
                         node.inputs.push_back(Input::Persisted { batch });
                     }
-                    Effect::Reply(PeerReply::Published { result, .. }) => {
+                    Effect::Reply(ToHost::Base(PeerReply::Published { result, .. })) => {
                         node.unsaid.answered(now, result.err());
                     }
                     Effect::Reply(_) | Effect::Stopped => {}
@@ -613,9 +617,9 @@ impl Outbox {
 
     /// Returns the command that publishes the first payload. Call `answered` before calling this
     /// again.
-    pub fn next(&self, now: Time) -> Option<Input<PeerCommand>> {
+    pub fn next(&self, now: Time) -> Option<Input<ToPeerMachine>> {
         let payload = self.payloads.front().filter(|_| self.pauses_until <= now)?;
-        Some(Input::Command(PeerCommand::Publish { token: 0, payload: payload.clone() }))
+        Some(Input::Command(PeerCommand::Publish { token: 0, payload: payload.clone() }.into()))
     }
 
     /// Handles the result of publishing the first payload.

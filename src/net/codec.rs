@@ -3,14 +3,14 @@
 //! `frame` has the length prefix and the limits, `opening` the frames of a handshake, and `version`
 //! the protocol versions. The golden vectors in `tests/fixtures` pin the format.
 //!
-//! Each link has a [`ProtocolVersion`]. If a message has changed between two versions,
-//! `put_message` and `decode` handle both forms (docs/protocol.md, section 4, has an
-//! example).
+//! Each link has a [`ProtocolVersion`]. For versions before 11, `compat::version_10` converts each
+//! message.
 
 mod frame;
 mod opening;
 mod version;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
@@ -20,13 +20,17 @@ pub use self::frame::{
 };
 use self::frame::{frame, header, put, take, whole};
 pub use self::opening::{
-    MAGIC, NO_VERSION, Opening, SEALED_MAGIC, decode_answer, decode_inner_hello, decode_opening,
-    encode_answer, encode_hello, encode_inner_hello, encode_sealed_hello, encode_sealed_opening,
-    encode_sealed_reply, prologue, sealed_reply, take_identity,
+    MAGIC, NO_VERSION, Opening, SEALED_MAGIC, decode_inner_greeting, decode_opening,
+    decode_response, encode_greeting, encode_inner_greeting, encode_response, encode_sealed_hello,
+    encode_sealed_opening, encode_sealed_reply, prologue, sealed_reply, take_identity,
 };
-pub use self::version::{HIGHEST, LOWEST, ProtocolVersion, VersionRange};
+pub use self::version::{
+    HIGHEST, LOWEST, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VersionRange,
+};
 pub use crate::compat::net::codec::*;
-use crate::proto::message::{Message, Records, ToPeer};
+use crate::compat::version_10;
+use crate::proto::base::address::Addr;
+use crate::proto::message::{Envelope, Message, Records, ToPeer};
 
 /// Minimum size in bytes at which send queues share part of a frame instead of copying it. Below
 /// this size, copying takes less time and memory than reference counting.
@@ -37,12 +41,12 @@ pub const SHARED: usize = 4_096;
 /// # Errors
 ///
 /// If it does not fit a frame. The buffer is then unchanged.
-pub fn encode(
-    message: &Message,
+pub fn encode_envelope(
+    message: &Envelope,
     version: ProtocolVersion,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
-    frame(buffer, |buffer| put_message(message, version, buffer))
+    frame(buffer, |buffer| put_envelope(message, version, buffer))
 }
 
 /// An encoded frame in three pieces. The large middle piece can be shared by all connections that
@@ -75,23 +79,23 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Encodes a message as a frame, with the same bytes as [`encode`].
+    /// Encodes a message as a frame, with the same bytes as [`encode_envelope`].
     ///
     /// # Errors
     ///
-    /// As [`encode`].
-    pub fn encode(
+    /// As [`encode_envelope`].
+    pub fn encode_envelope(
         &mut self,
-        message: &Message,
+        message: &Envelope,
         version: ProtocolVersion,
     ) -> Result<Frame<'_>, EncodeError> {
         self.buffer.clear();
-        if let Message::ToPeer(ToPeer::List { request, records, more }) = message
+        if let Envelope::Base(Message::ToPeer(ToPeer::List { request, records, more })) = message
             && !records.is_empty()
         {
             return self.encode_list(version, *request, records, *more);
         }
-        encode(message, version, &mut self.buffer)?;
+        encode_envelope(message, version, &mut self.buffer)?;
         Ok(if self.buffer.len() < SHARED {
             Frame { before: &self.buffer, shared: Bytes::new(), after: &[] }
         } else {
@@ -124,9 +128,9 @@ impl Encoder {
         // Encode the message with an empty list, then splice in the shared records. That encoding
         // ends with two bytes: the record count (0) and `more`. The shared bytes include their own
         // count, so they replace the 0.
-        let around = Message::ToPeer(ToPeer::List { request, records: Arc::default(), more });
+        let around = ToPeer::List { request, records: Arc::default(), more }.into();
         self.buffer.put_u32(0);
-        put_message(&around, version, &mut self.buffer)?;
+        put_envelope(&around, version, &mut self.buffer)?;
         let last = self.buffer.len().saturating_sub(1);
         let length = (last + shared.len()).saturating_sub(HEADER);
         let header = header(length)?;
@@ -139,56 +143,72 @@ impl Encoder {
     }
 }
 
-/// The first protocol version that supports this message. An older process would close the link on
-/// receiving it.
-fn first_version(message: &Message) -> ProtocolVersion {
-    if matches!(message, Message::Claims(_) | Message::Calls(_) | Message::Tags(_)) {
-        HIGHEST
-    } else {
-        LOWEST
-    }
-}
-
-/// First version that appends the values' TTLs to store messages. In earlier versions, a value
-/// expires only when the replica that wrote it deletes it.
-const FIRST_WITH_TTL: ProtocolVersion = HIGHEST;
-
-/// Serialises a message for this protocol version. The default is the type's serde encoding. A
-/// message whose encoding depends on the version gets its own match arm.
-fn put_message(
-    message: &Message,
+/// Serialises a message for this protocol version.
+fn put_envelope(
+    envelope: &Envelope,
     version: ProtocolVersion,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
-    if version < first_version(message) {
-        return Err(EncodeError::Version(version));
-    }
     buffer.extend(version.mark());
-    put(message, buffer)?;
-    match message {
-        Message::StoreSync(message) if version >= FIRST_WITH_TTL => match message.ttls() {
-            ttls if ttls.is_empty() => Ok(()),
-            ttls => put(&ttls, buffer),
-        },
+    if version >= VERSION_11 {
+        put(envelope, buffer)?;
+    } else {
+        // An older process would close the link on receiving a message that its version lacks.
+        let is_known = |message: &Cow<'_, Message>| {
+            version >= VERSION_10
+                || !matches!(**message, Message::Claims(_) | Message::Calls(_) | Message::Tags(_))
+        };
+        let message = version_10::write(envelope).filter(is_known);
+        put::<Message>(&*message.ok_or(EncodeError::Version(version))?, buffer)?;
+    }
+    match envelope {
+        // In version 9, a value expires only when the replica that wrote it deletes it.
+        Envelope::Base(Message::StoreSync(message)) if version >= VERSION_10 => {
+            match message.ttls() {
+                ttls if ttls.is_empty() => Ok(()),
+                ttls => put(&ttls, buffer),
+            }
+        }
         _ => Ok(()),
     }
 }
 
-/// Decodes the message in a frame, in the form that it has in this version.
+/// Decodes the message in a frame, in the form that it has in this version. `sender` is the process at
+/// the other end of the connection.
 ///
 /// # Errors
 ///
 /// If the frame is anything but exactly one message.
-pub fn decode(frame: &[u8], version: ProtocolVersion) -> Result<Message, DecodeError> {
+pub fn decode_envelope(
+    frame: &[u8],
+    version: ProtocolVersion,
+    sender: Option<Addr>,
+) -> Result<Envelope, DecodeError> {
+    Ok(match take_envelope(frame, version)? {
+        Envelope::Base(message) if version < VERSION_11 => version_10::read(message, sender),
+        envelope => envelope,
+    })
+}
+
+/// Like [`decode_envelope`], but a message of a version before 11 is not converted.
+pub(crate) fn take_envelope(
+    frame: &[u8],
+    version: ProtocolVersion,
+) -> Result<Envelope, DecodeError> {
     let mark = version.mark();
     let frame = frame.strip_prefix(mark.as_slice()).ok_or(DecodeError::Version(version))?;
-    let (mut message, rest) = take(frame)?;
-    let is_whole = match &mut message {
+    let (mut envelope, rest) = match version < VERSION_11 {
+        true => take(frame).map(|(message, rest)| (Envelope::Base(message), rest))?,
+        false => take(frame)?,
+    };
+    let is_whole = match &mut envelope {
         _ if rest.is_empty() => true,
-        Message::StoreSync(message) if version >= FIRST_WITH_TTL => message.set_ttls(whole(rest)?),
+        Envelope::Base(Message::StoreSync(message)) if version >= VERSION_10 => {
+            message.set_ttls(whole(rest)?)
+        }
         _ => false,
     };
-    if is_whole { Ok(message) } else { Err(DecodeError::LeftOver(rest.len())) }
+    if is_whole { Ok(envelope) } else { Err(DecodeError::LeftOver(rest.len())) }
 }
 
 #[cfg(test)]
@@ -235,7 +255,7 @@ mod tests {
         let too_long =
             Message::ToPeer(ToPeer::List { request: 1, records: thrice.into(), more: false });
         assert!(matches!(encoder.encode(&too_long, HIGHEST), Err(EncodeError::TooLong(_))));
-        assert_eq!(whole(&encoder.encode(&Message::Ping(7), HIGHEST).unwrap()).len(), 6);
+        assert_eq!(whole(&encoder.encode(&Message::Ping(7), HIGHEST).unwrap()).len(), 7);
     }
 
     #[test]
@@ -263,8 +283,8 @@ mod tests {
                 encode(&sent, version, &mut bytes).unwrap();
                 decode(&bytes[HEADER..], version).unwrap()
             };
-            assert_eq!(received(HIGHEST), sent);
-            let Message::StoreSync(without) = received(LOWEST) else { panic!() };
+            assert_eq!([VERSION_10, VERSION_11].map(received), [sent.clone(), sent.clone()]);
+            let Message::StoreSync(without) = received(VERSION_9) else { panic!() };
             assert_eq!(without.ttls(), []);
         }
         let mut bytes = Vec::new();

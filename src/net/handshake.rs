@@ -1,5 +1,5 @@
-//! The handshake that opens a link. One side sends a hello ([`open`]), and the other side answers
-//! ([`accept`]). Both have deadlines. So an unauthenticated caller can tie up only limited time and
+//! The handshake that opens a link. One side sends a hello ([`greet`]), and the other side answers
+//! ([`read_greeting`]). Both have deadlines. So an unauthenticated caller can tie up only limited time and
 //! memory.
 //!
 //! Dial errors feed failure detection, so they claim only what is certain. If nothing listens on
@@ -23,8 +23,10 @@ use crate::os;
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
+use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::network::Network;
-use crate::proto::message::{Answer, Hello, Purpose, Refusal, Refused, Welcome};
+use crate::proto::message::lineage::Origin;
+use crate::proto::message::{Answer, Greeting, Purpose, Refusal, Refused, Response, Welcome};
 use crate::task::Tasks;
 
 #[cfg(feature = "encryption")]
@@ -177,7 +179,7 @@ fn other_protocol(bytes: &[u8]) -> Option<&'static str> {
 }
 
 /// Whether a connection on a shared port speaks the link protocol. A hello is short, so its length
-/// prefix starts with 0. A silent connection also counts as a link, so that [`accept`] reports the
+/// prefix starts with 0. A silent connection also counts as a link, so that [`read_greeting`] reports the
 /// error.
 pub async fn is_link(stream: &TcpStream) -> bool {
     let mut first = [0; 1];
@@ -193,13 +195,13 @@ pub async fn is_link(stream: &TcpStream) -> bool {
 /// # Errors
 ///
 /// If it does not fit a frame.
-pub fn answer_bytes(
+pub fn response_bytes(
     me: Option<&Identity>,
-    answer: &Answer,
+    answer: &Response,
     version: ProtocolVersion,
 ) -> Result<Vec<u8>, EncodeError> {
     let mut bytes = me.map(|me| me.0.to_vec()).unwrap_or_default();
-    codec::encode_answer(answer, version, &mut bytes)?;
+    codec::encode_response(answer, version, &mut bytes)?;
     Ok(bytes)
 }
 
@@ -209,11 +211,11 @@ pub fn answer_bytes(
 /// # Errors
 ///
 /// The reason why there is no valid hello.
-pub async fn accept(
+pub async fn read_greeting(
     stream: TcpStream,
     network: &Network,
     security: Option<&Security>,
-) -> Result<(Opened, Hello), AcceptError> {
+) -> Result<(Opened, Greeting), AcceptError> {
     accept_on(stream, network, Terms::ours(security)).await
 }
 
@@ -221,7 +223,7 @@ async fn accept_on(
     stream: TcpStream,
     network: &Network,
     Terms { speaks, security }: Terms<'_>,
-) -> Result<(Opened, Hello), AcceptError> {
+) -> Result<(Opened, Greeting), AcceptError> {
     let opening = Incomplete { stream, rest: BytesMut::with_capacity(256), speaks };
     timeout(HELLO_TIMEOUT, opening.read_hello(network, security))
         .await
@@ -233,17 +235,17 @@ impl Incomplete {
         mut self,
         network: &Network,
         security: Option<&Security>,
-    ) -> Result<(Opened, Hello), AcceptError> {
+    ) -> Result<(Opened, Greeting), AcceptError> {
         let frame = read_opening(&mut self.stream, &mut self.rest).await?;
         let opening = codec::decode_opening(&frame)?;
         let Some(version) = self.speaks.common(opening.speaks) else {
             self.stream.write_all(&codec::NO_VERSION).await?;
             let (theirs, ours) = (opening.speaks, self.speaks);
-            let by = opening.hello().ok().map(|hello| hello.from);
+            let by = opening.greeting().ok().map(|hello| hello.from);
             return Err(AcceptError::NoVersion { theirs, ours, by });
         };
         let hello = match (opening.is_sealed, security) {
-            (false, None) => opening.hello()?,
+            (false, None) => opening.greeting()?,
             #[cfg(feature = "encryption")]
             (true, Some(security)) => {
                 return self.read_sealed_hello((opening, version), network, security).await;
@@ -262,10 +264,10 @@ impl Incomplete {
     async fn answer(
         self,
         version: ProtocolVersion,
-        hello: Hello,
+        hello: Greeting,
         refused: Option<Refused>,
         session: Option<(Session, Identity)>,
-    ) -> Result<(Opened, Hello), AcceptError> {
+    ) -> Result<(Opened, Greeting), AcceptError> {
         if let Some(refused) = refused {
             return self.refuse(version, refused, Some(hello.from), session).await;
         }
@@ -290,9 +292,9 @@ impl Incomplete {
         by: Option<Addr>,
         session: Option<(Session, Identity)>,
     ) -> Result<T, AcceptError> {
-        let answer = Answer::Refused(Refusal { reason: refused, others: Vec::new() });
+        let answer = Answer::Refused(Refusal { reason: refused, others: Vec::new() }).into();
         let me = session.as_ref().map(|(_, me)| *me);
-        let mut bytes = answer_bytes(me.as_ref(), &answer, version).map_err(io::Error::other)?;
+        let mut bytes = response_bytes(me.as_ref(), &answer, version).map_err(io::Error::other)?;
         if let Some((mut session, _)) = session {
             let mut sealed = Vec::new();
             session.sealer.seal(&bytes, &mut sealed).map_err(io::Error::other)?;
@@ -304,7 +306,7 @@ impl Incomplete {
 }
 
 /// Returns a refusal if the hello names a different network.
-fn objection(hello: &Hello, network: &Network) -> Option<Refused> {
+fn objection(hello: &Greeting, network: &Network) -> Option<Refused> {
     (hello.network != network.name).then_some(Refused::Network)
 }
 
@@ -317,47 +319,47 @@ fn objection(hello: &Hello, network: &Network) -> Option<Refused> {
 /// The failure, classified for the machine. [`OpenError::Local`] is a lack of local resources, and
 /// [`OpenError::Unresolved`] a name without an address. Neither proves anything about the other
 /// side.
-pub async fn open(
+pub async fn greet(
     to: Addr,
-    hello: &Hello,
+    hello: &Greeting,
     within: Duration,
     security: Option<&Security>,
-) -> Result<(Opened, Welcome), OpenError> {
+) -> Result<(Opened, Welcome), OpenFailure> {
     let terms = Terms::ours(security);
     let Some(at) = to.socket() else { return open_by_name(to, hello, within, terms).await };
     timeout(within, dial_until_answered((to, at), hello, terms))
         .await
-        .unwrap_or(Err(OpenError::TimedOut))
+        .unwrap_or(Err(OpenError::TimedOut.into()))
 }
 
 /// Looks up a name, and opens a link with the first process that answers at one of its addresses.
 async fn open_by_name(
     to: Addr,
-    hello: &Hello,
+    hello: &Greeting,
     within: Duration,
     terms: Terms<'_>,
-) -> Result<(Opened, Welcome), OpenError> {
+) -> Result<(Opened, Welcome), OpenFailure> {
     let end = Instant::now() + within;
     let looked_up = timeout_at(end, names::look_up(to)).await;
     let addresses = looked_up.unwrap_or(Err(OpenError::Unresolved))?;
     let first = open_first((to, addresses), hello, within, terms);
-    timeout_at(end, first).await.unwrap_or(Err(OpenError::TimedOut))
+    timeout_at(end, first).await.unwrap_or(Err(OpenError::TimedOut.into()))
 }
 
 /// Dials the addresses concurrently, with staggered starts. The first success wins. If all fail,
 /// returns the error with the highest `evidence_rank`.
 async fn open_first(
     (to, mut addresses): (Addr, Vec<SocketAddr>),
-    hello: &Hello,
+    hello: &Greeting,
     within: Duration,
     Terms { speaks, security }: Terms<'_>,
-) -> Result<(Opened, Welcome), OpenError> {
+) -> Result<(Opened, Welcome), OpenFailure> {
     addresses.truncate(MAX_ADDRESSES);
     let share = within / u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
     let (pause, mut addresses) = (NEXT_ADDRESS_DELAY.min(share), addresses.into_iter());
     // Dropping this ends all dials that are still in progress.
     let mut dials = Tasks::new();
-    let mut known = OpenError::Local;
+    let mut known = OpenFailure::Base(OpenError::Local);
     loop {
         if let Some(at) = addresses.next() {
             let (hello, security) = (hello.clone(), security.cloned());
@@ -383,13 +385,13 @@ async fn open_first(
 /// Decides which error to report for a host with several addresses: the highest rank wins.
 /// `Unreachable` ranks low, because the process is certainly dead only if no address has a
 /// listener.
-const fn evidence_rank(error: &OpenError) -> u8 {
-    match error {
-        OpenError::Local | OpenError::Unresolved => 0,
-        OpenError::Unreachable => 1,
-        OpenError::Garbage => 2,
-        OpenError::TimedOut => 3,
-        OpenError::Refused(_) => 4,
+const fn evidence_rank(failure: &OpenFailure) -> u8 {
+    match failure {
+        OpenFailure::Base(OpenError::Local | OpenError::Unresolved) => 0,
+        OpenFailure::Base(OpenError::Unreachable) => 1,
+        OpenFailure::Base(OpenError::Garbage) => 2,
+        OpenFailure::Base(OpenError::TimedOut) => 3,
+        OpenFailure::Base(OpenError::Refused(_)) | OpenFailure::Stranger(_) => 4,
     }
 }
 
@@ -398,13 +400,14 @@ const fn evidence_rank(error: &OpenError) -> u8 {
 /// listens.
 async fn dial_until_answered(
     to: (Addr, SocketAddr),
-    hello: &Hello,
+    hello: &Greeting,
     terms: Terms<'_>,
-) -> Result<(Opened, Welcome), OpenError> {
+) -> Result<(Opened, Welcome), OpenFailure> {
     loop {
         match dial(to, hello, terms).await {
             Err(DialError::NoAnswer) => {}
-            Err(DialError::Final(error)) => return Err(error),
+            Err(DialError::Final(error)) => return Err(error.into()),
+            Err(DialError::Stranger(origin)) => return Err(OpenFailure::Stranger(origin)),
             Ok(opened) => return Ok(opened),
         }
         // Pause briefly, since nothing signals when the other side is ready again.
@@ -419,6 +422,8 @@ enum DialError {
     NoAnswer,
     /// Another attempt would not help.
     Final(OpenError),
+    /// A peer of another network without seeds has refused it.
+    Stranger(Origin),
 }
 
 impl From<io::Error> for DialError {
@@ -451,7 +456,7 @@ const GARBAGE: DialError = DialError::Final(OpenError::Garbage);
 )]
 async fn dial(
     (to, at): (Addr, SocketAddr),
-    hello: &Hello,
+    hello: &Greeting,
     Terms { speaks, security }: Terms<'_>,
 ) -> Result<(Opened, Welcome), DialError> {
     let probe = hello.purpose == Purpose::Probe;
@@ -473,9 +478,9 @@ async fn dial(
 
 impl Incomplete {
     /// Sends the hello over a plain link, and reads the answer.
-    async fn send_hello(mut self, hello: &Hello) -> Result<(Opened, Welcome), DialError> {
+    async fn send_hello(mut self, hello: &Greeting) -> Result<(Opened, Welcome), DialError> {
         let mut bytes = Vec::new();
-        codec::encode_hello(hello, self.speaks, &mut bytes)?;
+        codec::encode_greeting(hello, self.speaks, &mut bytes)?;
         self.stream.write_all(&bytes).await?;
         let frame = read_opening(&mut self.stream, &mut self.rest).await?;
         let (version, welcome) = welcomed(&frame, self.speaks)?;
@@ -491,9 +496,12 @@ fn refusal_of(reason: Refused) -> OpenError {
 /// Decodes the answer to a hello into the chosen version and the welcome. A refusal becomes an
 /// error.
 fn welcomed(frame: &[u8], speaks: VersionRange) -> Result<(ProtocolVersion, Welcome), DialError> {
-    match codec::decode_answer(frame, speaks) {
-        Ok((version, Answer::Welcome(welcome))) => Ok((version, welcome)),
-        Ok((_, Answer::Refused(refusal))) => Err(DialError::Final(OpenError::Refused(refusal))),
+    match codec::decode_response(frame, speaks) {
+        Ok((version, Response::Base(Answer::Welcome(welcome)))) => Ok((version, welcome)),
+        Ok((_, Response::Base(Answer::Refused(refusal)))) => {
+            Err(DialError::Final(OpenError::Refused(refusal)))
+        }
+        Ok((_, Response::Stranger(origin))) => Err(DialError::Stranger(origin)),
         Err(DecodeError::NoVersion) => Err(DialError::Final(refusal_of(Refused::Version))),
         Err(_) => Err(GARBAGE),
     }

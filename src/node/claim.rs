@@ -13,13 +13,12 @@ use super::handle::Stopped;
 use super::handle::also_on_node;
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
-use super::request_id::RequestId;
 use super::waiters::PeerWaiters;
+use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE,
 };
-use crate::proto::machine::commands::PeerCommand;
-use crate::proto::message::claims::NamedClaim;
+use crate::proto::message::claims::{FencingToken, NamedClaim};
 use crate::proto::peer::PeerMachine;
 use crate::task;
 
@@ -45,7 +44,7 @@ const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
 #[derive(Debug)]
 pub struct Claim {
     name: Arc<str>,
-    token: u64,
+    token: FencingToken,
     /// Its sender is dropped when the peer reports the loss.
     validity: watch::Receiver<Validity>,
     guard: CancelOnDrop,
@@ -81,7 +80,7 @@ impl CancelOnDrop {
         let cancel = Inbound::<PeerMachine>::Ask(Box::new(move |waiting| {
             let id = *command.get()?;
             waiting.claims.lookups.remove(&id);
-            Some(PeerCommand::CancelClaim { token: id.0 })
+            Some(ClaimCommand::Cancel { request: id }.into())
         }));
         // It is sent at once if possible, so that the program's next claim cannot overtake it.
         if let Err(TrySendError::Full(cancel)) = self.peer.inbox.try_send(cancel) {
@@ -107,7 +106,7 @@ impl Claim {
     /// another system, and let that system refuse a token lower than the last one. Then a former
     /// holder that was asleep can do no harm.
     pub fn token(&self) -> u64 {
-        self.token
+        self.token.0
     }
 
     /// Waits until the peer no longer holds the name.
@@ -147,7 +146,7 @@ impl Claim {
     #[cfg(feature = "http")]
     pub(crate) fn keep(self) -> u64 {
         self.guard.disarm();
-        self.token
+        self.token.0
     }
 
     /// The validity, for a client in another process. It closes with the loss, and keeps its last value.
@@ -194,13 +193,7 @@ also_on_node!(
         ///
         /// If no quorum of seeds answers, or the peer has stopped.
         pub async fn claims(&self) -> Result<Vec<NamedClaim>, ClaimError> {
-            self.ask(|waiting, answer| {
-                let id = waiting.next_request();
-                waiting.claims.lookups.insert(id, Lookup::Once(answer));
-                Some(PeerCommand::Claims { token: id.0 })
-            })
-            .await
-            .unwrap_or(Err(ClaimError::Leaving))
+            self.look_up(None).await
         }
 
         /// The claim that holds a name. None if the name is free.
@@ -212,13 +205,7 @@ also_on_node!(
             &self,
             name: impl Into<Arc<str>>,
         ) -> Result<Option<NamedClaim>, ClaimError> {
-            let name = name.into();
-            let found = self.command_claims(|waiting, answer| {
-                let id = waiting.next_request();
-                waiting.claims.lookups.insert(id, Lookup::Once(answer));
-                ClaimCommand::Look { command: id.0, name, watches: false }
-            });
-            Ok(found.await??.pop())
+            Ok(self.look_up(Some(name.into())).await?.pop())
         }
     }
 );
@@ -233,7 +220,7 @@ impl PeerHandle {
         let granted = self.command_claims(move |waiting, answer| {
             let id = *number.get_or_init(|| waiting.next_request());
             waiting.claims.granted.insert(id, (Arc::clone(&request.name), answer));
-            ClaimCommand::Claim { command: id.0, request, term }
+            ClaimCommand::Claim { request: id, claim: request, term }
         });
         let Grant { token, validity } = granted.await??;
         Ok(Claim { name, token, validity, guard })
@@ -244,12 +231,18 @@ impl PeerHandle {
         &self,
         ask: impl FnOnce(&mut PeerWaiters, oneshot::Sender<T>) -> ClaimCommand + Send + 'static,
     ) -> Result<T, ClaimError> {
-        let (answer, answered) = oneshot::channel();
-        let act = Inbound::<PeerMachine>::Act(Box::new(|machine, waiting, now, effects| {
-            machine.handle_claim(now, ask(waiting, answer), effects);
-        }));
-        self.inbox.send(act).await.map_err(|_| ClaimError::Leaving)?;
-        answered.await.map_err(|_| ClaimError::Leaving)
+        let answer = self.ask(|waiting, answer| Some(ask(waiting, answer).into()));
+        answer.await.map_err(|_| ClaimError::Leaving)
+    }
+
+    /// Looks up the holder of a name, or of all names.
+    async fn look_up(&self, name: Option<Arc<str>>) -> Result<Vec<NamedClaim>, ClaimError> {
+        let found = self.command_claims(|waiting, answer| {
+            let request = waiting.next_request();
+            waiting.claims.lookups.insert(request, Lookup::Once(answer));
+            ClaimCommand::Look { request, name, watches: false }
+        });
+        found.await?
     }
 
     /// Lets the claim with this token end after `ttl` from now.
@@ -263,7 +256,7 @@ impl PeerHandle {
         let renewed = self.command_claims(move |waiting, answer| {
             let id = waiting.next_request();
             waiting.claims.granted.insert(id, (Arc::clone(&name), answer));
-            ClaimCommand::Renew { command: id.0, name, token, ttl }
+            ClaimCommand::Renew { request: id, name, token: FencingToken(token), ttl }
         });
         renewed.await?.map(drop)
     }
@@ -276,26 +269,16 @@ impl PeerHandle {
         name: Arc<str>,
         token: Option<u64>,
     ) -> Result<bool, Stopped> {
-        use crate::proto::machine::{Input, Machine};
-        let (answer, answered) = oneshot::channel();
-        let act = Inbound::<PeerMachine>::Act(Box::new(move |machine, waiting, now, effects| {
-            machine.handle(now, Input::Tick, effects);
-            let held = machine.claim_token(&name);
-            let _ = answer.send(held.is_some() && token.is_none_or(|token| held == Some(token)));
-            match token {
-                Some(token) => {
-                    waiting.claims.end(&name, token);
-                    machine.handle(
-                        now,
-                        Input::Command(PeerCommand::Release { name, token }),
-                        effects,
-                    );
-                }
-                None => machine.handle_claim(now, ClaimCommand::Revoke { name }, effects),
+        let token = token.map(FencingToken);
+        self.ask(move |waiting, answer| {
+            let request = waiting.next_request();
+            waiting.claims.ending.insert(request, answer);
+            if let Some(token) = token {
+                waiting.claims.end(&name, token);
             }
-        }));
-        self.inbox.send(act).await.map_err(|_| Stopped)?;
-        answered.await.map_err(|_| Stopped)
+            Some(ClaimCommand::End { request, name, token }.into())
+        })
+        .await
     }
 
     /// Follows the holder of a name. The watch ends if more than `room` results wait.
@@ -311,7 +294,7 @@ impl PeerHandle {
             let id = *number.get_or_init(|| waiting.next_request());
             waiting.claims.lookups.insert(id, Lookup::Watch(to));
             let _ = begun.send(());
-            ClaimCommand::Look { command: id.0, name, watches: true }
+            ClaimCommand::Look { request: id, name: Some(name), watches: true }
         });
         begun.await?;
         Ok(HolderWatch { found, _guard: guard })

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::request_id::RequestId;
+use super::log::HostLog;
 use crate::clock::Clock;
 use crate::proto::base::time::Time;
-use crate::proto::machine::claims::ClaimError;
-use crate::proto::message::claims::NamedClaim;
+use crate::proto::machine::RequestId;
+use crate::proto::machine::claims::{ClaimError, ClaimReply};
+use crate::proto::message::claims::{FencingToken, NamedClaim};
 
 /// The time up to which a claim is valid, with the host's clock. So any thread can compare the two.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +35,7 @@ impl Validity {
 
 /// The answer to a claim or a renewal.
 pub struct Grant {
-    pub token: u64,
+    pub token: FencingToken,
     pub validity: watch::Receiver<Validity>,
 }
 
@@ -54,43 +55,51 @@ pub struct ClaimWaiters {
     /// The callers by their request.
     pub granted: HashMap<RequestId, Claimant>,
     pub lookups: HashMap<RequestId, Lookup>,
+    /// The callers that end a claim.
+    pub ending: HashMap<RequestId, oneshot::Sender<bool>>,
     /// The names that this peer holds, with their tokens. Removing one notifies its holder.
-    held: HashMap<(Arc<str>, u64), watch::Sender<Validity>>,
+    held: HashMap<(Arc<str>, FencingToken), watch::Sender<Validity>>,
 }
 
 impl ClaimWaiters {
-    /// Sets the time up to which a claim is valid.
-    pub fn renewed(&mut self, clock: Clock, (name, token, until): (Arc<str>, u64, Time)) {
-        let validity = Validity { clock, until };
-        let held = self.held.entry((name, token));
-        held.or_insert_with(|| watch::Sender::new(validity)).send_replace(validity);
+    /// Passes a reply to its caller, or a notification to the holder. The log is written first.
+    pub fn on_reply(&mut self, log: &mut HostLog, clock: Clock, reply: ClaimReply) {
+        log.flush();
+        match reply {
+            ClaimReply::Claimed { request, result } => self.answer(request, result),
+            ClaimReply::Valid { name, token, until } => {
+                let validity = Validity { clock, until };
+                let held = self.held.entry((name, token));
+                held.or_insert_with(|| watch::Sender::new(validity)).send_replace(validity);
+            }
+            // The name may stay taken for the time that was left.
+            ClaimReply::Lost { name, token } => drop(self.held.remove(&(name, token))),
+            ClaimReply::Ended { request, was_held } => {
+                let _ = self.ending.remove(&request).map(|caller| caller.send(was_held));
+            }
+            ClaimReply::Found { request, claims } => self.found(request, claims),
+        }
     }
 
     /// Answers the caller of a claim or a renewal.
-    pub fn answer(&mut self, id: RequestId, result: Result<u64, ClaimError>) {
+    fn answer(&mut self, id: RequestId, result: Result<FencingToken, ClaimError>) {
         let Some((name, caller)) = self.granted.remove(&id) else { return };
         let _ = caller.send(result.and_then(|token| {
-            // A claim has no validity if it has ended in the turn of its grant.
             let held = self.held.get(&(name, token)).ok_or(ClaimError::Over)?;
             Ok(Grant { token, validity: held.subscribe() })
         }));
     }
 
-    /// Notifies the holder of its loss. The name may stay taken for the time that was left.
-    pub fn lost(&mut self, name: Arc<str>, token: u64) {
-        self.held.remove(&(name, token));
-    }
-
     /// Leaves a claim no time, because its holder has released it.
     #[cfg(feature = "http")]
-    pub fn end(&mut self, name: &Arc<str>, token: u64) {
+    pub fn end(&mut self, name: &Arc<str>, token: FencingToken) {
         if let Some(held) = self.held.remove(&(Arc::clone(name), token)) {
             held.send_modify(|validity| validity.until = Time::default());
         }
     }
 
     /// Passes on the result of a lookup. A watch ends if its caller does not keep up.
-    pub fn found(&mut self, id: RequestId, found: Found) {
+    fn found(&mut self, id: RequestId, found: Found) {
         match self.lookups.remove(&id) {
             Some(Lookup::Once(caller)) => drop(caller.send(found)),
             Some(Lookup::Watch(caller)) => {

@@ -91,7 +91,7 @@ pub(super) struct Connection<M: Hosted> {
     _slots: ConnectionSlots,
     dirty: bool,
     /// The other side's self-reported address, for the log.
-    pub peer: Option<Addr>,
+    pub peer: Addr,
     /// The protocol version of the connection.
     pub version: ProtocolVersion,
 }
@@ -100,6 +100,7 @@ impl<M: Hosted> Connection<M> {
     /// Takes over an open connection. Nothing is read from it before [`Connection::listen`].
     pub fn new(
         conn: Conn,
+        peer: Addr,
         opened: Opened,
         inbox: mpsc::Sender<Inbound<M>>,
         slots: ConnectionSlots,
@@ -121,12 +122,12 @@ impl<M: Hosted> Connection<M> {
             blocked: None,
             overfull: false,
             inbox,
-            unread: Some((ByteSource { read, sealed, version }, rest)),
+            unread: Some((ByteSource { read, sealed, version, peer }, rest)),
             reader: None,
             said: SentSoFar::Nothing,
             _slots: slots,
             dirty: false,
-            peer: None,
+            peer,
             version,
         }
     }
@@ -289,6 +290,8 @@ struct ByteSource {
     sealed: Option<(Opener, BytesMut)>,
     /// The protocol version of its messages.
     version: ProtocolVersion,
+    /// The process that sends them.
+    peer: Addr,
 }
 
 impl ByteSource {
@@ -356,18 +359,20 @@ async fn read_messages<M: Hosted>(
         let mut wrong = None;
         loop {
             match codec::next_frame(&mut frames, buffer) {
-                Ok(Some(frame)) => match codec::decode(&frame, source.version) {
-                    Ok(message) => {
-                        if messages.is_empty() {
-                            // Estimate the batch size, assuming that all frames are as long as the
-                            // first.
-                            let more = buffer.len().div_ceil(codec::HEADER + frame.len());
-                            messages.reserve_exact(BATCH.min(1 + more));
+                Ok(Some(frame)) => {
+                    match codec::decode_envelope(&frame, source.version, Some(source.peer)) {
+                        Ok(message) => {
+                            if messages.is_empty() {
+                                // Estimate the batch size, assuming that all frames are as long as the
+                                // first.
+                                let more = buffer.len().div_ceil(codec::HEADER + frame.len());
+                                messages.reserve_exact(BATCH.min(1 + more));
+                            }
+                            messages.push(message);
                         }
-                        messages.push(message);
+                        Err(error) => wrong = Some(error.to_string()),
                     }
-                    Err(error) => wrong = Some(error.to_string()),
-                },
+                }
                 Ok(None) => break,
                 Err(error) => wrong = Some(error.to_string()),
             }
@@ -427,7 +432,17 @@ mod tests {
         let (other, _) = listener.accept().await.unwrap();
         let (inbox, inbound) = mpsc::channel(8);
         let opened = Opened { stream, rest: BytesMut::new(), session: None, version: HIGHEST };
-        (Connection::new(1, opened, inbox, ConnectionSlots::default()), other, inbound)
+        (
+            Connection::new(
+                1,
+                listener.local_addr().unwrap().into(),
+                opened,
+                inbox,
+                ConnectionSlots::default(),
+            ),
+            other,
+            inbound,
+        )
     }
 
     /// Reads until the connection closes cleanly; returns the number of bytes.

@@ -21,6 +21,7 @@ use crate::net::secure::Security;
 use crate::proto::base::address::Addr;
 #[cfg(feature = "http")]
 use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
 #[cfg(feature = "http")]
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::ConfiguredSeeds;
@@ -62,7 +63,7 @@ macro_rules! also_on_node {
 }
 pub(super) use also_on_node;
 
-type BoxedLook<M> = Box<dyn FnOnce(&M) -> Box<dyn Any + Send> + Send>;
+type BoxedLook<M> = Box<dyn FnOnce(&M, Time) -> Box<dyn Any + Send> + Send>;
 
 /// The node has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -141,13 +142,22 @@ impl<M: Hosted> Handle<M> {
         &self,
         look: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
-        let seen = self.look_boxed(Box::new(|machine| Box::new(look(machine)))).await?;
-        seen.downcast().map(|seen| *seen).map_err(|_| Stopped)
+        self.look_now(|machine, _| look(machine)).await
     }
 
-    /// The part of [`Handle::look`] that is compiled once for all closures and results.
-    async fn look_boxed(&self, look: BoxedLook<M>) -> Result<Box<dyn Any + Send>, Stopped> {
-        self.call(|answer| Inbound::Look(Box::new(|machine| _ = answer.send(look(machine))))).await
+    /// Like [`Handle::look`]. The closure also gets the machine's time.
+    pub(super) fn look_now<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&M, Time) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, Stopped>> {
+        self.look_boxed(Box::new(|machine, now| Box::new(look(machine, now))))
+    }
+
+    /// The part of [`Handle::look`] that is compiled once for all closures.
+    async fn look_boxed<T: 'static>(&self, look: BoxedLook<M>) -> Result<T, Stopped> {
+        let seen =
+            self.call(|answer| Inbound::Look(Box::new(|it, now| _ = answer.send(look(it, now)))));
+        seen.await?.downcast().map(|seen| *seen).map_err(|_| Stopped)
     }
 
     /// Sends the host an input that carries a reply channel, and waits for the reply.

@@ -32,9 +32,10 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::interface::{Effect, EffectOf, Input, OpenFailure};
 use crate::proto::machine::network::Network;
-use crate::proto::machine::{Batch, Conn, DiskRoom, Effect, EffectOf, Input, OpenError};
-use crate::proto::message::{Answer, Hello, Message, Purpose, Welcome};
+use crate::proto::machine::{Batch, Conn, DiskRoom};
+use crate::proto::message::{Envelope, Greeting, Hello, Purpose, Response, Welcome};
 use crate::task::{self, Task, Tasks};
 
 /// Capacity of the inbox, in batches. When it is full, the reader tasks block, and TCP backpressure
@@ -228,8 +229,7 @@ impl<M: Hosted> Host<M> {
         let ahead = self.clock.ahead();
         if ahead.abs_diff(self.ahead) >= CLOCK_STEP {
             self.ahead = ahead;
-            self.machine.set_clock(now, ahead, &mut self.effects);
-            self.perform(now);
+            self.handle(now, Input::ClockSet { ahead });
         }
     }
 
@@ -255,8 +255,8 @@ impl<M: Hosted> Host<M> {
     /// Handles a batch of inputs, then flushes the log. So log lines are written before the send
     /// queues are flushed or any other effect becomes visible.
     fn turn(&mut self, now: Time, batch: &mut Vec<Inbound<M>>) {
-        self.machine
-            .set_disk_room(self.writer.as_ref().map_or(DiskRoom::UNLIMITED, |it| it.room()));
+        let room = self.writer.as_ref().map_or(DiskRoom::UNLIMITED, |it| it.room());
+        self.handle(now, Input::DiskRoom(room));
         for inbound in batch.drain(..) {
             self.on_inbound(now, inbound);
             self.handle_deferred(now);
@@ -279,10 +279,7 @@ impl<M: Hosted> Host<M> {
             Inbound::Messages { conn, messages, turn: _turn } => {
                 self.on_messages(now, conn, messages)
             }
-            Inbound::Arriving { conn } => {
-                self.machine.arriving(now, conn, &mut self.effects);
-                self.perform(now);
-            }
+            Inbound::Arriving { conn } => self.handle(now, Input::Arriving { conn }),
             Inbound::Incoming { opened, hello, slots } => {
                 match self.conns.accept(opened, &hello, slots) {
                     Some(conn) => {
@@ -308,13 +305,9 @@ impl<M: Hosted> Host<M> {
                     self.handle(now, Input::Command(command));
                 }
             }
-            Inbound::Act(act) => {
-                act(&mut self.machine, &mut self.waiters, now, &mut self.effects);
-                self.perform(now);
-            }
             Inbound::Look(look) => {
                 self.log.flush();
-                look(&self.machine);
+                look(&self.machine, now);
             }
             Inbound::Waiting(answer) => {
                 let _ = answer.send(self.conns.waiting());
@@ -334,7 +327,7 @@ impl<M: Hosted> Host<M> {
     }
 
     /// Lets the machine handle messages that arrived together over one connection.
-    fn on_messages(&mut self, now: Time, conn: Conn, messages: Vec<Message>) {
+    fn on_messages(&mut self, now: Time, conn: Conn, messages: Vec<Envelope>) {
         // The machine may have closed the connection after these messages arrived.
         if self.conns.is_open(conn) {
             for message in messages {
@@ -371,7 +364,6 @@ impl<M: Hosted> Host<M> {
     /// Performs the effects of the machine, and everything that follows from them.
     fn perform(&mut self, now: Time) {
         loop {
-            self.machine.before_effects(&mut self.waiters, self.clock);
             let mut effects = std::mem::take(&mut self.effects);
             for effect in effects.drain(..) {
                 self.perform_one(effect);
@@ -390,7 +382,9 @@ impl<M: Hosted> Host<M> {
             Effect::Send { conn, message } => self.send(&[conn], &message),
             Effect::SendMany { conns, message } => self.send(&conns, &message),
             Effect::Log(event) => self.log.push(event),
-            Effect::Reply(reply) => M::on_reply(&mut self.waiters, &mut self.log, reply),
+            Effect::Reply(reply) => {
+                M::on_reply(&mut self.waiters, &mut self.log, self.clock, reply)
+            }
             Effect::Open { conn, to, hello, within } => self.conns.open(conn, to, hello, within),
             Effect::Answer { conn, answer } => self.conns.answer(&mut self.log, conn, &answer),
             Effect::Close { conn } => self.conns.close(&mut self.log, conn),
@@ -402,7 +396,7 @@ impl<M: Hosted> Host<M> {
         }
     }
 
-    fn send(&mut self, conns: &[Conn], message: &Message) {
+    fn send(&mut self, conns: &[Conn], message: &Envelope) {
         if let Err(error) = self.conns.send(&mut self.log, conns, message) {
             self.note(Severity::Warn, "message not sent", &error.to_string());
         }
@@ -522,9 +516,9 @@ impl<M: Hosted> Conns<M> {
         self.open.get(&conn).map(|connection| connection.version)
     }
 
-    /// The address of the other side, if it is known.
+    /// The address of the other side. None if the connection is not open.
     pub fn peer(&self, conn: Conn) -> Option<Addr> {
-        self.open.get(&conn).and_then(|connection| connection.peer)
+        self.open.get(&conn).map(|connection| connection.peer)
     }
 
     /// Number of bytes in each open connection's send queue.
@@ -555,14 +549,13 @@ impl<M: Hosted> Conns<M> {
     pub fn dialled(
         &mut self,
         conn: Conn,
-        result: Result<(Opened, Welcome), OpenError>,
+        result: Result<(Opened, Welcome), OpenFailure>,
     ) -> Option<Input<M::Command>> {
         self.dialling.remove(&conn)?;
         Some(match result {
             Ok((opened, welcome)) => {
-                let mut connection =
-                    Connection::new(conn, opened, self.inbox.clone(), ConnectionSlots::default());
-                connection.peer = Some(welcome.from);
+                let (inbox, slots) = (self.inbox.clone(), ConnectionSlots::default());
+                let connection = Connection::new(conn, welcome.from, opened, inbox, slots);
                 self.open.insert(conn, Box::new(connection));
                 Input::Opened { conn, welcome }
             }
@@ -579,10 +572,10 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Opens a connection in a task of its own, which reports the result to the inbox.
-    pub fn open(&mut self, conn: Conn, to: Addr, hello: Hello, within: Duration) {
+    pub fn open(&mut self, conn: Conn, to: Addr, hello: Greeting, within: Duration) {
         let (inbox, security) = (self.inbox.clone(), self.security.clone());
         let task = task::spawn(async move {
-            let result = handshake::open(to, &hello, within, security.as_ref()).await;
+            let result = handshake::greet(to, &hello, within, security.as_ref()).await;
             let _ = inbox.send(Inbound::Dialled { conn, result }).await;
         });
         self.dialling.insert(conn, task.abort_handle());
@@ -590,21 +583,19 @@ impl<M: Hosted> Conns<M> {
 
     /// Answers an incoming connection. If the answer is a refusal, the connection is closed after
     /// it.
-    pub fn answer(&mut self, log: &mut HostLog, conn: Conn, answer: &Answer) {
+    pub fn answer(&mut self, log: &mut HostLog, conn: Conn, answer: &Response) {
         let Some((opened, peer, slots)) = self.arriving.remove(&conn) else { return };
         let me = self.security.as_ref().map(Security::identity);
-        let Ok(bytes) = handshake::answer_bytes(me.as_ref(), answer, opened.version) else {
+        let Ok(bytes) = handshake::response_bytes(me.as_ref(), answer, opened.version) else {
             return;
         };
-        let mut connection = Connection::new(conn, opened, self.inbox.clone(), slots);
-        connection.peer = Some(peer);
-        connection.queue_answer(&bytes, matches!(answer, Answer::Welcome(_)));
-        match answer {
-            Answer::Welcome(_) => {
-                self.open.insert(conn, Box::new(connection));
-                self.mark(conn);
-            }
-            Answer::Refused(_) => self.close_after_queue(log, connection),
+        let mut connection = Connection::new(conn, peer, opened, self.inbox.clone(), slots);
+        connection.queue_answer(&bytes, answer.is_welcome());
+        if answer.is_welcome() {
+            self.open.insert(conn, Box::new(connection));
+            self.mark(conn);
+        } else {
+            self.close_after_queue(log, connection);
         }
     }
 
@@ -619,7 +610,7 @@ impl<M: Hosted> Conns<M> {
         &mut self,
         log: &mut HostLog,
         conns: &[Conn],
-        message: &Message,
+        message: &Envelope,
     ) -> Result<(), EncodeError> {
         let way = if message.goes_ahead() { Priority::Urgent } else { Priority::Data };
         for version in VersionRange::ours().each() {
@@ -627,7 +618,7 @@ impl<M: Hosted> Conns<M> {
             if !conns.iter().any(speaks) {
                 continue;
             }
-            let frame = match self.encoder.encode(message, version) {
+            let frame = match self.encoder.encode_envelope(message, version) {
                 // This protocol version does not support the message, so skip its connections.
                 Err(EncodeError::Version(_)) => continue,
                 frame => frame?,

@@ -9,19 +9,20 @@ use crate::clock::Clock;
 use crate::net::handshake::Opened;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::machine::Conn;
 use crate::proto::machine::commands::ConfiguredSeeds;
-use crate::proto::machine::{Conn, EffectOf, Machine, OpenError};
-use crate::proto::message::{Hello, Message, Role, Welcome};
+use crate::proto::machine::interface::{OpenFailure, StateMachine};
+use crate::proto::message::{Envelope, Greeting, Role, Welcome};
 
 /// An input for the host of a machine.
 pub enum Inbound<M: Hosted> {
     /// Another process has connected, and has sent its hello.
-    Incoming { opened: Opened, hello: Hello, slots: ConnectionSlots },
+    Incoming { opened: Opened, hello: Greeting, slots: ConnectionSlots },
     /// An attempt to open a connection is over.
-    Dialled { conn: Conn, result: Result<(Opened, Welcome), OpenError> },
+    Dialled { conn: Conn, result: Result<(Opened, Welcome), OpenFailure> },
     /// Messages have arrived over a connection. Its reader may deliver one more batch once `turn`
     /// is dropped.
-    Messages { conn: Conn, messages: Vec<Message>, turn: OwnedSemaphorePermit },
+    Messages { conn: Conn, messages: Vec<Envelope>, turn: OwnedSemaphorePermit },
     /// Bytes of a message have arrived over a connection, but not the whole message.
     Arriving { conn: Conn },
     /// A connection has ended.
@@ -30,8 +31,6 @@ pub enum Inbound<M: Hosted> {
     Writable { conn: Conn },
     /// A request from this process.
     Ask(AskFn<M>),
-    /// A request from this process for which [`Machine::Command`] has no variant.
-    Act(ActFn<M>),
     /// A function that reads the machine between two inputs.
     Look(LookFn<M>),
     /// A request for the size in bytes of each connection's send queue.
@@ -46,21 +45,17 @@ pub enum Inbound<M: Hosted> {
 }
 
 /// A closure that registers its caller in `Waiters` and returns the command for the machine. It
-/// returns None if it only updates `Waiters`, as when subscribing.
+/// cannot touch the machine, and returns None if it only updates `Waiters`, as when subscribing.
 pub type AskFn<M> =
-    Box<dyn FnOnce(&mut <M as Hosted>::Waiters) -> Option<<M as Machine>::Command> + Send>;
+    Box<dyn FnOnce(&mut <M as Hosted>::Waiters) -> Option<<M as StateMachine>::Command> + Send>;
 
-/// A closure that runs one turn of a machine at the given time, and adds its effects.
-pub type ActFn<M> =
-    Box<dyn FnOnce(&mut M, &mut <M as Hosted>::Waiters, Time, &mut Vec<EffectOf<M>>) + Send>;
+/// A function that reads a machine at the given time.
+pub type LookFn<M> = Box<dyn FnOnce(&M, Time) + Send>;
 
-/// A function that reads a machine.
-pub type LookFn<M> = Box<dyn FnOnce(&M) + Send>;
-
-/// A machine that a host can run, with everything that the host needs in addition to [`Machine`].
+/// A machine that a host can run, with everything that the host needs in addition to [`StateMachine`].
 /// Only the two machines of this crate implement it. Its module is private, so that no other crate
 /// can.
-pub trait Hosted: Machine<Command: Send, Reply: Send, Change: Send> + Send + 'static {
+pub trait Hosted: StateMachine<Command: Send, Reply: Send, Change: Send> + Send + 'static {
     /// The role of the process.
     const ROLE: Role;
 
@@ -72,9 +67,6 @@ pub trait Hosted: Machine<Command: Send, Reply: Send, Change: Send> + Send + 'st
 
     /// The command for a CONFIG that was read again.
     fn configure(read: ConfiguredSeeds) -> Self::Command;
-
-    /// Updates the waiters with state that no reply carries. It runs before the effects of an input.
-    fn before_effects(&mut self, _waiting: &mut Self::Waiters, _clock: Clock) {}
 
     /// Whether commands wait until the machine has room for them.
     fn has_deferred(_waiting: &Self::Waiters) -> bool {
@@ -88,5 +80,5 @@ pub trait Hosted: Machine<Command: Send, Reply: Send, Change: Send> + Send + 'st
 
     /// Passes a reply to the caller that waits for it. Log lines about the same event are written
     /// first.
-    fn on_reply(waiting: &mut Self::Waiters, log: &mut HostLog, reply: Self::Reply);
+    fn on_reply(waiting: &mut Self::Waiters, log: &mut HostLog, clock: Clock, reply: Self::Reply);
 }

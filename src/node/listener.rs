@@ -29,7 +29,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::log_dedup::LogDedup;
 use crate::proto::machine::network::Network;
-use crate::proto::message::{Hello, Purpose, Refused};
+use crate::proto::message::{Greeting, Hello, Purpose, Refused};
 use crate::task;
 
 /// Maximum number of connections whose hello has not arrived. It is low, because such a connection
@@ -328,7 +328,7 @@ impl<M: Hosted> Acceptor<M> {
             lock(&self.half_open).remove(&number);
             return self.pass_on(from, stream);
         }
-        let said = handshake::accept(stream, &self.network, self.security.as_ref()).await;
+        let said = handshake::read_greeting(stream, &self.network, self.security.as_ref()).await;
         lock(&self.half_open).remove(&number);
         self.admit(from, said).await;
     }
@@ -350,7 +350,7 @@ impl<M: Hosted> Acceptor<M> {
     }
 
     /// Passes a link to the host, or closes it and logs the reason.
-    async fn admit(&self, from: Addr, said: Result<(Opened, Hello), AcceptError>) {
+    async fn admit(&self, from: Addr, said: Result<(Opened, Greeting), AcceptError>) {
         match said {
             Ok((opened, hello)) => match self.acquire_slots(from, &hello) {
                 Ok(slots) => {

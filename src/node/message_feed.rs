@@ -10,10 +10,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::handle::Stopped;
-use super::inbox::Inbound;
 use super::peer::PeerHandle;
 use super::recent::Missed;
-use super::waiters::PeerWaiters;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::message::topic::topic_of;
@@ -180,17 +178,9 @@ impl MessageFeed {
         start: Start,
         topic: Option<Arc<str>>,
     ) -> Result<Self, Stopped> {
-        let opened = peer.call(|answer| {
-            Inbound::Act(Box::new(
-                move |machine: &mut PeerMachine, waiting: &mut PeerWaiters, now, _| {
-                    let _ = answer.send((
-                        Reader::new(machine, now, start, topic),
-                        waiting.arrivals.subscribe(),
-                    ));
-                },
-            ))
-        });
-        let ((reader, is_lost), mut arrivals) = opened.await?;
+        let mut arrivals = peer.with_waiters(|waiting| waiting.arrivals.subscribe()).await?;
+        let open = move |machine: &PeerMachine, now| Reader::new(machine, now, start, topic);
+        let (reader, is_lost) = peer.look_now(open).await?;
         arrivals.mark_changed();
         Ok(Self { peer, reader, arrivals, is_lost })
     }

@@ -30,7 +30,6 @@ mod peer_subscriptions;
 mod publisher;
 mod queue;
 mod recent;
-mod request_id;
 mod request_queue;
 mod requests;
 mod store;
@@ -63,12 +62,12 @@ pub use peer::{Peer, PeerHandle};
 pub use peer_status::PeerStatus;
 pub use peer_subscriptions::{MemberEvents, Messages, TagChanges};
 pub use publisher::Publisher;
+#[cfg(feature = "http")]
+pub(crate) use recent::Recent;
 pub use recent::{Follower, Missed, News};
 pub use requests::{Request, RequestError, Requests};
 pub use seed::{Seed, SeedHandle, SeedStatus};
 pub use store::{Found, Store, Written};
-#[cfg(feature = "http")]
-pub(crate) use {recent::Recent, request_queue::QUERY_MARK};
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 1_024;

@@ -86,7 +86,7 @@ also_on_node!(
             if self.look(PeerMachine::is_leaving).await != Ok(false) {
                 return Err(InvalidConfig::Stopped);
             }
-            self.tell(|_| Some(PeerCommand::Tag(tags)))
+            self.tell(|_| Some(PeerCommand::Tag(tags).into()))
                 .await
                 .map_err(|Stopped| InvalidConfig::Stopped)
         }
@@ -109,7 +109,7 @@ also_on_node!(
             self.ask(|waiting, answer| {
                 let id = waiting.next_request();
                 waiting.operated.insert(id, answer);
-                Some(PeerCommand::Operate { token: id.0, order })
+                Some(PeerCommand::Operate { token: id.0, order }.into())
             })
             .await
         }

@@ -45,7 +45,7 @@ impl Publisher {
         let publish = |waiting: &mut PeerWaiters, answer| {
             let id = waiting.next_request();
             waiting.published.insert(id, answer);
-            Some(PeerCommand::Publish { token: id.0, payload })
+            Some(PeerCommand::Publish { token: id.0, payload }.into())
         };
         self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
     }

@@ -10,16 +10,12 @@ use tokio::time::Instant;
 
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::ReplyTo;
-use crate::proto::peer::calls::NOT_SERVED;
+use crate::proto::message::call::Undelivered;
 
 /// Maximum number of incoming requests queued for the program. Further requests are refused.
 const MAX_REQUESTS: usize = 1_024;
 /// Maximum bytes of incoming requests queued for the program. Further requests are refused.
 const MAX_REQUEST_BYTES: usize = 256 << 20;
-
-/// The first bytes of a request that is a query. Queries have a queue of their own, so that they and
-/// a program's requests do not meet. The bytes are invalid UTF-8, and unlikely in binary payloads.
-pub const QUERY_MARK: &[u8] = b"\x00query\xff\x01";
 
 /// The reason for refusing a request that does not fit.
 const FULL: &str = "too many requests wait for the program at that peer; try again later";
@@ -39,13 +35,13 @@ pub struct RequestQueue {
     requests: mpsc::Sender<QueuedRequest>,
     /// A permit for each byte that may still be queued.
     room: Arc<Semaphore>,
-    refuse: Box<dyn Fn(ReplyTo, &'static str) + Send>,
+    refuse: Box<dyn Fn(ReplyTo, Undelivered) + Send>,
 }
 
 impl RequestQueue {
     /// Returns both ends of a queue. `refuse` gets each request that is not queued, with the reason.
     pub fn new(
-        refuse: impl Fn(ReplyTo, &'static str) + Send + 'static,
+        refuse: impl Fn(ReplyTo, Undelivered) + Send + 'static,
     ) -> (Self, mpsc::Receiver<QueuedRequest>) {
         let (requests, receiver) = mpsc::channel(MAX_REQUESTS);
         let room = Arc::new(Semaphore::new(MAX_REQUEST_BYTES));
@@ -56,13 +52,15 @@ impl RequestQueue {
     pub fn offer(&self, reply_to: ReplyTo, from: Addr, payload: Bytes) {
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         let Ok(_room) = Arc::clone(&self.room).try_acquire_many_owned(bytes) else {
-            return (self.refuse)(reply_to, FULL);
+            return (self.refuse)(reply_to, Undelivered::Other(FULL.to_owned()));
         };
         let request = QueuedRequest { reply_to, from, payload, arrived: Instant::now(), _room };
         match self.requests.try_send(request) {
             Ok(()) => {}
-            Err(TrySendError::Full(_)) => (self.refuse)(reply_to, FULL),
-            Err(TrySendError::Closed(_)) => (self.refuse)(reply_to, NOT_SERVED),
+            Err(TrySendError::Full(_)) => {
+                (self.refuse)(reply_to, Undelivered::Other(FULL.to_owned()))
+            }
+            Err(TrySendError::Closed(_)) => (self.refuse)(reply_to, Undelivered::NotServed),
         }
     }
 }

@@ -17,14 +17,15 @@ use super::handle::{Stopped, also_on_node};
 use super::in_flight::InFlight;
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
-use super::request_id::RequestId;
 use super::request_queue::{QueuedRequest, RequestQueue};
 use super::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::commands::{PeerCommand, ReplyTo};
+use crate::proto::machine::RequestId;
+use crate::proto::machine::calls::{CallCommand, CallError};
+use crate::proto::machine::commands::ReplyTo;
+use crate::proto::message::call::{CallKind, REPLY_TIMEOUT, Undelivered};
 use crate::proto::peer::PeerMachine;
-use crate::proto::peer::calls::{CallCommand, NOT_DELIVERED, NOT_SERVED, REPLY_TIMEOUT};
 use crate::task;
 
 /// Time in the queue after which the host is asked whether a request's caller still waits. A program
@@ -47,18 +48,6 @@ pub enum RequestError {
     /// This peer has stopped.
     #[error("the peer has stopped")]
     Stopped,
-}
-
-impl RequestError {
-    /// Whether the request has certainly not reached the other program: it was never sent, or it was
-    /// refused. Then it is safe to send it again. Otherwise that program may have acted on it.
-    pub fn is_undelivered(&self) -> bool {
-        match self {
-            RequestError::TooLong(_) => true,
-            RequestError::NoReply(why) => why.ends_with(NOT_DELIVERED),
-            RequestError::Stopped => false,
-        }
-    }
 }
 
 /// Sends commands from places that cannot wait, such as `drop`.
@@ -85,7 +74,7 @@ impl CommandSender {
 }
 
 fn input_of(command: CallCommand) -> Inbound<PeerMachine> {
-    Inbound::Act(Box::new(|machine, _, now, effects| machine.handle_call(now, command, effects)))
+    Inbound::Ask(Box::new(|_| Some(command.into())))
 }
 
 /// Cancels a request if its caller stops waiting.
@@ -94,7 +83,7 @@ struct CancelOnDrop(Option<(CommandSender, RequestId)>);
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         if let Some((commands, id)) = self.0.take() {
-            commands.send(CallCommand::Cancel { token: id.0 });
+            commands.send(CallCommand::Cancel { request: id });
         }
     }
 }
@@ -127,7 +116,7 @@ impl Request {
         if payload.len() > MAX_PAYLOAD {
             return Err(RequestError::TooLong(payload.len()));
         }
-        let reply = move |_: &mut PeerWaiters| Some(PeerCommand::Reply { to, payload });
+        let reply = move |_: &mut PeerWaiters| Some(CallCommand::Reply { to, payload }.into());
         self.peer.tell(reply).await.map_err(|_| RequestError::Stopped)
     }
 }
@@ -183,13 +172,13 @@ impl Stream for Requests {
                 async move { peer.look(move |it| it.is_reply_awaited(reply_to)).await == Ok(true) }
             };
             let waited = arrived.elapsed();
-            let is_awaited = waited < reply_to.time_limit()
+            let is_awaited = waited < reply_to.limit
                 && (waited < RECHECK_AFTER || ready!(check.poll(cx, is_open)));
             check.cancel();
             if let Some(QueuedRequest { from, payload, .. }) = first.take()
                 && is_awaited
             {
-                let (deadline, peer) = (arrived + reply_to.time_limit(), peer.clone());
+                let (deadline, peer) = (arrived + reply_to.limit, peer.clone());
                 return Poll::Ready(Some(Request { from, payload, reply_to, deadline, peer }));
             }
         }
@@ -201,7 +190,7 @@ impl Drop for Requests {
         self.queue.close();
         let unread = std::iter::from_fn(|| self.queue.try_recv().ok());
         let requests = self.first.take().into_iter().chain(unread).map(|it| it.reply_to).collect();
-        self.commands.send(CallCommand::Refuse { requests, why: NOT_SERVED });
+        self.commands.send(CallCommand::Refuse { requests, why: Undelivered::NotServed });
     }
 }
 
@@ -242,23 +231,8 @@ also_on_node!(
             if payload.len() > MAX_PAYLOAD {
                 return Err(RequestError::TooLong(payload.len()));
             }
-            let id = RequestId(REQUESTS_MADE.fetch_add(1, Ordering::Relaxed) + 1);
-            let mut guard = CancelOnDrop(Some((CommandSender::new(self), id)));
-            let reply = self.call(|answer| {
-                Inbound::Act(Box::new(
-                    move |machine: &mut PeerMachine, waiting: &mut PeerWaiters, now, effects| {
-                        waiting.replied.insert(id, answer);
-                        machine.handle_call(
-                            now,
-                            CallCommand::Call { token: id.0, to, payload, limit },
-                            effects,
-                        );
-                    },
-                ))
-            });
-            let reply = reply.await;
-            guard.0 = None;
-            reply.map_err(|_| RequestError::Stopped)?.map_err(RequestError::NoReply)
+            let reply = self.send_request(to, CallKind::Program, payload, limit).await;
+            Ok(reply.map_err(|_| RequestError::Stopped)??)
         }
 
         /// Subscribes to requests from other members. Each call replaces the previous subscription.
@@ -267,22 +241,38 @@ also_on_node!(
         ///
         /// If the peer has stopped.
         pub async fn requests(&self) -> Result<Requests, Stopped> {
-            self.take_requests(|waiting| &mut waiting.calls).await
+            self.take_requests(CallKind::Program).await
         }
     }
 );
 
 impl PeerHandle {
+    /// Sends a direct request, and waits for its reply. Dropping the future cancels the request.
+    pub(crate) async fn send_request(
+        &self,
+        to: Addr,
+        kind: CallKind,
+        payload: Bytes,
+        limit: Duration,
+    ) -> Result<Result<Bytes, CallError>, Stopped> {
+        let request = RequestId(REQUESTS_MADE.fetch_add(1, Ordering::Relaxed) + 1);
+        let mut guard = CancelOnDrop(Some((CommandSender::new(self), request)));
+        let reply = self.ask(move |waiting, answer| {
+            waiting.replied.insert(request, answer);
+            Some(CallCommand::Call { request, to, kind, payload, limit }.into())
+        });
+        let reply = reply.await;
+        guard.0 = None;
+        reply
+    }
+
     /// Subscribes to the requests that are queries.
     #[cfg(feature = "http")]
     pub(crate) async fn queries(&self) -> Result<Requests, Stopped> {
-        self.take_requests(|waiting| &mut waiting.queries).await
+        self.take_requests(CallKind::Query).await
     }
 
-    async fn take_requests(
-        &self,
-        slot: fn(&mut PeerWaiters) -> &mut Option<RequestQueue>,
-    ) -> Result<Requests, Stopped> {
+    async fn take_requests(&self, kind: CallKind) -> Result<Requests, Stopped> {
         let inbox = self.inbox.clone();
         let refuse = move |to, why| {
             // If the host is too busy for a refusal, the caller times out.
@@ -291,11 +281,11 @@ impl PeerHandle {
         let (sender, queue) = RequestQueue::new(refuse.clone());
         let take = move |waiting: &mut PeerWaiters| {
             // The machine now passes on both kinds. A queue without a receiver refuses the other one.
-            for other in [&mut waiting.calls, &mut waiting.queries] {
-                other.get_or_insert_with(|| RequestQueue::new(refuse.clone()).0);
+            for kind in [CallKind::Program, CallKind::Query] {
+                waiting.queue_of(kind).get_or_insert_with(|| RequestQueue::new(refuse.clone()).0);
             }
-            *slot(waiting) = Some(sender);
-            Some(PeerCommand::TakeCalls)
+            *waiting.queue_of(kind) = Some(sender);
+            Some(CallCommand::Serve.into())
         };
         self.tell(take).await?;
         let commands = CommandSender::new(self);

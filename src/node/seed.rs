@@ -12,8 +12,9 @@ use super::handle::{Handle, Node, Stopped, also_on_node};
 use super::inbox::Hosted;
 use super::listener::Port;
 use super::log::HostLog;
+use crate::clock::Clock;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::commands::{ConfiguredSeeds, SeedCommand};
+use crate::proto::machine::commands::{ConfiguredSeeds, SeedCommand, ToSeedMachine};
 use crate::proto::machine::config::{InvalidConfig, SeedConfig};
 use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::Record;
@@ -75,15 +76,15 @@ impl Hosted for SeedMachine {
     const ROLE: Role = Role::Seed;
     type Waiters = ();
 
-    fn stop() -> SeedCommand {
-        SeedCommand::Stop
+    fn stop() -> ToSeedMachine {
+        SeedCommand::Stop.into()
     }
 
-    fn configure(read: ConfiguredSeeds) -> SeedCommand {
-        SeedCommand::Configure(read)
+    fn configure(read: ConfiguredSeeds) -> ToSeedMachine {
+        SeedCommand::Configure(read).into()
     }
 
-    fn on_reply((): &mut (), _: &mut HostLog, reply: Infallible) {
+    fn on_reply((): &mut (), _: &mut HostLog, _: Clock, reply: Infallible) {
         match reply {}
     }
 }

@@ -99,7 +99,7 @@ impl Store {
         let ask = |waiting: &mut PeerWaiters, answer| {
             let id = waiting.next_request();
             waiting.stored.insert(id, answer);
-            Some(PeerCommand::Store { token: id.0, request, seen })
+            Some(PeerCommand::Store { token: id.0, request, seen }.into())
         };
         self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?
     }
@@ -287,7 +287,7 @@ impl Store {
             let (most, bytes) = MAX_CHANGES;
             let changes = waiting.changes.get_or_insert_with(|| Recent::new(most, bytes));
             let _ = answer.send(changes.follow(last));
-            is_first.then_some(PeerCommand::Follow)
+            is_first.then_some(PeerCommand::Follow.into())
         };
         self.0.ask(follow).await
     }

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use super::handle::Handle;
-use super::handle::Stopped;
+use super::handle::{Handle, Stopped};
 use crate::proto::machine::config::{InvalidConfig, check_tags};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;

@@ -14,19 +14,21 @@ use super::claim_waiters::ClaimWaiters;
 use super::inbox::Hosted;
 use super::log::HostLog;
 use super::recent::Recent;
-use super::request_id::RequestId;
-use super::request_queue::{QUERY_MARK, RequestQueue};
+use super::request_queue::RequestQueue;
 use super::subscription::Subscribers;
 use crate::clock::Clock;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::{KeyChange, Reply};
+use crate::proto::machine::RequestId;
+use crate::proto::machine::calls::{CallError, CallReply};
 use crate::proto::machine::commands::{
-    ConfiguredSeeds, MemberEvent, PeerCommand, PeerReply, PublishError,
+    ConfiguredSeeds, MemberEvent, PeerCommand, PeerReply, PublishError, ToHost, ToPeerMachine,
 };
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Role;
+use crate::proto::message::call::CallKind;
 use crate::proto::message::id::MessageId;
 use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
@@ -43,15 +45,13 @@ pub struct PeerWaiters {
     pub posted: VecDeque<(Bytes, OwnedSemaphorePermit)>,
     pub stored: HashMap<RequestId, oneshot::Sender<Reply>>,
     pub operated: HashMap<RequestId, oneshot::Sender<OperatorReply>>,
-    pub replied: HashMap<RequestId, oneshot::Sender<Result<Bytes, String>>>,
+    pub replied: HashMap<RequestId, oneshot::Sender<Result<Bytes, CallError>>>,
     pub claims: ClaimWaiters,
     pub subscribers: Subscribers<MessageBacklog>,
-    /// Number of messages that the peer has missed, as far as the subscribers know.
-    missed: u64,
     /// The program that takes requests of other programs.
-    pub calls: Option<RequestQueue>,
+    calls: Option<RequestQueue>,
     /// The part of the HTTP API that takes queries.
-    pub queries: Option<RequestQueue>,
+    queries: Option<RequestQueue>,
     /// Wakes the streams that read messages from the peer's list.
     pub arrivals: watch::Sender<()>,
     #[cfg(feature = "http")]
@@ -66,6 +66,14 @@ impl PeerWaiters {
     fn wake_streams(&self) {
         if self.arrivals.receiver_count() > 0 {
             self.arrivals.send_replace(());
+        }
+    }
+
+    /// The queue for the direct requests of this kind.
+    pub fn queue_of(&mut self, kind: CallKind) -> &mut Option<RequestQueue> {
+        match kind {
+            CallKind::Program => &mut self.calls,
+            CallKind::Query => &mut self.queries,
         }
     }
 
@@ -107,91 +115,86 @@ impl Hosted for PeerMachine {
     const ROLE: Role = Role::Peer;
     type Waiters = PeerWaiters;
 
-    fn stop() -> PeerCommand {
-        PeerCommand::Leave
+    fn stop() -> ToPeerMachine {
+        PeerCommand::Leave.into()
     }
 
-    fn configure(read: ConfiguredSeeds) -> PeerCommand {
-        PeerCommand::Configure(read)
-    }
-
-    fn before_effects(&mut self, waiting: &mut PeerWaiters, clock: Clock) {
-        while let Some(renewal) = self.take_claim_renewal() {
-            waiting.claims.renewed(clock, renewal);
-        }
-        let missed = self.rumors().missed() - waiting.missed;
-        if missed > 0 {
-            waiting.missed += missed;
-            waiting.wake_streams();
-            waiting.subscribers.update_all(|backlog| backlog.add_missed(missed));
-        }
+    fn configure(read: ConfiguredSeeds) -> ToPeerMachine {
+        PeerCommand::Configure(read).into()
     }
 
     fn has_deferred(waiting: &PeerWaiters) -> bool {
         !waiting.posted.is_empty()
     }
 
-    fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<PeerCommand> {
+    fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<ToPeerMachine> {
         waiting.posted.front().filter(|(payload, _)| self.can_publish(now, payload.len()))?;
         let (payload, _) = waiting.posted.pop_front()?;
-        Some(PeerCommand::Publish { token: waiting.next_request().0, payload })
+        Some(PeerCommand::Publish { token: waiting.next_request().0, payload }.into())
     }
 
-    fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply) {
+    fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {
         match reply {
-            PeerReply::Published { token, result } => {
-                answer(&mut waiting.published, log, RequestId(token), result);
+            ToHost::Base(reply) => on_base_reply(waiting, log, reply),
+            ToHost::Claim(reply) => waiting.claims.on_reply(log, clock, reply),
+            ToHost::Call(CallReply::Ended { request, result }) => {
+                answer(&mut waiting.replied, log, request, result);
             }
-            PeerReply::Stored { token, reply } => {
-                answer(&mut waiting.stored, log, RequestId(token), reply)
-            }
-            PeerReply::Changed { changes, missed } => {
-                if let Some(kept) = &waiting.changes {
-                    log.flush();
-                    kept.skip(missed);
-                    for change in changes {
-                        let bytes = change.size();
-                        kept.add(change, bytes);
-                    }
-                }
-            }
-            PeerReply::Claimed { token, result } => {
-                log.flush();
-                waiting.claims.answer(RequestId(token), result);
-            }
-            PeerReply::ClaimLost { name, token } => {
-                log.flush();
-                waiting.claims.lost(name, token);
-            }
-            PeerReply::Claims { token, claims } => waiting.claims.found(RequestId(token), claims),
-            PeerReply::Operated { token, outcome } => {
-                answer(&mut waiting.operated, log, RequestId(token), outcome);
-            }
-            PeerReply::Deliver(_) if waiting.subscribers.is_empty() => waiting.wake_streams(),
-            PeerReply::Deliver(mut delivery) => {
-                waiting.wake_streams();
-                log.flush();
-                let whole = delivery.gossip.payload.clone();
-                let topic = topic_of(&whole).map(|(topic, payload)| {
-                    delivery.gossip.payload = payload;
-                    topic
-                });
-                waiting.subscribers.send(topic, &delivery);
-            }
-            PeerReply::Replied { token, result } => {
-                answer(&mut waiting.replied, log, RequestId(token), result)
-            }
-            PeerReply::Called { reply_to, from, payload } => {
-                let is_query = payload.starts_with(QUERY_MARK);
-                if let Some(queue) = if is_query { &waiting.queries } else { &waiting.calls } {
+            ToHost::Call(CallReply::Called { reply_to, from, kind, payload }) => {
+                if let Some(queue) = waiting.queue_of(kind) {
                     queue.offer(reply_to, from, payload);
                 }
             }
-            PeerReply::Tagged(member, tags) => waiting.tag_watchers.send(None, &(member, tags)),
-            PeerReply::Member(event) => notify_watchers(&waiting.watchers, log, &[event], None),
-            PeerReply::Members { events, but } => {
-                notify_watchers(&waiting.watchers, log, &events, Some(but));
+            ToHost::Missed(count) => {
+                waiting.wake_streams();
+                waiting.subscribers.update_all(|backlog| backlog.add_missed(count));
             }
         }
+    }
+}
+
+fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply) {
+    match reply {
+        PeerReply::Published { token, result } => {
+            answer(&mut waiting.published, log, RequestId(token), result);
+        }
+        PeerReply::Stored { token, reply } => {
+            answer(&mut waiting.stored, log, RequestId(token), reply)
+        }
+        PeerReply::Changed { changes, missed } => {
+            if let Some(kept) = &waiting.changes {
+                log.flush();
+                kept.skip(missed);
+                for change in changes {
+                    let bytes = change.size();
+                    kept.add(change, bytes);
+                }
+            }
+        }
+        PeerReply::Operated { token, outcome } => {
+            answer(&mut waiting.operated, log, RequestId(token), outcome);
+        }
+        PeerReply::Deliver(_) if waiting.subscribers.is_empty() => waiting.wake_streams(),
+        PeerReply::Deliver(mut delivery) => {
+            waiting.wake_streams();
+            log.flush();
+            let whole = delivery.gossip.payload.clone();
+            let topic = topic_of(&whole).map(|(topic, payload)| {
+                delivery.gossip.payload = payload;
+                topic
+            });
+            waiting.subscribers.send(topic, &delivery);
+        }
+        PeerReply::Tagged(member, tags) => waiting.tag_watchers.send(None, &(member, tags)),
+        PeerReply::Member(event) => notify_watchers(&waiting.watchers, log, &[event], None),
+        PeerReply::Members { events, but } => {
+            notify_watchers(&waiting.watchers, log, &events, Some(but));
+        }
+        // The machine sends their successors.
+        PeerReply::Claimed { .. }
+        | PeerReply::ClaimLost { .. }
+        | PeerReply::Claims { .. }
+        | PeerReply::Replied { .. }
+        | PeerReply::Called { .. } => {}
     }
 }

@@ -190,11 +190,41 @@ fn imports_have_no_cycles() {
 
 #[test]
 fn no_code_uses_the_paths_of_earlier_releases() {
+    let mut users = Vec::new();
     for (module, imports) in imports().iter().filter(|(module, _)| top(module) != "compat") {
         // An old path, such as `proto::address`, names no file. So it counts as an import of `proto`.
-        let is_old = |other: &&String| top(other) == "compat" || *other == "proto";
-        assert_eq!(imports.iter().find(is_old), None, "{module}");
+        let old = imports.iter().filter(|other| top(other) == "compat" || *other == "proto");
+        users.extend(old.map(|other| format!("{module} > {other}")));
     }
+    // The codec speaks earlier protocol versions.
+    let expected = ["net::codec > compat::version_10", "net::codec::opening > compat::version_10"];
+    assert_eq!(users, expected);
+}
+
+#[test]
+fn only_compat_knows_how_version_10_sends_the_later_messages() {
+    let mut found = Vec::new();
+    files(&root().join("src"), ".rs", &mut found);
+    found.retain(|file| !is_test(file) && top(&module_of(file)) != "compat");
+    assert!(found.len() > 100, "the files were found");
+    let forms = [
+        "b\"signal:",
+        "SnapshotPart { round: 0",
+        "Claims::Request",
+        "Claims::Answer",
+        "Incarnation::MAX",
+        "OF_NUMBERS",
+        "Calls::Request",
+        "Calls::Reply",
+        "x00query",
+    ];
+    let mut uses = Vec::new();
+    for file in found {
+        let code = code(&fs::read_to_string(&file).unwrap());
+        let used = forms.iter().filter(|form| code.contains(*form));
+        uses.extend(used.map(|form| format!("{} has {form}", module_of(&file))));
+    }
+    assert_eq!(uses, [""; 0]);
 }
 
 #[test]

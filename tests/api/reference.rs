@@ -7,7 +7,7 @@ use std::fs;
 
 use crate::sources::{files, is_test, root};
 use clap::{Arg, Command, CommandFactory};
-use rumormill::config::{PeerArgs, SeedArgs};
+use rumormill::config::{PeerOptions, SeedOptions};
 
 /// Compares the tables of a page with those that the code gives, or writes them.
 fn check(page: &str, tables: &str) {
@@ -208,7 +208,7 @@ fn evaluate(all: &[Constant], path: &str, expression: &str) -> u64 {
 /// The value of a source: the default of `--option`, a constant, or a field such as `LEASES.0`.
 fn value_of(all: &[Constant], source: &str, selector: &str) -> u64 {
     if let Some(option) = source.strip_prefix("--") {
-        let command = PeerArgs::command();
+        let command = PeerOptions::command();
         let option = command.get_arguments().find(|arg| arg.get_long() == Some(option)).unwrap();
         let default = option.get_default_values()[0].to_str().unwrap();
         return evaluate(all, "", &default.replace("GiB", " << 30").replace('s', " * 1_000_000"));
@@ -301,7 +301,7 @@ fn option(arg: &Arg) -> Option<(String, String)> {
 fn the_page_of_options_matches_the_code() {
     let options =
         |command: Command| -> Vec<_> { command.get_arguments().filter_map(option).collect() };
-    let (seed, peer) = (options(SeedArgs::command()), options(PeerArgs::command()));
+    let (seed, peer) = (options(SeedOptions::command()), options(PeerOptions::command()));
     let mut tables = String::from("| option | program | default | |\n| --- | --- | --- | --- |\n");
     for (name, rest) in &seed {
         let program = if peer.contains(&(name.clone(), rest.clone())) { "both" } else { "seed" };

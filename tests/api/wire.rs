@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
-use rumormill::net::codec::{self, DecodeError, HIGHEST, ProtocolVersion, VersionRange};
+use rumormill::net::codec::{
+    self, DecodeError, HIGHEST, ProtocolVersion, VERSION_10, VERSION_11, VersionRange,
+};
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::identity::Identity;
 use rumormill::proto::base::signature::Signature;
@@ -24,18 +26,19 @@ use rumormill::proto::membership::seed_list::SeedList;
 use rumormill::proto::message::claims::{ClaimVote, Claims, TableRow};
 use rumormill::proto::message::tags::TaggedMember;
 use rumormill::proto::message::{
-    Answer, AntiEntropy, Broadcast, Calls, Council, Detection, Gossip, Hello, Inspection, Members,
-    Message, Parting, Parts, Prefix, Purpose, Ranges, Reconfiguration, Refusal, Refused, Role,
-    Round, StoreSync, Tags, ToPeer, ToSeed, Welcome,
+    Answer, AntiEntropy, Broadcast, Calls, Council, Detection, Envelope, Gossip, Hello, Inspection,
+    Members, Message, Parting, Parts, Prefix, Purpose, Ranges, Reconfiguration, Refusal, Refused,
+    Role, Round, StoreSync, Tags, ToPeer, ToSeed, Welcome,
 };
 
+use crate::envelopes::examples;
 use crate::support::fixtures;
 
-fn addr(port: u16) -> Addr {
+pub fn addr(port: u16) -> Addr {
     ([127, 0, 0, 1], port).into()
 }
 
-fn record() -> Record {
+pub fn record() -> Record {
     Record::plain(300, Status::Dead, 7, vec![0, 2])
 }
 
@@ -55,7 +58,7 @@ fn gossip() -> Gossip {
     }
 }
 
-fn clock() -> VersionVector {
+pub fn clock() -> VersionVector {
     [("127.0.0.1:6002@300".into(), 1), ("elsewhere".into(), 2)].into_iter().collect()
 }
 
@@ -406,21 +409,39 @@ fn openings(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
     all
 }
 
-#[test]
-fn the_highest_version_keeps_its_bytes() {
-    let mut said = openings(HIGHEST);
-    for message in golden() {
-        let mut encoded = Vec::new();
-        codec::encode(&message, HIGHEST, &mut encoded).unwrap();
-        assert_eq!(codec::decode(&encoded[4..], HIGHEST).unwrap(), message);
-        said.push((kind(&message), encoded));
-    }
+/// Compares frames with a file in `tests/fixtures`. A failure prints the lines that the file would have.
+pub fn assert_recorded(file: &str, said: &[(&str, Vec<u8>)]) {
     let lines: Vec<String> = said
         .iter()
         .map(|(name, said)| format!("{name} {}_{}", hex(&said[..4]), hex(&said[4..])))
         .collect();
-    let file = format!("tests/fixtures/version-{HIGHEST}.txt");
-    assert!(said == fixtures::recorded(HIGHEST.number()), "{file} would be:\n{}", lines.join("\n"));
+    assert!(
+        said == fixtures::frames(file),
+        "tests/fixtures/{file} would be:
+{}",
+        lines.join(
+            "
+"
+        )
+    );
+}
+
+#[test]
+fn versions_10_and_11_keep_the_bytes_of_the_released_messages() {
+    for version in [VERSION_10, VERSION_11] {
+        let mut said = openings(version);
+        for message in golden() {
+            let mut encoded = Vec::new();
+            codec::encode(&message, version, &mut encoded).unwrap();
+            // In version 11 most claims and all calls have types of their own (`envelopes.rs`).
+            let read = codec::decode_envelope(&encoded[4..], version, None).unwrap();
+            if version == VERSION_10 || matches!(read, Envelope::Base(_)) {
+                assert_eq!(codec::decode(&encoded[4..], version).unwrap(), message);
+                said.push((kind(&message), encoded));
+            }
+        }
+        assert_recorded(&format!("version-{version}.txt"), &said);
+    }
 }
 
 #[test]
@@ -445,13 +466,13 @@ fn network() -> Network {
     Network::new("rumormill", [addr(5000)])
 }
 
-fn hello() -> Hello {
+pub fn hello() -> Hello {
     let hello = network().hello(Role::Peer, addr(6000), 5, Purpose::Membership);
     Hello { clock: 1_795_250_907_430, ..hello }
 }
 
 /// A range with a single version.
-fn only(version: ProtocolVersion) -> VersionRange {
+pub fn only(version: ProtocolVersion) -> VersionRange {
     VersionRange::new(version.number(), version.number())
 }
 
@@ -461,11 +482,11 @@ fn an_identity_is_encoded_after_the_voters_of_a_record() {
     let record = record().with(|facts| (facts.status, facts.identity) = (Status::Alive, identity));
     let message = Message::ToPeer(ToPeer::Update([(addr(6001), record)].into()));
     let mut encoded = Vec::new();
-    codec::encode(&message, HIGHEST, &mut encoded).unwrap();
+    codec::encode(&message, VERSION_10, &mut encoded).unwrap();
     let bytes =
         format!("00000036_070401007f000001fb7117fb2c01000701020002_01{}_00", "a5".repeat(32));
     assert_eq!(hex(&encoded), plain(&bytes));
-    assert_eq!(codec::decode(&encoded[4..], HIGHEST).unwrap(), message);
+    assert_eq!(codec::decode(&encoded[4..], VERSION_10).unwrap(), message);
 }
 
 #[test]
@@ -483,7 +504,7 @@ fn an_encrypted_opening_keeps_its_frames() {
     let refused = Answer::Refused(Refusal { reason: Refused::WrongKey, others: Vec::new() });
     let mut encoded = Vec::new();
     codec::encode_answer(&refused, HIGHEST, &mut encoded).unwrap();
-    assert_eq!(hex(&encoded), plain("00000004_0a_010b00"));
+    assert_eq!(hex(&encoded), plain("00000005_0b_00010b00"));
     assert_eq!(codec::sealed_reply(&encoded[4..]), None);
     // Inside the encrypted part the identity comes before the hello.
     let identity = Identity([9; 32]);
@@ -507,7 +528,7 @@ fn other_versions_and_other_protocols_are_told_apart() {
     let mut answer = Vec::new();
     let refused = Answer::Refused(Refusal { reason: Refused::Full, others: Vec::new() });
     codec::encode_answer(&refused, HIGHEST, &mut answer).unwrap();
-    let other = VersionRange::new(11, 13);
+    let other = VersionRange::new(HIGHEST.number() + 1, HIGHEST.number() + 3);
     assert!(codec::decode_answer(&answer[4..], other).is_err(), "that version was not offered");
     assert!(matches!(
         codec::decode_answer(&codec::NO_VERSION[4..], other),
@@ -527,7 +548,7 @@ fn a_frame_is_consumed_to_its_last_byte() {
 #[test]
 fn a_short_frame_cannot_cause_a_large_allocation() {
     // A `Have` that claims 2^63 entries in ten bytes.
-    let frame = [3, 1, 253, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f];
+    let frame = [0, 3, 1, 253, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f];
     assert!(codec::decode(&frame, HIGHEST).is_err());
     // A length of four gigabytes without the payload.
     let mut frame = Vec::new();
@@ -597,7 +618,9 @@ fn a_message_over_the_limit_is_not_sent_in_part() {
 proptest! {
     #[test]
     fn garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-        let _ = codec::decode(&bytes, HIGHEST);
+        for version in VersionRange::ours().each() {
+            let _ = codec::decode_envelope(&bytes, version, None);
+        }
         let _ = codec::decode_opening(&bytes).and_then(|opening| opening.hello());
         let _ = codec::decode_answer(&bytes, VersionRange::ours());
         let mut frames = codec::frames();
@@ -612,15 +635,18 @@ proptest! {
         which in any::<prop::sample::Index>(),
         hits in proptest::collection::vec((any::<usize>(), any::<u8>()), 1..4),
     ) {
-        let all = golden();
-        let message = which.get(&all);
-        let mut encoded = Vec::new();
-        codec::encode(message, HIGHEST, &mut encoded).unwrap();
-        let mut body = encoded.split_off(4);
-        for (place, byte) in hits {
-            let place = place % body.len();
-            body[place] = byte;
+        let all: Vec<Envelope> = golden().into_iter().map(Envelope::Base).chain(examples()).collect();
+        for version in [VERSION_10, HIGHEST] {
+            let mut encoded = Vec::new();
+            // An older version has no form for some messages.
+            if codec::encode_envelope(which.get(&all), version, &mut encoded).is_ok() {
+                let mut body = encoded.split_off(4);
+                for (place, byte) in &hits {
+                    let place = place % body.len();
+                    body[place] = *byte;
+                }
+                let _ = codec::decode_envelope(&body, version, None);
+            }
         }
-        let _ = codec::decode(&body, HIGHEST);
     }
 }

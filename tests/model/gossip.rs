@@ -12,19 +12,20 @@ use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::planted::Flaw;
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use rumormill::proto::machine::config::PeerConfig;
+use rumormill::proto::machine::interface::{EffectOf, OpenFailure, StateMachine};
 use rumormill::proto::machine::network::Network;
-use rumormill::proto::machine::{self, Conn, EffectOf, Machine, OpenError};
+use rumormill::proto::machine::{self, Conn};
 use rumormill::proto::membership::registry::{Record, Status};
 use rumormill::proto::message::id::{MessageId, message_id};
-use rumormill::proto::message::{Answer, Broadcast, Message, Role, ToPeer, ToSeed, Welcome};
+use rumormill::proto::message::{Broadcast, Envelope, Message, Role, ToPeer, ToSeed, Welcome};
 use rumormill::proto::peer::PeerMachine;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use super::scenario::{depth, is_exhaustive};
 
-type Input = machine::Input<PeerCommand>;
+type Input = machine::interface::Input<ToPeerMachine>;
 type Effect = EffectOf<PeerMachine>;
 
 const NOW: Time = Time::from_millis(1_795_206_851_000);
@@ -55,7 +56,7 @@ struct GossipState {
     incoming: [Conn; PEERS],
     to_seed: SortedSet<End>,
     ends: SortedMap<End, End>,
-    queues: SortedMap<End, VecDeque<Message>>,
+    queues: SortedMap<End, VecDeque<Envelope>>,
     /// Messages that were sent from each end.
     sent: SortedSet<(End, MessageId)>,
     twice: bool,
@@ -163,13 +164,12 @@ impl GossipState {
             }
             Effect::Answer { conn, answer } => {
                 let Some(&(other, theirs)) = self.ends.get(&(peer, conn)) else { return };
-                match answer {
-                    Answer::Welcome(welcome) => {
+                match OpenFailure::check(answer) {
+                    Ok(welcome) => {
                         todo.push_back((other, Input::Opened { conn: theirs, welcome }));
                     }
-                    Answer::Refused(refusal) => {
+                    Err(error) => {
                         self.cut((peer, conn));
-                        let error = OpenError::Refused(refusal);
                         todo.push_back((other, Input::OpenFailed { conn: theirs, error }));
                     }
                 }
@@ -196,10 +196,12 @@ impl GossipState {
         Some(other)
     }
 
-    fn send(&mut self, from: End, message: Message, todo: &mut VecDeque<(usize, Input)>) {
+    fn send(&mut self, from: End, message: Envelope, todo: &mut VecDeque<(usize, Input)>) {
         if self.to_seed.contains(&from) {
-            let mut say =
-                |message| todo.push_back((from.0, Input::Received { conn: from.1, message }));
+            let Envelope::Base(message) = message else { return };
+            let mut say = |message: Message| {
+                todo.push_back((from.0, Input::Received { conn: from.1, message: message.into() }))
+            };
             match message {
                 Message::ToSeed(ToSeed::Register { request, .. }) => {
                     say(Message::ToPeer(ToPeer::Granted { request, votes: 1 }));
@@ -217,7 +219,7 @@ impl GossipState {
             return;
         }
         let Some(to) = self.ends.get(&from) else { return };
-        if let Message::Broadcast(Broadcast::Gossip(gossip)) = &message {
+        if let Envelope::Base(Message::Broadcast(Broadcast::Gossip(gossip))) = &message {
             self.twice |= !self.sent.insert((from, message_id(gossip)));
         }
         self.queues.entry(*to).or_default().push_back(message);
@@ -248,7 +250,7 @@ impl Model for Gossip {
                 state.published += 1;
                 let payload = Bytes::from_static(b"rumor");
                 let publish = PeerCommand::Publish { token: 0, payload };
-                self.give(&mut state, peer, Input::Command(publish));
+                self.give(&mut state, peer, Input::Command(publish.into()));
             }
             Action::Deliver { to } => self.deliver(&mut state, to),
             Action::Tick { peer } => {

@@ -2,7 +2,7 @@
 //! (docs/protocol.md, 2.12).
 
 use rumormill::proto::base::planted::ClaimFlaw;
-use rumormill::proto::message::claims::{ClaimVote, Claims};
+use rumormill::proto::message::claims::{LineState, ToClaimant, ToVoter};
 
 use super::scenario::PEERS;
 use super::world::quorum;
@@ -34,45 +34,42 @@ fn is_quorum(seeds: u8) -> bool {
     seeds.count_ones() as usize >= quorum()
 }
 
-fn question(sent: u64, is_read: bool) -> Claims {
-    let (name, waits, holds) = ("leader".into(), !is_read, is_read);
-    Claims::Request { name, token: 0, lease: 500, list: 1, sent, waits, holds }
-}
-
 impl Lines {
-    pub fn read(&mut self, peer: usize) -> Claims {
+    pub fn read(&mut self, peer: usize) -> ToVoter {
         let is_later = is_quorum(self.peers[1 - peer].stands);
         self.peers[peer].is_later.get_or_insert(is_later);
-        question(2, true)
+        ToVoter::Read { name: "leader".into(), number: 1, watches: false }
     }
 
-    pub fn wait(&mut self, peer: usize, flaw: ClaimFlaw) -> Claims {
+    pub fn wait(&mut self, peer: usize, flaw: ClaimFlaw) -> ToVoter {
         let waiter = &mut self.peers[peer];
         let next = if flaw == ClaimFlaw::JumpsTheLine { 1 } else { waiter.last_ticket + 1 };
-        question(*waiter.ticket.get_or_insert(next) << 1 | 1, false)
+        ToVoter::Wait {
+            name: "leader".into(),
+            ticket: *waiter.ticket.get_or_insert(next),
+            stands: true,
+        }
     }
 
     pub fn requested(&mut self, peer: usize, seed: usize) {
         self.peers[peer].requested |= 1 << seed;
     }
 
-    pub fn answered(&mut self, (peer, seed): (usize, usize), answer: &Claims) {
+    pub fn answered(&mut self, (peer, seed): (usize, usize), answer: &ToClaimant) {
         let (seed, is_requested) = (1 << seed, self.peers[1 - peer].requested & 1 << seed != 0);
         let waiter = &mut self.peers[peer];
         match *answer {
-            Claims::Table { floor, .. } if waiter.ticket.is_none() => {
+            ToClaimant::Report(ref report) if waiter.ticket.is_none() => {
                 (waiter.read, waiter.last_ticket) =
-                    (waiter.read | seed, waiter.last_ticket.max(floor));
+                    (waiter.read | seed, waiter.last_ticket.max(report.last_ticket));
             }
-            Claims::Answer { token: 0, vote, .. } if vote != ClaimVote::Unready => {
-                let is_turn =
-                    matches!(vote, ClaimVote::Low(least) if least != 0 && least != u64::MAX);
+            ToClaimant::Line { state, .. } if state != LineState::Unready => {
+                let is_turn = matches!(state, LineState::Turn { .. });
                 waiter.stands |= seed;
                 waiter.turns = waiter.turns & !seed | if is_turn { seed } else { 0 };
-                self.is_blocked |=
-                    matches!(vote, ClaimVote::Held { token: 1.., .. }) && !is_requested;
+                self.is_blocked |= matches!(state, LineState::Voted { .. }) && !is_requested;
             }
-            Claims::Answer { token: 1.., sent: 0, .. } => waiter.requested &= !seed,
+            ToClaimant::Released { .. } => waiter.requested &= !seed,
             _ => {}
         }
     }

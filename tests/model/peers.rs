@@ -1,11 +1,16 @@
 //! The peers of the model: the steps of the script, the readers, and the answers of the seeds.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::Conn;
 use rumormill::proto::machine::commands::{ConfiguredSeeds, SeedCommand};
-use rumormill::proto::machine::{Conn, Input};
-use rumormill::proto::message::claims::{ClaimVote, Claims};
-use rumormill::proto::message::{Message, Purpose, Role, ToPeer, ToSeed};
+use rumormill::proto::machine::interface::Input;
+use rumormill::proto::message::claims::{
+    ClaimVote, FencingToken, ToClaimant, ToVoter, VoteRequest,
+};
+use rumormill::proto::message::{Envelope, Message, Purpose, Role, ToPeer, ToSeed};
 
 use super::ledger::{LISTS_FROM, entry, request_of};
 use super::scenario::{LISTS, SEEDS, Scenario, Step};
@@ -16,15 +21,21 @@ use crate::support::history::{Entry, Op, Ret};
 /// The digest of no registry, so that the answer is always a list.
 const NO_DIGEST: [u8; 32] = [0xff; 32];
 
-/// Lease of each claim in milliseconds. It does not end within a run.
-const LEASE: u64 = 600_000;
+/// Lease of each claim. It does not end within a run.
+const LEASE: Duration = Duration::from_secs(600);
 
 /// The connection of the reader at each seed. No other connection has this number.
 pub const READER: Conn = Conn::MAX;
 
 impl World {
     /// Sends a message of a peer to a seed. Opens a connection first if there is none.
-    pub fn say(&mut self, scenario: &Scenario, place: usize, peer: usize, message: Message) {
+    pub fn say(
+        &mut self,
+        scenario: &Scenario,
+        place: usize,
+        peer: usize,
+        message: impl Into<Envelope>,
+    ) {
         if self.processes[place].machine.is_none() {
             return;
         }
@@ -37,14 +48,14 @@ impl World {
                 conn
             }
         };
-        self.give(scenario, place, Input::Received { conn, message });
+        self.give(scenario, place, Input::Received { conn, message: message.into() });
     }
 
     /// Opens the connection of a peer to a seed.
     fn call(&mut self, scenario: &Scenario, place: usize, peer: usize, conn: Conn) {
         let from = peer_addr(if scenario.same_address { 0 } else { peer });
         let hello = network(scenario.configs[0]).hello(Role::Peer, from, 1, Purpose::Membership);
-        self.give(scenario, place, Input::Incoming { conn, hello });
+        self.give(scenario, place, Input::Incoming { conn, hello: hello.into() });
     }
 
     /// Takes a step of the script.
@@ -81,25 +92,28 @@ impl World {
                     seeds: seeds.iter().copied().map(seed_addr).collect(),
                     written: 1 + line as u64,
                 };
-                self.give(scenario, seed, Input::Command(SeedCommand::Configure(read)));
+                self.give(scenario, seed, Input::Command(SeedCommand::Configure(read).into()));
             }
             Step::Claim { peer, seed, list } => self.claim(scenario, (peer, seed), list, false),
             Step::Confirm { peer, seed, list } => self.claim(scenario, (peer, seed), list, true),
             Step::Read { peer, seed } => {
                 let read = self.lines.read(peer);
-                self.say(scenario, seed, peer, Message::Claims(read));
+                self.say(scenario, seed, peer, Envelope::ToVoter { list: 1, message: read });
             }
             Step::Wait { peer, seed } => {
                 let wait = self.lines.wait(peer, scenario.claim_flaw);
-                self.say(scenario, seed, peer, Message::Claims(wait));
+                self.say(scenario, seed, peer, Envelope::ToVoter { list: 1, message: wait });
             }
             Step::Withdraw { peer, seed } => {
-                let (name, token) = ("leader".into(), 1 + peer as u64);
+                let (name, token) = ("leader".into(), FencingToken(1 + peer as u64));
                 self.say(
                     scenario,
                     seed,
                     peer,
-                    Message::Claims(Claims::Release { name, token, held: false }),
+                    Envelope::ToVoter {
+                        list: 1,
+                        message: ToVoter::Release { name, token, held: false },
+                    },
                 );
             }
             Step::Dies { peer } => self.peers[peer] = None,
@@ -124,16 +138,20 @@ impl World {
         confirms: bool,
     ) {
         self.lines.requested(peer, seed);
-        let request = Claims::Request {
+        let request = VoteRequest {
             name: "leader".into(),
-            token: 1 + peer as u64,
+            token: FencingToken(1 + peer as u64),
             lease: LEASE,
-            list,
-            sent: 100 * list + 10 * seed as u64 + u64::from(confirms),
+            sent: Time::from_micros(100 * list + 10 * seed as u64 + u64::from(confirms)),
             waits: false,
             holds: false,
         };
-        self.say(scenario, seed, peer, Message::Claims(request));
+        self.say(
+            scenario,
+            seed,
+            peer,
+            Envelope::ToVoter { list, message: ToVoter::Request(request) },
+        );
     }
 
     /// Notes that a seed has granted a peer the name.
@@ -180,7 +198,11 @@ impl World {
             let conn = READER;
             let question = ToSeed::Refresh { request, digest: NO_DIGEST, list: 1 };
             self.call(scenario, seed, 1, conn);
-            self.give(scenario, seed, Input::Received { conn, message: Message::ToSeed(question) });
+            self.give(
+                scenario,
+                seed,
+                Input::Received { conn, message: Envelope::Base(Message::ToSeed(question)) },
+            );
             self.give(scenario, seed, Input::Closed { conn });
         }
         if scenario.slow_lists && (self.reading.agreed || self.reading.asked == (1 << SEEDS) - 1) {
@@ -189,7 +211,17 @@ impl World {
     }
 
     /// Handles a message of a seed to a peer. Returns false if that is only an update.
-    pub fn hear_answer(&mut self, scenario: &Scenario, message: Message) -> bool {
+    pub fn hear_answer(&mut self, scenario: &Scenario, message: Envelope) -> bool {
+        if let Envelope::ToClaimant(ToClaimant::Vote {
+            token,
+            sent,
+            vote: ClaimVote::Granted,
+            ..
+        }) = message
+        {
+            self.granted(token.0, sent.micros());
+        }
+        let Envelope::Base(message) = message else { return true };
         match message {
             Message::ToPeer(ToPeer::Granted { request, .. }) if request > 0 => {
                 Arc::make_mut(&mut self.ledger).grants(scenario, request);
@@ -207,9 +239,6 @@ impl World {
                     ledger.histories[0].answer(request, Ret::Is(agreed));
                     self.reading.agreed = true;
                 }
-            }
-            Message::Claims(Claims::Answer { token, sent, vote: ClaimVote::Granted, .. }) => {
-                self.granted(token, sent);
             }
             Message::ToPeer(ToPeer::Update(_) | ToPeer::News { .. } | ToPeer::Told { .. }) => {
                 return false;

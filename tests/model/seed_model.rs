@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use rumormill::proto::machine::{Conn, Input, OpenError};
+use rumormill::proto::machine::interface::Input;
+use rumormill::proto::machine::{Conn, OpenError};
 use stateright::{Model, Property};
 
 use super::checks;
@@ -240,7 +241,11 @@ impl Model for SeedModel {
                 world.give(scenario, seed, input);
             }
             Action::Blind { seed, conn } => {
-                world.give(scenario, seed, Input::OpenFailed { conn, error: OpenError::TimedOut });
+                world.give(
+                    scenario,
+                    seed,
+                    Input::OpenFailed { conn, error: OpenError::TimedOut.into() },
+                );
             }
             Action::Sync { seed } => {
                 let input = world.process(seed).sync()?;

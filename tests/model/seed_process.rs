@@ -13,7 +13,7 @@ use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::{KeptLists, SeedChange, SeedCommand};
+use rumormill::proto::machine::commands::{KeptLists, SeedChange, ToSeedMachine};
 use rumormill::proto::machine::config::SeedConfig;
 use rumormill::proto::machine::network::Network;
 use rumormill::proto::machine::{self, Conn};
@@ -25,7 +25,7 @@ use super::disk::Disk;
 use super::scenario::{PEERS, SEEDS};
 
 /// An input of a seed.
-pub type Input = machine::Input<SeedCommand>;
+pub type Input = machine::interface::Input<ToSeedMachine>;
 
 /// Start of every model: some day in 2026.
 const BEGINNING: Time = Time::from_millis(1_795_206_851_000);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::Input;
+use rumormill::proto::machine::interface::Input;
 
 use super::scenario::{SEEDS, Scenario};
 use super::seed_process::seed_addr;

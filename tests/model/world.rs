@@ -12,9 +12,12 @@ use rumormill::proto::base::address::Incarnation;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::event::Event;
-use rumormill::proto::machine::{Conn, EffectOf, Machine, OpenError};
+use rumormill::proto::machine::interface::{EffectOf, StateMachine};
+use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::membership::seed_list::SeedList;
-use rumormill::proto::message::{Answer, Hello, Message, Role, ToSeed, Welcome};
+use rumormill::proto::message::{
+    Answer, Envelope, Greeting, Message, Response, Role, ToSeed, Welcome,
+};
 use rumormill::proto::seed::SeedMachine;
 
 use super::ledger::{Ledger, ProbeResult};
@@ -34,7 +37,7 @@ pub type LinkName = (usize, usize);
 pub struct Link {
     /// Its number at the seed that opened it, and at the other one.
     pub conns: (Conn, Conn),
-    pub queue: VecDeque<Message>,
+    pub queue: VecDeque<Envelope>,
 }
 
 /// The process of a peer.
@@ -159,7 +162,7 @@ impl World {
                     process.probes.remove(conn).map(|peer| ProbeResult { peer, answer })
                 }
                 Input::OpenFailed { conn, error } => {
-                    let answer = Err(error.clone());
+                    let answer = Err(error.clone().into_error());
                     process.probes.remove(conn).map(|peer| ProbeResult { peer, answer })
                 }
                 _ => None,
@@ -205,7 +208,7 @@ impl World {
                 return false;
             }
             // Only a peer that is reported dead is pinged. Its connection has ended, or is as blind as the probe.
-            Effect::Send { conn, message: Message::Ping(_) } => {
+            Effect::Send { conn, message: Envelope::Base(Message::Ping(_)) } => {
                 self.hang_up(place, conn, todo);
                 todo.push_front((place, Input::Closed { conn }));
             }
@@ -267,7 +270,7 @@ impl World {
                     welcome: Welcome { role, from, incarnation, leaving, clock: 0, identity: None },
                 }
             }
-            None => Input::OpenFailed { conn, error: OpenError::Unreachable },
+            None => Input::OpenFailed { conn, error: OpenError::Unreachable.into() },
         }
     }
 
@@ -276,11 +279,14 @@ impl World {
         place: usize,
         other: usize,
         conn: Conn,
-        hello: Hello,
+        hello: Greeting,
         todo: &mut VecDeque<(usize, Input)>,
     ) -> bool {
         if self.processes[other].machine.is_none() {
-            todo.push_back((place, Input::OpenFailed { conn, error: OpenError::Unreachable }));
+            todo.push_back((
+                place,
+                Input::OpenFailed { conn, error: OpenError::Unreachable.into() },
+            ));
             return false;
         }
         let theirs = self.process(other).next_incoming();
@@ -295,26 +301,29 @@ impl World {
         &mut self,
         place: usize,
         conn: Conn,
-        answer: Answer,
+        answer: Response,
         todo: &mut VecDeque<(usize, Input)>,
     ) {
         let is_it = |(name, link): &(&LinkName, &Link)| name.1 == place && link.conns.1 == conn;
         let found = self.links.iter().find(is_it).map(|(name, link)| (*name, link.conns.0));
         match (found, answer) {
-            (Some(((dialled, _), conn)), Answer::Welcome(welcome)) => {
+            (Some(((dialled, _), conn)), Response::Base(Answer::Welcome(welcome))) => {
                 todo.push_back((dialled, Input::Opened { conn, welcome }));
             }
-            (Some((name, conn)), Answer::Refused(refusal)) => {
+            (Some((name, conn)), Response::Base(Answer::Refused(refusal))) => {
                 self.links.remove(&name);
                 let error = OpenError::Refused(refusal);
-                todo.push_back((name.0, Input::OpenFailed { conn, error }));
+                todo.push_back((name.0, Input::OpenFailed { conn, error: error.into() }));
             }
-            (None, Answer::Welcome(_)) => {}
-            (None, Answer::Refused(refusal)) => panic!("seed {place} refuses a peer: {refusal:?}"),
+            (None, Response::Base(Answer::Welcome(_))) => {}
+            (_, Response::Stranger(_)) => panic!("seed {place} answers as a peer without seeds"),
+            (None, Response::Base(Answer::Refused(refusal))) => {
+                panic!("seed {place} refuses a peer: {refusal:?}")
+            }
         }
     }
 
-    fn send(&mut self, scenario: &Scenario, place: usize, conn: Conn, message: Message) -> bool {
+    fn send(&mut self, scenario: &Scenario, place: usize, conn: Conn, message: Envelope) -> bool {
         let to_seed =
             |((_, called), link): &(&LinkName, &mut Link)| *called == place && link.conns.1 == conn;
         if let Some((_, link)) = self.links.iter_mut().find(to_seed) {
@@ -322,7 +331,7 @@ impl World {
             return true;
         }
         let peer = self.processes[place].clients.iter().position(|client| *client == Some(conn));
-        if let (Some(peer), Message::Claims(answer)) = (peer, &message) {
+        if let (Some(peer), Envelope::ToClaimant(answer)) = (peer, &message) {
             self.lines.answered((peer, place), answer);
         }
         if conn == READER || self.processes[place].clients.contains(&Some(conn)) {
@@ -375,7 +384,7 @@ impl World {
     }
 
     pub fn due(&self, place: usize) -> Option<Time> {
-        self.processes[place].machine.as_ref().and_then(Machine::wake_at)
+        self.processes[place].machine.as_ref().and_then(StateMachine::wake_at)
     }
 
     /// Lets timers of a seed fire until it dials another one again.

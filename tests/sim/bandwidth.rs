@@ -15,7 +15,7 @@ use bincode::enc::write::SizeWriter;
 use rumormill::net::codec;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::message::{Broadcast, Message, StoreSync};
+use rumormill::proto::message::{Broadcast, Envelope, Message, StoreSync};
 
 use super::check::Side;
 use super::node::{NodeId, State};
@@ -70,7 +70,7 @@ impl Rates {
 }
 
 /// The bytes of a message's frame, without TTLs. No payload is copied to count them.
-fn frame_size(message: &Message) -> usize {
+fn frame_size(message: &Envelope) -> usize {
     let mut size = SizeWriter::default();
     let encoded =
         bincode::serde::encode_into_writer(message, &mut size, bincode::config::standard());
@@ -79,7 +79,8 @@ fn frame_size(message: &Message) -> usize {
 }
 
 /// The number of gossip payloads and values in a message.
-fn payloads(message: &Message) -> usize {
+fn payloads(message: &Envelope) -> usize {
+    let Envelope::Base(message) = message else { return 0 };
     match message {
         Message::Broadcast(Broadcast::Gossip(_)) | Message::StoreSync(StoreSync::Write(_)) => 1,
         Message::StoreSync(StoreSync::Writes(writes)) => writes.len(),
@@ -91,7 +92,7 @@ fn payloads(message: &Message) -> usize {
 }
 
 struct Frame {
-    message: Message,
+    message: Envelope,
     size: f64,
 }
 
@@ -150,7 +151,7 @@ impl Flow {
     }
 
     /// Removes the first frame if its last byte has left.
-    fn pop_sent(&mut self) -> Option<Message> {
+    fn pop_sent(&mut self) -> Option<Envelope> {
         self.begun.front().filter(|frame| frame.size <= self.begun_sent + EPSILON)?;
         let frame = self.begun.pop_front()?;
         self.begun_sent -= frame.size;
@@ -159,7 +160,7 @@ impl Flow {
     }
 
     /// Drops the host's queue, and returns the messages that are not wholly in the socket.
-    fn drop_queue(&mut self) -> Vec<Message> {
+    fn drop_queue(&mut self) -> Vec<Envelope> {
         let mut lost: Vec<Frame> = self.urgent.drain(..).chain(self.data.drain(..)).collect();
         while self.begun_unsent > self.buffered + EPSILON
             && let Some(frame) = self.begun.pop_back()
@@ -189,8 +190,8 @@ impl Flow {
 
 /// An effect of a flow that the world has to carry out.
 enum Outcome {
-    Sent(Message),
-    Lost(Message),
+    Sent(Envelope),
+    Lost(Envelope),
     Arriving,
     Congested,
     Relieved,
@@ -266,7 +267,7 @@ impl World {
     }
 
     /// Adds a message to the send queue of a connection.
-    pub(super) fn enqueue(&mut self, side: Side, message: Message) {
+    pub(super) fn enqueue(&mut self, side: Side, message: Envelope) {
         let ((from, to), now) = (self.nodes_of(side), self.now);
         let Some(bandwidth) = &mut self.bandwidth else { return };
         bandwidth.include(self.nodes.len());
@@ -394,7 +395,7 @@ impl World {
         match outcome {
             Outcome::Sent(message) => {
                 self.tally.add(PAYLOAD_COPIES, payloads(&message) as u64);
-                self.propagate(link, 1 - from, message);
+                self.propagate(link, 1 - from, message.into());
             }
             Outcome::Lost(message) => {
                 if let Some(checks) = &mut self.checks {
@@ -412,12 +413,13 @@ impl World {
 
 #[cfg(test)]
 mod tests {
+    use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
+    use rumormill::proto::message::Response;
     use std::cell::RefCell;
     use std::rc::Rc;
 
-    use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
+    use rumormill::proto::machine::interface::StateMachine;
     use rumormill::proto::machine::network::Network;
-    use rumormill::proto::machine::{Conn, Machine};
     use rumormill::proto::message::{Answer, Gossip, Purpose, Role, Welcome};
 
     use super::super::chaos::peer_addr;
@@ -434,9 +436,9 @@ mod tests {
     /// A process that accepts connections and records its inputs.
     struct Recorder(NodeId, Inputs);
 
-    impl Machine for Recorder {
-        type Command = PeerCommand;
-        type Reply = PeerReply;
+    impl StateMachine for Recorder {
+        type Command = ToPeerMachine;
+        type Reply = ToHost;
         type Change = Change;
 
         fn handle(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
@@ -445,20 +447,20 @@ mod tests {
                     let (role, from) = (Role::Peer, hello.from);
                     let (incarnation, leaving, clock, identity) = (0, false, 0, None);
                     let welcome = Welcome { role, from, incarnation, leaving, clock, identity };
-                    return effects.push(Effect::Answer { conn, answer: Answer::Welcome(welcome) });
+                    return effects.push(Effect::Answer {
+                        conn,
+                        answer: Response::Base(Answer::Welcome(welcome)),
+                    });
                 }
-                Input::Received { message: Message::Ping(_), .. } => "ping",
+                Input::Received { message: Envelope::Base(Message::Ping(_)), .. } => "ping",
                 Input::Received { .. } => "data",
+                Input::Arriving { .. } => "arriving",
                 Input::Congested { .. } => "congested",
                 Input::Relieved { .. } => "relieved",
                 Input::Closed { .. } => "closed",
                 _ => return,
             };
             self.1.borrow_mut().push((now, self.0, name));
-        }
-
-        fn arriving(&mut self, now: Time, _: Conn, _: &mut Vec<Effect>) {
-            self.1.borrow_mut().push((now, self.0, "arriving"));
         }
 
         fn wake_at(&self) -> Option<Time> {
@@ -476,13 +478,13 @@ mod tests {
             world.set_rates(id, RATES);
         }
         let hello = Network::without_seeds("a").hello(Role::Peer, peer_addr(0), 0, Purpose::Link);
-        world.dial(0, 2, peer_addr(1), hello.clone(), Duration::from_secs(1));
-        world.dial(0, 4, peer_addr(2), hello, Duration::from_secs(1));
+        world.dial(0, 2, peer_addr(1), hello.clone().into(), Duration::from_secs(1));
+        world.dial(0, 4, peer_addr(2), hello.into(), Duration::from_secs(1));
         world.run_for(Duration::ZERO);
         (world, inputs)
     }
 
-    fn data(bytes: usize) -> Message {
+    fn data(bytes: usize) -> Envelope {
         let (origin, payload) = (peer_addr(0), vec![0; bytes].into());
         let gossip =
             Gossip { origin, life: 1, number: 1, offset: 0, age: 0, payload, signature: None };
@@ -498,9 +500,9 @@ mod tests {
 
     #[test]
     fn a_frame_has_the_size_of_its_encoding() {
-        for message in [Message::Ping(7), data(100), data(MB)] {
+        for message in [Message::Ping(7).into(), data(100), data(MB)] {
             let mut frame = Vec::new();
-            codec::encode(&message, codec::HIGHEST, &mut frame).unwrap();
+            codec::encode_envelope(&message, codec::HIGHEST, &mut frame).unwrap();
             assert_eq!(frame_size(&message), frame.len());
         }
     }
@@ -524,7 +526,7 @@ mod tests {
         let (mut world, inputs) = three_nodes();
         (0..10).for_each(|_| world.send(0, 2, data(MB / 10)));
         world.run_for(Duration::from_millis(100));
-        world.send(0, 2, Message::Ping(1));
+        world.send(0, 2, Message::Ping(1).into());
         world.run_for(Duration::from_millis(800));
         let (link, end) = world.nodes[0].conns.remove(&2).unwrap();
         world.hang_up(link, end);

@@ -14,13 +14,14 @@ use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::VersionVector;
 use rumormill::proto::kv::request::StoreChange;
-use rumormill::proto::machine::commands::{Delivery, MemberEvent, PeerReply};
+use rumormill::proto::machine::commands::{Delivery, MemberEvent, PeerReply, ToHost};
 use rumormill::proto::machine::event::Event;
+use rumormill::proto::machine::interface::OpenFailure;
 use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::membership::change::{BootstrapStage, ChangeKind};
 use rumormill::proto::membership::seed_list::SeedList;
 use rumormill::proto::message::id::{MessageId, message_id};
-use rumormill::proto::message::{Broadcast, Gossip, Message};
+use rumormill::proto::message::{Broadcast, Envelope, Gossip, Message};
 
 use super::disk::{Disk, SeedState};
 use super::node::{Change, Effect, Input, Node, NodeId, seed_addr};
@@ -182,9 +183,10 @@ impl Checks {
                 let (incarnation, leaving) = (welcome.incarnation, welcome.leaving);
                 (conn, ProbeResult::Answered { incarnation, leaving })
             }
-            Input::OpenFailed { conn, error: OpenError::Refused(_) } => {
-                (conn, ProbeResult::Refused)
-            }
+            Input::OpenFailed {
+                conn,
+                error: OpenFailure::Base(OpenError::Refused(_)) | OpenFailure::Stranger(_),
+            } => (conn, ProbeResult::Refused),
             Input::OpenFailed { conn, .. } => (conn, ProbeResult::Nothing),
             _ => return,
         };
@@ -232,17 +234,17 @@ impl Checks {
                     self.dials.insert((id, *conn), *to);
                 }
                 Effect::Log(event) => self.logs(now, id, node, event, tally),
-                Effect::Reply(PeerReply::Deliver(delivery)) => {
+                Effect::Reply(ToHost::Base(PeerReply::Deliver(delivery))) => {
                     self.delivers(now, id, node, delivery, tally)
                 }
-                Effect::Reply(PeerReply::Member(MemberEvent::Registered)) => {
+                Effect::Reply(ToHost::Base(PeerReply::Member(MemberEvent::Registered))) => {
                     self.registered.entry((id, node.life)).or_insert(now);
                     // In the same turn the peer may receive the record of its own death and raise
                     // its incarnation. The seeds confirmed the earlier one.
                     let incarnation = before.map_or(0, |(_, incarnation)| incarnation);
                     self.answered.insert(node.addr, incarnation);
                 }
-                Effect::Reply(PeerReply::Member(MemberEvent::Dead(peer))) => {
+                Effect::Reply(ToHost::Base(PeerReply::Member(MemberEvent::Dead(peer)))) => {
                     // Peers without seeds decide one death at a time, so the log counts deaths
                     // there.
                     let is_calm = self.calm_since.is_some_and(|since| now > since + AFTERMATH);
@@ -251,7 +253,7 @@ impl Checks {
                         self.violate(4, node.addr, what);
                     }
                 }
-                Effect::Reply(PeerReply::Stored { token, reply }) => {
+                Effect::Reply(ToHost::Base(PeerReply::Stored { token, reply })) => {
                     if let (Some(peer), Some(disk)) = (node.peer(), disk) {
                         let store = peer.replica().store();
                         let wrong = self.stores.answers(*token, reply, store, disk);
@@ -449,8 +451,8 @@ impl Checks {
     /// Called when a message is sent over a link (invariant 6). A second copy is allowed if the
     /// first was lost, and on links that duplicate or reorder messages: the sender has to assume a
     /// loss there.
-    pub fn sent(&mut self, node: &Node, from: Side, message: &Message, lost: bool, excused: bool) {
-        let Message::Broadcast(Broadcast::Gossip(gossip)) = message else { return };
+    pub fn sent(&mut self, node: &Node, from: Side, message: &Envelope, lost: bool, excused: bool) {
+        let Envelope::Base(Message::Broadcast(Broadcast::Gossip(gossip))) = message else { return };
         let id = self.identity(gossip);
         let before = self.sent.insert((from, id), lost);
         if before == Some(false) && !excused {
@@ -463,8 +465,8 @@ impl Checks {
     }
 
     /// Called when a message that was sent over a link is lost.
-    pub fn lost(&mut self, from: Side, message: &Message) {
-        if let Message::Broadcast(Broadcast::Gossip(gossip)) = message {
+    pub fn lost(&mut self, from: Side, message: &Envelope) {
+        if let Envelope::Base(Message::Broadcast(Broadcast::Gossip(gossip))) = message {
             let id = self.identity(gossip);
             self.sent.insert((from, id), true);
         }

@@ -7,6 +7,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
 use rumormill::proto::base::sorted::SortedSet;
+use rumormill::proto::machine::RequestId;
 use rumormill::proto::machine::claims::{ClaimCommand, ClaimRequest, ClaimTerm};
 use rumormill::proto::machine::commands::PeerCommand;
 
@@ -451,9 +452,13 @@ fn a_lookup_never_names_a_candidate_that_has_the_vote_of_one_seed() {
                 world.crash(seeds[2]);
             }
             world.command(peers[1], PeerCommand::Claims { token: 1 });
-            world.claim_command(
+            world.command(
                 peers[1],
-                ClaimCommand::Look { command: 1, name: "job".into(), watches: false },
+                ClaimCommand::Look {
+                    request: RequestId(1),
+                    name: Some("job".into()),
+                    watches: false,
+                },
             );
             world.run_for(SECOND);
         }

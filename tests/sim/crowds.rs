@@ -7,10 +7,13 @@ use bytes::Bytes;
 use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
+use rumormill::proto::machine::Conn;
+use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
+use rumormill::proto::machine::interface::StateMachine;
 use rumormill::proto::machine::network::Network;
-use rumormill::proto::machine::{Conn, Machine};
-use rumormill::proto::message::{Answer, Message, Purpose, Role, ToPeer, ToSeed, Welcome};
+use rumormill::proto::message::{
+    Answer, Envelope, Message, Purpose, Response, Role, ToPeer, ToSeed, Welcome,
+};
 
 use super::large;
 use super::node::{Change, Effect, Input, NodeId, seed_addr};
@@ -34,9 +37,9 @@ struct StubPeer {
     incarnation: Incarnation,
 }
 
-impl Machine for StubPeer {
-    type Command = PeerCommand;
-    type Reply = PeerReply;
+impl StateMachine for StubPeer {
+    type Command = ToPeerMachine;
+    type Reply = ToHost;
     type Change = Change;
 
     fn handle(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
@@ -47,12 +50,17 @@ impl Machine for StubPeer {
                 let hello =
                     self.network.hello(Role::Peer, self.me, self.incarnation, Purpose::Membership);
                 let within = Duration::from_secs(1);
-                effects.push(Effect::Open { conn: LINE, to: self.seed, hello, within });
+                effects.push(Effect::Open {
+                    conn: LINE,
+                    to: self.seed,
+                    hello: hello.into(),
+                    within,
+                });
             }
             Input::Opened { conn, .. } => {
                 let (request, incarnation) = (1, self.incarnation);
                 let message = Message::ToSeed(ToSeed::Register { request, incarnation });
-                effects.push(Effect::Send { conn, message });
+                effects.push(Effect::Send { conn, message: message.into() });
             }
             Input::Incoming { conn, .. } => {
                 let welcome = Welcome {
@@ -63,9 +71,15 @@ impl Machine for StubPeer {
                     clock: 0,
                     identity: None,
                 };
-                effects.push(Effect::Answer { conn, answer: Answer::Welcome(welcome) });
+                effects.push(Effect::Answer {
+                    conn,
+                    answer: Response::Base(Answer::Welcome(welcome)),
+                });
             }
-            Input::Received { conn, message: Message::ToPeer(ToPeer::Granted { .. }) } => {
+            Input::Received {
+                conn,
+                message: Envelope::Base(Message::ToPeer(ToPeer::Granted { .. })),
+            } => {
                 effects.push(Effect::Close { conn });
             }
             _ => {}

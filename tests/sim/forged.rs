@@ -7,13 +7,15 @@ use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::base::planted::Flaw;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
+use rumormill::proto::machine::Conn;
+use rumormill::proto::machine::commands::{ToHost, ToPeerMachine};
+use rumormill::proto::machine::interface::StateMachine;
 use rumormill::proto::machine::network::Network;
-use rumormill::proto::machine::{Conn, Machine};
 use rumormill::proto::membership::change::ChangeKind;
 use rumormill::proto::membership::registry::{Record, Status};
 use rumormill::proto::message::{
-    Answer, Detection, Message, Parting, Purpose, Refusal, Refused, Role, ToPeer, ToSeed, Welcome,
+    Answer, Detection, Envelope, Message, Parting, Purpose, Refusal, Refused, Role, ToPeer, ToSeed,
+    Welcome,
 };
 
 use super::chaos::{Outcome, fast_config, finish, peer_addr, with_seeds};
@@ -83,7 +85,12 @@ impl Liar {
         };
         let hello = self.network.hello(Role::Peer, self.name(), incarnation, purpose);
         self.opened.insert(self.used, (to, purpose));
-        effects.push(Effect::Open { conn: self.used, to, hello, within: Duration::from_secs(1) });
+        effects.push(Effect::Open {
+            conn: self.used,
+            to,
+            hello: hello.into(),
+            within: Duration::from_secs(1),
+        });
     }
 
     fn learn(&mut self, records: &[(Addr, Record)]) {
@@ -110,7 +117,11 @@ impl Liar {
         for conn in membership.map(|(conn, _)| *conn) {
             effects.push(Effect::Send {
                 conn,
-                message: Message::ToSeed(ToSeed::Refresh { request, digest, list: 1 }),
+                message: Envelope::Base(Message::ToSeed(ToSeed::Refresh {
+                    request,
+                    digest,
+                    list: 1,
+                })),
             });
             let Some(incarnation) = self.accused else { continue };
             let message = if self.claimed == ClaimedIdentity::Victim {
@@ -119,7 +130,7 @@ impl Liar {
                 let text = format!("Dead Node:{}:0.000000:{}", self.victim, self.me.ip());
                 Message::ToSeed(ToSeed::DeadNode { peer: self.victim, incarnation, text })
             };
-            effects.push(Effect::Send { conn, message });
+            effects.push(Effect::Send { conn, message: message.into() });
         }
         let others: Vec<Addr> =
             self.members.keys().copied().filter(|peer| *peer != self.me).collect();
@@ -132,20 +143,26 @@ impl Liar {
         if let Some(incarnation) = self.accused {
             let peer = self.victim;
             let notice = Message::Detection(Detection::SuspectNotice { peer, incarnation });
-            effects.push(Effect::Send { conn, message: notice });
+            effects.push(Effect::Send { conn, message: notice.into() });
             effects.push(Effect::Send {
                 conn,
-                message: Message::Detection(Detection::Witness { peer, incarnation }),
+                message: Envelope::Base(Message::Detection(Detection::Witness {
+                    peer,
+                    incarnation,
+                })),
             });
-            effects.push(Effect::Send { conn, message: Message::Parting(Parting::Leaving) });
+            effects.push(Effect::Send {
+                conn,
+                message: Envelope::Base(Message::Parting(Parting::Leaving)),
+            });
         }
         effects.push(Effect::Close { conn });
     }
 }
 
-impl Machine for Liar {
-    type Command = PeerCommand;
-    type Reply = PeerReply;
+impl StateMachine for Liar {
+    type Command = ToPeerMachine;
+    type Reply = ToHost;
     type Change = Change;
 
     fn handle(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
@@ -171,13 +188,13 @@ impl Machine for Liar {
                         identity: None,
                     })
                 };
-                effects.push(Effect::Answer { conn, answer });
+                effects.push(Effect::Answer { conn, answer: answer.into() });
             }
             Input::Opened { conn, .. } => match self.opened.get(&conn) {
                 Some((_, Purpose::Membership)) if self.claimed == ClaimedIdentity::Member => {
                     let incarnation = self.incarnation;
                     let message = Message::ToSeed(ToSeed::Register { request: 0, incarnation });
-                    effects.push(Effect::Send { conn, message });
+                    effects.push(Effect::Send { conn, message: message.into() });
                 }
                 Some((_, Purpose::Errand)) => {
                     self.opened.remove(&conn);
@@ -189,8 +206,12 @@ impl Machine for Liar {
                 self.opened.remove(&conn);
             }
             Input::Received { message, .. } => match message {
-                Message::ToPeer(ToPeer::List { records, .. }) => self.learn(&records),
-                Message::ToPeer(ToPeer::Update(records) | ToPeer::News { records, .. }) => {
+                Envelope::Base(Message::ToPeer(ToPeer::List { records, .. })) => {
+                    self.learn(&records)
+                }
+                Envelope::Base(Message::ToPeer(
+                    ToPeer::Update(records) | ToPeer::News { records, .. },
+                )) => {
                     self.learn(&records);
                 }
                 _ => {}

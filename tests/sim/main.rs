@@ -86,6 +86,7 @@ mod stores;
 mod support;
 mod tally;
 mod trace;
+mod versions;
 pub(crate) mod watch;
 pub(crate) mod wire;
 #[cfg(test)]

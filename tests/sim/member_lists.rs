@@ -6,10 +6,13 @@ use rand::RngExt;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::planted::Flaw;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
-use rumormill::proto::machine::{Conn, Machine};
+use rumormill::proto::machine::Conn;
+use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
+use rumormill::proto::machine::interface::StateMachine;
 use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::message::{Answer, Message, Purpose, Role, ToPeer, ToSeed, Welcome};
+use rumormill::proto::message::{
+    Answer, Envelope, Message, Purpose, Response, Role, ToPeer, ToSeed, Welcome,
+};
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
 use super::node::{Change, Effect, Input, Kind, NodeId, seed_addr};
@@ -110,9 +113,9 @@ fn ghost(place: u8, status: Status, now: Time) -> (Addr, Record) {
     (peer_addr(place), Record::plain(incarnation, status, incarnation, vec![0, 1]))
 }
 
-impl Machine for Impostor {
-    type Command = PeerCommand;
-    type Reply = PeerReply;
+impl StateMachine for Impostor {
+    type Command = ToPeerMachine;
+    type Reply = ToHost;
     type Change = Change;
 
     fn handle(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
@@ -127,7 +130,10 @@ impl Machine for Impostor {
                     clock: 0,
                     identity: None,
                 };
-                effects.push(Effect::Answer { conn, answer: Answer::Welcome(welcome) });
+                effects.push(Effect::Answer {
+                    conn,
+                    answer: Response::Base(Answer::Welcome(welcome)),
+                });
                 if hello.purpose == Purpose::Membership {
                     self.callers.push(conn);
                 }
@@ -135,19 +141,19 @@ impl Machine for Impostor {
             Input::Received { conn, message } => {
                 let records = self.list.iter().cloned().collect();
                 match message {
-                    Message::ToSeed(ToSeed::Register { request, .. }) => {
+                    Envelope::Base(Message::ToSeed(ToSeed::Register { request, .. })) => {
                         let message = Message::ToPeer(ToPeer::Granted { request, votes: 2 });
-                        effects.push(Effect::Send { conn, message });
+                        effects.push(Effect::Send { conn, message: message.into() });
                         let message =
                             Message::ToPeer(ToPeer::List { request, records, more: false });
-                        effects.push(Effect::Send { conn, message });
+                        effects.push(Effect::Send { conn, message: message.into() });
                     }
-                    Message::ToSeed(
+                    Envelope::Base(Message::ToSeed(
                         ToSeed::Refresh { request, .. } | ToSeed::Since { request, .. },
-                    ) => {
+                    )) => {
                         let message =
                             Message::ToPeer(ToPeer::List { request, records, more: false });
-                        effects.push(Effect::Send { conn, message });
+                        effects.push(Effect::Send { conn, message: message.into() });
                     }
                     _ => {}
                 }
@@ -159,7 +165,7 @@ impl Machine for Impostor {
             self.next = Some(now + secs(1));
             for conn in &self.callers {
                 let message = Message::ToPeer(ToPeer::Update(self.list.clone().into()));
-                effects.push(Effect::Send { conn: *conn, message });
+                effects.push(Effect::Send { conn: *conn, message: message.into() });
             }
         }
     }

@@ -7,9 +7,12 @@ use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::kv::request::StoreChange;
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply, SeedChange, SeedCommand};
+use rumormill::proto::machine::Conn;
+use rumormill::proto::machine::commands::{
+    PeerCommand, SeedChange, SeedCommand, ToHost, ToPeerMachine, ToSeedMachine,
+};
 use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
-use rumormill::proto::machine::{self, Conn, Machine};
+use rumormill::proto::machine::interface::{self, StateMachine};
 use rumormill::proto::peer::PeerMachine;
 use rumormill::proto::seed::SeedMachine;
 
@@ -24,10 +27,10 @@ pub fn seed_addr(place: u8) -> Addr {
 }
 
 /// An input of any node. Seeds accept only the command to stop.
-pub type Input = machine::Input<PeerCommand>;
+pub type Input = interface::Input<ToPeerMachine>;
 
 /// An effect of any node. Seeds send no replies to commands.
-pub type Effect = machine::Effect<PeerReply, Change>;
+pub type Effect = interface::Effect<ToHost, Change>;
 
 /// A change on the disk of any node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -37,7 +40,7 @@ pub enum Change {
 }
 
 /// A process written for one test, such as a malicious peer.
-pub type Script = dyn Machine<Command = PeerCommand, Reply = PeerReply, Change = Change>;
+pub type Script = dyn StateMachine<Command = ToPeerMachine, Reply = ToHost, Change = Change>;
 
 /// The machine that runs on a node.
 pub enum Body {
@@ -47,33 +50,39 @@ pub enum Body {
 }
 
 /// Converts an input for a seed. Returns `None` if seeds have no such input.
-fn to_seed(input: Input) -> Option<machine::Input<SeedCommand>> {
+fn to_seed(input: Input) -> Option<interface::Input<ToSeedMachine>> {
+    use interface::Input as ToSeed;
     Some(match input {
-        Input::Command(PeerCommand::Leave) => machine::Input::Command(SeedCommand::Stop),
-        Input::Command(PeerCommand::Configure(read)) => {
-            machine::Input::Command(SeedCommand::Configure(read))
+        Input::Command(ToPeerMachine::Base(PeerCommand::Leave)) => {
+            ToSeed::Command(SeedCommand::Stop.into())
+        }
+        Input::Command(ToPeerMachine::Base(PeerCommand::Configure(read))) => {
+            ToSeed::Command(SeedCommand::Configure(read).into())
         }
         Input::Command(_) => return None,
-        Input::Start => machine::Input::Start,
-        Input::Incoming { conn, hello } => machine::Input::Incoming { conn, hello },
-        Input::Opened { conn, welcome } => machine::Input::Opened { conn, welcome },
-        Input::OpenFailed { conn, error } => machine::Input::OpenFailed { conn, error },
-        Input::Received { conn, message } => machine::Input::Received { conn, message },
-        Input::Closed { conn } => machine::Input::Closed { conn },
-        Input::Congested { conn } => machine::Input::Congested { conn },
-        Input::Relieved { conn } => machine::Input::Relieved { conn },
-        Input::Tick => machine::Input::Tick,
-        Input::Persisted { batch } => machine::Input::Persisted { batch },
+        Input::Start => ToSeed::Start,
+        Input::Incoming { conn, hello } => ToSeed::Incoming { conn, hello },
+        Input::Opened { conn, welcome } => ToSeed::Opened { conn, welcome },
+        Input::OpenFailed { conn, error } => ToSeed::OpenFailed { conn, error },
+        Input::Received { conn, message } => ToSeed::Received { conn, message },
+        Input::Closed { conn } => ToSeed::Closed { conn },
+        Input::Congested { conn } => ToSeed::Congested { conn },
+        Input::Relieved { conn } => ToSeed::Relieved { conn },
+        Input::Arriving { conn } => ToSeed::Arriving { conn },
+        Input::DiskRoom(room) => ToSeed::DiskRoom(room),
+        Input::ClockSet { ahead } => ToSeed::ClockSet { ahead },
+        Input::Tick => ToSeed::Tick,
+        Input::Persisted { batch } => ToSeed::Persisted { batch },
     })
 }
 
 /// Converts an effect of a seed or peer into one of any node.
 fn of_any<R, K>(
-    effect: machine::Effect<R, K>,
-    reply: impl Fn(R) -> PeerReply,
+    effect: interface::Effect<R, K>,
+    reply: impl Fn(R) -> ToHost,
     change: impl Fn(K) -> Change,
 ) -> Effect {
-    use machine::Effect as Of;
+    use interface::Effect as Of;
     match effect {
         Of::Open { conn, to, hello, within } => Effect::Open { conn, to, hello, within },
         Of::Answer { conn, answer } => Effect::Answer { conn, answer },
@@ -89,17 +98,17 @@ fn of_any<R, K>(
     }
 }
 
-fn of_seed(effect: machine::EffectOf<SeedMachine>) -> Effect {
+fn of_seed(effect: interface::EffectOf<SeedMachine>) -> Effect {
     of_any(effect, |never| match never {}, Change::Registry)
 }
 
-pub fn of_peer(effect: machine::EffectOf<PeerMachine>) -> Effect {
+fn of_peer(effect: interface::EffectOf<PeerMachine>) -> Effect {
     of_any(effect, |reply| reply, Change::Store)
 }
 
-impl Machine for Body {
-    type Command = PeerCommand;
-    type Reply = PeerReply;
+impl StateMachine for Body {
+    type Command = ToPeerMachine;
+    type Reply = ToHost;
     type Change = Change;
 
     fn handle(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
@@ -116,22 +125,6 @@ impl Machine for Body {
                 effects.extend(own.into_iter().map(of_peer));
             }
             Body::Script(machine) => machine.handle(now, input, effects),
-        }
-    }
-
-    fn arriving(&mut self, now: Time, conn: Conn, effects: &mut Vec<Effect>) {
-        match self {
-            Body::Seed(machine) => {
-                let mut own = Vec::new();
-                machine.arriving(now, conn, &mut own);
-                effects.extend(own.into_iter().map(of_seed));
-            }
-            Body::Peer(machine) => {
-                let mut own = Vec::new();
-                machine.arriving(now, conn, &mut own);
-                effects.extend(own.into_iter().map(of_peer));
-            }
-            Body::Script(machine) => machine.arriving(now, conn, effects),
         }
     }
 
@@ -229,7 +222,7 @@ impl Node {
 
     /// The time of the machine's next tick, by the world's clock.
     pub fn wake_at(&self) -> Option<Time> {
-        self.body.as_ref().and_then(Machine::wake_at).map(|due| self.world_time(due))
+        self.body.as_ref().and_then(StateMachine::wake_at).map(|due| self.world_time(due))
     }
 
     /// The time of the world at which its clock shows `due`.

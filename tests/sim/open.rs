@@ -6,13 +6,16 @@ use std::time::Duration;
 use rumormill::proto::base::address::{Addr, Incarnation};
 use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
+use rumormill::proto::machine::Conn;
+use rumormill::proto::machine::commands::{PeerCommand, ToHost, ToPeerMachine};
 use rumormill::proto::machine::config::Membership;
+use rumormill::proto::machine::interface::StateMachine;
 use rumormill::proto::machine::network::Network;
 use rumormill::proto::machine::operator::OperatorCommand;
-use rumormill::proto::machine::{Conn, Machine};
 use rumormill::proto::membership::registry::{Record, Status};
-use rumormill::proto::message::{Answer, Detection, Members, Message, Purpose, Role, Welcome};
+use rumormill::proto::message::{
+    Answer, Detection, Envelope, Members, Message, Purpose, Response, Role, Welcome,
+};
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr};
 use super::check::Checks;
@@ -108,7 +111,7 @@ impl Slanderer {
                 Message::Detection(Detection::Witness { peer: victim, incarnation }),
                 Message::Members(Members::Changed(lies)),
             ] {
-                effects.push(Effect::Send { conn, message });
+                effects.push(Effect::Send { conn, message: message.into() });
             }
             effects.push(Effect::Close { conn });
         }
@@ -116,16 +119,21 @@ impl Slanderer {
             self.used += 2;
             let purpose = if place % 2 == 0 { Purpose::Link } else { Purpose::Errand };
             let hello = self.network.hello(Role::Peer, self.me, self.incarnation, purpose);
-            effects.push(Effect::Open { conn: self.used, to, hello, within: secs(1) });
+            effects.push(Effect::Open {
+                conn: self.used,
+                to,
+                hello: hello.into(),
+                within: secs(1),
+            });
         }
         self.others.rotate_left(1);
         self.next = Some(now + Duration::from_millis(400));
     }
 }
 
-impl Machine for Slanderer {
-    type Command = PeerCommand;
-    type Reply = PeerReply;
+impl StateMachine for Slanderer {
+    type Command = ToPeerMachine;
+    type Reply = ToHost;
     type Change = Change;
 
     fn handle(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
@@ -144,16 +152,24 @@ impl Machine for Slanderer {
                     clock: 0,
                     identity: None,
                 };
-                effects.push(Effect::Answer { conn, answer: Answer::Welcome(welcome) });
+                effects.push(Effect::Answer {
+                    conn,
+                    answer: Response::Base(Answer::Welcome(welcome)),
+                });
             }
             Input::Opened { conn, .. } => self.opened.push(conn),
             Input::Closed { conn } => self.opened.retain(|open| *open != conn),
             Input::Received { message, .. } => {
-                let records = match message {
-                    Message::Members(Members::Handshake(records))
-                    | Message::Members(Members::Changed(records)) => records,
-                    Message::Members(Members::Peers { records, .. }) => records,
-                    _ => return,
+                let (Envelope::Base(Message::Members(message)) | Envelope::Members { message, .. }) =
+                    message
+                else {
+                    return;
+                };
+                let (Members::Handshake(records)
+                | Members::Changed(records)
+                | Members::Peers { records, .. }) = message
+                else {
+                    return;
                 };
                 let of_victim = records.iter().filter(|(peer, _)| *peer == self.victim);
                 let lives = of_victim.map(|(_, record)| record.incarnation);

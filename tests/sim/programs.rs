@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::claims::{ClaimCommand, ClaimRequest, ClaimTerm};
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
-use rumormill::proto::message::Message;
-use rumormill::proto::message::claims::Claims;
+use rumormill::proto::machine::RequestId;
+use rumormill::proto::machine::claims::{ClaimCommand, ClaimReply, ClaimRequest, ClaimTerm};
+use rumormill::proto::machine::commands::ToHost;
+use rumormill::proto::message::Envelope;
+use rumormill::proto::message::claims::{FencingToken, ToVoter, VoteRequest};
 
-use super::node::{Body, Effect, Node, NodeId};
+use super::node::{Effect, Node, NodeId};
 use super::world::World;
 
 /// Time by which a waiter has to begin earlier than another one to be served first. It needs two round
@@ -115,44 +116,46 @@ impl Programs {
     }
 
     /// Passes the effects of one input of a peer to its programs.
-    pub fn observe(&mut self, now: Time, id: NodeId, node: &mut Node, effects: &[Effect]) {
-        let Some(Body::Peer(peer)) = &mut node.body else { return };
-        let renewals: Vec<_> = std::iter::from_fn(|| peer.take_claim_renewal()).collect();
+    pub fn observe(&mut self, now: Time, id: NodeId, node: &Node, effects: &[Effect]) {
+        let mut renewals = Vec::new();
         for effect in effects {
             match effect {
-                Effect::Send { message: Message::Claims(message), .. } => {
-                    self.sent(now, id, message)
-                }
-                Effect::Reply(PeerReply::Claimed { token: command, result }) => {
-                    let program = usize::try_from(*command).unwrap_or(usize::MAX);
+                Effect::Send {
+                    message: Envelope::ToVoter { message: ToVoter::Request(request), .. },
+                    ..
+                } => self.sent(now, id, request),
+                Effect::Reply(ToHost::Claim(ClaimReply::Claimed { request, result })) => {
+                    let program = usize::try_from(request.0).unwrap_or(usize::MAX);
                     match result {
                         _ if self.all.get(program).is_none_or(|it| it.stage != Stage::Waits) => {}
-                        Ok(token) => self.grant(now, program, *token),
+                        Ok(token) => self.grant(now, program, token.0),
                         Err(_) => self.finish(program, now),
                     }
                 }
-                Effect::Reply(PeerReply::ClaimLost { name, token }) => {
-                    let lost = self.holder(id, node.life, name, *token);
+                Effect::Reply(ToHost::Claim(ClaimReply::Lost { name, token })) => {
+                    let lost = self.holder(id, node.life, name, token.0);
                     if let Some(lost) = lost.filter(|it| self.all[*it].term == ClaimTerm::Program) {
                         self.finish(lost, now);
                     }
+                }
+                // It may precede the grant.
+                Effect::Reply(ToHost::Claim(ClaimReply::Valid { name, token, until })) => {
+                    renewals.push((name, token.0, *until));
                 }
                 _ => {}
             }
         }
         for (name, token, until) in renewals {
-            if let Some(program) = self.holder(id, node.life, &name, token) {
+            if let Some(program) = self.holder(id, node.life, name, token) {
                 self.renew(now, program, token, node.world_time(until));
             }
         }
     }
 
-    fn sent(&mut self, now: Time, node: NodeId, message: &Claims) {
-        if let Claims::Request { name, token: 1.., lease, holds, .. } = message {
-            let name = self.names.entry(Arc::clone(name)).or_default();
-            name.lease = name.lease.max(Duration::from_millis(*lease));
-            name.candidates.extend((!holds).then_some((node, now)));
-        }
+    fn sent(&mut self, now: Time, node: NodeId, request: &VoteRequest) {
+        let name = self.names.entry(Arc::clone(&request.name)).or_default();
+        name.lease = name.lease.max(request.lease);
+        name.candidates.extend((!request.holds).then_some((node, now)));
     }
 
     fn holder(&self, node: NodeId, life: u32, name: &str, token: u64) -> Option<ProgramId> {
@@ -237,7 +240,10 @@ impl World {
         let id = programs.all.len();
         programs.all.push(Program { node, life, name, lease, term, began, stage, granted: None });
         programs.open.push(id);
-        self.claim_command(node, ClaimCommand::Claim { command: id as u64, request, term });
+        self.command(
+            node,
+            ClaimCommand::Claim { request: RequestId(id as u64), claim: request, term },
+        );
         id
     }
 
@@ -248,8 +254,12 @@ impl World {
         self.programs().finish(id, now);
         if self.nodes[node].life == life {
             let command = match stage {
-                Stage::Holds { token, .. } => PeerCommand::Release { name, token },
-                Stage::Waits | Stage::Done => PeerCommand::CancelClaim { token: id as u64 },
+                Stage::Holds { token, .. } => {
+                    ClaimCommand::Release { name, token: FencingToken(token) }
+                }
+                Stage::Waits | Stage::Done => {
+                    ClaimCommand::Cancel { request: RequestId(id as u64) }
+                }
             };
             self.command(node, command);
         }
@@ -262,10 +272,8 @@ impl World {
             && self.nodes[node].life == life
             && self.nodes[node].is_up()
         {
-            self.claim_command(
-                node,
-                ClaimCommand::Renew { command: u64::from(u32::MAX), name, token, ttl },
-            );
+            let (request, token) = (RequestId(u64::from(u32::MAX)), FencingToken(token));
+            self.command(node, ClaimCommand::Renew { request, name, token, ttl });
         }
     }
 

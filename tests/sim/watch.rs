@@ -8,7 +8,7 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::event::Event;
 use rumormill::proto::message::id::MessageId;
-use rumormill::proto::message::{Message, Records, ToPeer};
+use rumormill::proto::message::{Envelope, Message, Records, ToPeer};
 
 /// The peers that a message has reached.
 #[derive(Clone, Debug)]
@@ -34,10 +34,12 @@ pub struct Watch {
 
 impl Watch {
     /// Called when a node sends a message.
-    pub fn weigh(&mut self, message: &Message) {
+    pub fn weigh(&mut self, message: &Envelope) {
         let Some(sent) = &mut self.sent else { return };
         let news = match message {
-            Message::ToPeer(ToPeer::News { number, records, .. }) => Some((*number, records)),
+            Envelope::Base(Message::ToPeer(ToPeer::News { number, records, .. })) => {
+                Some((*number, records))
+            }
             _ => None,
         };
         if let (Some((number, records)), Some((weighed, same, weight))) = (news, &self.news)
@@ -49,7 +51,7 @@ impl Watch {
         }
         self.frame.clear();
         // A message that does not fit into a frame is not sent.
-        if codec::encode(message, codec::HIGHEST, &mut self.frame).is_ok() {
+        if codec::encode_envelope(message, codec::HIGHEST, &mut self.frame).is_ok() {
             let weight = self.frame.len() as u64;
             *sent += weight;
             if let Some((number, records)) = news {

@@ -9,8 +9,9 @@ use std::time::Duration;
 use rand::RngExt;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::{Conn, Input, OpenError};
-use rumormill::proto::message::{Answer, Hello, Message, Refusal, Refused};
+use rumormill::proto::machine::interface::{Input, OpenFailure};
+use rumormill::proto::machine::{Conn, OpenError};
+use rumormill::proto::message::{Answer, Envelope, Greeting, Refusal, Refused, Response};
 
 use super::check::Side;
 use super::distance::one_way;
@@ -127,7 +128,7 @@ pub struct Link {
     /// True if the link has duplicated or reordered a message, as no TCP connection does.
     disorderly: bool,
     /// The messages for each end that wait for the end of a partition, oldest first.
-    held: [Vec<Message>; 2],
+    held: [Vec<Envelope>; 2],
 }
 
 impl World {
@@ -136,10 +137,11 @@ impl World {
         id: NodeId,
         conn: Conn,
         to: Addr,
-        hello: Hello,
+        mut hello: Greeting,
         within: Duration,
     ) {
-        let hello = Hello { identity: self.identity(id), ..hello };
+        hello.base.identity = self.identity(id);
+        let hello = self.hello_on_wire(id, hello);
         let node = &mut self.nodes[id];
         assert!(
             conn.is_multiple_of(2) && conn > node.opened,
@@ -169,7 +171,7 @@ impl World {
     }
 
     /// Handles an arriving hello, as the host does before it calls the machine.
-    pub(super) fn knock(&mut self, link: usize, hello: Hello) {
+    pub(super) fn knock(&mut self, link: usize, hello: Greeting) {
         if self.links[link].ends[0].phase != Phase::Calling {
             return;
         }
@@ -200,23 +202,24 @@ impl World {
         match refused {
             Some(reason) => {
                 let refusal = Refusal { reason, others: Vec::new() };
-                self.answer(target, conn, Answer::Refused(refusal));
+                self.answer(target, conn, Answer::Refused(refusal).into());
             }
             None => self.give(target, Input::Incoming { conn, hello }),
         }
     }
 
-    pub(super) fn answer(&mut self, id: NodeId, conn: Conn, mut answer: Answer) {
-        if let Answer::Welcome(welcome) = &mut answer {
+    pub(super) fn answer(&mut self, id: NodeId, conn: Conn, mut answer: Response) {
+        if let Response::Base(Answer::Welcome(welcome)) = &mut answer {
             welcome.identity = self.identity(id);
         }
         let Some(&(link, end)) = self.nodes[id].conns.get(&conn) else { return };
         if end != 1 || self.links[link].ends[1].phase != Phase::Called {
             return;
         }
+        let answer = self.answer_on_wire((link, 1), answer);
         match answer {
-            Answer::Welcome(_) => self.links[link].ends[1].phase = Phase::Open,
-            Answer::Refused(_) => {
+            Response::Base(Answer::Welcome(_)) => self.links[link].ends[1].phase = Phase::Open,
+            _ => {
                 self.links[link].ends[1].phase = Phase::Gone;
                 self.nodes[id].conns.remove(&conn);
             }
@@ -232,47 +235,48 @@ impl World {
         self.schedule(at, Action::Answered { link, answer });
     }
 
-    pub(super) fn answered(&mut self, link: usize, answer: Answer) {
+    pub(super) fn answered(&mut self, link: usize, answer: Response) {
         let End { node, conn, phase } = self.links[link].ends[0];
         if phase != Phase::Calling {
             return;
         }
-        match answer {
-            Answer::Welcome(welcome) => {
+        match OpenFailure::check(answer) {
+            Ok(welcome) => {
                 self.links[link].ends[0].phase = Phase::Open;
                 self.meet(node, &welcome);
                 self.give(node, Input::Opened { conn, welcome });
             }
-            Answer::Refused(refusal) => self.dial_failed(link, OpenError::Refused(refusal)),
+            Err(failure) => self.dial_failed(link, failure),
         }
     }
 
     pub(super) fn unreachable(&mut self, link: usize) {
         if self.links[link].ends[0].phase == Phase::Calling {
-            self.dial_failed(link, OpenError::Unreachable);
+            self.dial_failed(link, OpenError::Unreachable.into());
         }
     }
 
     pub(super) fn give_up(&mut self, link: usize) {
         if self.links[link].ends[0].phase == Phase::Calling {
-            self.dial_failed(link, OpenError::TimedOut);
+            self.dial_failed(link, OpenError::TimedOut.into());
             self.tell_other_end(link, 0);
         }
     }
 
-    fn dial_failed(&mut self, link: usize, error: OpenError) {
+    fn dial_failed(&mut self, link: usize, error: OpenFailure) {
         let End { node, conn, .. } = self.links[link].ends[0];
         self.links[link].ends[0].phase = Phase::Gone;
         self.nodes[node].conns.remove(&conn);
         self.give(node, Input::OpenFailed { conn, error });
     }
 
-    pub(super) fn send(&mut self, id: NodeId, conn: Conn, message: Message) {
+    pub(super) fn send(&mut self, id: NodeId, conn: Conn, message: Envelope) {
         // Messages on a connection that this side has closed are dropped, as in any host.
         let Some(&(link, from)) = self.nodes[id].conns.get(&conn) else { return };
         if self.links[link].ends[from].phase != Phase::Open {
             return;
         }
+        let Some(message) = self.message_on_wire((link, from), message) else { return };
         if let Some(watch) = &mut self.watch {
             watch.weigh(&message);
         }
@@ -294,7 +298,7 @@ impl World {
         self.post(link, end, message);
     }
 
-    fn post(&mut self, link: usize, end: usize, message: Message) {
+    fn post(&mut self, link: usize, end: usize, message: Envelope) {
         if self.bandwidth.is_some() {
             self.enqueue((link, 1 - end), message);
         } else {
@@ -303,7 +307,7 @@ impl World {
     }
 
     /// Carries a message that has left its sender to an end of a link.
-    pub(super) fn propagate(&mut self, link: usize, end: usize, message: Message) {
+    pub(super) fn propagate(&mut self, link: usize, end: usize, message: Envelope) {
         let held_back = !self.conditions.is_orderly && self.chance(self.conditions.overtaken);
         let mut at = self.now + self.crosses(link);
         at = at.max(self.links[link].floor[end]);
@@ -330,7 +334,7 @@ impl World {
         let End { node, conn, phase } = self.links[link].ends[end];
         let is_held = self.is_blocked(link, end) || !self.links[link].held[end].is_empty();
         if phase == Phase::Open && self.nodes[node].is_up() && !is_held {
-            self.report_arriving(node, conn);
+            self.give(node, Input::Arriving { conn });
         }
     }
 
@@ -371,7 +375,7 @@ impl World {
         }
     }
 
-    pub(super) fn arrive(&mut self, link: usize, end: usize, message: Message) {
+    pub(super) fn arrive(&mut self, link: usize, end: usize, message: Envelope) {
         let is_behind = !self.links[link].held[end].is_empty();
         if is_behind || self.conditions.is_orderly && self.is_blocked(link, end) {
             self.links[link].held[end].push(message);

@@ -10,7 +10,7 @@ use rumormill::proto::base::time::Time;
 use rumormill::proto::gossip::MAX_PAYLOAD;
 use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::value::Value;
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply, PublishError};
+use rumormill::proto::machine::commands::{PeerCommand, PeerReply, PublishError, ToHost};
 use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
 use rumormill::proto::machine::network::Network;
 use rumormill::proto::message::id::MessageId;
@@ -212,6 +212,7 @@ impl Workload {
 
     fn read_replies(&mut self) {
         for (at, id, reply) in self.world.replies.replace(Vec::new()).unwrap_or_default() {
+            let ToHost::Base(reply) = reply else { continue };
             let (token, is_accepted, message) = match reply {
                 PeerReply::Deliver(delivery) => {
                     self.delivered.entry(id).or_default().entry(delivery.id).or_insert(at);

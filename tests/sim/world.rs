@@ -11,26 +11,27 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::Seen;
 use rumormill::proto::kv::request::seen_of;
-use rumormill::proto::machine::commands::{PeerCommand, PeerReply};
-use rumormill::proto::machine::{Conn, Machine};
+use rumormill::proto::machine::Conn;
+use rumormill::proto::machine::commands::{PeerReply, ToHost, ToPeerMachine};
+use rumormill::proto::machine::interface::StateMachine;
 use rumormill::proto::membership::seed_list::SeedList;
-use rumormill::proto::message::{Answer, Hello, Message};
+use rumormill::proto::message::{Envelope, Greeting, Response};
 use rumormill::proto::peer::{PeerMachine, SharedMembers};
 use rumormill::proto::seed::SeedMachine;
 
 use super::bandwidth::Bandwidth;
 use super::check::Checks;
 use super::disk::{Disk, SeedState};
-use super::node::{Body, Change, Effect, Input, Kind, Node, NodeId, Script, State, of_peer};
+use super::node::{Body, Change, Effect, Input, Kind, Node, NodeId, Script, State};
 use super::programs::Programs;
 use super::queue::Queue;
 use super::stores::ReplicaDisk;
 use super::tally::Tally;
 use super::trace::{Trace, shortened};
+use super::versions::old_nodes;
 use super::watch::Watch;
 use super::wire::{Conditions, Link};
 use rumormill::proto::base::planted::ClaimFlaw;
-use rumormill::proto::machine::claims::ClaimCommand;
 
 /// The start time of every simulation, a day in 2026.
 pub const START: Time = Time::from_millis(1_795_206_851_000);
@@ -43,15 +44,15 @@ pub enum Action {
     /// A machine's timer is due.
     Wake { node: NodeId, life: u32, due: Time },
     /// A hello reaches the called host.
-    Knock { link: usize, hello: Hello },
+    Knock { link: usize, hello: Greeting },
     /// An answer reaches the caller.
-    Answered { link: usize, answer: Answer },
+    Answered { link: usize, answer: Response },
     /// A reset reaches the caller, because no process listens there.
     Unreachable { link: usize },
     /// The caller's timeout has passed.
     GiveUp { link: usize },
     /// A message reaches an end of a link.
-    Frame { link: usize, end: usize, message: Message },
+    Frame { link: usize, end: usize, message: Envelope },
     /// A part of a message reaches an end of a link.
     Part { link: usize, end: usize },
     /// The flows over limited links have to be updated.
@@ -96,6 +97,8 @@ pub struct World {
     pub conditions: Conditions,
     /// The limits of the links, or `None` if messages take no time to send.
     pub(super) bandwidth: Option<Box<Bandwidth>>,
+    /// The nodes that speak only protocol version 10, as bits.
+    pub old_nodes: u64,
     pub rng: SmallRng,
     /// The checker of every step, or `None` where only the shape of the network matters.
     pub checks: Option<Box<Checks>>,
@@ -103,7 +106,7 @@ pub struct World {
     /// Records for a spectator, if there is one.
     pub watch: Option<Box<Watch>>,
     /// The replies of all peers that a test has not taken yet, if it wants them.
-    pub replies: Option<Vec<(Time, NodeId, PeerReply)>>,
+    pub replies: Option<Vec<(Time, NodeId, ToHost)>>,
     pub tally: Tally,
     /// The version vectors that clients of the store were given, by the token of their last
     /// request.
@@ -135,6 +138,7 @@ impl World {
             links: Vec::new(),
             conditions: Conditions::default(),
             bandwidth: None,
+            old_nodes: old_nodes(number),
             rng: SmallRng::seed_from_u64(number),
             checks: None,
             trace: Trace::new(START),
@@ -386,8 +390,8 @@ impl World {
         self.rearm(id);
     }
 
-    pub fn command(&mut self, id: NodeId, command: PeerCommand) {
-        self.give(id, Input::Command(command));
+    pub fn command(&mut self, id: NodeId, command: impl Into<ToPeerMachine>) {
+        self.give(id, Input::Command(command.into()));
     }
 
     /// Fills the queue of a connection for `relieved_after`.
@@ -414,47 +418,17 @@ impl World {
         if let Some(checks) = &mut self.checks {
             checks.before(now, id, node, &input);
         }
-        self.turn(id, |body, clock, effects| body.handle(clock, input, effects));
-    }
-
-    /// Reports an incomplete message to a running machine.
-    pub(super) fn report_arriving(&mut self, id: NodeId, conn: Conn) {
-        self.trace.feed((self.now, id, conn));
-        self.note(id, || format!("<- Arriving {{ conn: {conn} }}"));
-        self.turn(id, |body, clock, effects| body.arriving(clock, conn, effects));
-    }
-
-    /// Calls a machine with the time of its clock, then checks and performs its effects.
-    fn turn(&mut self, id: NodeId, call: impl FnOnce(&mut Body, Time, &mut Vec<Effect>)) {
-        let now = self.now;
-        let node = &mut self.nodes[id];
         let clock = node.clock(now);
         let Some(body) = &mut node.body else { return };
         let mut effects = std::mem::take(&mut self.effects);
-        call(body, clock, &mut effects);
+        body.handle(clock, input, &mut effects);
         if let Some(checks) = &mut self.checks {
             let disk = self.replica_disks.get(&id).map(|replica_disk| replica_disk.kept.context());
             checks.after(now, id, node, &effects, disk.as_ref(), &mut self.tally);
         }
         self.trace_violations();
-        self.perform(id, effects);
-    }
-
-    /// Hands a running peer a command about claims.
-    pub fn claim_command(&mut self, id: NodeId, command: ClaimCommand) {
-        self.note(id, || format!("<- {command:?}"));
-        let (node, mut effects) = (&mut self.nodes[id], Vec::new());
-        let clock = node.clock(self.now);
-        assert!(node.is_up() && node.is_peer(), "{} is no running peer", node.addr);
-        if let Some(Body::Peer(peer)) = &mut node.body {
-            peer.handle_claim(clock, command, &mut effects);
-        }
-        self.perform(id, effects.into_iter().map(of_peer).collect());
-    }
-
-    fn perform(&mut self, id: NodeId, mut effects: Vec<Effect>) {
         if let Some(programs) = &mut self.programs {
-            programs.observe(self.now, id, &mut self.nodes[id], &effects);
+            programs.observe(self.now, id, &self.nodes[id], &effects);
         }
         for effect in effects.drain(..) {
             if self.nodes[id].state != State::Down {
@@ -475,7 +449,9 @@ impl World {
         if let Some(watch) = &mut self.watch {
             match &effect {
                 Effect::Log(event) => watch.log(event),
-                Effect::Reply(PeerReply::Deliver(delivery)) => watch.deliver(self.now, delivery.id),
+                Effect::Reply(ToHost::Base(PeerReply::Deliver(delivery))) => {
+                    watch.deliver(self.now, delivery.id)
+                }
                 _ => {}
             }
         }
@@ -520,7 +496,7 @@ impl World {
                 *busy_until = done;
                 self.schedule(done, Action::Persisted { node: id, life, batch });
             }
-            Effect::Reply(PeerReply::Stored { token, reply }) => {
+            Effect::Reply(ToHost::Base(PeerReply::Stored { token, reply })) => {
                 self.tally.one("store answers");
                 if let Some(seen) = seen_of(&reply) {
                     self.sessions.insert(token, seen.clone());

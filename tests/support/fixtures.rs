@@ -5,17 +5,24 @@
 //! opening. A file is not edited once its version is released, because running processes use that
 //! version.
 
-/// The text for each version.
-const FILES: [(u8, &str); 2] = [
-    (9, include_str!("../fixtures/version-9.txt")),
-    (10, include_str!("../fixtures/version-10.txt")),
+/// The files in `tests/fixtures`. `version` has the released messages, and `envelopes` the others.
+const FILES: [(&str, &str); 5] = [
+    ("version-9.txt", include_str!("../fixtures/version-9.txt")),
+    ("version-10.txt", include_str!("../fixtures/version-10.txt")),
+    ("version-11.txt", include_str!("../fixtures/version-11.txt")),
+    ("envelopes-10.txt", include_str!("../fixtures/envelopes-10.txt")),
+    ("envelopes-11.txt", include_str!("../fixtures/envelopes-11.txt")),
 ];
 
-/// All recorded messages of this version, by name, in the order of the file.
+/// The recorded opening and released messages of this version.
 pub fn recorded(version: u8) -> Vec<(&'static str, Vec<u8>)> {
-    let file = FILES.iter().find(|(of, _)| *of == version);
-    let (_, text) =
-        file.unwrap_or_else(|| panic!("version {version} is supported, and has no file"));
+    frames(&format!("version-{version}.txt"))
+}
+
+/// All frames of a file, by name, in their order.
+pub fn frames(file: &str) -> Vec<(&'static str, Vec<u8>)> {
+    let found = FILES.iter().find(|(name, _)| *name == file);
+    let (_, text) = found.unwrap_or_else(|| panic!("tests/support/fixtures.rs lacks {file}"));
     let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines
         .map(|line| {

@@ -5,7 +5,8 @@ use rumormill::net::codec;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::identity::Identity;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::machine::{Conn, Effect, EffectOf, Input, Machine, OpenError};
+use rumormill::proto::machine::interface::{Effect, EffectOf, Input, StateMachine};
+use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::message::{Purpose, Role, Welcome};
 
 /// The lower six bits of a step's first byte name the connection of a message. This value selects
@@ -20,7 +21,7 @@ pub fn addr(port: u16) -> Addr {
     ([127, 0, 0, 1], port).into()
 }
 
-pub struct Stage<M: Machine> {
+pub struct Stage<M: StateMachine> {
     pub machine: M,
     pub now: Time,
     /// Open connections, which the input can name.
@@ -32,7 +33,7 @@ pub struct Stage<M: Machine> {
     called: Conn,
 }
 
-impl<M: Machine> Stage<M> {
+impl<M: StateMachine> Stage<M> {
     pub fn new(machine: M, network: Network) -> Self {
         let now = Time::from_millis(1_700_000_000_000);
         let mut stage =
@@ -75,7 +76,7 @@ impl<M: Machine> Stage<M> {
         self.called += 2;
         let hello = self.network.hello(role, from, 1, purpose);
         let hello = rumormill::proto::message::Hello { identity, ..hello };
-        self.give(Input::Incoming { conn: self.called, hello });
+        self.give(Input::Incoming { conn: self.called, hello: hello.into() });
         self.conns.push(self.called);
     }
 
@@ -130,13 +131,16 @@ impl<M: Machine> Stage<M> {
             (CALLS, _) => self.call_as(frame),
             (FAILS, _) => {
                 if let Some((conn, _)) = self.dialled.pop() {
-                    self.give(Input::OpenFailed { conn, error: OpenError::Unreachable });
+                    self.give(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
                 }
             }
             _ => {
                 let conn = self.conns.get(usize::from(what) % self.conns.len().max(1)).copied();
-                if let (Some(conn), Ok(message)) = (conn, codec::decode(frame, codec::HIGHEST)) {
-                    self.give(Input::Received { conn, message });
+                for version in [codec::VERSION_10, codec::HIGHEST] {
+                    let message = codec::decode_envelope(frame, version, None);
+                    if let (Some(conn), Ok(message)) = (conn, message) {
+                        self.give(Input::Received { conn, message });
+                    }
                 }
             }
         }

@@ -1,11 +1,15 @@
-//! The frames of a handshake, plain or encrypted. They have the same form in all versions.
+//! The frames of a handshake, plain or encrypted.
+//!
+//! A greeting is sent before the version is known, so it has the form of the lowest version that it
+//! offers. The response has the form of the common version.
 
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::frame::{DecodeError, EncodeError, HEADER, frame, put, whole};
-use super::version::{ProtocolVersion, VersionRange};
+use super::version::{ProtocolVersion, VERSION_11, VersionRange};
+use crate::compat::version_10;
 use crate::proto::base::identity::Identity;
-use crate::proto::message::{Answer, Hello};
+use crate::proto::message::{Greeting, Response};
 
 /// First bytes of a hello.
 pub const MAGIC: [u8; 4] = *b"RMIL";
@@ -18,21 +22,39 @@ const SEALED_REPLY: u8 = 0xff;
 /// builds that predate version ranges understand only these bytes.
 pub const NO_VERSION: [u8; HEADER + 3] = [0, 0, 0, 3, 1, 0, 0];
 
-/// Appends a hello as a frame: magic, the versions that the caller speaks, then the rest. It is
-/// sent before both sides have agreed on a version, so it has the same form in all versions.
+fn put_greeting(
+    greeting: &Greeting,
+    speaks: VersionRange,
+    buffer: &mut Vec<u8>,
+) -> Result<(), EncodeError> {
+    match speaks.lowest() < VERSION_11 {
+        true => put(&version_10::write_hello(greeting.clone()), buffer),
+        false => put(greeting, buffer),
+    }
+}
+
+fn take_greeting(bytes: &[u8], speaks: VersionRange) -> Result<Greeting, DecodeError> {
+    if speaks.lowest() < VERSION_11 {
+        whole(bytes).map(version_10::read_hello)
+    } else {
+        whole(bytes)
+    }
+}
+
+/// Appends a greeting as a frame: magic, the versions that the caller speaks, then the rest.
 ///
 /// # Errors
 ///
 /// If it does not fit a frame.
-pub fn encode_hello(
-    hello: &Hello,
+pub fn encode_greeting(
+    greeting: &Greeting,
     speaks: VersionRange,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
     frame(buffer, |buffer| {
         buffer.put_slice(&MAGIC);
         buffer.put_slice(&speaks.bytes());
-        put(hello, buffer)
+        put_greeting(greeting, speaks, buffer)
     })
 }
 
@@ -86,9 +108,13 @@ fn framed(before: &[u8], message: &[u8]) -> Result<Vec<u8>, EncodeError> {
 /// # Errors
 ///
 /// If it does not fit a frame.
-pub fn encode_inner_hello(me: &Identity, hello: &Hello) -> Result<Vec<u8>, EncodeError> {
+pub fn encode_inner_greeting(
+    me: &Identity,
+    greeting: &Greeting,
+    speaks: VersionRange,
+) -> Result<Vec<u8>, EncodeError> {
     let mut buffer = me.0.to_vec();
-    put(hello, &mut buffer)?;
+    put_greeting(greeting, speaks, &mut buffer)?;
     Ok(buffer)
 }
 
@@ -98,14 +124,17 @@ pub fn encode_inner_hello(me: &Identity, hello: &Hello) -> Result<Vec<u8>, Encod
 /// # Errors
 ///
 /// If it does not fit a frame.
-pub fn encode_answer(
-    answer: &Answer,
+pub fn encode_response(
+    response: &Response,
     version: ProtocolVersion,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
     frame(buffer, |buffer| {
         buffer.put_u8(version.number());
-        put(answer, buffer)
+        match version < VERSION_11 {
+            true => put(&version_10::write_answer(response.clone()), buffer),
+            false => put(response, buffer),
+        }
     })
 }
 
@@ -126,8 +155,8 @@ impl Opening<'_> {
     /// # Errors
     ///
     /// If the caller has sent anything else.
-    pub fn hello(&self) -> Result<Hello, DecodeError> {
-        if self.is_sealed { Err(DecodeError::Magic) } else { whole(self.said) }
+    pub fn greeting(&self) -> Result<Greeting, DecodeError> {
+        if self.is_sealed { Err(DecodeError::Magic) } else { take_greeting(self.said, self.speaks) }
     }
 }
 
@@ -153,9 +182,12 @@ pub fn decode_opening(frame: &[u8]) -> Result<Opening<'_>, DecodeError> {
 /// # Errors
 ///
 /// If the bytes are anything else.
-pub fn decode_inner_hello(bytes: &[u8]) -> Result<(Identity, Hello), DecodeError> {
+pub fn decode_inner_greeting(
+    bytes: &[u8],
+    speaks: VersionRange,
+) -> Result<(Identity, Greeting), DecodeError> {
     let (identity, hello) = bytes.split_first_chunk().ok_or(DecodeError::Magic)?;
-    Ok((Identity(*identity), whole(hello)?))
+    Ok((Identity(*identity), take_greeting(hello, speaks)?))
 }
 
 /// Removes and returns the responder's identity, which precedes its answer. None if `bytes` is too
@@ -166,7 +198,7 @@ pub fn take_identity(bytes: &mut BytesMut) -> Option<Identity> {
     Some(identity)
 }
 
-/// The message in the second frame of an encrypted handshake. None if the frame is an [`Answer`].
+/// The message in the second frame of an encrypted handshake. None if the frame is a [`Response`].
 pub fn sealed_reply(frame: &[u8]) -> Option<&[u8]> {
     frame.split_first().filter(|(first, _)| **first == SEALED_REPLY).map(|(_, message)| message)
 }
@@ -178,14 +210,18 @@ pub fn sealed_reply(frame: &[u8]) -> Option<&[u8]> {
 ///
 /// [`DecodeError::NoVersion`] if there is no common version. Another error if the frame is not
 /// exactly one answer.
-pub fn decode_answer(
+pub fn decode_response(
     frame: &[u8],
     speaks: VersionRange,
-) -> Result<(ProtocolVersion, Answer), DecodeError> {
+) -> Result<(ProtocolVersion, Response), DecodeError> {
     if frame == &NO_VERSION[HEADER..] {
         return Err(DecodeError::NoVersion);
     }
     let (chosen, answer) = frame.split_first().ok_or(DecodeError::Magic)?;
     let version = speaks.common(VersionRange::new(*chosen, *chosen)).ok_or(DecodeError::Magic)?;
-    Ok((version, whole(answer)?))
+    let response = match version < VERSION_11 {
+        true => version_10::read_answer(whole(answer)?),
+        false => whole(answer)?,
+    };
+    Ok((version, response))
 }

@@ -2,10 +2,16 @@
 
 use std::fmt;
 
+pub const VERSION_9: ProtocolVersion = ProtocolVersion(9);
+/// Adds claims, direct requests, tags and times to live.
+pub const VERSION_10: ProtocolVersion = ProtocolVersion(10);
+/// Sends an `Envelope`, a `Greeting` and a `Response` as they are. Earlier versions need a conversion.
+pub const VERSION_11: ProtocolVersion = ProtocolVersion(11);
+
 /// Lowest version that this build speaks.
-pub const LOWEST: ProtocolVersion = ProtocolVersion(9);
-/// Highest version that this build speaks. The message types describe this version.
-pub const HIGHEST: ProtocolVersion = ProtocolVersion(10);
+pub const LOWEST: ProtocolVersion = VERSION_9;
+/// Highest version that this build speaks. Code that means one version names that version instead.
+pub const HIGHEST: ProtocolVersion = VERSION_11;
 
 /// First version whose handshake names a range. Earlier handshakes name one version in one byte.
 const FIRST_OF_RANGES: u8 = 8;
@@ -64,6 +70,11 @@ impl VersionRange {
         } else {
             Self::new(lowest, highest)
         }
+    }
+
+    /// The version whose form a hello has. The called process may speak no later one.
+    pub(super) const fn lowest(self) -> ProtocolVersion {
+        ProtocolVersion(self.lowest)
     }
 
     /// The two version bytes that follow the magic.

@@ -15,7 +15,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::network::Network;
-use crate::proto::message::{Hello, Purpose, Refusal, Refused, Role, Welcome};
+use crate::proto::message::{Greeting, Purpose, Refusal, Refused, Role, Welcome};
 
 impl Incomplete {
     /// Reads the hello of an encrypted link.
@@ -24,13 +24,13 @@ impl Incomplete {
         (opening, version): (Opening<'_>, ProtocolVersion),
         network: &Network,
         security: &Security,
-    ) -> Result<(Opened, Hello), AcceptError> {
+    ) -> Result<(Opened, Greeting), AcceptError> {
         let prologue = codec::prologue(opening.speaks);
         let (accepting, reply) = match Accepting::begin(security, &prologue, opening.said) {
             Ok(Heard::Reply(accepting, reply)) => (accepting, reply),
             Ok(Heard::Question(hello, session)) => {
                 // The identity of the caller is not proven, and does not matter for a probe.
-                let (_, hello) = codec::decode_inner_hello(&hello)?;
+                let (_, hello) = codec::decode_inner_greeting(&hello, opening.speaks)?;
                 if hello.purpose != Purpose::Probe {
                     return Err(AcceptError::Impostor);
                 }
@@ -45,13 +45,13 @@ impl Incomplete {
         let Ok((hello, session)) = accepting.finish(&third) else {
             return self.refuse(version, Refused::WrongKey, None, None).await;
         };
-        let (identity, hello) = codec::decode_inner_hello(&hello)?;
+        let (identity, mut hello) = codec::decode_inner_greeting(&hello, opening.speaks)?;
         if !session.is_with(&identity) {
             return Err(AcceptError::Impostor);
         }
         let doubt = || security.objection_to(&hello, &identity);
         let refused = objection(&hello, network).or_else(doubt);
-        let hello = Hello { identity: Some(identity), ..hello };
+        hello.base.identity = Some(identity);
         self.answer(version, hello, refused, Some((session, security.identity()))).await
     }
 
@@ -59,12 +59,12 @@ impl Incomplete {
     pub(super) async fn send_sealed_hello(
         mut self,
         to: Addr,
-        hello: &Hello,
+        hello: &Greeting,
         security: &Security,
     ) -> Result<(Opened, Welcome), DialError> {
         let unable = |_| DialError::Final(OpenError::Local);
         let prologue = codec::prologue(self.speaks);
-        let inner = codec::encode_inner_hello(&security.identity(), hello)?;
+        let inner = codec::encode_inner_greeting(&security.identity(), hello, self.speaks)?;
         let question = (hello.purpose == Purpose::Probe).then_some(&inner[..]);
         let (dialling, first) = Dialling::begin(security, &prologue, question).map_err(unable)?;
         self.stream.write_all(&codec::encode_sealed_opening(&first, self.speaks)?).await?;

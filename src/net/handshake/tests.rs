@@ -4,7 +4,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::net::secure::{Dialling, KnownSeeds, NetworkKey, NetworkKeys, Secret};
-use crate::proto::message::Role;
+use crate::proto::message::{Hello, Role};
 
 fn network() -> Network {
     Network::new("test", [seed()])
@@ -66,11 +66,18 @@ async fn meet_on(
             session.sealer.seal(&plain, &mut bytes).unwrap();
         }
         opened.stream.write_all(&bytes).await.unwrap();
-        Ok((opened.version, hello))
+        Ok((opened.version, hello.base))
     };
+    let hello = &hello.clone().into();
     let dial = timeout(Duration::from_secs(10), dial_until_answered((to, at), hello, dialling));
     let (opened, heard) = tokio::join!(dial, answering);
-    (opened.unwrap().map(|(opened, welcome)| (opened.version, welcome)), heard)
+    (
+        opened
+            .unwrap()
+            .map(|(opened, welcome)| (opened.version, welcome))
+            .map_err(OpenFailure::into_error),
+        heard,
+    )
 }
 
 #[tokio::test]
@@ -130,7 +137,7 @@ async fn a_man_in_the_middle_cannot_downgrade_the_version() {
         TcpListener::from_std(listener).unwrap()
     });
     let (at, to) = (between.local_addr().unwrap(), called.local_addr().unwrap());
-    let hello = hello(Role::Peer, caller(), Purpose::Link);
+    let hello = hello(Role::Peer, caller(), Purpose::Link).into();
     let dials = dial((at.into(), at), &hello, Terms { speaks, security: Some(&ours) });
     let accepts = async {
         let (stream, _) = called.accept().await.unwrap();
@@ -389,7 +396,8 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     let hello = hello(Role::Peer, caller(), Purpose::Probe);
     let within = Duration::from_secs(20);
     let dial = async |addresses: Vec<SocketAddr>| {
-        let dial = open_first((name, addresses), &hello, within, Terms::ours(None));
+        let greeting = hello.clone().into();
+        let dial = open_first((name, addresses), &greeting, within, Terms::ours(None));
         timeout(within / 2, dial)
             .await
             .expect("nobody is waited for in vain")
@@ -397,12 +405,12 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     };
     assert_eq!(dial(vec![refused, good]).await, Ok(seed()));
     assert_eq!(dial(vec![silent, silent, good]).await, Ok(seed()));
-    assert_eq!(dial(vec![refused, refused]).await, Err(OpenError::Unreachable));
+    assert_eq!(dial(vec![refused, refused]).await, Err(OpenError::Unreachable.into()));
     // At one of the addresses another network answers, which is reported. At the other one no
     // process listens.
-    let foreign = Hello { network: "other".to_owned(), ..hello.clone() };
+    let foreign = Hello { network: "other".to_owned(), ..hello.clone() }.into();
     let dial = open_first((name, vec![good, refused]), &foreign, within, Terms::ours(None)).await;
-    assert_eq!(dial.err(), Some(refusal_of(Refused::Network)));
+    assert_eq!(dial.err(), Some(refusal_of(Refused::Network).into()));
 }
 
 #[tokio::test]

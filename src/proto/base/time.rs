@@ -4,7 +4,7 @@
 //! (docs/architecture.md). It is the wall clock at the start plus a monotonic clock, so it never
 //! goes back while the process runs. An operator or a time service may set the wall clock later.
 //! The host passes that difference, too
-//! ([`Machine::set_clock`](crate::proto::machine::Machine::set_clock)).
+//! ([`Input::ClockSet`](crate::proto::machine::interface::Input::ClockSet)).
 
 use std::fmt;
 use std::ops::Add;

@@ -14,7 +14,7 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::{Answer, Intake, Offer, Signal};
-use crate::proto::message::{Breach, Runs, Tag};
+use crate::proto::message::{Breach, Tag};
 
 /// Time after which a fetch counts as long, beyond the round trips.
 const LONG_FETCH: Duration = Duration::from_millis(100);
@@ -27,14 +27,13 @@ const MAX_FETCHES_OF_LINK: usize = 16;
 const NOTIFIED_BYTES: usize = 64 << 10;
 
 impl Plumtree {
-    /// Handles a `Have`, which is a signal or an announcement. Returns a breach if it is malformed.
-    pub(crate) fn on_signal_or_have(
+    /// Handles a signal. Returns a breach if it is malformed.
+    pub(crate) fn on_signal(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
-        have: Vec<(Tag, Runs)>,
+        signal: Signal,
     ) -> Result<(), Breach> {
-        let Some(signal) = Signal::read(&have) else { return self.on_have(turn, conn, have) };
         if !self.links.contains_key(&conn) {
             return Ok(());
         }

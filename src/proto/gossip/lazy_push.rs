@@ -323,7 +323,7 @@ impl Plumtree {
             link.mark_sent(*position);
             sent += 1;
             bytes += entry.bytes();
-            turn.send(conn, Broadcast::Gossip(entry.outgoing(turn.now)));
+            self.sent.send_gossip(turn, vec![conn], entry.outgoing(turn.now));
         }
         self.counters.payloads_sent += sent as u64;
         sent

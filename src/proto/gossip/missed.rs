@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::list::MessageList;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::Tag;
@@ -97,6 +98,7 @@ impl MissedMessages {
                 ("reason", reason.to_owned()),
             ];
             turn.note(Severity::Warn, "gossip missed", keys);
+            turn.reply(ToHost::Missed(count));
         }
         (end < dropped.below).then(|| turn.now + GRACE)
     }

@@ -17,7 +17,7 @@ use crate::proto::machine::Conn;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::{Answer, Signal};
-use crate::proto::message::{Breach, Broadcast, Runs, Tag};
+use crate::proto::message::{Breach, Runs, Tag};
 
 /// Time after which this peer no longer waits for a neighbour that puts off every offer, in addition to
 /// the time for `STALL_BYTES`. The neighbour may itself wait for that many.
@@ -249,7 +249,7 @@ impl Plumtree {
                 // An answer to an earlier offer may still request it.
                 link.mark_sent(position);
                 self.counters.payloads_sent += 1;
-                turn.send(*conn, Broadcast::Gossip(entry.outgoing(turn.now)));
+                self.sent.send_gossip(turn, vec![*conn], entry.outgoing(turn.now));
             }
         }
         if is_unsent || pace.duration_of(bytes) > HAND_OVER_TIME || bytes > MAX_HANDED_OVER {

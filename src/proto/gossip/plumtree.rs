@@ -34,7 +34,7 @@ use super::owed::Owed;
 use super::parent_watch::ParentWatch;
 use super::reconcile::Comparison;
 use super::runs::BitWindow;
-use super::uplink::{LARGE, Uplink};
+use super::uplink::{LARGE, Payloads, Uplink};
 use super::{Counters, MAX_PAYLOAD, Paths};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
@@ -276,6 +276,8 @@ pub struct Plumtree {
     /// The links to which messages are owed.
     pub(super) creditors: SortedSet<Conn>,
     pub(super) missed: MissedMessages,
+    /// The payloads of the present turn.
+    pub(crate) sent: Payloads,
     pub(super) timers: Timers<PlumtreeTimer>,
     pub(super) counters: Counters,
 }
@@ -298,6 +300,7 @@ impl Plumtree {
             downlink: DownlinkRate::default(),
             creditors: SortedSet::new(),
             missed: MissedMessages::default(),
+            sent: Payloads::default(),
             timers: Timers::default(),
             counters: Counters::default(),
         }
@@ -602,7 +605,7 @@ impl Plumtree {
         let push = self.choose_links(turn, from, (tag, announcement), gossip.payload.len());
         self.counters.payloads_sent += push.len() as u64;
         if self.flaw == Flaw::ForwardTwice {
-            turn.send_many(push.clone(), Broadcast::Gossip(gossip.clone()));
+            self.sent.send_gossip(turn, push.clone(), gossip.clone());
         }
         turn.log(match peer {
             Some(from) => Event::GossipReceived { message: gossip.payload.clone(), from },
@@ -610,7 +613,7 @@ impl Plumtree {
         });
         let delivery = Delivery { id, gossip: gossip.clone(), from: peer };
         turn.reply(PeerReply::Deliver(delivery));
-        turn.send_many(push, Broadcast::Gossip(gossip));
+        self.sent.send_gossip(turn, push, gossip);
         id
     }
 
@@ -856,7 +859,7 @@ impl Plumtree {
                 };
                 link.mark_sent(position);
                 self.counters.payloads_sent += 1;
-                turn.send(*conn, Broadcast::Gossip(entry.outgoing(turn.now)));
+                self.sent.send_gossip(turn, vec![*conn], entry.outgoing(turn.now));
             }
         }
     }

@@ -14,9 +14,11 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::Message;
-use crate::proto::message::signal::{Intake, Signal};
+use crate::proto::message::signal::{Exchange, Intake, Signal};
+use crate::proto::message::{Broadcast, Envelope, Gossip};
 
+/// Approximate bytes of a gossip message without its payload and its signature.
+const GOSSIP_BYTES: usize = 40;
 /// Bytes from which a payload is offered and not pushed. An offer costs a round trip and some hundred
 /// bytes.
 pub(crate) const LARGE: usize = 8 << 10;
@@ -179,6 +181,42 @@ impl Pace {
     }
 }
 
+#[derive(Debug)]
+enum Sent {
+    Bytes(Conn, usize),
+    EndOfOffer(Conn),
+}
+
+/// Sends the payloads of gossip or of the store, and notes them for [`Uplink::count`]. They are counted
+/// when the turn ends, because no receipt could have arrived before.
+#[derive(Debug, Default)]
+pub(crate) struct Payloads(Vec<Sent>);
+
+impl Payloads {
+    /// Sends a message that has this many bytes of payload.
+    pub fn send(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conns: Vec<Conn>,
+        message: impl Into<Envelope>,
+        bytes: usize,
+    ) {
+        self.0.extend(conns.iter().map(|conn| Sent::Bytes(*conn, bytes)));
+        turn.send_many(conns, message);
+    }
+
+    pub fn send_gossip(&mut self, turn: &mut PeerTurn<'_>, conns: Vec<Conn>, gossip: Gossip) {
+        let bytes = GOSSIP_BYTES + gossip.payload.len();
+        self.send(turn, conns, Broadcast::Gossip(gossip), bytes);
+    }
+
+    /// Ends an offer of writes, whose payloads have been sent.
+    pub fn send_end(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        self.0.push(Sent::EndOfOffer(conn));
+        turn.send(conn, Exchange::End);
+    }
+}
+
 /// The result of [`Uplink::next_offer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextOffer {
@@ -241,8 +279,17 @@ impl Uplink {
         }
     }
 
-    /// Counts payloads that are sent in this turn.
-    pub fn count_sent(&mut self, now: Time, conn: Conn, bytes: usize) {
+    /// Counts the payloads that a part has sent in this turn.
+    pub fn count(&mut self, now: Time, payloads: &mut Payloads) {
+        for sent in payloads.0.drain(..) {
+            match sent {
+                Sent::Bytes(conn, bytes) => self.count_sent(now, conn, bytes),
+                Sent::EndOfOffer(conn) => self.serve_offer(conn, None),
+            }
+        }
+    }
+
+    fn count_sent(&mut self, now: Time, conn: Conn, bytes: usize) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.sent += bytes as u64;
         let least = if now.since(link.last_mark) < MAX_DELAY { MARK_BYTES.1 } else { MARK_BYTES.0 };
@@ -388,6 +435,6 @@ impl Uplink {
     }
 }
 
-fn mark_of(link: &Outflow) -> Message {
-    Signal::Mark { total: link.marked, served: link.served }.into()
+fn mark_of(link: &Outflow) -> Signal {
+    Signal::Mark { total: link.marked, served: link.served }
 }

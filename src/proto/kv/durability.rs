@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use super::request::{KeyChange, Reply, StoreChange};
 use super::write::Write;
+use crate::proto::gossip::uplink::Payloads;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, DiskRoom};
-use crate::proto::message::{Message, StoreSync};
+use crate::proto::message::{Inspection, StoreSync};
 
 /// Maximum bytes queued for the disk. Beyond it, writes from other replicas are dropped and later
 /// recovered by anti-entropy. Clients are throttled anyway, because they wait for their answers.
@@ -22,29 +23,15 @@ const MAX_UNWRITTEN: usize = 64 << 20;
 pub(super) enum DeferredAction {
     /// Follows the batch with these writes, so it always waits. The replica performs it.
     PushWrites(Vec<Arc<Write>>),
-    Send(Conn, Message),
-    SendAll(Vec<Conn>, StoreSync),
+    /// Send an answer to an inspection.
+    Show(Conn, Inspection),
+    Send(Vec<Conn>, StoreSync),
+    EndOffer(Conn),
     Close(Conn),
     Answer(u64, Reply),
     Operated(u64, OperatorReply),
     /// Report changes to the program that follows the store, with the number of omitted changes.
     NotifyFollower(Vec<KeyChange>, u64),
-}
-
-impl DeferredAction {
-    /// Returns the writes to push, if that is the action.
-    fn perform(self, turn: &mut PeerTurn<'_>) -> Option<Vec<Arc<Write>>> {
-        match self {
-            DeferredAction::PushWrites(writes) => return Some(writes),
-            DeferredAction::Send(conn, message) => turn.send(conn, message),
-            DeferredAction::SendAll(conns, message) => turn.send_many(conns, message),
-            DeferredAction::Close(conn) => turn.close(conn),
-            DeferredAction::Answer(token, reply) => turn.stored(token, reply),
-            DeferredAction::Operated(token, outcome) => turn.operated(token, outcome),
-            DeferredAction::NotifyFollower(changes, missed) => turn.changed(changes, missed),
-        }
-        None
-    }
 }
 
 /// The batches that are not on disk yet, and the actions that wait for them.
@@ -57,6 +44,8 @@ pub(super) struct DurableQueue {
     deferred: VecDeque<(u64, DeferredAction)>,
     /// None if the host does not report it.
     pub room: Option<DiskRoom>,
+    /// The payloads of the present turn.
+    pub sent: Payloads,
 }
 
 impl DurableQueue {
@@ -77,7 +66,8 @@ impl DurableQueue {
             self.unwritten.1 -= self.unwritten.0.pop_front().unwrap_or(0);
         }
         while self.deferred.front().is_some_and(|(batch, _)| *batch <= self.durable) {
-            if let Some(writes) = self.deferred.pop_front()?.1.perform(turn) {
+            let (_, action) = self.deferred.pop_front()?;
+            if let Some(writes) = self.perform(turn, action) {
                 return Some(writes);
             }
         }
@@ -102,7 +92,7 @@ impl DurableQueue {
     /// Whether writes for this link wait for the disk.
     pub fn has_writes_for(&self, link: Conn) -> bool {
         self.deferred.iter().any(|(_, action)| {
-            matches!(action, DeferredAction::Send(conn, Message::StoreSync(StoreSync::Writes(_))) if *conn == link)
+            matches!(action, DeferredAction::Send(conns, StoreSync::Writes(_)) if *conns == [link])
         })
     }
 
@@ -119,19 +109,39 @@ impl DurableQueue {
     /// Runs an action once all batches given to the disk so far are durable.
     pub fn when_durable(&mut self, turn: &mut PeerTurn<'_>, later: DeferredAction) {
         if self.durable == self.batches_used {
-            later.perform(turn);
+            self.perform(turn, later);
         } else {
             self.deferred.push_back((self.batches_used, later));
         }
     }
 
     /// Sends a message over a link once all batches given to the disk so far are durable.
-    pub fn send_when_durable(
+    pub fn send_when_durable(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, message: StoreSync) {
+        self.when_durable(turn, DeferredAction::Send(vec![conn], message));
+    }
+
+    /// Sends a message now, and counts its writes or versions.
+    pub fn send(&mut self, turn: &mut PeerTurn<'_>, conns: Vec<Conn>, message: StoreSync) {
+        let bytes = message.payload_bytes();
+        self.sent.send(turn, conns, message, bytes);
+    }
+
+    /// Returns the writes to push, if that is the action.
+    fn perform(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        message: impl Into<Message>,
-    ) {
-        self.when_durable(turn, DeferredAction::Send(conn, message.into()));
+        action: DeferredAction,
+    ) -> Option<Vec<Arc<Write>>> {
+        match action {
+            DeferredAction::PushWrites(writes) => return Some(writes),
+            DeferredAction::Show(conn, answer) => turn.send(conn, answer),
+            DeferredAction::Send(conns, message) => self.send(turn, conns, message),
+            DeferredAction::EndOffer(conn) => self.sent.send_end(turn, conn),
+            DeferredAction::Close(conn) => turn.close(conn),
+            DeferredAction::Answer(token, reply) => turn.stored(token, reply),
+            DeferredAction::Operated(token, outcome) => turn.operated(token, outcome),
+            DeferredAction::NotifyFollower(changes, missed) => turn.changed(changes, missed),
+        }
+        None
     }
 }

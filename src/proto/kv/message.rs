@@ -11,6 +11,7 @@ use crate::proto::base::frames::frames;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::gossip::Runs;
+use crate::proto::message::signal::Exchange;
 
 /// Approximate bytes of writes or versions in one frame. It is far below the longest frame, so that
 /// other messages can be sent in between.
@@ -61,49 +62,26 @@ pub enum StoreSync {
     },
 }
 
-/// A step in an offer of writes. It is sent as a `SnapshotPart` of round 0, which no snapshot has. So
-/// earlier releases ignore it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Exchange {
-    /// The sender has this context, and room to send writes.
-    Offer = 0,
-    /// The sender requests the writes beyond this context.
-    Accept = 1,
-    /// The sender has this context, and needs no writes from the receiver now.
-    Decline = 2,
-    /// The requested writes have been sent.
-    End = 3,
+/// Any message of a neighbour's replica.
+#[derive(Debug)]
+pub(crate) enum ReplicaMessage {
+    Sync(StoreSync),
+    Exchange(Exchange),
 }
 
-impl Exchange {
-    /// The message that carries this step.
-    pub fn with(self, context: VersionVector) -> StoreSync {
-        StoreSync::SnapshotPart {
-            round: 0,
-            part: self as u64,
-            context,
-            lamport: 0,
-            seals: Vec::new(),
-            standing: Vec::new(),
-            entries: Vec::new(),
-            more: false,
-        }
+impl From<StoreSync> for ReplicaMessage {
+    fn from(message: StoreSync) -> Self {
+        Self::Sync(message)
+    }
+}
+
+impl From<Exchange> for ReplicaMessage {
+    fn from(step: Exchange) -> Self {
+        Self::Exchange(step)
     }
 }
 
 impl StoreSync {
-    /// The step of an offer that this message carries, with its context.
-    pub(crate) fn exchange(&self) -> Option<(Exchange, &VersionVector)> {
-        let Self::SnapshotPart { round: 0, part, context, .. } = self else { return None };
-        let steps = [Exchange::Offer, Exchange::Accept, Exchange::Decline, Exchange::End];
-        Some((steps.into_iter().find(|step| *step as u64 == *part)?, context))
-    }
-
-    /// Whether this message may overtake writes.
-    pub(crate) fn goes_ahead(&self) -> bool {
-        matches!(self.exchange(), Some((Exchange::Accept | Exchange::Decline, _)))
-    }
-
     /// Approximate bytes of the writes or versions in this message.
     pub(crate) fn payload_bytes(&self) -> usize {
         match self {

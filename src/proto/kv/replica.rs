@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::durability::{DeferredAction, DurableQueue};
-use super::message::FRAME;
+use super::message::{FRAME, ReplicaMessage};
 use super::neighbour_limits::{AnnouncedContext, Limits, NeighbourLimits};
 pub use super::request::{KeyChange, Request, StoreChange, StoreCounters, StoreError};
 use super::seal;
@@ -38,6 +38,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::base::version_vector::{Dot, Seen, VersionVector};
 pub use crate::proto::gossip::Paths;
+use crate::proto::gossip::uplink::Payloads;
 use crate::proto::machine::config::StoreConfig;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorReply};
@@ -394,7 +395,7 @@ impl Replication {
             }
         };
         for message in messages {
-            self.durability.send_when_durable(turn, conn, message);
+            self.durability.when_durable(turn, DeferredAction::Show(conn, message));
         }
         self.durability.when_durable(turn, DeferredAction::Close(conn));
     }
@@ -416,7 +417,7 @@ impl Replication {
         let settled = self.announced.settled(turn.now);
         let latest = expiry::exported(self.store.latest_beyond(settled, MAX_HANDED_OVER), turn.now);
         for frame in frames(latest, FRAME, |write| write.size()) {
-            let later = DeferredAction::SendAll(paths.all.clone(), StoreSync::Writes(frame));
+            let later = DeferredAction::Send(paths.all.clone(), StoreSync::Writes(frame));
             self.durability.when_durable(turn, later);
         }
     }
@@ -446,12 +447,17 @@ impl Replication {
         self.schedule_step(self.now);
     }
 
+    /// The payloads of the present turn.
+    pub(crate) fn sent(&mut self) -> &mut Payloads {
+        &mut self.durability.sent
+    }
+
     /// Handles a message about the store. Returns a breach if it is invalid.
     pub(crate) fn on_message(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
-        message: StoreSync,
+        message: ReplicaMessage,
         paths: &Paths,
     ) -> Result<(), Breach> {
         self.now = turn.now;
@@ -467,12 +473,13 @@ impl Replication {
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
-        message: StoreSync,
+        message: ReplicaMessage,
         paths: &Paths,
     ) -> Result<(), Breach> {
-        if let Some(step) = message.exchange() {
-            return step.1.is_sane().then(|| self.on_exchange(turn, conn, step)).ok_or(Breach);
-        }
+        let message = match message {
+            ReplicaMessage::Sync(message) => message,
+            ReplicaMessage::Exchange(step) => return self.on_exchange(turn, conn, &step),
+        };
         match message {
             StoreSync::Write(write) => self.on_writes(turn, conn, vec![write], paths),
             StoreSync::Writes(writes) => self.on_writes(turn, conn, writes, paths),

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::RequestId;
 use crate::proto::base::address::Addr;
-use crate::proto::message::claims::{FencingToken, MAX_NAME, MAX_NAMES};
+use crate::proto::base::time::Time;
+use crate::proto::message::claims::{FencingToken, MAX_NAME, MAX_NAMES, NamedClaim};
 
 /// The lease of a claim that names none.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
@@ -34,21 +36,40 @@ pub enum ClaimTerm {
     Ttl(Duration),
 }
 
-/// A command for [`PeerMachine::handle_claim`](crate::proto::peer::PeerMachine::handle_claim). The reply
-/// repeats `command`, and `PeerCommand::CancelClaim` with that number ends a claim or a watch.
+/// A command about claims. The reply repeats its `request`.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum ClaimCommand {
-    /// Claim a name. Answered with `PeerReply::Claimed`.
-    Claim { command: u64, request: ClaimRequest, term: ClaimTerm },
-    /// Let the claim with this token end after `ttl` from now. Answered with `PeerReply::Claimed`.
-    Renew { command: u64, name: Arc<str>, token: FencingToken, ttl: Duration },
-    /// Take the name from the claim that holds it at this peer.
-    Revoke { name: Arc<str> },
-    /// Look up the holder of a name. Answered with `PeerReply::Claims`, and with `watches` again after
-    /// each change.
-    Look { command: u64, name: Arc<str>, watches: bool },
+    /// Claim a name. Answered with [`ClaimReply::Claimed`].
+    Claim { request: RequestId, claim: ClaimRequest, term: ClaimTerm },
+    /// Let the claim with this token end after `ttl` from now. Answered with [`ClaimReply::Claimed`].
+    Renew { request: RequestId, name: Arc<str>, token: FencingToken, ttl: Duration },
+    /// Give up the name if it was granted with this token.
+    Release { name: Arc<str>, token: FencingToken },
+    /// As `Release`. Without a token, take the name from any claim that holds it at this peer. Answered
+    /// with [`ClaimReply::Ended`].
+    End { request: RequestId, name: Arc<str>, token: Option<FencingToken> },
+    /// End the claim or the watch of this request, whether it is still pending or was granted.
+    Cancel { request: RequestId },
+    /// Look up the holder of a name, or of all names. Answered with [`ClaimReply::Found`], and with
+    /// `watches` again after each change.
+    Look { request: RequestId, name: Option<Arc<str>>, watches: bool },
+}
+
+/// A peer's reply to a [`ClaimCommand`], or a notification about a claim that it holds.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ClaimReply {
+    /// The fencing token, or why the name was not granted.
+    Claimed { request: RequestId, result: Result<FencingToken, ClaimError> },
+    /// A claim is valid up to this time now. The first one of a claim comes just before its grant.
+    Valid { name: Arc<str>, token: FencingToken, until: Time },
+    /// This peer no longer holds the claim with this token.
+    Lost { name: Arc<str>, token: FencingToken },
+    /// Whether this peer held the claim that was to be ended.
+    Ended { request: RequestId, was_held: bool },
+    /// The claims that members hold, in order of name, or why they are unknown.
+    Found { request: RequestId, claims: Result<Vec<NamedClaim>, ClaimError> },
 }
 
 /// Why a name was not granted.
@@ -92,7 +113,7 @@ pub struct StoredClaim {
     pub name: Arc<str>,
     /// The token of this seed's vote. Without a vote it is the greatest known token. In the entry
     /// without a name it is the greatest token of the forgotten names.
-    pub token: FencingToken,
+    pub token: u64,
     /// The peer that has this seed's vote.
     pub holder: Option<Addr>,
     /// The lease of this seed's vote in milliseconds. Without a vote it is the token up to which all

@@ -158,7 +158,7 @@ mod tests {
         let peer: Addr = ([127, 0, 0, 1], 6000).into();
         let start = Time::from_millis(1_800_000_000_000);
         let mut clocks = Clocks::default();
-        let mut lines: Vec<crate::proto::machine::Effect<(), ()>> = Vec::new();
+        let mut lines: Vec<crate::proto::machine::interface::Effect<(), ()>> = Vec::new();
         for minute in 0..=120_u64 {
             let now = start + Duration::from_secs(minute * 60);
             let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
@@ -175,7 +175,7 @@ mod tests {
         let peer: Addr = ([127, 0, 0, 1], 6000).into();
         let start = Time::from_millis(1_800_000_000_000);
         let mut clocks = Clocks::default();
-        let mut lines: Vec<crate::proto::machine::Effect<(), ()>> = Vec::new();
+        let mut lines: Vec<crate::proto::machine::interface::Effect<(), ()>> = Vec::new();
         for minute in 0..120_u64 {
             let now = start + Duration::from_secs(minute * 60);
             let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
@@ -191,7 +191,7 @@ mod tests {
         let peer: Addr = ([127, 0, 0, 1], 6000).into();
         let now = Time::from_millis(1_800_000_000_000);
         let mut clocks = Clocks::default();
-        let mut lines: Vec<crate::proto::machine::Effect<(), ()>> = Vec::new();
+        let mut lines: Vec<crate::proto::machine::interface::Effect<(), ()>> = Vec::new();
         clocks.pause_after_sleep(now);
         clocks.observe(&mut Turn { now, ahead: 0, effects: &mut lines }, peer, 1);
         assert_eq!((clocks.worst(), lines.len()), (0, 0), "it lay in a buffer meanwhile");
@@ -210,7 +210,7 @@ mod tests {
     fn strangers_with_wrong_clocks_fill_neither_the_log_nor_memory() {
         let now = Time::from_millis(1_800_000_000_000);
         let mut clocks = Clocks::default();
-        let mut lines: Vec<crate::proto::machine::Effect<(), ()>> = Vec::new();
+        let mut lines: Vec<crate::proto::machine::interface::Effect<(), ()>> = Vec::new();
         let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
         for port in 1..=u16::MAX {
             clocks.observe(turn, ([127, 0, 0, 1], port).into(), u64::MAX);

@@ -1,15 +1,15 @@
 //! Commands to the peer and seed machines, their replies, and the changes that a seed persists.
-//! They fill in the associated types of [`Machine`](super::Machine).
+//! They fill in the associated types of [`StateMachine`](super::interface::StateMachine).
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Conn;
-use super::claims::{ClaimError, ClaimRequest, StoredClaim};
+pub use super::calls::ReplyTo;
+use super::calls::{CallCommand, CallReply};
+use super::claims::{ClaimCommand, ClaimError, ClaimReply, ClaimRequest, StoredClaim};
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::sorted::sort_by_key;
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::request::{KeyChange, Reply, Request};
 use crate::proto::membership::change::BootstrapStage;
@@ -20,6 +20,51 @@ use crate::proto::message::Gossip;
 use crate::proto::message::claims::NamedClaim;
 use crate::proto::message::id::MessageId;
 use crate::proto::message::seed::AcceptorState;
+
+/// A command to a peer. Unlike [`PeerCommand`] it may gain variants.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ToPeerMachine {
+    /// A released command that has no successor. `From` converts any released command.
+    Base(PeerCommand),
+    Claim(ClaimCommand),
+    Call(CallCommand),
+}
+
+/// A command to a seed. Unlike [`SeedCommand`] it may gain variants.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ToSeedMachine {
+    Base(SeedCommand),
+}
+
+/// A peer's reply to a command, or a notification for its program. Unlike [`PeerReply`] it may gain
+/// variants.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ToHost {
+    /// A released reply that has no successor.
+    Base(PeerReply),
+    Claim(ClaimReply),
+    Call(CallReply),
+    /// This many messages were dropped before this peer could fetch them.
+    Missed(u64),
+}
+
+macro_rules! into_outer {
+    ($($outer:ident::$variant:ident($inner:ident))*) => {$(
+        impl From<$inner> for $outer {
+            fn from(inner: $inner) -> Self {
+                Self::$variant(inner)
+            }
+        }
+    )*};
+}
+
+into_outer! {
+    ToPeerMachine::Claim(ClaimCommand) ToPeerMachine::Call(CallCommand) ToSeedMachine::Base(SeedCommand)
+    ToHost::Base(PeerReply) ToHost::Claim(ClaimReply) ToHost::Call(CallReply)
+}
 
 /// A command to a peer. The reply repeats its `token`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -92,19 +137,6 @@ pub enum PeerReply {
     Members { events: Arc<[MemberEvent]>, but: Addr },
 }
 
-/// Identifies a received direct request, so that the application can reply to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct ReplyTo {
-    /// None if the application at this peer is the caller.
-    pub(crate) conn: Option<Conn>,
-    pub(crate) number: u64,
-}
-
-/// The number by which a host matches a reply to its command. The commands and replies above carry it
-/// as `token`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct CommandId(pub u64);
-
 /// A command to a seed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SeedCommand {
@@ -146,7 +178,7 @@ impl KeptLists {
                     self.lists.retain(|kept| kept.number != list.number);
                     self.lists.push(list.clone());
                 }
-                sort_by_key(&mut self.lists, |list| list.number);
+                crate::proto::base::sorted::sort_by_key(&mut self.lists, |list| list.number);
             }
             SeedChange::Vow(vow) => self.vow = vow.clone(),
             SeedChange::Config(written) => self.config = Some(*written),

@@ -4,15 +4,16 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use super::commands::{MemberEvent, PeerReply, SeedChange};
+use super::Conn;
+use super::commands::{MemberEvent, PeerReply, SeedChange, ToHost};
 use super::event::{Event, Severity};
+use super::interface::Effect;
 use super::operator::OperatorReply;
-use super::{Conn, Effect};
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::{KeyChange, Reply, StoreChange};
-use crate::proto::message::{Answer, Hello, Message, Refusal, Refused, Welcome};
+use crate::proto::message::{Answer, Envelope, Greeting, Refusal, Refused, Response, Welcome};
 
 /// A turn of a machine with replies `R` and durable changes `K`.
 pub(crate) struct Turn<'a, R, K> {
@@ -23,7 +24,7 @@ pub(crate) struct Turn<'a, R, K> {
 }
 
 /// A turn of a peer.
-pub(crate) type PeerTurn<'a> = Turn<'a, PeerReply, StoreChange>;
+pub(crate) type PeerTurn<'a> = Turn<'a, ToHost, StoreChange>;
 
 /// A turn of a seed. A seed has no replies, because it answers only over its links.
 pub(crate) type SeedTurn<'a> = Turn<'a, Infallible, SeedChange>;
@@ -34,12 +35,12 @@ impl<R, K> Turn<'_, R, K> {
         self.now.shifted(self.ahead)
     }
 
-    pub fn send(&mut self, conn: Conn, message: impl Into<Message>) {
+    pub fn send(&mut self, conn: Conn, message: impl Into<Envelope>) {
         self.effects.push(Effect::Send { conn, message: message.into() });
     }
 
     /// Sends one message over several connections. Does nothing if there are none.
-    pub fn send_many(&mut self, mut conns: Vec<Conn>, message: impl Into<Message>) {
+    pub fn send_many(&mut self, mut conns: Vec<Conn>, message: impl Into<Envelope>) {
         match conns.len() {
             0 => {}
             1 => {
@@ -52,8 +53,8 @@ impl<R, K> Turn<'_, R, K> {
     }
 
     /// Opens a connection, and adds the time to the hello.
-    pub fn open(&mut self, conn: Conn, to: Addr, mut hello: Hello, within: Duration) {
-        hello.clock = self.wall().millis();
+    pub fn open(&mut self, conn: Conn, to: Addr, mut hello: Greeting, within: Duration) {
+        hello.base.clock = self.wall().millis();
         self.effects.push(Effect::Open { conn, to, hello, within });
     }
 
@@ -73,11 +74,14 @@ impl<R, K> Turn<'_, R, K> {
     /// Accepts a caller, and adds the time to the welcome.
     pub fn welcome(&mut self, conn: Conn, mut welcome: Welcome) {
         welcome.clock = self.wall().millis();
-        self.effects.push(Effect::Answer { conn, answer: Answer::Welcome(welcome) });
+        self.respond(conn, Answer::Welcome(welcome).into());
     }
 
     pub fn refuse(&mut self, conn: Conn, reason: Refused, others: Vec<Addr>) {
-        let answer = Answer::Refused(Refusal { reason, others });
+        self.respond(conn, Answer::Refused(Refusal { reason, others }).into());
+    }
+
+    pub fn respond(&mut self, conn: Conn, answer: Response) {
         self.effects.push(Effect::Answer { conn, answer });
     }
 
@@ -119,8 +123,8 @@ impl<R, K> Turn<'_, R, K> {
 
 impl PeerTurn<'_> {
     /// Sends a reply or a report to the program in which the peer is embedded.
-    pub fn reply(&mut self, reply: PeerReply) {
-        self.effects.push(Effect::Reply(reply));
+    pub fn reply(&mut self, reply: impl Into<ToHost>) {
+        self.effects.push(Effect::Reply(reply.into()));
     }
 
     /// Answers a request to the store.

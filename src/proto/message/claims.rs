@@ -1,15 +1,11 @@
-//! The messages between a peer and a seed about claims, and their forms on the wire.
-//!
-//! Every message has the form of one of [`Claims`], so protocol version 10 carries them all. A seed
-//! that keeps no lines refuses token 0, and the refusal shows whether the name is free. So the messages
-//! about lines are requests for token 0 (docs/protocol.md, 2.12).
+//! The messages about claims, between a peer and a seed and between seeds.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::breach::Breach;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 
@@ -28,14 +24,21 @@ pub(crate) const REPEAT: Duration = Duration::from_millis(200);
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of one grant of a name. It rises with each grant.
-pub(crate) type FencingToken = u64;
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct FencingToken(pub u64);
+
+impl fmt::Display for FencingToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 /// One entry in the list of held names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NamedClaim {
     pub name: Arc<str>,
     /// The fencing token of the latest grant. It rises with each grant of the name.
-    pub token: FencingToken,
+    pub token: u64,
     /// None once the name is free again.
     pub holder: Option<Addr>,
     /// Milliseconds until the lease ends, unless the holder renews it.
@@ -60,20 +63,20 @@ pub enum ClaimVote {
     /// The seed grants the name, and has that on disk.
     Granted,
     /// Another claim has the seed's vote.
-    Held { by: Addr, token: FencingToken },
+    Held { by: Addr, token: u64 },
     /// An earlier grant had a greater token. The value is the least that this seed accepts.
     Low(u64),
     /// The seed may not vote on names yet.
     Unready,
 }
 
-/// Messages about claims, as they are on the wire. The head of this file has the meaning of token 0.
+/// The messages about claims of protocol version 10. Later versions use only the `Table` between seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Claims {
     /// A peer requests a name from a seed, or renews its lease.
     Request {
         name: Arc<str>,
-        token: FencingToken,
+        token: u64,
         /// The lease in milliseconds.
         lease: u64,
         /// Number of the seed list by which the peer counts the quorum.
@@ -86,9 +89,9 @@ pub enum Claims {
         holds: bool,
     },
     /// The answer of a seed.
-    Answer { name: Arc<str>, token: FencingToken, sent: u64, vote: ClaimVote },
+    Answer { name: Arc<str>, token: u64, sent: u64, vote: ClaimVote },
     /// A peer gives a name up. `held` is false if it only withdraws a request.
-    Release { name: Arc<str>, token: FencingToken, held: bool },
+    Release { name: Arc<str>, token: u64, held: bool },
     /// A seed reports that a name is free. `place` is the peer's place among those that wait.
     Free { name: Arc<str>, place: u32 },
     /// A peer requests all names that a seed has.
@@ -103,21 +106,13 @@ pub(crate) fn millis(time: Duration) -> u64 {
 }
 
 /// A number in the line for a name. The least ticket is served first.
-pub(crate) type Ticket = u64;
-
-/// The token of a request that asks for no vote.
-const NO_TOKEN: u64 = 0;
-/// `sent` of the answer to a release. No request is sent at that time.
-const RELEASED: u64 = 0;
-/// `last` of a row whose peer has renewed the vote as the holder.
-const RENEWED: u64 = 0;
-/// The least tokens that stand for [`LineState::Full`] and [`LineState::Opening`].
-const FULL: u64 = 0;
-const OPENING: u64 = u64::MAX;
+pub type Ticket = u64;
+/// The greatest ticket. Every protocol version can carry it.
+pub(crate) const MAX_TICKET: Ticket = Ticket::MAX >> 1;
 
 /// A request for a vote, or for its renewal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct VoteRequest {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct VoteRequest {
     pub name: Arc<str>,
     pub token: FencingToken,
     pub lease: Duration,
@@ -130,8 +125,8 @@ pub(crate) struct VoteRequest {
 }
 
 /// A message of a peer to a seed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ToVoter {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ToVoter {
     /// Requests a [`Report`] on one name. With `watches`, each change is reported as well.
     Read {
         name: Arc<str>,
@@ -158,61 +153,25 @@ pub(crate) enum ToVoter {
 }
 
 impl ToVoter {
-    /// `list` is the number of the seed list by which the peer counts the quorum.
-    pub fn encode(self, list: u64) -> Claims {
-        // The answer repeats only `sent`, so its last bit shows which question is answered.
-        let question = |name, number: u64, is_read: bool, waits| Claims::Request {
-            name,
-            token: NO_TOKEN,
-            lease: millis(LEASES.0),
-            list,
-            sent: number << 1 | u64::from(!is_read),
-            waits,
-            holds: is_read,
-        };
+    /// Whether its name, ticket, lease and token are within their limits.
+    pub(crate) fn is_sane(&self) -> bool {
+        let is_name = |name: &str| (1..=MAX_NAME).contains(&name.len());
         match self {
-            Self::Read { name, number, watches } => question(name, number, true, watches),
-            Self::Wait { name, ticket, stands } => question(name, ticket, false, stands),
-            Self::List { number } => Claims::List { request: number },
-            Self::Request(VoteRequest { name, token, lease, sent, holds, waits }) => {
-                let (lease, sent) = (millis(lease), sent.micros());
-                Claims::Request { name, token, lease, list, sent, waits, holds }
+            Self::Read { name, .. } => is_name(name),
+            Self::Wait { name, ticket, .. } => is_name(name) && *ticket <= MAX_TICKET,
+            Self::Request(VoteRequest { name, token, lease, .. }) => {
+                is_name(name)
+                    && (LEASES.0..=LEASES.1).contains(lease)
+                    && (1..u64::MAX - 1).contains(&token.0)
             }
-            Self::Release { name, token, held } => Claims::Release { name, token, held },
-        }
-    }
-
-    /// Returns the message, and the number of the peer's seed list if the message has one.
-    pub fn decode(message: Claims) -> Result<(Self, Option<u64>), Breach> {
-        match message {
-            Claims::Request { name, token, lease, list, sent, waits, holds } => {
-                let lease = Duration::from_millis(lease);
-                let is_sane = (1..=MAX_NAME).contains(&name.len())
-                    && (LEASES.0..=LEASES.1).contains(&lease)
-                    && token < u64::MAX - 1;
-                let message = match (token, holds) {
-                    _ if !is_sane => return Err(Breach),
-                    (NO_TOKEN, true) => Self::Read { name, number: sent >> 1, watches: waits },
-                    (NO_TOKEN, false) => Self::Wait { name, ticket: sent >> 1, stands: waits },
-                    _ => {
-                        let sent = Time::from_micros(sent);
-                        Self::Request(VoteRequest { name, token, lease, sent, holds, waits })
-                    }
-                };
-                Ok((message, Some(list)))
-            }
-            Claims::Release { name, token, held } => {
-                Ok((Self::Release { name, token, held }, None))
-            }
-            Claims::List { request } => Ok((Self::List { number: request }, None)),
-            Claims::Answer { .. } | Claims::Free { .. } | Claims::Table { .. } => Err(Breach),
+            Self::List { .. } | Self::Release { .. } => true,
         }
     }
 }
 
 /// The state of a name at one seed, for a peer that waits for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LineState {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum LineState {
     /// The name is free, and the peer is first in line. `least` is the least token that is accepted.
     Turn { least: u64 },
     /// The name is free, but the peer `by` is first in line.
@@ -228,16 +187,16 @@ pub(crate) enum LineState {
 }
 
 /// A vote in a [`Report`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ReportedVote {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ReportedVote {
     pub claim: NamedClaim,
     /// Whether the peer has renewed the vote as the holder. Otherwise it may be a mere candidate.
     pub is_renewed: bool,
 }
 
 /// The votes of one seed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Report {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Report {
     /// The number of the `Read` or `List`.
     pub number: u64,
     /// The name, if the report is on one name and has no vote.
@@ -248,6 +207,19 @@ pub(crate) struct Report {
 }
 
 impl Report {
+    /// The report of a seed without lines, which names only the holder and the token of its vote.
+    pub(crate) fn of_holder(number: u64, name: Arc<str>, voted: Option<(Addr, u64)>) -> Self {
+        let mut report = Self { number, free: None, last_ticket: 0, votes: Vec::new() };
+        match voted {
+            Some((holder, token)) => {
+                let claim = NamedClaim { name, token, holder: Some(holder), lease: 0 };
+                report.votes.push(ReportedVote { claim, is_renewed: false });
+            }
+            None => report.free = Some(name),
+        }
+        report
+    }
+
     /// The name of a report on one name.
     pub fn name(&self) -> Option<&Arc<str>> {
         self.free.as_ref().or_else(|| Some(&self.votes.first()?.claim.name))
@@ -255,8 +227,8 @@ impl Report {
 }
 
 /// A message of a seed to a peer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ToClaimant {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ToClaimant {
     Report(Report),
     /// Answers a `Wait`. It is also sent when the peer's turn begins or ends.
     Line {
@@ -281,159 +253,14 @@ pub(crate) enum ToClaimant {
         name: Arc<str>,
         place: u32,
     },
-}
-
-impl ToClaimant {
-    pub fn encode(self) -> Claims {
-        match self {
-            Self::Report(Report { number, free, last_ticket, votes }) => {
-                let row = |ReportedVote { claim, is_renewed }| {
-                    let NamedClaim { name, token, holder, lease } = claim;
-                    let votes = holder.map(|holder| (holder, token, lease)).into_iter().collect();
-                    let last = if is_renewed { RENEWED } else { token };
-                    TableRow { name, last, ended: 0, votes }
-                };
-                let free = free.map(|name| TableRow { name, last: 0, ended: 0, votes: Vec::new() });
-                let rows = votes.into_iter().map(row).chain(free).collect();
-                Claims::Table { request: Some(number), floor: last_ticket, rows }
-            }
-            Self::Line { name, ticket, state } => {
-                let vote = match state {
-                    LineState::Turn { least } => ClaimVote::Low(least),
-                    LineState::Behind { by } => ClaimVote::Held { by, token: NO_TOKEN },
-                    LineState::Voted { by, token } => ClaimVote::Held { by, token },
-                    LineState::Opening => ClaimVote::Low(OPENING),
-                    LineState::Full => ClaimVote::Low(FULL),
-                    LineState::Unready => ClaimVote::Unready,
-                };
-                Claims::Answer { name, token: NO_TOKEN, sent: ticket << 1 | 1, vote }
-            }
-            Self::Vote { name, token, sent, vote } => {
-                Claims::Answer { name, token, sent: sent.micros(), vote }
-            }
-            Self::Released { name, token } => {
-                Claims::Answer { name, token, sent: RELEASED, vote: ClaimVote::Unready }
-            }
-            Self::Free { name, place } => Claims::Free { name, place },
-        }
-    }
-
-    /// `own` is this peer's claim of a name. A seed without lines leaves that out when it answers a
-    /// `Read`. Returns None if such a seed cannot answer yet.
-    pub fn decode(
-        message: Claims,
-        own: impl FnOnce(&Arc<str>) -> Option<(Addr, u64)>,
-    ) -> Result<Option<Self>, Breach> {
-        Ok(Some(match message {
-            Claims::Answer { name, token: NO_TOKEN, sent, vote } if sent & 1 == 1 => {
-                let state = match vote {
-                    ClaimVote::Low(FULL) => LineState::Full,
-                    ClaimVote::Low(OPENING) => LineState::Opening,
-                    ClaimVote::Low(least) => LineState::Turn { least },
-                    ClaimVote::Held { by, token: NO_TOKEN } => LineState::Behind { by },
-                    ClaimVote::Held { by, token } => LineState::Voted { by, token },
-                    ClaimVote::Granted | ClaimVote::Unready => LineState::Unready,
-                };
-                Self::Line { name, ticket: sent >> 1, state }
-            }
-            Claims::Answer { name, token: NO_TOKEN, sent, vote } => {
-                let voted = match vote {
-                    ClaimVote::Held { by, token } => Some((by, token)),
-                    ClaimVote::Low(_) => own(&name),
-                    ClaimVote::Granted | ClaimVote::Unready => return Ok(None),
-                };
-                let votes = voted.map(|(holder, token)| (holder, token, 0)).into_iter().collect();
-                let row = TableRow { name, last: u64::MAX, ended: 0, votes };
-                Self::Report(report(sent >> 1, 0, vec![row]))
-            }
-            Claims::Answer { name, token, sent: RELEASED, .. } => Self::Released { name, token },
-            Claims::Answer { name, token, sent, vote } => {
-                Self::Vote { name, token, sent: Time::from_micros(sent), vote }
-            }
-            Claims::Free { name, place } => Self::Free { name, place },
-            Claims::Table { request: Some(number), floor, rows } => {
-                Self::Report(report(number, floor, rows))
-            }
-            _ => return Err(Breach),
-        }))
-    }
-}
-
-fn report(number: u64, last_ticket: Ticket, rows: Vec<TableRow>) -> Report {
-    let mut report = Report { number, free: None, last_ticket, votes: Vec::new() };
-    for TableRow { name, last, votes, .. } in rows {
-        match votes.first() {
-            Some(&(holder, token, lease)) => {
-                let claim = NamedClaim { name, token, holder: Some(holder), lease };
-                report.votes.push(ReportedVote { claim, is_renewed: last == RENEWED });
-            }
-            None => report.free = Some(name),
-        }
-    }
-    report
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn name() -> Arc<str> {
-        "leader".into()
-    }
-
-    #[test]
-    fn each_peer_message_round_trips() {
-        let (lease, sent) = (LEASES.1, Time::from_micros(9));
-        for flag in [false, true] {
-            let request =
-                VoteRequest { name: name(), token: 7, lease, sent, holds: flag, waits: !flag };
-            for message in [
-                ToVoter::Read { name: name(), number: 5, watches: flag },
-                ToVoter::List { number: 5 },
-                ToVoter::Wait { name: name(), ticket: 1 << 52, stands: flag },
-                ToVoter::Request(request.clone()),
-                ToVoter::Release { name: name(), token: 7, held: flag },
-            ] {
-                assert_eq!(ToVoter::decode(message.clone().encode(3)).unwrap().0, message);
-            }
-        }
-    }
-
-    #[test]
-    fn each_seed_message_round_trips() {
-        let by: Addr = ([127, 0, 0, 1], 6000).into();
-        let claim = NamedClaim { name: name(), token: 7, holder: Some(by), lease: 9 };
-        let votes =
-            [false, true].map(|is_renewed| ReportedVote { claim: claim.clone(), is_renewed });
-        let states = [
-            LineState::Turn { least: 1 },
-            LineState::Behind { by },
-            LineState::Voted { by, token: 7 },
-            LineState::Opening,
-            LineState::Full,
-            LineState::Unready,
-        ];
-        let (sent, vote) = (Time::from_micros(9), ClaimVote::Low(8));
-        let others = [
-            ToClaimant::Report(Report {
-                number: 4,
-                free: None,
-                last_ticket: 3,
-                votes: votes.into(),
-            }),
-            ToClaimant::Report(Report {
-                number: 4,
-                free: Some(name()),
-                last_ticket: 3,
-                votes: vec![],
-            }),
-            ToClaimant::Vote { name: name(), token: 7, sent, vote },
-            ToClaimant::Released { name: name(), token: 7 },
-            ToClaimant::Free { name: name(), place: 2 },
-        ];
-        let lines = states.map(|state| ToClaimant::Line { name: name(), ticket: 6, state });
-        for message in lines.into_iter().chain(others) {
-            assert_eq!(ToClaimant::decode(message.clone().encode(), |_| None), Ok(Some(message)));
-        }
-    }
+    /// Answers a `Read`: the name is free, or this peer has the vote. Only a seed without lines sends it.
+    NoRival {
+        name: Arc<str>,
+        number: u64,
+    },
+    /// Answers a `Read`: the seed does not know the votes yet. Only a seed without lines sends it.
+    Unready {
+        name: Arc<str>,
+        number: u64,
+    },
 }

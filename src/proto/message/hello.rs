@@ -1,9 +1,56 @@
-//! The first two messages on a connection: a [`Hello`], and its [`Answer`].
+//! The first two messages on a connection: a [`Greeting`], and its [`Response`].
+
+use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
+use super::lineage::{Introduction, Origin};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
+
+/// The first message on a connection, from the side that opened it. Unlike [`Hello`] it may gain fields.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Greeting {
+    pub base: Hello,
+    /// None with seeds, and from a peer that knows no foundings.
+    pub introduction: Option<Introduction>,
+}
+
+impl From<Hello> for Greeting {
+    fn from(base: Hello) -> Self {
+        Self { base, introduction: None }
+    }
+}
+
+impl Deref for Greeting {
+    type Target = Hello;
+
+    fn deref(&self) -> &Hello {
+        &self.base
+    }
+}
+
+/// The reply to a [`Greeting`]. Unlike [`Answer`] it may gain variants.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Response {
+    Base(Answer),
+    /// The caller is refused, because it belongs to another network without seeds.
+    Stranger(Origin),
+}
+
+impl Response {
+    pub fn is_welcome(&self) -> bool {
+        matches!(self, Self::Base(Answer::Welcome(_)))
+    }
+}
+
+impl From<Answer> for Response {
+    fn from(answer: Answer) -> Self {
+        Self::Base(answer)
+    }
+}
 
 /// Whether a process is a seed or a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -33,7 +80,7 @@ pub enum Purpose {
     Ask,
 }
 
-/// The first message on a connection, from the side that opened it.
+/// The caller of a connection, and its purpose.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Hello {
     /// Name of the network. It keeps two networks on one machine apart.
@@ -42,8 +89,7 @@ pub struct Hello {
     pub list: u64,
     /// SHA-256 over the seeds of that list, or of CONFIG.
     pub seeds: [u8; 32],
-    /// The seeds in the caller's CONFIG. Sent only if `list` is 0 and there are at most 32. In a
-    /// network without seeds it identifies the caller's network instead.
+    /// The seeds in the caller's CONFIG. Sent only if `list` is 0 and there are at most 32.
     pub config: Vec<Addr>,
     pub role: Role,
     /// Address at which the caller listens.

@@ -1,36 +1,73 @@
 //! All messages that are sent over a link.
 //!
-//! A connection opens with a [`Hello`], and the other side returns an [`Answer`]. After a welcome,
-//! [`Message`]s flow both ways. Only `net::codec` converts them to bytes (docs/design/security.md).
+//! A connection opens with a [`Greeting`], and the other side returns a [`Response`]. After a welcome,
+//! [`Envelope`]s flow both ways. Only `net::codec` converts them to bytes (docs/design/security.md).
 
 mod breach;
+#[doc(hidden)]
+pub mod call;
 pub mod claims;
 pub mod gossip;
 mod hello;
 pub mod id;
-pub(crate) mod lineage;
+#[doc(hidden)]
+pub mod lineage;
 pub mod peer;
 pub mod seed;
-pub(crate) mod signal;
+#[doc(hidden)]
+pub mod signal;
 pub mod tags;
 pub mod topic;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::breach::Breach;
+use self::call::Call;
 pub use self::claims::Claims;
+use self::claims::{ToClaimant, ToVoter};
 pub use self::gossip::{
     AntiEntropy, Broadcast, FANOUT, Gossip, Parts, Prefix, Print, Ranges, Runs, Salt, Tag,
 };
-pub use self::hello::{Answer, Hello, Purpose, Refusal, Refused, Role, Welcome};
+pub use self::hello::{
+    Answer, Greeting, Hello, Purpose, Refusal, Refused, Response, Role, Welcome,
+};
+use self::lineage::Founding;
 pub use self::peer::{Calls, Detection, Members, Parting};
 pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
-use self::signal::Signal;
+use self::signal::{Exchange, Signal};
 pub use self::tags::Tags;
 pub use super::kv::message::{Inspection, StoreSync};
 pub use crate::compat::proto::message::*;
+use crate::proto::base::address;
 
-/// A message over an open connection. Each variant holds the messages of one protocol.
+/// A message over an open connection. The position of a variant is its number on the wire, so a new one
+/// is added at the end (CONTRIBUTING.md).
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Envelope {
+    /// The conversations whose types are released, and so cannot grow.
+    Base(Message),
+    /// Controls the flow of gossip over a link.
+    Flow(Signal),
+    /// Controls the flow of writes over a link.
+    Exchange(Exchange),
+    /// A message about claims from a peer to a seed.
+    ToVoter {
+        /// Number of the seed list by which the peer counts the quorum.
+        list: u64,
+        message: ToVoter,
+    },
+    /// A message about claims from a seed to a peer.
+    ToClaimant(ToClaimant),
+    /// Members of a network without seeds, together with foundings of that network.
+    Members { message: Members, foundings: Vec<Founding> },
+    /// A neighbour without seeds requests a probe of its own address.
+    ProbeMe { address: address::Addr, incarnation: address::Incarnation },
+    /// A direct request or its reply.
+    Call(Call),
+}
+
+/// The messages of protocol version 10. Each variant holds those of one conversation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Message {
     /// Checks whether the other side is there. [`Message::Pong`] repeats the number.
@@ -67,50 +104,69 @@ pub enum Message {
     Tags(Tags),
 }
 
-macro_rules! envelope {
-    ($($protocol:ident)*) => {$(
-        impl From<$protocol> for Message {
-            fn from(said: $protocol) -> Self {
-                Message::$protocol(said)
+macro_rules! into_envelope {
+    (base: $($base:ident)*; $($variant:ident($conversation:ident))*) => {
+        $(impl From<$base> for Message {
+            fn from(message: $base) -> Self {
+                Message::$base(message)
             }
         }
-    )*};
+
+        impl From<$base> for Envelope {
+            fn from(message: $base) -> Self {
+                Envelope::Base(Message::$base(message))
+            }
+        })*
+
+        $(impl From<$conversation> for Envelope {
+            fn from(message: $conversation) -> Self {
+                Envelope::$variant(message)
+            }
+        })*
+    };
 }
 
-envelope! {
-    Parting Broadcast AntiEntropy Detection ToSeed ToPeer Council StoreSync Members Inspection
-    Reconfiguration Claims Calls Tags
+into_envelope! {
+    base: Parting Broadcast AntiEntropy Detection ToSeed ToPeer Council StoreSync Members Inspection
+        Reconfiguration Claims Calls Tags;
+    Base(Message) Flow(Signal) Exchange(Exchange) ToClaimant(ToClaimant) Call(Call)
 }
 
-impl From<Signal> for Message {
-    fn from(signal: Signal) -> Self {
-        Message::Broadcast(signal.into())
+impl Envelope {
+    /// A message about members, with the foundings if there are any.
+    pub(crate) fn members(message: Members, foundings: Vec<Founding>) -> Self {
+        if foundings.is_empty() { message.into() } else { Self::Members { message, foundings } }
     }
-}
 
-impl Message {
     /// Whether this message may jump the connection's send queue, as messages about liveness,
     /// membership and flow do. `Parting` may not: it ends the connection, so earlier data must arrive first.
     pub fn goes_ahead(&self) -> bool {
         match self {
-            Message::Ping(_)
-            | Message::Pong(_)
-            | Message::Detection(_)
-            | Message::Members(_)
-            | Message::ToSeed(_)
-            | Message::ToPeer(_)
-            | Message::Council(_)
-            | Message::Reconfiguration(_)
-            | Message::Claims(_) => true,
-            Message::Broadcast(Broadcast::Have(have)) => Signal::goes_ahead(have),
-            Message::StoreSync(message) if message.goes_ahead() => true,
-            Message::Parting(_)
-            | Message::Broadcast(_)
-            | Message::AntiEntropy(_)
-            | Message::StoreSync(_)
-            | Message::Inspection(_)
-            | Message::Calls(_)
-            | Message::Tags(_) => false,
+            Self::Base(message) => match message {
+                Message::Ping(_)
+                | Message::Pong(_)
+                | Message::Detection(_)
+                | Message::Members(_)
+                | Message::ToSeed(_)
+                | Message::ToPeer(_)
+                | Message::Council(_)
+                | Message::Reconfiguration(_)
+                | Message::Claims(_) => true,
+                Message::Parting(_)
+                | Message::Broadcast(_)
+                | Message::AntiEntropy(_)
+                | Message::StoreSync(_)
+                | Message::Inspection(_)
+                | Message::Calls(_)
+                | Message::Tags(_) => false,
+            },
+            Self::Flow(signal) => !matches!(signal, Signal::Mark { .. }),
+            Self::Exchange(step) => step.goes_ahead(),
+            Self::ToVoter { .. }
+            | Self::ToClaimant(_)
+            | Self::Members { .. }
+            | Self::ProbeMe { .. } => true,
+            Self::Call(_) => false,
         }
     }
 }

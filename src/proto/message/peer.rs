@@ -19,8 +19,7 @@ pub enum Parting {
 /// Messages about a member that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Detection {
-    /// The sender suspects `peer` and requests the receiver to probe it. Without seeds, a peer
-    /// names itself to learn whether its address is reachable.
+    /// The sender suspects `peer` and requests the receiver to probe it.
     SuspectNotice { peer: Addr, incarnation: Incarnation },
     /// The sender has probed `peer` without an answer.
     Witness { peer: Addr, incarnation: Incarnation },
@@ -28,7 +27,7 @@ pub enum Detection {
     Refute { peer: Addr, incarnation: Incarnation },
 }
 
-/// Requests and replies between the applications on two peers.
+/// Direct requests in protocol version 10. Later versions have [`Call`](super::call::Call).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Calls {
     /// A request, with a number that the caller chooses.

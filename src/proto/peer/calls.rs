@@ -3,8 +3,8 @@
 //! A caller opens one connection to a member, and sends all its requests over it. Replies carry the
 //! number of their request, so they may come in any order. A request is sent at most once.
 //!
-//! A program should not work on requests that nobody waits for. So the number of a request also has
-//! its time limit, and a caller closes a connection on which it has given up requests.
+//! A program should not work on requests that nobody waits for. So a request has its
+//! time limit, and a caller closes a connection on which it has given up requests.
 //!
 //! The links of the overlay are not used. Either side may close a link at any time, which would lose
 //! the requests in flight. Large replies would also delay gossip.
@@ -22,16 +22,13 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::commands::{CommandId, PeerReply, ReplyTo};
-use crate::proto::machine::{Conn, OpenResult, Remote};
-use crate::proto::message::{Breach, Calls, Purpose};
+use crate::proto::machine::calls::{CallCommand, CallError, CallReply, ReplyTo};
+use crate::proto::machine::{Conn, OpenResult, Remote, RequestId};
+use crate::proto::message::call::{
+    CALL_NUMBERS, Call, CallKind, MAX_REPLY_TIMEOUT, REPLY_TIMEOUT, Undelivered,
+};
+use crate::proto::message::{Breach, Purpose};
 
-/// Time that a caller waits for a reply by default. A connection is kept this long after its last
-/// request.
-pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time limit of a direct request. A longer one is shortened, because it has to fit into the
-/// number of the request.
-const MAX_REPLY_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Maximum number of this peer's requests that wait for a reply from one member. Each may hold 1 MiB
 /// until it is sent.
 const MAX_PENDING: usize = 1_024;
@@ -55,52 +52,16 @@ const MIN_COUNTED: usize = 4 << 10;
 const MAX_BURST: usize = 4 << 20;
 /// Delay that gathers several reasons to wake up into one turn.
 const SOON: Duration = Duration::from_millis(1);
-/// Number of low bits of a request's number that identify it. The others have its time limit.
-const ID_BITS: u32 = 44;
-/// Unit of the time limit in a request's number, in milliseconds.
-const LIMIT_UNIT: u64 = 10;
 
-/// The end of the reason for a failure, if the request has certainly not reached the other program.
-pub(crate) const NOT_DELIVERED: &str = "; the request was not delivered";
-/// The reason for refusing a request while no program takes any.
-pub(crate) const NOT_SERVED: &str = "no program takes requests at that peer";
-
-/// A command of this peer's program.
-#[derive(Debug)]
-pub(crate) enum CallCommand {
-    /// Send a request, and wait for its reply until `limit` has passed.
-    Call { token: u64, to: Addr, payload: Bytes, limit: Duration },
-    /// The caller no longer waits for this request.
-    Cancel { token: u64 },
-    /// The program will not get these requests, for this reason.
-    Refuse { requests: Vec<ReplyTo>, why: &'static str },
-}
-
-/// The part of a command's or request's number that identifies a request.
-fn id_of(number: u64) -> u64 {
-    number & ((1 << ID_BITS) - 1)
-}
-
-/// The number of a request whose caller waits this much longer.
-fn with_limit(id: u64, limit: Duration) -> u64 {
-    let units = (limit.as_millis() as u64).div_ceil(LIMIT_UNIT).max(1);
-    id | units << ID_BITS
-}
-
-impl ReplyTo {
-    /// Time for which the caller was still going to wait when it sent the request.
-    pub(crate) fn time_limit(self) -> Duration {
-        match self.number >> ID_BITS {
-            0 => REPLY_TIMEOUT, // a caller of an earlier release
-            units => Duration::from_millis(units * LIMIT_UNIT).min(MAX_REPLY_TIMEOUT),
-        }
-    }
+/// The number that a request has on the wire.
+fn number_of(request: RequestId) -> u64 {
+    request.0 % CALL_NUMBERS
 }
 
 /// A request that waits for its reply.
 #[derive(Clone, Copy, Debug)]
 struct PendingCall {
-    command: CommandId,
+    request: RequestId,
     to: Addr,
     /// None if it goes to this peer's own program.
     conn: Option<Conn>,
@@ -123,7 +84,7 @@ struct CallConnection {
 pub(super) struct DirectCalls {
     /// Whether the program accepts requests.
     is_serving: bool,
-    /// The requests that wait for a reply, by `id_of` their command.
+    /// The requests that wait for a reply, by their number.
     pending: SortedMap<u64, PendingCall>,
     /// Their number for each member.
     pending_at: SortedMap<Addr, usize>,
@@ -139,28 +100,27 @@ impl DirectCalls {
         earliest([self.alarm.next(), self.outbox.alarm.next()])
     }
 
-    /// Notes that the program takes requests from now on.
-    pub fn serve(&mut self) {
-        self.is_serving = true;
-    }
-
     pub fn command(&mut self, cx: &mut Context, command: CallCommand) {
         match command {
-            CallCommand::Call { token, to, payload, limit } => {
-                self.call(cx, (CommandId(token), to), payload, limit.min(MAX_REPLY_TIMEOUT));
+            CallCommand::Call { request, to, kind, payload, limit } => {
+                self.call(cx, request, to, kind, payload, limit.min(MAX_REPLY_TIMEOUT));
             }
-            CallCommand::Cancel { token } => self.abandon(cx, id_of(token), "it was cancelled"),
+            CallCommand::Cancel { request } => {
+                self.abandon(cx, number_of(request), "it was cancelled")
+            }
+            CallCommand::Serve => self.is_serving = true,
+            CallCommand::Reply { to, payload } => self.reply(cx, to, Ok(payload)),
             CallCommand::Refuse { requests, why } => {
-                requests.into_iter().for_each(|to| self.reply(cx, to, Err(why.to_owned())));
+                requests.into_iter().for_each(|to| self.reply(cx, to, Err(why.clone())));
             }
         }
     }
 
     /// Whether the caller of a request that the program has received can still get the reply.
-    pub fn is_awaited(&self, cx: &Context, ReplyTo { conn, number }: ReplyTo) -> bool {
+    pub fn is_awaited(&self, cx: &Context, ReplyTo { conn, number, .. }: ReplyTo) -> bool {
         match conn {
             Some(conn) => cx.connections.get(conn).is_some(),
-            None => self.pending.contains_key(&id_of(number)),
+            None => self.pending.contains_key(&number),
         }
     }
 
@@ -168,7 +128,9 @@ impl DirectCalls {
     fn call(
         &mut self,
         cx: &mut Context,
-        (command, to): (CommandId, Addr),
+        request: RequestId,
+        to: Addr,
+        kind: CallKind,
         payload: Bytes,
         limit: Duration,
     ) {
@@ -181,22 +143,21 @@ impl DirectCalls {
             limit.is_zero().then(|| "the time limit is zero".to_owned())
         };
         if let Some(why) = refusal {
-            return cx
-                .turn()
-                .reply(PeerReply::Replied { token: command.0, result: Err(why + NOT_DELIVERED) });
+            let result = Err(CallError::Undelivered(Undelivered::Other(why)));
+            return cx.turn().reply(CallReply::Ended { request, result });
         }
-        let (id, deadline) = (id_of(command.0), cx.now() + limit);
+        let (number, deadline) = (number_of(request), cx.now() + limit);
         self.alarm.set_earlier(deadline);
         let conn = (to != cx.me()).then(|| self.route(cx, to));
-        self.pending.insert(id, PendingCall { command, to, conn, deadline });
+        self.pending.insert(number, PendingCall { request, to, conn, deadline });
         self.pending_at.insert(to, at_member + 1);
         let Some(conn) = conn else {
-            return self.deliver(cx, ReplyTo { conn, number: with_limit(id, limit) }, to, payload);
+            return self.deliver(cx, ReplyTo { conn, number, limit }, to, kind, payload);
         };
         if let Some(opened) = self.opened.get_mut(&conn) {
             opened.until = opened.until.max(deadline).max(cx.now() + REPLY_TIMEOUT);
         }
-        self.send(cx, (conn, Calls::Request { number: id, payload }, deadline));
+        self.send(cx, conn, Call::Request { number, limit, kind, payload }, deadline);
     }
 
     /// Returns the connection for a request to this member, and opens one if necessary.
@@ -225,8 +186,8 @@ impl DirectCalls {
         self.pending.values().filter_map(|call| call.conn).collect()
     }
 
-    fn send(&mut self, cx: &mut Context, unsent: (Conn, Calls, Time)) {
-        self.outbox.send_or_keep(cx, unsent);
+    fn send(&mut self, cx: &mut Context, conn: Conn, message: Call, deadline: Time) {
+        self.outbox.send_or_keep(cx, conn, message, deadline);
         if let Some(fullest) = self.outbox.overflowing() {
             let peer = cx.connections.get(fullest).and_then(Session::peer);
             cx.turn().over_limit(Limit::Queue, peer);
@@ -245,7 +206,7 @@ impl DirectCalls {
     /// Passes the unsent replies to the host, because this peer stops.
     pub fn stop(&mut self, cx: &mut Context) {
         for (conn, message, _) in std::mem::take(&mut self.outbox).unsent {
-            if matches!(message, Calls::Reply { .. }) {
+            if matches!(message, Call::Reply { .. }) {
                 cx.turn().send(conn, message);
             }
         }
@@ -272,16 +233,18 @@ impl DirectCalls {
         &mut self,
         cx: &mut Context,
         Remote { conn, addr: from }: Remote,
-        message: Calls,
+        message: Call,
     ) -> Result<(), Breach> {
-        let Calls::Request { number, payload } = within_limit(message)? else { return Err(Breach) };
-        let reply_to = ReplyTo { conn: Some(conn), number };
-        let mut since = cx.now() + reply_to.time_limit();
+        let Call::Request { number, limit, kind, payload } = within_limit(message)? else {
+            return Err(Breach);
+        };
+        let reply_to = ReplyTo { conn: Some(conn), number, limit: limit.min(MAX_REPLY_TIMEOUT) };
+        let mut since = cx.now() + reply_to.limit;
         if let Some(Session::CallsReceived { since: earlier, .. }) = cx.connections.get(conn) {
             since = since.max(earlier);
         }
         cx.connections.insert_short(cx.now(), conn, Session::CallsReceived { from, since });
-        self.deliver(cx, reply_to, from, payload);
+        self.deliver(cx, reply_to, from, kind, payload);
         Ok(())
     }
 
@@ -290,57 +253,63 @@ impl DirectCalls {
         &mut self,
         cx: &mut Context,
         conn: Conn,
-        message: Calls,
+        message: Call,
     ) -> Result<(), Breach> {
-        let Calls::Reply { number, result } = within_limit(message)? else { return Err(Breach) };
+        let Call::Reply { number, result } = within_limit(message)? else { return Err(Breach) };
         self.complete(cx, Some(conn), number, result);
         Ok(())
     }
 
-    fn deliver(&mut self, cx: &mut Context, reply_to: ReplyTo, from: Addr, payload: Bytes) {
+    fn deliver(
+        &mut self,
+        cx: &mut Context,
+        reply_to: ReplyTo,
+        from: Addr,
+        kind: CallKind,
+        payload: Bytes,
+    ) {
         if cx.own.is_leaving() {
-            self.reply(cx, reply_to, Err("that peer is leaving".to_owned()));
+            self.reply(cx, reply_to, Err(Undelivered::Other("that peer is leaving".to_owned())));
         } else if self.is_serving {
-            cx.turn().reply(PeerReply::Called { reply_to, from, payload });
+            cx.turn().reply(CallReply::Called { reply_to, from, kind, payload });
         } else {
-            self.reply(cx, reply_to, Err(NOT_SERVED.to_owned()));
+            self.reply(cx, reply_to, Err(Undelivered::NotServed));
         }
     }
 
     /// Sends a reply, or the reason why there is none.
-    pub fn reply(&mut self, cx: &mut Context, to: ReplyTo, result: Result<Bytes, String>) {
-        let ReplyTo { conn, number } = to;
+    fn reply(&mut self, cx: &mut Context, to: ReplyTo, result: Result<Bytes, Undelivered>) {
+        let ReplyTo { conn, number, limit } = to;
         match conn {
             None => self.complete(cx, None, number, result),
             Some(conn) if cx.connections.get(conn).is_some() => {
-                self.send(cx, (conn, Calls::Reply { number, result }, cx.now() + to.time_limit()));
+                self.send(cx, conn, Call::Reply { number, result }, cx.now() + limit);
             }
             Some(_) => {}
         }
     }
 
-    /// Passes a reply to the program, unless it is late or comes from another member. A reason in
-    /// place of a reply is always that of a refusal.
+    /// Passes a reply to the program, unless it is late or comes from another member.
     fn complete(
         &mut self,
         cx: &mut Context,
         conn: Option<Conn>,
         number: u64,
-        result: Result<Bytes, String>,
+        result: Result<Bytes, Undelivered>,
     ) {
-        if self.pending.get(&id_of(number)).is_some_and(|call| call.conn == conn) {
-            self.end(cx, id_of(number), result.map_err(|why| why + NOT_DELIVERED));
+        if self.pending.get(&number).is_some_and(|call| call.conn == conn) {
+            self.end(cx, number, result.map_err(CallError::Undelivered));
         }
     }
 
     /// Ends a pending request, and passes its result to the program.
-    fn end(&mut self, cx: &mut Context, id: u64, result: Result<Bytes, String>) {
-        let Some(PendingCall { command, to, conn, .. }) = self.pending.remove(&id) else { return };
+    fn end(&mut self, cx: &mut Context, id: u64, result: Result<Bytes, CallError>) {
+        let Some(PendingCall { request, to, conn, .. }) = self.pending.remove(&id) else { return };
         match self.pending_at.get_mut(&to) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.pending_at.remove(&to)),
         }
-        cx.turn().reply(PeerReply::Replied { token: command.0, result });
+        cx.turn().reply(CallReply::Ended { request, result });
         // The connection may be ready to be closed now.
         if conn.and_then(|conn| self.opened.get(&conn)).is_some_and(|it| it.has_abandoned) {
             self.alarm.set_earlier(cx.now() + SOON);
@@ -353,8 +322,11 @@ impl DirectCalls {
         if let Some(opened) = conn.and_then(|conn| self.opened.get_mut(&conn)) {
             opened.has_abandoned = true;
         }
-        let outcome = if self.outbox.withdraw(id) { NOT_DELIVERED } else { "" };
-        self.end(cx, id, Err(format!("{why}{outcome}")));
+        let error = match self.outbox.withdraw(id) {
+            true => CallError::Undelivered(Undelivered::Other(why.to_owned())),
+            false => CallError::Unanswered(why.to_owned()),
+        };
+        self.end(cx, id, Err(error));
     }
 
     fn abandon_all(&mut self, cx: &mut Context, why: &str, matches: impl Fn(&PendingCall) -> bool) {
@@ -429,7 +401,7 @@ struct CallOutbox {
     /// Connections that are still being opened, or are congested.
     blocked: SortedSet<Conn>,
     /// Unsent messages, oldest first, each with a time by which its caller will have given up.
-    unsent: VecDeque<(Conn, Calls, Time)>,
+    unsent: VecDeque<(Conn, Call, Time)>,
     /// Counted size of the unsent messages.
     bytes: usize,
     /// The time of the latest turn that has sent something, and the bytes sent in it.
@@ -452,25 +424,21 @@ impl CallOutbox {
     /// Drops expired messages, and sends as many of the others as possible.
     fn retry(&mut self, cx: &mut Context) {
         self.bytes = 0;
-        for unsent @ (.., deadline) in std::mem::take(&mut self.unsent) {
+        for (conn, message, deadline) in std::mem::take(&mut self.unsent) {
             if cx.now() < deadline {
-                self.send_or_keep(cx, unsent);
+                self.send_or_keep(cx, conn, message, deadline);
             }
         }
     }
 
-    fn send_or_keep(
-        &mut self,
-        cx: &mut Context,
-        (conn, mut message, deadline): (Conn, Calls, Time),
-    ) {
+    fn send_or_keep(&mut self, cx: &mut Context, conn: Conn, mut message: Call, deadline: Time) {
         let sent = if self.burst.0 == cx.now() { self.burst.1 } else { 0 };
         if sent >= MAX_BURST {
             self.alarm.set_earlier(cx.now() + SOON);
         } else if !self.blocked.contains(&conn) {
-            self.burst = (cx.now(), sent + payload_size(&message));
-            if let Calls::Request { number, .. } = &mut message {
-                *number = with_limit(*number, deadline.since(cx.now()));
+            self.burst = (cx.now(), sent + message.payload_size());
+            if let Call::Request { limit, .. } = &mut message {
+                *limit = deadline.since(cx.now());
             }
             return cx.turn().send(conn, message);
         }
@@ -482,7 +450,7 @@ impl CallOutbox {
     /// Removes a request. Returns false if it has been sent.
     fn withdraw(&mut self, id: u64) -> bool {
         let is_it =
-            |message: &Calls| matches!(message, Calls::Request { number, .. } if *number == id);
+            |message: &Call| matches!(message, Call::Request { number, .. } if *number == id);
         let index = self.unsent.iter().position(|(_, message, _)| is_it(message));
         let Some((_, request, _)) = index.and_then(|at| self.unsent.remove(at)) else {
             return false;
@@ -498,17 +466,10 @@ impl CallOutbox {
     }
 }
 
-fn counted_size(message: &Calls) -> usize {
-    payload_size(message).max(MIN_COUNTED)
+fn counted_size(message: &Call) -> usize {
+    message.payload_size().max(MIN_COUNTED)
 }
 
-fn payload_size(message: &Calls) -> usize {
-    match message {
-        Calls::Request { payload, .. } | Calls::Reply { result: Ok(payload), .. } => payload.len(),
-        Calls::Reply { result: Err(why), .. } => why.len(),
-    }
-}
-
-fn within_limit(message: Calls) -> Result<Calls, Breach> {
-    (payload_size(&message) <= MAX_PAYLOAD).then_some(message).ok_or(Breach)
+fn within_limit(message: Call) -> Result<Call, Breach> {
+    (message.payload_size() <= MAX_PAYLOAD).then_some(message).ok_or(Breach)
 }

@@ -1,12 +1,11 @@
 //! The start of a peer, and the commands of its program.
 
-use super::calls::{CallCommand, REPLY_TIMEOUT};
 use super::context::Authority;
 use super::event::PeerEvent;
 use super::{PeerMachine, inspect};
 use crate::proto::kv::request::StoreError;
-use crate::proto::machine::claims::{ClaimCommand, ClaimTerm};
-use crate::proto::machine::commands::{CommandId, PeerCommand, PeerReply, PublishError};
+use crate::proto::machine::RequestId;
+use crate::proto::machine::commands::{PeerCommand, PeerReply, PublishError, ToPeerMachine};
 use crate::proto::machine::config::Membership;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
@@ -56,7 +55,15 @@ impl PeerMachine {
         }
     }
 
-    pub(super) fn command(&mut self, command: PeerCommand) {
+    pub(super) fn command(&mut self, command: ToPeerMachine) {
+        match command {
+            ToPeerMachine::Base(command) => self.base_command(command),
+            ToPeerMachine::Claim(command) => self.claims.command(&mut self.cx, command),
+            ToPeerMachine::Call(command) => self.calls.command(&mut self.cx, command),
+        }
+    }
+
+    fn base_command(&mut self, command: PeerCommand) {
         match command {
             // The links are being closed, so the write would not reach any other replica.
             PeerCommand::Store { token, request, .. }
@@ -79,30 +86,21 @@ impl PeerMachine {
                 self.cx.turn().reply(PeerReply::Published { token, result });
             }
             PeerCommand::Follow => self.replica.follow(),
-            PeerCommand::Claim { token, request } => {
-                let (command, term) = (token, ClaimTerm::Program);
-                self.claims.command(&mut self.cx, ClaimCommand::Claim { command, request, term });
-            }
-            PeerCommand::Release { name, token } => self.claims.release(&mut self.cx, &name, token),
-            PeerCommand::CancelClaim { token } => {
-                self.claims.cancel(&mut self.cx, CommandId(token))
-            }
-            PeerCommand::Claims { token } => {
-                self.claims.look(&mut self.cx, CommandId(token), None, false)
-            }
             PeerCommand::Tag(tags) => {
                 let links = self.cx.links();
                 self.tags.set(&mut self.cx, links, tags);
             }
-            PeerCommand::Call { token, to, payload } => {
-                let call = CallCommand::Call { token, to, payload, limit: REPLY_TIMEOUT };
-                self.calls.command(&mut self.cx, call);
-            }
-            PeerCommand::TakeCalls => self.calls.serve(),
-            PeerCommand::Reply { to, payload } => self.calls.reply(&mut self.cx, to, Ok(payload)),
             PeerCommand::Operate { token, order } => self.operate(token, order),
             PeerCommand::Leave => self.leave(),
             PeerCommand::Configure(read) => self.seeds.configure(&mut self.cx, read.seeds),
+            // These have successors.
+            PeerCommand::Claim { .. }
+            | PeerCommand::Release { .. }
+            | PeerCommand::CancelClaim { .. }
+            | PeerCommand::Claims { .. }
+            | PeerCommand::Call { .. }
+            | PeerCommand::TakeCalls
+            | PeerCommand::Reply { .. } => self.command(command.into()),
         }
     }
 
@@ -121,7 +119,7 @@ impl PeerMachine {
                 return;
             }
             OperatorCommand::Ask { peer, topic } => {
-                if self.inspector.ask(&mut self.cx, CommandId(token), (peer, topic)) {
+                if self.inspector.ask(&mut self.cx, RequestId(token), (peer, topic)) {
                     return;
                 }
                 OperatorReply::Asked(Err("too many questions are under way".to_owned()))

@@ -9,8 +9,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
-use crate::proto::machine::Conn;
-use crate::proto::machine::commands::CommandId;
+use crate::proto::machine::{Conn, RequestId};
 use crate::proto::message::{Role, Welcome};
 
 /// Maximum duration of a one-off session, such as a suspect notice or an inspection. A suspect
@@ -32,7 +31,7 @@ pub(super) enum Session {
     /// One round of anti-entropy with a member that is not a neighbour.
     Sync { peer: Addr, since: Time, opened_here: bool },
     /// This peer has requested data from `to`.
-    QuestionSent { to: Addr, command: CommandId },
+    QuestionSent { to: Addr, command: RequestId },
     /// Another peer opened the connection to request this peer's data.
     QuestionReceived { from: Addr, since: Time },
     /// This peer's program sends direct requests to that member.
@@ -85,7 +84,7 @@ pub(super) enum Dial {
     /// The connection will serve one round of anti-entropy.
     Sync(Addr),
     /// The connection will carry a request for the other peer's data.
-    Question { to: Addr, command: CommandId },
+    Question { to: Addr, command: RequestId },
     /// The connection will carry direct requests.
     Calls(Addr),
     /// A probe of a host name, to learn the address of the peer that runs there.

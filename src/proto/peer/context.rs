@@ -20,15 +20,16 @@ use super::overlay::neighbours::Neighbours;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::StoreChange;
+use crate::proto::machine::Conn;
 use crate::proto::machine::clock_skew::Clocks;
-use crate::proto::machine::commands::PeerReply;
+use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::config::{Membership, Overlay, PeerConfig};
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::interface::Effect;
 use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::machine::{Conn, Effect};
 use crate::proto::membership::registry::{MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Registry, Status};
-use crate::proto::message::{Hello, Purpose, Role};
+use crate::proto::message::{Greeting, Purpose, Role};
 
 /// Fraction of its interval by which a periodic timer may fire early, to coalesce with a ping
 /// round. An idle peer spends most of its processor time on waking up.
@@ -69,7 +70,7 @@ pub(super) struct Context {
     /// back.
     ahead: i64,
     /// The effects that the present turn has requested so far.
-    effects: Vec<Effect<PeerReply, StoreChange>>,
+    effects: Vec<Effect<ToHost, StoreChange>>,
     /// The events that wait for delivery, as a stack.
     events: Vec<PeerEvent>,
     /// Number of events at the bottom of the stack that are in the order of delivery already.
@@ -101,12 +102,12 @@ impl Context {
     }
 
     /// Begins a turn, and borrows the host's list of effects until [`end_turn`](Self::end_turn).
-    pub fn begin_turn(&mut self, now: Time, effects: &mut Vec<Effect<PeerReply, StoreChange>>) {
+    pub fn begin_turn(&mut self, now: Time, effects: &mut Vec<Effect<ToHost, StoreChange>>) {
         self.now = now;
         std::mem::swap(&mut self.effects, effects);
     }
 
-    pub fn end_turn(&mut self, effects: &mut Vec<Effect<PeerReply, StoreChange>>) {
+    pub fn end_turn(&mut self, effects: &mut Vec<Effect<ToHost, StoreChange>>) {
         std::mem::swap(&mut self.effects, effects);
     }
 
@@ -214,22 +215,18 @@ impl Context {
         self.open(to, hello, dial, within)
     }
 
-    fn open(&mut self, to: Addr, hello: Hello, dial: Dial, within: Duration) -> Conn {
+    fn open(&mut self, to: Addr, hello: Greeting, dial: Dial, within: Duration) -> Conn {
         let conn = self.connections.dial(dial);
         self.turn().open(conn, to, hello, within);
         conn
     }
 
     /// The hello for `to`. With `joins`, a peer of another network without seeds accepts it too.
-    fn hello(&self, to: Addr, purpose: Purpose, joins: bool) -> Hello {
-        let hello =
+    fn hello(&self, to: Addr, purpose: Purpose, joins: bool) -> Greeting {
+        let base =
             self.config.network.hello(Role::Peer, self.config.me, self.own.incarnation(), purpose);
-        match self.authority() {
-            Authority::Peers => {
-                Hello { config: self.lineage.introduction(to, joins).to_config(), ..hello }
-            }
-            Authority::Seeds | Authority::Nobody => hello,
-        }
+        let is_open = self.authority() == Authority::Peers;
+        Greeting { base, introduction: is_open.then(|| self.lineage.introduction(to, joins)) }
     }
 
     /// Opens a link to a particular peer, unless there is one or it is being opened.

@@ -9,7 +9,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::membership::registry::Record;
-use crate::proto::message::claims::Claims;
+use crate::proto::message::claims::ToVoter;
 
 /// A fact that a part reports.
 #[derive(Clone, Debug)]
@@ -103,7 +103,7 @@ pub(super) enum PeerEvent {
     /// The set of seeds has changed.
     SeedsReplaced,
     /// A message about a claim waits to be sent to this seed.
-    ClaimMessageQueued { seed: Addr, message: Claims },
+    ClaimMessageQueued { seed: Addr, message: ToVoter },
     /// One more seed has accepted this peer.
     SeedAccepted,
     /// A quorum of seeds has accepted this peer.

@@ -4,13 +4,10 @@ use super::PeerMachine;
 use super::connections::Session;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::Paths;
-use crate::proto::gossip::uplink::Uplink;
-use crate::proto::kv::message::Exchange;
-use crate::proto::machine::{Conn, Effect, Remote};
-use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip, Message, StoreSync};
-
-/// Approximate bytes of a gossip message without its payload and its signature.
-const GOSSIP_BYTES: usize = 40;
+use crate::proto::kv::message::ReplicaMessage;
+use crate::proto::machine::{Conn, Remote};
+use crate::proto::message::signal::{Exchange, Signal};
+use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip};
 
 impl PeerMachine {
     /// The links over which writes can be pushed now, and all links.
@@ -29,7 +26,17 @@ impl PeerMachine {
         self.gossip.can_keep(now, bytes, is_alone)
     }
 
-    /// Handles a message of gossip. The first signal shows that the neighbour understands offers.
+    /// Handles a signal. The first one shows that the neighbour understands offers.
+    pub(super) fn signal_received(&mut self, conn: Conn, signal: Signal) -> Result<(), Breach> {
+        let (turn, had_signals) = (&mut self.cx.turn(), self.gossip.uplink.has(conn));
+        let result = self.gossip.on_signal(turn, conn, signal);
+        if !had_signals && self.gossip.uplink.has(conn) {
+            self.replica.offer_to(turn, conn);
+        }
+        result
+    }
+
+    /// Handles a message of gossip.
     pub(super) fn broadcast_received(
         &mut self,
         Remote { conn, addr: peer }: Remote,
@@ -38,14 +45,7 @@ impl PeerMachine {
         let cx = &mut self.cx;
         match message {
             Broadcast::Gossip(gossip) => return self.gossip_received(conn, gossip),
-            Broadcast::Have(have) => {
-                let had_signals = self.gossip.uplink.has(conn);
-                let result = self.gossip.on_signal_or_have(&mut cx.turn(), conn, have);
-                if !had_signals && self.gossip.uplink.has(conn) {
-                    self.replica.offer_to(&mut cx.turn(), conn);
-                }
-                return result;
-            }
+            Broadcast::Have(have) => return self.gossip.on_have(&mut cx.turn(), conn, have),
             Broadcast::Want(want) => return self.gossip.on_want(&mut cx.turn(), conn, &want),
             Broadcast::Prune => self.gossip.set_eager(cx.now(), conn, false),
             Broadcast::Graft => self.gossip.set_eager(cx.now(), conn, true),
@@ -93,8 +93,12 @@ impl PeerMachine {
     }
 
     /// Handles a message of the store.
-    pub(super) fn store_received(&mut self, conn: Conn, message: StoreSync) -> Result<(), Breach> {
-        if let Some((Exchange::Decline, _)) = message.exchange() {
+    pub(super) fn store_received(
+        &mut self,
+        conn: Conn,
+        message: ReplicaMessage,
+    ) -> Result<(), Breach> {
+        if let ReplicaMessage::Exchange(Exchange::Decline(_)) = message {
             self.gossip.uplink.end_offer(conn);
         }
         let paths = self.paths();
@@ -103,18 +107,12 @@ impl PeerMachine {
         result
     }
 
-    /// Ends a turn whose effects begin at `first`: counts its payloads, and uses the room that is left.
-    pub(super) fn control_flow(&mut self, first: usize) {
+    /// Ends a turn: counts its payloads, and uses the room that is left.
+    pub(super) fn control_flow(&mut self) {
         let (is_leaving, plumtree) = (self.cx.own.is_leaving(), &mut self.gossip);
         let turn = &mut self.cx.turn();
-        for effect in turn.effects.iter().skip(first) {
-            let uplink = &mut plumtree.uplink;
-            match effect {
-                Effect::Send { conn, message } => count(uplink, turn.now, &[*conn], message),
-                Effect::SendMany { conns, message } => count(uplink, turn.now, conns, message),
-                _ => {}
-            }
-        }
+        plumtree.uplink.count(turn.now, &mut plumtree.sent);
+        plumtree.uplink.count(turn.now, self.replica.sent());
         plumtree.uplink.send_marks(turn);
         if is_leaving {
             return;
@@ -142,24 +140,10 @@ impl PeerMachine {
                 self.pings.part_arrived(&mut self.cx, conn);
             }
             Some(Session::Seed(seed)) => {
-                self.seeds.mark_answering(&seed);
+                self.seeds.connections_mut().mark_answering(&seed);
                 self.contact.seed_answered(now);
             }
             _ => {}
         }
     }
-}
-
-fn count(uplink: &mut Uplink, now: Time, conns: &[Conn], message: &Message) {
-    let bytes = match message {
-        Message::Broadcast(Broadcast::Gossip(gossip)) => GOSSIP_BYTES + gossip.payload.len(),
-        Message::StoreSync(message) => {
-            if let Some((Exchange::End, _)) = message.exchange() {
-                conns.iter().for_each(|conn| uplink.serve_offer(*conn, None));
-            }
-            message.payload_bytes()
-        }
-        _ => return,
-    };
-    conns.iter().for_each(|conn| uplink.count_sent(now, *conn, bytes));
 }

@@ -9,22 +9,25 @@ use super::{PeerMachine, inspect, sync_rounds};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::limits::Limit;
-use crate::proto::machine::commands::PeerCommand;
+use crate::proto::machine::commands::ToPeerMachine;
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::{Conn, Input, OpenError, OpenResult, Remote};
-use crate::proto::message::lineage::Introduction;
+use crate::proto::machine::interface::{Input, OpenFailure};
+use crate::proto::machine::{Conn, OpenError, Remote};
+use crate::proto::message::Envelope::Base;
 use crate::proto::message::{
-    Breach, Broadcast, Hello, Message, Parting, Purpose, Refused, Role, Welcome,
+    Breach, Broadcast, Detection, Envelope, Greeting, Hello, Message, Parting, Purpose, Refused,
+    Response, Role, Welcome,
 };
 
 impl PeerMachine {
-    pub(super) fn input(&mut self, input: Input<PeerCommand>) {
+    pub(super) fn input(&mut self, input: Input<ToPeerMachine>) {
         match input {
             Input::Start => self.start(),
             Input::Incoming { conn, hello } => self.incoming(conn, &hello),
             Input::Opened { conn, welcome } => self.dial_ended(conn, Ok(welcome)),
             Input::OpenFailed { conn, error } => self.dial_ended(conn, Err(error)),
             Input::Received { conn, message } => self.received(conn, message),
+            Input::Arriving { conn } => self.part_arrived(conn),
             Input::Closed { conn } => self.connection_lost(conn, true),
             Input::Congested { conn } if self.cx.connections.carries_calls(conn) => {
                 self.calls.congested(conn)
@@ -45,7 +48,8 @@ impl PeerMachine {
                     self.replica.begin_sync(&mut self.cx.turn(), conn);
                 }
             }
-            Input::Tick => {}
+            // `handle` takes the last two, which run no timers.
+            Input::Tick | Input::DiskRoom(_) | Input::ClockSet { .. } => {}
             Input::Persisted { batch } => {
                 let paths = self.paths();
                 self.replica.persisted(&mut self.cx.turn(), batch, &paths);
@@ -54,17 +58,14 @@ impl PeerMachine {
         }
     }
 
-    fn incoming(&mut self, conn: Conn, hello: &Hello) {
+    fn incoming(&mut self, conn: Conn, hello: &Greeting) {
         if self.cx.authority() == Authority::Peers && self.network().objection(hello).is_none() {
             if let Some(origin) = self.seedless.screen(&self.cx, self.replica.store(), hello) {
                 strangers::log_refusal(&mut self.cx, hello.from, &origin);
-                let refusal = origin.to_refusal();
-                return self.cx.turn().refuse(conn, refusal.reason, refusal.others);
+                return self.cx.turn().respond(conn, Response::Stranger(origin));
             }
             let me = self.cx.me();
-            if hello.from != me
-                && Introduction::from_hello(hello).is_none_or(|it| it.is_sent_to(me))
-            {
+            if hello.from != me && hello.introduction.as_ref().is_none_or(|it| it.is_sent_to(me)) {
                 self.reachability.reset(self.cx.now());
                 self.seedless.address_reached(&mut self.cx);
             }
@@ -166,7 +167,7 @@ impl PeerMachine {
     }
 
     /// Handles the result of a dial.
-    fn dial_ended(&mut self, conn: Conn, result: OpenResult) {
+    fn dial_ended(&mut self, conn: Conn, result: Result<Welcome, OpenFailure>) {
         let Some(dial) = self.cx.connections.end_dial(conn) else {
             if result.is_ok() {
                 self.cx.turn().close(conn);
@@ -185,10 +186,10 @@ impl PeerMachine {
                 self.cx.turn().close(conn);
                 Err(OpenError::Garbage)
             }
-            Err(OpenError::Refused(refusal)) if self.cx.authority() == Authority::Peers => {
-                Err(self.seedless.refused(&mut self.cx, dial, refusal))
+            Err(failure) if self.cx.authority() == Authority::Peers => {
+                Err(self.seedless.dial_failed(&mut self.cx, dial, failure))
             }
-            Err(error) => Err(error),
+            Err(failure) => Err(failure.into_error()),
         };
         let is_probe =
             matches!(dial, Dial::Probe(_) | Dial::Name(_) | Dial::Search(_) | Dial::Back(_));
@@ -199,7 +200,7 @@ impl PeerMachine {
         match dial {
             Dial::Seed(seed) => {
                 self.seeds.dial_ended(cx, Remote { conn, addr: seed }, result);
-                if self.seeds.is_connected(&seed) {
+                if self.seeds.connections().is_connected(&seed) {
                     self.claims.seed_connected(cx, seed);
                 }
             }
@@ -226,55 +227,56 @@ impl PeerMachine {
     }
 
     /// Handles a message. If it does not belong on its connection, only that connection is closed.
-    fn received(&mut self, conn: Conn, message: Message) {
+    fn received(&mut self, conn: Conn, message: Envelope) {
         let Some(session) = self.cx.connections.get(conn) else { return };
         let cx = &mut self.cx;
         if let Session::Seed(seed) = session {
-            self.seeds.mark_answering(&seed);
+            self.seeds.connections_mut().mark_answering(&seed);
             self.contact.seed_answered(cx.now());
         }
         let result = match (session, message) {
             (Session::Neighbour(peer), message) => {
                 self.link_received(Remote { conn, addr: peer }, message)
             }
-            (Session::Seed(seed), Message::ToPeer(message)) => {
+            (Session::Seed(seed), Base(Message::ToPeer(message))) => {
                 self.seeds.received(cx, seed, message)
             }
-            (Session::Seed(seed), Message::Claims(message)) => {
-                self.claims.received(cx, seed, message)
+            (Session::Seed(seed), Envelope::ToClaimant(message)) => {
+                self.claims.received(cx, seed, message);
+                Ok(())
             }
-            (Session::Seed(seed), Message::Ping(number)) => {
+            (Session::Seed(seed), Base(Message::Ping(number))) => {
                 let (mut turn, clocks) = cx.turn_with_clocks();
                 clocks.observe_ping(&mut turn, seed, number);
-                self.seeds.send(cx, seed, Message::Pong(number));
+                self.seeds.connections_mut().send(cx, seed, Message::Pong(number));
                 Ok(())
             }
             // The ping followed a correction of this peer's clock, or a silence of the seed.
-            (Session::Seed(_), Message::Pong(_)) => Ok(()),
+            (Session::Seed(_), Base(Message::Pong(_))) => Ok(()),
             (
                 Session::NoticeSent { to: from, .. } | Session::NoticeReceived { from, .. },
-                Message::Detection(message),
+                Base(Message::Detection(message)),
             ) => {
                 self.detector.received(cx, Remote { conn, addr: from }, message);
                 Ok(())
             }
-            (Session::Sync { .. }, Message::Broadcast(Broadcast::Gossip(gossip))) => {
+            (Session::Sync { .. }, Base(Message::Broadcast(Broadcast::Gossip(gossip)))) => {
                 self.gossip_received(conn, gossip)
             }
-            (Session::Sync { .. }, Message::AntiEntropy(message)) => {
+            (Session::Sync { .. }, Base(Message::AntiEntropy(message))) => {
                 self.sync_received(conn, message)
             }
-            (Session::QuestionSent { command, .. }, Message::Inspection(message)) => {
+            (Session::QuestionSent { command, .. }, Base(Message::Inspection(message))) => {
                 self.inspector.answer_received(cx, command, message)
             }
-            (Session::CallsSent(_), Message::Calls(message)) => {
+            (Session::CallsSent(_), Envelope::Call(message)) => {
                 self.calls.reply_received(cx, conn, message)
             }
             (
                 Session::QuestionReceived { from, .. } | Session::CallsReceived { from, .. },
-                Message::Calls(message),
+                Envelope::Call(message),
             ) => self.calls.request_received(cx, Remote { conn, addr: from }, message),
-            (Session::QuestionReceived { .. }, Message::Inspection(message)) => {
+            (Session::QuestionReceived { .. }, Base(Message::Inspection(message))) => {
                 let data = (&mut self.replica, self.gossip.list());
                 inspect::question_received(cx, data, (conn, message))
             }
@@ -287,41 +289,36 @@ impl PeerMachine {
     }
 
     /// Handles a message that arrived over a link.
-    fn link_received(
-        &mut self,
-        Remote { conn, addr: peer }: Remote,
-        message: Message,
-    ) -> Result<(), Breach> {
-        let cx = &mut self.cx;
+    fn link_received(&mut self, link: Remote, message: Envelope) -> Result<(), Breach> {
+        let (cx, Remote { conn, addr: peer }) = (&mut self.cx, link);
+        let is_open = cx.authority() == Authority::Peers;
         self.overlay.mark_heard(cx, &peer);
         self.contact.reset(cx.now());
         match message {
-            Message::Broadcast(message) => {
-                return self.broadcast_received(Remote { conn, addr: peer }, message);
+            Base(Message::Broadcast(message)) => return self.broadcast_received(link, message),
+            Envelope::Flow(signal) => return self.signal_received(conn, signal),
+            Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
+            Base(Message::Tags(message)) => return self.tags.received(cx, conn, message),
+            Base(Message::StoreSync(message)) => return self.store_received(conn, message.into()),
+            Envelope::Exchange(step) => return self.store_received(conn, step.into()),
+            Base(Message::Members(message)) => {
+                return self.seedless.received(cx, &self.detector, link, message, Vec::new());
             }
-            Message::AntiEntropy(message) => {
-                return self.sync_received(conn, message);
+            Envelope::Members { message, foundings } => {
+                return self.seedless.received(cx, &self.detector, link, message, foundings);
             }
-            Message::Tags(message) => {
-                return self.tags.received(cx, conn, message);
-            }
-            Message::StoreSync(message) => return self.store_received(conn, message),
-            Message::Members(message) => {
-                return self.seedless.received(
-                    cx,
-                    &self.detector,
-                    Remote { conn, addr: peer },
-                    message,
-                );
-            }
-            Message::Detection(message) => {
-                let link = Remote { conn, addr: peer };
-                let is_open = cx.authority() == Authority::Peers;
-                if !(is_open && self.reachability.received(cx, link, &message)) {
-                    self.detector.received(cx, link, message);
+            Envelope::ProbeMe { address, .. } => {
+                if is_open && address == peer {
+                    self.reachability.probe(cx, peer);
                 }
             }
-            Message::Parting(message) => {
+            Base(Message::Detection(Detection::Witness { peer: probed, .. }))
+                if is_open && probed == cx.me() =>
+            {
+                self.reachability.failed(cx, peer);
+            }
+            Base(Message::Detection(message)) => self.detector.received(cx, link, message),
+            Base(Message::Parting(message)) => {
                 match message {
                     Parting::Leaving => {
                         let neighbour = cx.neighbours.get(&peer);
@@ -333,25 +330,30 @@ impl PeerMachine {
                 self.cx.turn().close(conn);
                 self.connection_lost(conn, false);
             }
-            Message::Ping(number) => {
+            Base(Message::Ping(number)) => {
                 let (mut turn, clocks) = cx.turn_with_clocks();
                 clocks.observe_ping(&mut turn, peer, number);
                 cx.turn().send(conn, Message::Pong(number));
             }
-            Message::Pong(number) => {
+            Base(Message::Pong(number)) => {
                 self.tags.pong_received(cx.now(), conn);
                 if let Some(sample) = self.pings.round_trip(cx, number) {
                     self.gossip.round_trip(cx.now(), conn, sample);
-                    self.tree.add_round_trip(cx, Remote { conn, addr: peer }, sample);
+                    self.tree.add_round_trip(cx, link, sample);
                 }
             }
-            Message::ToSeed(_)
-            | Message::ToPeer(_)
-            | Message::Council(_)
-            | Message::Reconfiguration(_)
-            | Message::Claims(_)
-            | Message::Calls(_)
-            | Message::Inspection(_) => return Err(Breach),
+            Base(
+                Message::ToSeed(_)
+                | Message::ToPeer(_)
+                | Message::Council(_)
+                | Message::Reconfiguration(_)
+                | Message::Claims(_)
+                | Message::Calls(_)
+                | Message::Inspection(_),
+            )
+            | Envelope::ToVoter { .. }
+            | Envelope::ToClaimant(_)
+            | Envelope::Call(_) => return Err(Breach),
         }
         Ok(())
     }

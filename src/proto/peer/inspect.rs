@@ -17,9 +17,8 @@ use crate::proto::base::timers::Timers;
 use crate::proto::gossip::list::MessageList;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::write::Version;
-use crate::proto::machine::commands::CommandId;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorReply, Topic};
-use crate::proto::machine::{Conn, OpenResult};
+use crate::proto::machine::{Conn, OpenResult, RequestId};
 use crate::proto::message::id::MessageId;
 use crate::proto::message::{Breach, Inspection, Message, Purpose, Refused};
 
@@ -102,8 +101,8 @@ impl Question {
 /// The open questions, by the command that waits for each.
 #[derive(Debug, Default)]
 pub(super) struct Inspector {
-    open: SortedMap<CommandId, Question>,
-    deadlines: Timers<CommandId>,
+    open: SortedMap<RequestId, Question>,
+    deadlines: Timers<RequestId>,
 }
 
 impl Inspector {
@@ -122,7 +121,7 @@ impl Inspector {
     pub fn ask(
         &mut self,
         cx: &mut Context,
-        command: CommandId,
+        command: RequestId,
         (to, topic): (Addr, Topic),
     ) -> bool {
         if self.open.len() >= MAX_QUESTIONS {
@@ -137,7 +136,7 @@ impl Inspector {
 
     /// Requests a replica's context for the initial sync. `number` tells the requests apart.
     pub fn ask_replica(&mut self, cx: &mut Context, (to, number): (Addr, u64)) {
-        if !self.ask(cx, CommandId(OWN_QUESTIONS + number), (to, Topic::Writes)) {
+        if !self.ask(cx, RequestId(OWN_QUESTIONS + number), (to, Topic::Writes)) {
             cx.report(PeerEvent::ReplicaAnswered { peer: to, context: None });
         }
     }
@@ -146,7 +145,7 @@ impl Inspector {
     pub fn dial_ended(
         &mut self,
         cx: &mut Context,
-        (conn, to, command): (Conn, Addr, CommandId),
+        (conn, to, command): (Conn, Addr, RequestId),
         result: OpenResult,
     ) {
         match (result, self.open.get(&command)) {
@@ -169,7 +168,7 @@ impl Inspector {
     pub fn answer_received(
         &mut self,
         cx: &mut Context,
-        command: CommandId,
+        command: RequestId,
         message: Inspection,
     ) -> Result<(), Breach> {
         let question = self.open.get_mut(&command).ok_or(Breach)?;
@@ -180,11 +179,11 @@ impl Inspector {
     }
 
     /// Ends a request that gets no answer.
-    pub fn failed(&mut self, cx: &mut Context, command: CommandId, why: &str) {
+    pub fn failed(&mut self, cx: &mut Context, command: RequestId, why: &str) {
         self.end(cx, command, Err(why.to_owned()));
     }
 
-    fn end(&mut self, cx: &mut Context, command: CommandId, answer: InspectionResult) {
+    fn end(&mut self, cx: &mut Context, command: RequestId, answer: InspectionResult) {
         self.deadlines.cancel(&command);
         let Some(Question { conn, to, .. }) = self.open.remove(&command) else { return };
         cx.connections.remove(conn);

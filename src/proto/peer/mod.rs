@@ -23,7 +23,7 @@
 //! This file runs a turn and its timers. `commands` and `inputs` pass each input to its part, and
 //! `reactions` each event. `flow` shares the room on the links between gossip and the store.
 
-pub(crate) mod calls;
+mod calls;
 mod claims;
 mod commands;
 mod connections;
@@ -51,7 +51,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use self::calls::{CallCommand, DirectCalls};
+use self::calls::DirectCalls;
 use self::claims::PeerClaims;
 use self::connections::Session;
 use self::context::{Authority, Context};
@@ -79,13 +79,13 @@ use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::store::StoreState;
-use crate::proto::machine::claims::ClaimCommand;
+use crate::proto::machine::Conn;
 use crate::proto::machine::clock_skew::Clocks;
-use crate::proto::machine::commands::{PeerCommand, PeerReply, ReplyTo};
+use crate::proto::machine::commands::{ReplyTo, ToHost, ToPeerMachine};
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
 use crate::proto::machine::network::Network;
-use crate::proto::machine::{Conn, DiskRoom, EffectOf, Input, Machine};
 use crate::proto::membership::registry::Registry;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Members;
@@ -161,7 +161,7 @@ impl PeerMachine {
         let cx = &self.cx;
         match cx.authority() {
             Authority::Seeds => {
-                let has_lists = self.seeds.lists_received() >= cx.quorum();
+                let has_lists = self.seeds.polling.lists_received() >= cx.quorum();
                 cx.own.is_registered() && (has_lists || !cx.config.network.has_seeds())
             }
             Authority::Peers => self.seedless.has_list(),
@@ -179,38 +179,25 @@ impl PeerMachine {
         self.calls.is_awaited(&self.cx, to)
     }
 
+    /// The process at the other end of an open connection.
+    pub(crate) fn other_end(&self, conn: Conn) -> Option<Addr> {
+        self.cx.connections.get(conn)?.peer()
+    }
+
     /// The fencing token of this peer's claim on `name`. None if this peer does not hold that
     /// claim.
     pub fn claim_token(&self, name: &str) -> Option<u64> {
-        self.claims.token_of(name)
+        self.claims.token_of(name).map(|token| token.0)
     }
 
     /// The claims that this peer holds at `now`, each as its name and fencing token.
     pub fn claims_held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, u64)> {
-        self.claims.held(now)
+        self.claims.held(now).map(|(name, token)| (name, token.0))
     }
 
     /// Number of this peer's claims that hold their name, and of those that wait.
     pub fn claim_counts(&self) -> (usize, usize) {
         self.claims.counts()
-    }
-
-    /// Handles a command about claims, as [`Machine::handle`] does with a [`PeerCommand`].
-    #[doc(hidden)]
-    pub fn handle_claim(
-        &mut self,
-        now: Time,
-        command: ClaimCommand,
-        effects: &mut Vec<EffectOf<Self>>,
-    ) {
-        self.run_turn(now, effects, |peer| peer.claims.command(&mut peer.cx, command));
-    }
-
-    /// Takes a held name whose validity has changed, with its token and the time up to which it is valid
-    /// now. The first one of a claim comes with the grant.
-    #[doc(hidden)]
-    pub fn take_claim_renewal(&mut self) -> Option<(Arc<str>, u64, Time)> {
-        self.claims.take_renewal()
     }
 
     #[cfg(feature = "planted")]
@@ -249,7 +236,7 @@ impl PeerMachine {
     /// Makes the peer sign its messages, and accept only messages that their origins have signed.
     #[must_use]
     pub fn signing(mut self, signer: Arc<dyn Signer>) -> Self {
-        self.seeds.sign_with(Arc::clone(&signer));
+        self.seeds.lists.sign_with(Arc::clone(&signer));
         self.gossip.sign_with(Some(signer));
         self
     }
@@ -324,8 +311,8 @@ impl PeerMachine {
             }
         } else if let Some(rejection) = self.seeds.rejection(&self.cx) {
             (false, format!("refused by a quorum of seeds: {rejection}"))
-        } else if !self.seeds.is_member(&self.cx) {
-            let accepted = self.seeds.accepted();
+        } else if !self.seeds.registration.is_member(&self.cx) {
+            let accepted = self.seeds.registration.accepted();
             (false, format!("not registered with a quorum of seeds ({accepted} of {of})"))
         } else if let Some(silent) = self.contact.silent() {
             (false, silent.words().into())
@@ -345,7 +332,7 @@ impl PeerMachine {
 
     /// Number of connected seeds.
     pub fn seeds_reachable(&self) -> usize {
-        self.seeds.connected()
+        self.seeds.connections().connected()
     }
 
     /// How long a store request may wait for this replica to catch up with the client's metadata.
@@ -362,8 +349,8 @@ impl PeerMachine {
     /// `None` if the seed is not connected.
     pub fn list_at(&self, seed: &Addr) -> Option<u64> {
         let ours = self.cx.config.network.told_number();
-        let last = || self.seeds.last_list_of(seed).unwrap_or_default().max(ours);
-        self.seeds.is_connected(seed).then(last)
+        let last = || self.seeds.lists.last_list_of(seed).unwrap_or_default().max(ours);
+        self.seeds.connections().is_connected(seed).then(last)
     }
 
     /// Whether seeds decide about membership.
@@ -448,25 +435,9 @@ enum Part {
 
 /// Turns and timers.
 impl PeerMachine {
-    /// Handles a command about direct requests, as [`Machine::handle`] does with other inputs.
-    pub(crate) fn handle_call(
-        &mut self,
-        now: Time,
-        command: CallCommand,
-        effects: &mut Vec<EffectOf<Self>>,
-    ) {
-        self.run_turn(now, effects, |peer| peer.calls.command(&mut peer.cx, command));
-    }
-
-    /// Runs `act`, and then all timers that are due.
-    fn run_turn(
-        &mut self,
-        now: Time,
-        effects: &mut Vec<EffectOf<Self>>,
-        act: impl FnOnce(&mut Self),
-    ) {
-        let first_effect = effects.len();
-        self.cx.begin_turn(now, effects);
+    /// Handles an input, and then all timers that are due.
+    fn run_turn(&mut self, input: Input<ToPeerMachine>) {
+        let now = self.cx.now();
         // After a suspension, queued messages are stale and silence proves nothing. So handle the
         // wake-up before the input.
         if let Some((due, _)) = self.next_timer()
@@ -475,15 +446,14 @@ impl PeerMachine {
         {
             self.step(|peer| peer.wake_up(now.since(due)));
         }
-        self.step(act);
+        self.step(|peer| peer.input(input));
         while let Some((due, part)) = self.next_timer()
             && due <= now
         {
             self.step(|peer| peer.wake(part));
         }
         self.step(Self::tick);
-        self.control_flow(first_effect);
-        self.cx.end_turn(effects);
+        self.control_flow();
     }
 
     /// Handles one input or timer, and then delivers the events that follow from it.
@@ -567,7 +537,7 @@ impl PeerMachine {
         let cx = &mut self.cx;
         self.pings.wake(cx);
         if cx.is_scale_free() {
-            self.seeds.refresh_with_pings(cx);
+            self.seeds.polling.refresh_with_pings(cx);
             self.sync_rounds.run_with_pings(cx);
             self.detector.probe_random_member(cx);
         }
@@ -628,14 +598,19 @@ impl PeerMachine {
         }
         ping(cx, cx.links());
         self.pings.start(cx);
-        self.seeds.refresh_now(cx);
+        self.seeds.polling.refresh_now(cx);
     }
 
-    /// Handles a correction of the wall clock by this many milliseconds. The seeds may have refused
-    /// this peer because its clock was wrong, so it registers again at once.
-    fn clock_corrected(&mut self, by: i64) {
+    /// Handles a correction of the wall clock. The seeds may have refused this peer because its clock
+    /// was wrong, so it registers again at once.
+    fn clock_set(&mut self, ahead: i64) {
         let cx = &mut self.cx;
-        cx.turn().note(Severity::Info, "clock set", vec![("by", offset_words(by))]);
+        let by = cx.set_clock(ahead);
+        self.pings.mark_clock_set(cx.now());
+        if by.unsigned_abs() < MIN_CLOCK_CORRECTION || !cx.own.has_started() {
+            return;
+        }
+        cx.turn().note(Severity::Info, "clock set", vec![("by", offset_words(by / 1_000))]);
         let is_lasting = |session| matches!(session, Session::Neighbour(_) | Session::Seed(_));
         ping(cx, cx.connections.matching(is_lasting));
         if cx.config.network.has_seeds() {
@@ -644,9 +619,9 @@ impl PeerMachine {
     }
 }
 
-impl Machine for PeerMachine {
-    type Command = PeerCommand;
-    type Reply = PeerReply;
+impl StateMachine for PeerMachine {
+    type Command = ToPeerMachine;
+    type Reply = ToHost;
     type Change = StoreChange;
 
     fn handle(
@@ -655,25 +630,15 @@ impl Machine for PeerMachine {
         input: Input<Self::Command>,
         effects: &mut Vec<EffectOf<Self>>,
     ) {
-        self.run_turn(now, effects, |peer| peer.input(input));
-    }
-
-    fn set_clock(&mut self, now: Time, ahead: i64, effects: &mut Vec<EffectOf<Self>>) {
-        let by = self.cx.set_clock(ahead);
-        self.pings.mark_clock_set(now);
-        if by.unsigned_abs() >= MIN_CLOCK_CORRECTION && self.cx.own.has_started() {
-            self.cx.begin_turn(now, effects);
-            self.step(|peer| peer.clock_corrected(by / 1_000));
-            self.cx.end_turn(effects);
+        if let Input::DiskRoom(room) = input {
+            return self.replica.set_disk_room(room);
         }
-    }
-
-    fn set_disk_room(&mut self, room: DiskRoom) {
-        self.replica.set_disk_room(room);
-    }
-
-    fn arriving(&mut self, now: Time, conn: Conn, effects: &mut Vec<EffectOf<Self>>) {
-        self.run_turn(now, effects, |peer| peer.part_arrived(conn));
+        self.cx.begin_turn(now, effects);
+        match input {
+            Input::ClockSet { ahead } => self.step(|peer| peer.clock_set(ahead)),
+            input => self.run_turn(input),
+        }
+        self.cx.end_turn(effects);
     }
 
     fn wake_at(&self) -> Option<Time> {

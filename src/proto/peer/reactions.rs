@@ -15,8 +15,8 @@ use crate::proto::machine::Remote;
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::{Record, Status};
-use crate::proto::message::Parting;
 use crate::proto::message::signal::Signal;
+use crate::proto::message::{Envelope, Parting};
 
 /// Up to this many member changes are all applied one by one. In a larger batch, only members that
 /// some part tracks are handled (see `relevant`).
@@ -31,7 +31,7 @@ impl PeerMachine {
             PeerEvent::LinkReplaced(link) => self.forget_link(link),
             PeerEvent::LinkDown { link, incarnation, since, unexpected } => {
                 self.forget_link(link);
-                self.seeds.report_links_soon(&self.cx);
+                self.seeds.polling.report_links_soon(&self.cx);
                 self.choose_parent();
                 let (cx, member) = (&mut self.cx, MemberId { peer: link.addr, incarnation });
                 if unexpected
@@ -105,7 +105,7 @@ impl PeerMachine {
             PeerEvent::Defended { conn, has_raised } => {
                 FailureDetector::refute(cx, conn, has_raised);
             }
-            PeerEvent::FirstAccusation => self.seeds.refresh_now(cx),
+            PeerEvent::FirstAccusation => self.seeds.polling.refresh_now(cx),
             PeerEvent::TakenForDead { by } => self.taken_for_dead(by),
             PeerEvent::OwnRecord(record) => {
                 if cx.authority() != Authority::Peers || self.seedless.own_record(cx, &record) {
@@ -163,7 +163,7 @@ impl PeerMachine {
                 self.members_changed();
             }
             PeerEvent::ListReceived { seed, is_missing } => {
-                self.seeds.list_evaluated(cx, (seed, is_missing));
+                self.seeds.list_evaluated(cx, seed, is_missing);
                 if cx.own.is_registered() {
                     self.fill_links();
                     self.check_caught_up();
@@ -174,7 +174,8 @@ impl PeerMachine {
                 self.claims.ask_anew(cx);
             }
             PeerEvent::ClaimMessageQueued { seed, message } => {
-                self.seeds.send_urgent(cx, seed, message);
+                let list = cx.config.network.told_number();
+                self.seeds.send_urgent(cx, seed, Envelope::ToVoter { list, message });
             }
             PeerEvent::SeedAccepted => self.check_caught_up(),
             PeerEvent::Registered => {
@@ -210,7 +211,7 @@ impl PeerMachine {
         self.detector.end_rest(&peer);
         self.gossip.link_up(cx.now(), conn, peer, false);
         cx.turn().send(conn, Signal::Hello);
-        self.seeds.report_links_soon(cx);
+        self.seeds.polling.report_links_soon(cx);
         self.tree.choose_parent(cx, &mut self.gossip);
         ping(cx, vec![conn]);
         if cx.authority() == Authority::Peers {

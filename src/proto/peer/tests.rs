@@ -8,12 +8,14 @@ use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::kv::value::Value;
 use crate::proto::machine::OpenError;
+use crate::proto::machine::commands::{PeerCommand, PeerReply, ToHost};
 use crate::proto::machine::event::Event;
+use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::network::Network;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::message::{
-    AntiEntropy, Broadcast, Detection, Gossip, Message, Purpose, Refusal, Refused, Role, ToPeer,
-    ToSeed, Welcome,
+    Answer, AntiEntropy, Broadcast, Detection, Envelope, Gossip, Message, Purpose, Refusal,
+    Refused, Response, Role, ToPeer, ToSeed, Welcome,
 };
 
 mod calls;
@@ -66,13 +68,13 @@ impl Stage {
         stage.welcome(conn, seed_addr(), Role::Seed, 0);
         stage.give(Input::Received {
             conn,
-            message: Message::ToPeer(ToPeer::Granted { request: 1, votes: 1 }),
+            message: Envelope::Base(Message::ToPeer(ToPeer::Granted { request: 1, votes: 1 })),
         });
         let mut numbers: Vec<u16> = (0..members).collect();
         numbers.push(5);
         let records = numbers.into_iter().map(|number| (addr(number), alive(number))).collect();
         let list = Message::ToPeer(ToPeer::List { request: 1, records, more: false });
-        stage.give(Input::Received { conn, message: list });
+        stage.give(Input::Received { conn, message: list.into() });
         stage.fail_questions();
         stage
     }
@@ -83,7 +85,7 @@ impl Stage {
         while let Some(conn) =
             self.peer.cx.connections.dials().iter().find(is_question).map(|d| *d.0)
         {
-            self.give(Input::OpenFailed { conn, error: OpenError::Unreachable });
+            self.give(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
         }
     }
 
@@ -92,7 +94,7 @@ impl Stage {
         self.peer.tags.skip_fetch();
     }
 
-    fn give(&mut self, input: Input<PeerCommand>) {
+    fn give(&mut self, input: Input<ToPeerMachine>) {
         self.peer.handle(self.now, input, &mut self.effects);
     }
 
@@ -124,7 +126,7 @@ impl Stage {
         }
         let network = self.peer.cx.config.network.clone();
         let hello = network.hello(Role::Peer, addr(number), 1, Purpose::Link);
-        self.give(Input::Incoming { conn, hello });
+        self.give(Input::Incoming { conn, hello: hello.into() });
         conn
     }
 
@@ -144,6 +146,10 @@ impl Stage {
     }
 
     fn sent(&self, wanted: impl Fn(&Message) -> bool) -> usize {
+        self.sent_any(|envelope| matches!(envelope, Envelope::Base(message) if wanted(message)))
+    }
+
+    fn sent_any(&self, wanted: impl Fn(&Envelope) -> bool) -> usize {
         let count = |effect: &Effect| match effect {
             Effect::Send { message, .. } if wanted(message) => 1,
             Effect::SendMany { conns, message } if wanted(message) => conns.len(),
@@ -157,8 +163,8 @@ impl Stage {
         self.effects.iter().filter(event).count()
     }
 
-    fn hear(&mut self, conn: Conn, message: Message) {
-        self.give(Input::Received { conn, message });
+    fn hear(&mut self, conn: Conn, message: impl Into<Envelope>) {
+        self.give(Input::Received { conn, message: message.into() });
     }
 
     fn gossip(&self, number: u64) -> Gossip {
@@ -180,8 +186,8 @@ fn alive(number: u16) -> Record {
     Record::plain(1, Status::Alive, u64::from(number), vec![0])
 }
 
-fn refused(reason: Refused, others: Vec<Addr>) -> OpenError {
-    OpenError::Refused(Refusal { reason, others })
+fn refused(reason: Refused, others: Vec<Addr>) -> OpenFailure {
+    OpenError::Refused(Refusal { reason, others }).into()
 }
 
 fn suspected(event: &Event) -> bool {
@@ -192,15 +198,16 @@ fn suspected(event: &Event) -> bool {
 fn a_leaving_peer_acknowledges_no_write_that_it_cannot_replicate() {
     let mut stage = Stage::new(5, 3);
     let put = || Request::put("key", Value::new(&serde_json::json!(1)).unwrap());
-    let store = |token, request, seen| Input::Command(PeerCommand::Store { token, request, seen });
+    let store =
+        |token, request, seen| Input::Command(PeerCommand::Store { token, request, seen }.into());
     let mut clock = VersionVector::new();
     clock.raise(&"127.0.0.1:6001@7".into(), 1);
     stage.give(store(1, put(), Some(Seen::of(clock))));
-    stage.give(Input::Command(PeerCommand::Leave));
+    stage.give(Input::Command(PeerCommand::Leave.into()));
     stage.give(store(2, put(), None));
     stage.give(store(3, Request::Get("key".into()), None));
     let answered = |effect: &Effect| match effect {
-        Effect::Reply(PeerReply::Stored { token, reply: Err(error) }) => {
+        Effect::Reply(ToHost::Base(PeerReply::Stored { token, reply: Err(error) })) => {
             Some((*token, error.clone()))
         }
         _ => None,
@@ -231,7 +238,7 @@ fn a_lost_link_is_acted_on_at_once_after_one_fresh_handshake() {
     stage.give(Input::Closed { conn });
     let probe = stage.probing(4).expect("one fresh handshake");
     assert_eq!(stage.events(suspected), 0);
-    stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+    stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
     assert_eq!(stage.events(suspected), 1);
     assert_eq!(
         stage.sent(|m| matches!(m, Message::ToSeed(ToSeed::DeadNode { .. }))),
@@ -268,8 +275,8 @@ fn in_a_large_network_the_younger_of_two_neighbours_pings() {
         stage.effects.clear();
         stage.pass(Duration::from_millis(100));
         let now = stage.effects.iter().flat_map(|effect| match effect {
-            Effect::Send { conn, message: Message::Ping(_) } => vec![*conn],
-            Effect::SendMany { conns, message: Message::Ping(_) } => conns.clone(),
+            Effect::Send { conn, message: Envelope::Base(Message::Ping(_)) } => vec![*conn],
+            Effect::SendMany { conns, message: Envelope::Base(Message::Ping(_)) } => conns.clone(),
             _ => Vec::new(),
         });
         let now: Vec<Conn> = now.collect();
@@ -355,7 +362,7 @@ fn a_full_peer_refers_a_newcomer_to_other_peers() {
         full.link(number);
     });
     let named = full.effects.iter().rev().find_map(|effect| match effect {
-        Effect::Answer { answer: crate::proto::message::Answer::Refused(refusal), .. } => {
+        Effect::Answer { answer: Response::Base(Answer::Refused(refusal)), .. } => {
             Some(refusal.clone())
         }
         _ => None,
@@ -394,7 +401,7 @@ fn a_strangers_suspicion_is_answered_but_not_logged() {
     {
         stage.effects.clear();
         let (conn, hello) = (1_001 + 2 * u64::from(from + suspect), hello(&stage, from));
-        stage.give(Input::Incoming { conn, hello });
+        stage.give(Input::Incoming { conn, hello: hello.into() });
         let notice = Detection::SuspectNotice { peer: addr(suspect), incarnation: 1 };
         stage.hear(conn, Message::Detection(notice));
         let what = format!("{from} says it of {suspect}");
@@ -433,8 +440,11 @@ fn a_message_is_delivered_once_and_crosses_each_link_once() {
     for conn in &conns {
         stage.hear(*conn, Message::Broadcast(Broadcast::Gossip(gossip.clone())));
     }
-    let delivered =
-        stage.effects.iter().filter(|e| matches!(e, Effect::Reply(PeerReply::Deliver(_)))).count();
+    let delivered = stage
+        .effects
+        .iter()
+        .filter(|e| matches!(e, Effect::Reply(ToHost::Base(PeerReply::Deliver(_)))))
+        .count();
     assert_eq!(delivered, 1);
     let sent = stage.sent(|m| matches!(m, Message::Broadcast(Broadcast::Gossip(_))));
     assert!(sent < conns.len(), "to those that had not brought it: {sent}");
@@ -477,10 +487,10 @@ fn the_tree_runs_to_the_oldest_neighbour() {
     stage.effects.clear();
     let token = 1;
     let payload = Bytes::from_static(b"mine");
-    stage.give(Input::Command(PeerCommand::Publish { token, payload: payload.clone() }));
+    stage.give(Input::Command(PeerCommand::Publish { token, payload: payload.clone() }.into()));
     let pushed = |stage: &Stage, to: Conn| {
         stage.effects.iter().any(|effect| {
-            matches!(effect, Effect::Send { conn, message: Message::Broadcast(Broadcast::Gossip(_)) } if *conn == to)
+            matches!(effect, Effect::Send { conn, message: Envelope::Base(Message::Broadcast(Broadcast::Gossip(_))) } if *conn == to)
         })
     };
     assert!(pushed(&stage, conn(&stage, 0)), "the parent gets it pushed");
@@ -488,9 +498,10 @@ fn the_tree_runs_to_the_oldest_neighbour() {
     let (lost, next) = (conn(&stage, 0), conn(&stage, 1));
     stage.effects.clear();
     stage.give(Input::Closed { conn: lost });
-    let graft = Effect::Send { conn: next, message: Message::Broadcast(Broadcast::Graft) };
+    let graft =
+        Effect::Send { conn: next, message: Envelope::Base(Message::Broadcast(Broadcast::Graft)) };
     assert!(stage.effects.contains(&graft), "{:?}", stage.effects);
-    stage.give(Input::Command(PeerCommand::Publish { token, payload }));
+    stage.give(Input::Command(PeerCommand::Publish { token, payload }.into()));
     assert!(pushed(&stage, next));
 }
 
@@ -499,9 +510,10 @@ fn younger_neighbours_get_the_path_to_the_root_and_delayed_updates() {
     let mut stage = Stage::new(8, 3);
     let told = |stage: &mut Stage| {
         let told = stage.effects.drain(..).filter_map(|effect| match effect {
-            Effect::Send { conn, message: Message::Broadcast(Broadcast::Distance(micros)) } => {
-                Some((conn, micros))
-            }
+            Effect::Send {
+                conn,
+                message: Envelope::Base(Message::Broadcast(Broadcast::Distance(micros))),
+            } => Some((conn, micros)),
             _ => None,
         });
         told.collect::<Vec<_>>()
@@ -539,7 +551,7 @@ fn a_hub_of_a_large_network_notifies_only_some_neighbours_of_a_suspect() {
         });
         let probe = turns.expect("it looks for itself");
         stage.effects.clear();
-        stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+        stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
         let notice = |m: &Message| matches!(m, Message::Detection(Detection::SuspectNotice { .. }));
         assert_eq!(stage.sent(notice), told, "of {members} members");
     }
@@ -550,9 +562,9 @@ fn a_witness_in_a_large_network_delays_its_own_report() {
     let mut stage = Stage::new(40, 3);
     let conn = stage.peer.cx.neighbours.get(&addr(0)).unwrap().conn;
     let notice = Detection::SuspectNotice { peer: addr(20), incarnation: 1 };
-    stage.hear(conn, notice.into());
+    stage.hear(conn, notice);
     let probe = stage.probing(20).expect("it looks for itself");
-    stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+    stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
     assert_eq!(stage.sent(|m| matches!(m, Message::Detection(Detection::Witness { .. }))), 1);
     let reports = |stage: &mut Stage, seconds: u64| {
         let mut effects = Vec::new();
@@ -560,7 +572,7 @@ fn a_witness_in_a_large_network_delays_its_own_report() {
             stage.effects.clear();
             stage.pass(Duration::from_secs(1));
             if let Some(conn) = stage.probing(20) {
-                stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable });
+                stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
             }
             effects.append(&mut stage.effects);
         }
@@ -585,9 +597,10 @@ fn compared(stage: &mut Stage) -> (Conn, u64) {
         }),
     );
     let asked = stage.effects.iter().rev().find_map(|effect| match effect {
-        Effect::Send { message: Message::AntiEntropy(AntiEntropy::Ranges(ranges)), .. } => {
-            Some(ranges.round)
-        }
+        Effect::Send {
+            message: Envelope::Base(Message::AntiEntropy(AntiEntropy::Ranges(ranges))),
+            ..
+        } => Some(ranges.round),
         _ => None,
     });
     (conn, asked.expect("digests differ"))
@@ -640,7 +653,7 @@ fn a_connection_for_one_comparison_carries_no_store_messages() {
     let of_store = |message: &Message| matches!(message, Message::StoreSync(_));
     let from = addr(3);
     let hello = Network::new("test", [seed_addr()]).hello(Role::Peer, from, 1, Purpose::Sync);
-    stage.give(Input::Incoming { conn: 101, hello });
+    stage.give(Input::Incoming { conn: 101, hello: hello.into() });
     stage.give(Input::Congested { conn: 101 });
     stage.give(Input::Relieved { conn: 101 });
     assert_eq!(stage.sent(of_store), 0, "whoever is at the other end would close it for that");
@@ -660,8 +673,9 @@ fn an_unsolicited_answer_is_ignored() {
         lists: vec![(crate::proto::message::Prefix::ALL, vec![])],
         ..Default::default()
     };
-    stage
-        .give(Input::Command(PeerCommand::Publish { token: 1, payload: Bytes::from_static(b"a") }));
+    stage.give(Input::Command(
+        PeerCommand::Publish { token: 1, payload: Bytes::from_static(b"a") }.into(),
+    ));
     stage.effects.clear();
     for to in [0, asked + 1, u64::MAX] {
         stage.hear(conn, ranges(to, nothing.clone()));

@@ -14,7 +14,7 @@ use crate::proto::machine::turn::SeedTurn;
 use crate::proto::machine::{Conn, OpenError};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
-use crate::proto::message::{Council, Hello, Message, Purpose, Refused};
+use crate::proto::message::{Council, Envelope, Hello, Purpose, Refused};
 
 /// Maximum number of log lines in one minute about peers that are not members. It is enough for a
 /// thousand peers that register together.
@@ -68,12 +68,12 @@ impl SeedContext<'_> {
     }
 
     /// Sends a message to another seed.
-    pub fn send(&mut self, seed: &Addr, message: impl Into<Message>) {
+    pub fn send(&mut self, seed: &Addr, message: impl Into<Envelope>) {
         self.connections.send(&mut self.turn, seed, message);
     }
 
     /// Sends a message to all other seeds, and to the candidates for the next seed list.
-    pub fn broadcast(&mut self, message: impl Into<Message>) {
+    pub fn broadcast(&mut self, message: impl Into<Envelope>) {
         self.connections.broadcast(&mut self.turn, message);
     }
 
@@ -87,7 +87,7 @@ impl SeedContext<'_> {
     pub fn probe(&mut self, peer: Addr) -> Conn {
         let conn = self.connections.next_conn();
         let hello = self.electorate.hello(Purpose::Probe);
-        self.turn.open(conn, peer, hello, self.electorate.probe_timeout());
+        self.turn.open(conn, peer, hello.into(), self.electorate.probe_timeout());
         conn
     }
 

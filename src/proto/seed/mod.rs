@@ -66,7 +66,7 @@ use self::seed_connections::{
 };
 use self::seed_registry::SeedRegistry;
 use self::status::{History, MAX_NEIGHBOURS, ReportedLinks};
-use super::machine::{Conn, EffectOf, Input, Machine, OpenResult};
+use super::machine::{Conn, OpenResult};
 use super::message::{
     Breach, Council, Hello, Message, Purpose, Reconfiguration, Refused, Role, ToSeed, Welcome,
 };
@@ -80,14 +80,16 @@ use crate::proto::base::signature::{Signature, Signer};
 use crate::proto::base::time::{Time, offset_words};
 use crate::proto::machine::claims::StoredClaim;
 use crate::proto::machine::clock_skew::Clocks;
-use crate::proto::machine::commands::{KeptLists, SeedChange, SeedCommand};
+use crate::proto::machine::commands::{KeptLists, SeedChange, SeedCommand, ToSeedMachine};
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
 use crate::proto::membership::registry::{Merge, Record, Registry, Status};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::membership::topology::Topology;
+use crate::proto::message::Envelope::{self, Base};
 
 /// A timer that fires this late means that the process was suspended.
 const OVERSLEPT: Duration = Duration::from_secs(1);
@@ -410,20 +412,24 @@ impl SeedParts {
 
     // Inputs.
 
-    fn input(&mut self, cx: &mut SeedContext<'_>, input: Input<SeedCommand>) {
+    fn input(&mut self, cx: &mut SeedContext<'_>, input: Input<ToSeedMachine>) {
         match input {
             Input::Start => self.start(cx),
             Input::Incoming { conn, hello } => self.incoming(cx, conn, &hello),
             Input::Opened { conn, welcome } => self.opened(cx, conn, Ok(welcome)),
-            Input::OpenFailed { conn, error } => self.opened(cx, conn, Err(error)),
+            Input::OpenFailed { conn, error } => self.opened(cx, conn, Err(error.into_error())),
             Input::Received { conn, message } => self.received(cx, conn, message),
             Input::Closed { conn } => self.closed(cx, conn),
             Input::Congested { .. } | Input::Relieved { .. } | Input::Tick => {}
+            // `handle` takes these, which run no timers.
+            Input::ClockSet { .. } | Input::DiskRoom(_) | Input::Arriving { .. } => {}
             Input::Persisted { batch } => {
                 cx.events.extend(cx.writes.persisted(batch).into_iter().map(SeedEvent::Persisted));
             }
-            Input::Command(SeedCommand::Stop) => cx.turn.stopped(),
-            Input::Command(SeedCommand::Configure(read)) => self.lists.configure(cx, read),
+            Input::Command(ToSeedMachine::Base(command)) => match command {
+                SeedCommand::Stop => cx.turn.stopped(),
+                SeedCommand::Configure(read) => self.lists.configure(cx, read),
+            },
         }
     }
 
@@ -530,10 +536,10 @@ impl SeedParts {
         }
     }
 
-    fn received(&mut self, cx: &mut SeedContext<'_>, conn: Conn, message: Message) {
+    fn received(&mut self, cx: &mut SeedContext<'_>, conn: Conn, message: Envelope) {
         let Some(session) = cx.connections.session(conn) else { return };
         let result = match (session, message) {
-            (session, Message::Ping(number)) => {
+            (session, Base(Message::Ping(number))) => {
                 cx.log.clocks.observe_ping(&mut cx.turn, session.with(), number);
                 cx.turn.send(conn, Message::Pong(number));
                 Ok(())
@@ -541,13 +547,13 @@ impl SeedParts {
             (SeedSession::ToSeed(seed), message) => {
                 cx.connections.received(cx.turn.now, &seed);
                 match message {
-                    Message::Council(message) => self.seed_message(cx, seed, message),
-                    Message::Reconfiguration(message) => {
+                    Base(Message::Council(message)) => self.seed_message(cx, seed, message),
+                    Base(Message::Reconfiguration(message)) => {
                         self.lists.received(cx, &self.bootstrap, seed, message);
                         Ok(())
                     }
-                    Message::Claims(message) => self.claims.seed_message(cx, seed, message),
-                    Message::Pong(_) => Ok(()),
+                    Base(Message::Claims(message)) => self.claims.seed_message(cx, seed, message),
+                    Base(Message::Pong(_)) => Ok(()),
                     _ => Err(Breach),
                 }
             }
@@ -555,19 +561,21 @@ impl SeedParts {
                 let session = PeerSession { last_message: cx.turn.now, ..session };
                 cx.connections.set_peer(conn, session);
                 match message {
-                    Message::ToSeed(message) => self.peer_message(cx, conn, &session, message),
-                    Message::Claims(message) => {
-                        let from = (conn, session.peer, session.is_member(cx.registry));
-                        self.claims.peer_message(cx, from, message)
+                    Base(Message::ToSeed(message)) => {
+                        self.peer_message(cx, conn, &session, message)
                     }
-                    Message::Pong(_) => {
+                    Envelope::ToVoter { list, message } => {
+                        let from = (conn, session.peer, session.is_member(cx.registry));
+                        self.claims.peer_message(cx, from, list, message)
+                    }
+                    Base(Message::Pong(_)) => {
                         self.judge.connection_changed(cx, &self.deaths, session.peer);
                         Ok(())
                     }
                     _ => Err(Breach),
                 }
             }
-            (SeedSession::FromSeed(_), Message::Pong(_)) => Ok(()),
+            (SeedSession::FromSeed(_), Base(Message::Pong(_))) => Ok(()),
             (SeedSession::FromSeed(_), _) => Err(Breach),
         };
         if result.is_err() {
@@ -940,8 +948,21 @@ fn handle_events(parts: &mut SeedParts, cx: &mut SeedContext<'_>) {
     }
 }
 
-impl Machine for SeedMachine {
-    type Command = SeedCommand;
+impl SeedMachine {
+    fn clock_set(&mut self, turn: &mut SeedTurn<'_>) {
+        let by = turn.ahead.saturating_sub(std::mem::replace(&mut *self.ahead, turn.ahead)) / 1_000;
+        self.log.clocks.own_clock_set(by);
+        if by.unsigned_abs() >= CORRECTION {
+            turn.note(Severity::Info, "clock set", vec![("by", offset_words(by))]);
+            // Other processes may have logged that this clock is wrong. A ping carries the
+            // corrected time.
+            turn.send_many(self.connections.incoming(), Message::Ping(turn.wall().micros()));
+        }
+    }
+}
+
+impl StateMachine for SeedMachine {
+    type Command = ToSeedMachine;
     type Reply = Infallible;
     type Change = SeedChange;
 
@@ -952,6 +973,13 @@ impl Machine for SeedMachine {
         effects: &mut Vec<EffectOf<Self>>,
     ) {
         // A timer that is this late shows that the process was asleep.
+        match input {
+            Input::ClockSet { ahead } => {
+                return self.clock_set(&mut SeedTurn { now, ahead, effects });
+            }
+            Input::DiskRoom(_) | Input::Arriving { .. } => return,
+            _ => {}
+        }
         if self.wake_at().is_some_and(|due| now.since(due) > OVERSLEPT) {
             self.log.clocks.pause_after_sleep(now);
         }
@@ -973,18 +1001,6 @@ impl Machine for SeedMachine {
         {
             parts.wake(cx, part);
             handle_events(parts, cx);
-        }
-    }
-
-    fn set_clock(&mut self, now: Time, ahead: i64, effects: &mut Vec<EffectOf<Self>>) {
-        let by = ahead.saturating_sub(std::mem::replace(&mut *self.ahead, ahead)) / 1_000;
-        self.log.clocks.own_clock_set(by);
-        let turn = &mut SeedTurn { now, ahead, effects };
-        if by.unsigned_abs() >= CORRECTION {
-            turn.note(Severity::Info, "clock set", vec![("by", offset_words(by))]);
-            // Other processes may have logged that this clock is wrong. A ping carries the
-            // corrected time.
-            turn.send_many(self.connections.incoming(), Message::Ping(turn.wall().micros()));
         }
     }
 

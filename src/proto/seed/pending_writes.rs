@@ -13,7 +13,7 @@ use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::Reconfiguration;
-use crate::proto::message::claims::Claims;
+use crate::proto::message::claims::ToClaimant;
 use crate::proto::message::seed::AcceptorState;
 
 /// A pending disk write, with the data needed to continue once it is durable.
@@ -42,7 +42,7 @@ pub(super) enum PendingWrite {
     /// acknowledged.
     Expired { seed: Addr, round: u64 },
     /// This seed's vote on which member holds a claim, and the answers to send afterwards.
-    Claim { claim: StoredClaim, answers: Vec<(Conn, Claims)> },
+    Claim { claim: StoredClaim, answers: Vec<(Conn, ToClaimant)> },
     /// Deletes an unheld claim. `floor` is the highest fencing token of all deleted claims.
     ForgetClaim { name: Arc<str>, floor: u64 },
     /// The removal of the record of a member that left or died long ago.

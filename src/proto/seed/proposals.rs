@@ -595,9 +595,9 @@ impl Ballot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::machine::Effect;
     use crate::proto::machine::commands::SeedChange;
-    use crate::proto::message::Message;
+    use crate::proto::machine::interface::Effect;
+    use crate::proto::message::{Envelope, Message};
     use crate::proto::seed::tests::fixture::{Fixture, peer, seed};
 
     const NOW: Time = Time::from_millis(1);
@@ -675,9 +675,10 @@ mod tests {
         assert_eq!(deadline, NOW + NO_QUORUM_TIMEOUT, "no other seed is connected");
         bench.proposals.wake(&mut bench.fixture.context(deadline));
         let is_denied = |effect: &Effect<_, _>| match effect {
-            Effect::Send { message: Message::ToPeer(ToPeer::Denied { request, .. }), .. } => {
-                *request == 7
-            }
+            Effect::Send {
+                message: Envelope::Base(Message::ToPeer(ToPeer::Denied { request, .. })),
+                ..
+            } => *request == 7,
             _ => false,
         };
         assert!(bench.fixture.effects.iter().any(is_denied));

@@ -780,7 +780,7 @@ mod tests {
 
     use super::*;
     use crate::proto::base::signature::toy::Toy;
-    use crate::proto::machine::Effect;
+    use crate::proto::machine::interface::Effect;
     use crate::proto::seed::tests::fixture::Fixture;
 
     fn seed(port: u16) -> Addr {

@@ -26,7 +26,7 @@ use crate::proto::machine::turn::SeedTurn;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Registry;
-use crate::proto::message::{Message, Purpose, Role};
+use crate::proto::message::{Envelope, Purpose, Role};
 
 /// Interval between two comparisons of the registries, which also serve as the seeds' heartbeat.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
@@ -407,7 +407,7 @@ impl SeedConnections {
         if seed.dialling.is_none() && seed.conn.is_none() {
             seed.dialling = Some(conn);
             let hello = electorate.hello(Purpose::Council);
-            turn.open(conn, addr, hello, electorate.probe_timeout());
+            turn.open(conn, addr, hello.into(), electorate.probe_timeout());
         }
     }
 
@@ -512,14 +512,14 @@ impl SeedConnections {
     }
 
     /// Sends a message to one seed.
-    pub fn send(&self, turn: &mut SeedTurn<'_>, seed: &Addr, message: impl Into<Message>) {
+    pub fn send(&self, turn: &mut SeedTurn<'_>, seed: &Addr, message: impl Into<Envelope>) {
         if let Some(seed) = self.seeds.get(seed) {
             turn.send_many(seed.calls.iter().copied().collect(), message);
         }
     }
 
     /// Sends a message to all other seeds and to the candidates.
-    pub fn broadcast(&self, turn: &mut SeedTurn<'_>, message: impl Into<Message>) {
+    pub fn broadcast(&self, turn: &mut SeedTurn<'_>, message: impl Into<Envelope>) {
         let calls = self.seeds.values().flat_map(|seed| seed.calls.iter().copied());
         turn.send_many(calls.collect(), message);
     }

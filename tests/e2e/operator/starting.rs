@@ -1,10 +1,9 @@
 //! The start of a process: its address, its data directory, and its answers before the node runs.
 
-use std::fs;
 use std::io::copy;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
-use std::thread;
+use std::{fs, thread};
 
 use super::follow::ask;
 use super::sandbox::{Running, Sandbox, free_address};

@@ -6,18 +6,17 @@ use rand::rngs::SmallRng;
 
 use super::*;
 use crate::proto::gossip::MAX_AGE;
-use crate::proto::machine::Effect;
 use crate::proto::machine::event::Event;
+use crate::proto::machine::interface::Effect;
 use crate::proto::machine::network::Network;
-use crate::proto::message::{AntiEntropy, Gossip, Message};
+use crate::proto::message::{AntiEntropy, Envelope, Gossip, Message};
 
 const START: Time = Time::from_millis(1_800_000_000_000);
 /// Two links of the tested peer: the first neighbour reads slowly, the second one does not.
 const SLOW: Conn = 1;
 const FAST: Conn = 3;
 
-type Said =
-    Effect<crate::proto::machine::commands::PeerReply, crate::proto::kv::request::StoreChange>;
+type Said = Effect<crate::proto::machine::commands::ToHost, crate::proto::kv::request::StoreChange>;
 
 fn addr(number: u16) -> Addr {
     ([127, 0, 0, 1], 6000 + number).into()
@@ -72,8 +71,9 @@ impl TestPeer {
 
     /// The number of payloads pushed over a link.
     fn pushed(&self, over: Conn) -> usize {
-        let is_gossip =
-            |message: &Message| matches!(message, Message::Broadcast(Broadcast::Gossip(_)));
+        let is_gossip = |message: &Envelope| {
+            matches!(message, Envelope::Base(Message::Broadcast(Broadcast::Gossip(_))))
+        };
         let is_push = |effect: &&Said| match effect {
             Effect::Send { conn, message } => *conn == over && is_gossip(message),
             Effect::SendMany { conns, message } => conns.contains(&over) && is_gossip(message),
@@ -175,7 +175,8 @@ fn a_message_confirmed_by_a_comparison_is_not_reported_as_lost() {
     stage.act(|plumtree, turn| plumtree.begin_sync(turn, SLOW, false));
     let round = stage.said.iter().rev().find_map(|effect| match effect {
         Effect::Send {
-            message: Message::AntiEntropy(AntiEntropy::Digest { round, .. }), ..
+            message: Envelope::Base(Message::AntiEntropy(AntiEntropy::Digest { round, .. })),
+            ..
         } => Some(*round),
         _ => None,
     });
@@ -194,9 +195,10 @@ fn a_long_message_is_announced_only_after_its_push_is_overdue() {
     stage.publish(100);
     let announced = |stage: &mut TestPeer| -> Vec<(u64, u64)> {
         let runs = std::mem::take(&mut stage.said).into_iter().filter_map(|said| match said {
-            Effect::Send { conn: FAST, message: Message::Broadcast(Broadcast::Have(have)) } => {
-                have.into_iter().next().map(|(_, runs)| runs)
-            }
+            Effect::Send {
+                conn: FAST,
+                message: Envelope::Base(Message::Broadcast(Broadcast::Have(have))),
+            } => have.into_iter().next().map(|(_, runs)| runs),
             _ => None,
         });
         runs.flatten().collect()
@@ -245,7 +247,7 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
         }
         for (to, effect) in said {
             if let Effect::Send { conn: 3, message } = effect
-                && let Message::Broadcast(Broadcast::Have(have)) = message
+                && let Envelope::Base(Message::Broadcast(Broadcast::Have(have))) = message
             {
                 let mut effects = Vec::new();
                 let turn = &mut PeerTurn { now, ahead: 0, effects: &mut effects };

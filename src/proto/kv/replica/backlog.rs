@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use super::{Breach, Conn, Limit, Paths, PeerTurn, Replication, StoreSync, Time, Write};
 use crate::proto::base::sorted::SortedSet;
+use crate::proto::kv::message::ReplicaMessage;
+use crate::proto::message::signal::Exchange;
 
 /// Maximum number of received writes that one turn applies or buffers. In a large store each takes some
 /// microseconds.
@@ -25,7 +27,7 @@ pub(super) const NO_LINK: Conn = Conn::MAX;
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     /// Each with its link and its bytes.
-    messages: VecDeque<(Conn, StoreSync, usize)>,
+    messages: VecDeque<(Conn, ReplicaMessage, usize)>,
     bytes: usize,
     /// The time of the last turn that has applied writes, and their number.
     applied: (Time, usize),
@@ -35,12 +37,16 @@ pub(super) struct Backlog {
 
 /// Approximate bytes of a message that may have to wait. None for those of snapshots, which have
 /// steps of their own.
-fn size_of(message: &StoreSync) -> Option<usize> {
+fn size_of(message: &ReplicaMessage) -> Option<usize> {
     let content = match message {
-        StoreSync::Write(_) | StoreSync::Writes(_) => message.payload_bytes(),
+        ReplicaMessage::Sync(writes @ (StoreSync::Write(_) | StoreSync::Writes(_))) => {
+            writes.payload_bytes()
+        }
         // An answer to it would request the writes that wait before it.
-        StoreSync::Context { context, .. } => context.size(),
-        _ => message.exchange().filter(|_| !message.goes_ahead())?.1.size(),
+        ReplicaMessage::Sync(StoreSync::Context { context, .. })
+        | ReplicaMessage::Exchange(Exchange::Offer(context)) => context.size(),
+        ReplicaMessage::Exchange(Exchange::End) => 0,
+        _ => return None,
     };
     Some(MESSAGE_BYTES + content)
 }
@@ -63,7 +69,7 @@ impl Backlog {
     /// Makes these writes the next ones to be handled.
     pub fn put_back(&mut self, conn: Conn, writes: Vec<Arc<Write>>) {
         if !writes.is_empty() {
-            let message = StoreSync::Writes(writes);
+            let message = StoreSync::Writes(writes).into();
             let bytes = size_of(&message).unwrap_or(0);
             self.bytes += bytes;
             self.messages.push_front((conn, message, bytes));
@@ -82,8 +88,8 @@ impl Replication {
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
-        message: StoreSync,
-    ) -> Result<Option<StoreSync>, Breach> {
+        message: ReplicaMessage,
+    ) -> Result<Option<ReplicaMessage>, Breach> {
         let backlog = &mut self.backlog;
         if backlog.breached.remove(&conn) {
             return Err(Breach);
@@ -116,7 +122,12 @@ impl Replication {
             self.backlog.bytes -= bytes;
             handled += bytes;
             let is_up = paths.all.contains(&conn);
-            if !is_up && !matches!(message, StoreSync::Write(_) | StoreSync::Writes(_)) {
+            if !is_up
+                && !matches!(
+                    message,
+                    ReplicaMessage::Sync(StoreSync::Write(_) | StoreSync::Writes(_))
+                )
+            {
                 continue;
             }
             let result = self.dispatch(turn, conn, message, paths);

@@ -15,7 +15,9 @@ use super::{
 };
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::gossip::uplink::{LARGE, NextOffer, Uplink};
-use crate::proto::kv::message::Exchange;
+use crate::proto::kv::durability::DeferredAction;
+use crate::proto::message::Breach;
+use crate::proto::message::signal::Exchange;
 
 /// Pause before the next offer to a neighbour that has declined one.
 const DECLINED_PAUSE: Duration = Duration::from_millis(20);
@@ -117,7 +119,9 @@ impl Replication {
         let eager = paths.eager.iter().copied().filter(|conn| Some(*conn) != from);
         let onward: Vec<Conn> = eager.filter(takes_push).collect();
         if !onward.is_empty() {
-            StoreSync::of(writes).for_each(|message| turn.send_many(onward.clone(), message));
+            for message in StoreSync::of(writes) {
+                self.durability.send(turn, onward.clone(), message);
+            }
         }
     }
 
@@ -138,19 +142,22 @@ impl Replication {
             links.entry(conn).or_default().offered = Some(FRAME + pipe);
             uplink.begin_offer(turn.now, conn, FRAME);
             uplink.was_last_offer_of_store = true;
-            turn.send(conn, Exchange::Offer.with(self.store.context().clone()));
+            turn.send(conn, Exchange::Offer(self.store.context().clone()));
         }
     }
 
-    /// Handles a step of an offer, with the context of its sender.
+    /// Handles a step of an offer. Returns a breach if its context is invalid.
     pub(super) fn on_exchange(
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
-        (step, theirs): (Exchange, &VersionVector),
-    ) {
+        step: &Exchange,
+    ) -> Result<(), Breach> {
+        if !step.context().is_none_or(VersionVector::is_sane) {
+            return Err(Breach);
+        }
         match step {
-            Exchange::Offer => {
+            Exchange::Offer(theirs) => {
                 let accepts = self.accepts(turn.now, conn, theirs);
                 if accepts {
                     let source = Source { conn, since: turn.now, progress: turn.now };
@@ -159,11 +166,11 @@ impl Replication {
                     self.neighbours.record_context_sent(turn.now, conn);
                 }
                 let answer = if accepts { Exchange::Accept } else { Exchange::Decline };
-                turn.send(conn, answer.with(self.store.context().clone()));
+                turn.send(conn, answer(self.store.context().clone()));
             }
-            Exchange::Accept => self.serve_offer(turn, conn, theirs),
-            Exchange::Decline => {
-                let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
+            Exchange::Accept(theirs) => self.serve_offer(turn, conn, theirs),
+            Exchange::Decline(theirs) => {
+                let Some(feed) = self.feeds.links.get_mut(&conn) else { return Ok(()) };
                 feed.is_behind &= !self.store.is_covered_by(theirs);
                 (feed.offered, feed.next_offer) = (None, turn.now + DECLINED_PAUSE);
             }
@@ -174,6 +181,7 @@ impl Replication {
                 }
             }
         }
+        Ok(())
     }
 
     /// Announces the context soon, so that neighbours repeat the offers that were declined.
@@ -215,8 +223,7 @@ impl Replication {
                 feed.next_offer = turn.now + FRUITLESS_PAUSE;
             }
             self.feeds.creditors.extend((has_more == Some(true)).then_some(conn));
-            let end = Exchange::End.with(VersionVector::new());
-            self.durability.send_when_durable(turn, conn, end);
+            self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
         }
     }
 

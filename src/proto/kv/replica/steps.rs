@@ -101,7 +101,8 @@ impl Replication {
             keys.push(key.clone());
         }
         let more = table.versions().at(cursor).is_some();
-        self.durability.send_when_durable(turn, conn, Inspection::Keys { keys, more });
+        self.durability
+            .when_durable(turn, DeferredAction::Show(conn, Inspection::Keys { keys, more }));
         if more {
             self.jobs.key_lists.push_back((conn, table, cursor));
         } else {

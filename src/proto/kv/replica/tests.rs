@@ -6,16 +6,16 @@ use super::*;
 use crate::proto::kv::neighbour_limits::MIN_ASK_INTERVAL;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine;
-use crate::proto::machine::commands::PeerReply;
+use crate::proto::machine::commands::{PeerReply, ToHost};
 use crate::proto::machine::event::Event;
-use crate::proto::message::Message;
+use crate::proto::message::{Envelope, Message};
 
 mod clients;
 mod expiry;
 mod large;
 mod liars;
 
-type Effect = machine::Effect<PeerReply, StoreChange>;
+type Effect = machine::interface::Effect<ToHost, StoreChange>;
 
 const NOW: Time = Time::from_millis(1_800_000_000_000);
 const LINK: Conn = 1;
@@ -43,10 +43,13 @@ impl TestReplica {
     }
 
     /// Receives a message. Returns true if it was valid.
-    fn hear(&mut self, message: Message) -> bool {
+    fn hear(&mut self, message: impl Into<Envelope>) -> bool {
+        let message = message.into();
         let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.effects };
-        let Message::StoreSync(said) = message else { panic!("no word of a replica: {message:?}") };
-        self.replica.on_message(turn, LINK, said, &Self::paths()).is_ok()
+        let Envelope::Base(Message::StoreSync(said)) = message else {
+            panic!("no word of a replica: {message:?}")
+        };
+        self.replica.on_message(turn, LINK, said.into(), &Self::paths()).is_ok()
     }
 
     /// The neighbour gets the replica's version vector and offers a snapshot.
@@ -81,8 +84,7 @@ impl TestReplica {
     }
 
     fn sent(&self, wanted: impl Fn(&Message) -> bool) -> usize {
-        let is =
-            |effect: &&Effect| matches!(effect, Effect::Send { message, .. } if wanted(message));
+        let is = |effect: &&Effect| matches!(effect, Effect::Send { message: Envelope::Base(message), .. } if wanted(message));
         self.effects.iter().filter(is).count()
     }
 
@@ -119,7 +121,7 @@ fn reordered_relayed_writes_are_all_applied() {
         }
         stage.persisted();
         let answered = |effect: &Effect| match effect {
-            Effect::Reply(PeerReply::Stored { token, reply: Ok(_) }) => Some(*token),
+            Effect::Reply(ToHost::Base(PeerReply::Stored { token, reply: Ok(_) })) => Some(*token),
             _ => None,
         };
         let answered: SortedSet<u64> = stage.effects.iter().filter_map(answered).collect();
@@ -278,7 +280,7 @@ fn versions_of_one_key_travel_in_as_many_frames_as_they_need() {
     for _ in 0..10 {
         let ask = mine.effects.iter().rev().find_map(|effect| match effect {
             Effect::Send {
-                message: ask @ Message::StoreSync(StoreSync::SnapshotAsk { .. }),
+                message: ask @ Envelope::Base(Message::StoreSync(StoreSync::SnapshotAsk { .. })),
                 ..
             } => Some(ask.clone()),
             _ => None,
@@ -291,7 +293,7 @@ fn versions_of_one_key_travel_in_as_many_frames_as_they_need() {
             .effects
             .iter()
             .filter_map(|effect| match effect {
-                Effect::Send { message, .. } => Some(message.clone()),
+                Effect::Send { message: Envelope::Base(message), .. } => Some(message.clone()),
                 _ => None,
             })
             .collect();
@@ -346,7 +348,7 @@ impl TestReplica {
 
     fn last_reply(&self) -> Option<&Reply> {
         self.effects.iter().rev().find_map(|effect| match effect {
-            Effect::Reply(PeerReply::Stored { reply, .. }) => Some(reply),
+            Effect::Reply(ToHost::Base(PeerReply::Stored { reply, .. })) => Some(reply),
             _ => None,
         })
     }

@@ -12,8 +12,8 @@ use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::machine::claims::ClaimError;
-use crate::proto::machine::commands::{CommandId, PeerReply};
+use crate::proto::machine::RequestId;
+use crate::proto::machine::claims::{ClaimError, ClaimReply};
 use crate::proto::message::claims::{
     ANSWER_TIMEOUT, NamedClaim, REPEAT, Report, ReportedVote, ToVoter,
 };
@@ -26,7 +26,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Lookup {
-    command: CommandId,
+    command: RequestId,
     /// None for all names.
     name: Option<Arc<str>>,
     watches: bool,
@@ -110,7 +110,8 @@ impl Lookups {
     pub fn begin(
         &mut self,
         now: Time,
-        (number, command): (u64, CommandId),
+        number: u64,
+        command: RequestId,
         name: Option<Arc<str>>,
         watches: bool,
     ) {
@@ -129,7 +130,7 @@ impl Lookups {
     }
 
     /// Ends the watch of this command.
-    pub fn cancel(&mut self, command: CommandId) {
+    pub fn cancel(&mut self, command: RequestId) {
         self.open.retain(|_, lookup| !lookup.watches || lookup.command != command);
     }
 
@@ -154,7 +155,7 @@ impl Lookups {
                 let first = |claims: &Vec<NamedClaim>| claims.first().map(|it| it.token);
                 let news = Some(claims.as_ref().map(first).map_err(Clone::clone));
                 if std::mem::replace(&mut lookup.reported, news.clone()) != news {
-                    cx.turn().reply(PeerReply::Claims { token: lookup.command.0, claims });
+                    cx.turn().reply(ClaimReply::Found { request: lookup.command, claims });
                 }
                 if !lookup.watches {
                     self.open.remove(&number);

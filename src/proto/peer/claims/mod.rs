@@ -29,10 +29,11 @@ use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Timers, earliest};
-use crate::proto::machine::claims::{ClaimCommand, ClaimError, ClaimRequest, ClaimTerm};
-use crate::proto::machine::commands::{CommandId, PeerReply};
-use crate::proto::message::Breach;
-use crate::proto::message::claims::{Claims, FencingToken, LEASES, MAX_NAME, ToClaimant};
+use crate::proto::machine::RequestId;
+use crate::proto::machine::claims::{
+    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm,
+};
+use crate::proto::message::claims::{FencingToken, LEASES, MAX_NAME, Report, ToClaimant};
 
 /// All claims of this peer.
 #[derive(Debug, Default)]
@@ -51,12 +52,12 @@ impl PeerClaims {
     }
 
     /// The token with which this peer holds a name.
-    pub fn token_of(&self, name: &str) -> Option<u64> {
+    pub fn token_of(&self, name: &str) -> Option<FencingToken> {
         Some(self.names.get(name)?.held()?.0)
     }
 
     /// The names that this peer holds now, with their tokens.
-    pub fn held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, u64)> {
+    pub fn held(&self, now: Time) -> impl Iterator<Item = (&Arc<str>, FencingToken)> {
         self.names.iter().filter_map(move |(name, claims)| {
             claims.held().filter(|(_, until)| now < *until).map(|(token, _)| (name, token))
         })
@@ -68,54 +69,56 @@ impl PeerClaims {
         (held, self.names.values().map(NameClaims::waiting).sum())
     }
 
-    /// Takes a held name whose validity has changed, with its token and the new end.
-    pub fn take_renewal(&mut self) -> Option<(Arc<str>, u64, Time)> {
-        self.common.renewals.pop_first().map(|(name, (token, until))| (name, token, until))
-    }
-
     // Commands.
 
     pub fn command(&mut self, cx: &mut Context, command: ClaimCommand) {
         match command {
-            ClaimCommand::Claim { command, request, term } => match objection(cx, &request, term) {
-                Some(error) => reply(cx, CommandId(command), Err(error)),
+            ClaimCommand::Claim { request, claim, term } => match objection(cx, &claim, term) {
+                Some(error) => reply(cx, request, Err(error)),
                 None => {
-                    let name = Arc::clone(&request.name);
+                    let name = Arc::clone(&claim.name);
                     let new = || NameClaims::new(Arc::clone(&name));
                     let claims = self.names.entry(Arc::clone(&name)).or_insert_with(new);
-                    claims.claim(cx, &self.common, CommandId(command), (request, term));
+                    claims.claim(cx, &self.common, request, claim, term);
                     self.change(cx, &name, |_, _, _| ());
                 }
             },
-            ClaimCommand::Renew { command, ttl, .. } if !is_lease(ttl) => {
-                reply(cx, CommandId(command), Err(ClaimError::Lease));
+            ClaimCommand::Renew { request, ttl, .. } if !is_lease(ttl) => {
+                reply(cx, request, Err(ClaimError::Lease));
             }
-            ClaimCommand::Renew { command, name, token, ttl } => {
+            ClaimCommand::Renew { request, name, token, ttl } => {
                 let claims = self.names.get_mut(&name);
-                if claims
-                    .is_some_and(|claims| claims.renew(cx.now(), CommandId(command), token, ttl))
-                {
+                if claims.is_some_and(|claims| claims.renew(cx.now(), request, token, ttl)) {
                     self.change(cx, &name, |_, _, _| ());
                 } else {
-                    reply(cx, CommandId(command), Err(ClaimError::Over));
+                    reply(cx, request, Err(ClaimError::Over));
                 }
             }
-            ClaimCommand::Revoke { name } => self.change(cx, &name, NameClaims::revoke),
-            ClaimCommand::Look { command, name, watches } => {
-                self.look(cx, CommandId(command), Some(name), watches)
+            ClaimCommand::Release { name, token } => self.end(cx, &name, Some(token)),
+            ClaimCommand::End { request, name, token } => {
+                // A claim whose time is over is not held, also if its timer is late.
+                self.wake(cx);
+                let held = self.token_of(&name);
+                let was_held = held.is_some() && (token.is_none() || token == held);
+                self.end(cx, &name, token);
+                cx.turn().reply(ClaimReply::Ended { request, was_held });
             }
+            ClaimCommand::Cancel { request } => self.cancel(cx, request),
+            ClaimCommand::Look { request, name, watches } => self.look(cx, request, name, watches),
         }
         self.wake(cx);
     }
 
-    /// Gives up the name that was granted with this token.
-    pub fn release(&mut self, cx: &mut Context, name: &Arc<str>, token: FencingToken) {
-        self.change(cx, name, |claims, cx, common| claims.release(cx, common, token));
-        self.wake(cx);
+    /// Gives up the name if it was granted with this token. Without one, takes it from its holder.
+    fn end(&mut self, cx: &mut Context, name: &Arc<str>, token: Option<FencingToken>) {
+        self.change(cx, name, |claims, cx, common| match token {
+            Some(token) => claims.release(cx, common, token),
+            None => claims.revoke(cx, common),
+        });
     }
 
     /// Ends the claim or the watch of this command.
-    pub fn cancel(&mut self, cx: &mut Context, command: CommandId) {
+    fn cancel(&mut self, cx: &mut Context, command: RequestId) {
         self.lookups.cancel(command);
         let cancel = |claims: &mut NameClaims, cx: &mut Context, common: &mut Common| {
             claims.cancel(cx, common, command);
@@ -129,20 +132,19 @@ impl PeerClaims {
     }
 
     /// Looks up the holder of a name, or of all names.
-    pub fn look(
+    fn look(
         &mut self,
         cx: &mut Context,
-        command: CommandId,
+        request: RequestId,
         name: Option<Arc<str>>,
         watches: bool,
     ) {
         if name.as_deref().is_some_and(|name| !is_name(name)) {
-            cx.turn().reply(PeerReply::Claims { token: command.0, claims: Err(ClaimError::Name) });
+            cx.turn().reply(ClaimReply::Found { request, claims: Err(ClaimError::Name) });
         } else if cx.authority() != Authority::Seeds {
-            cx.turn().reply(PeerReply::Claims { token: command.0, claims: Ok(Vec::new()) });
+            cx.turn().reply(ClaimReply::Found { request, claims: Ok(Vec::new()) });
         } else {
-            self.lookups.begin(cx.now(), (self.common.next_request(), command), name, watches);
-            self.wake(cx);
+            self.lookups.begin(cx.now(), self.common.next_request(), request, name, watches);
         }
     }
 
@@ -158,43 +160,40 @@ impl PeerClaims {
     }
 
     /// Handles a message of a seed.
-    pub fn received(
-        &mut self,
-        cx: &mut Context,
-        seed: Addr,
-        message: Claims,
-    ) -> Result<(), Breach> {
-        let (now, me) = (cx.now(), cx.me());
-        let message = ToClaimant::decode(message, |name| Some((me, self.token_of(name)?)))?;
-        // A seed that was removed may still answer.
-        match message.filter(|_| cx.config.network.seeds().contains(&seed)) {
-            Some(ToClaimant::Report(report)) => {
-                if let Some(report) = self.lookups.reported(now, seed, report)
-                    && let Some(name) = report.name()
-                {
-                    self.change(cx, name, |it, _, common| it.reported(now, common, seed, &report));
-                }
+    pub fn received(&mut self, cx: &mut Context, seed: Addr, message: ToClaimant) {
+        let now = cx.now();
+        match message {
+            // A seed that was removed may still answer.
+            _ if !cx.config.network.seeds().contains(&seed) => {}
+            ToClaimant::Report(report) => self.reported(cx, seed, report),
+            ToClaimant::NoRival { name, number } => {
+                let own = self.token_of(&name).map(|token| (cx.me(), token.0));
+                self.reported(cx, seed, Report::of_holder(number, name, own));
             }
-            Some(ToClaimant::Line { name, ticket, state }) => {
-                self.change(cx, &name, |claims, cx, _| {
-                    claims.line_answered(cx, seed, ticket, state)
-                });
+            ToClaimant::Unready { .. } => {}
+            ToClaimant::Line { name, ticket, state } => {
+                self.change(cx, &name, |it, cx, _| it.line_answered(cx, seed, ticket, state));
             }
-            Some(ToClaimant::Vote { name, token, sent, vote }) => {
+            ToClaimant::Vote { name, token, sent, vote } => {
                 self.change(cx, &name, |it, cx, common| {
-                    it.voted(cx, common, seed, (token, sent, vote))
+                    it.voted(cx, common, seed, token, sent, vote)
                 });
             }
-            Some(ToClaimant::Released { name, token }) => {
+            ToClaimant::Released { name, token } => {
                 self.common.releases.acknowledged(cx, seed, (name, token));
             }
-            Some(ToClaimant::Free { name, .. }) => {
-                self.change(cx, &name, |it, _, _| it.ask_anew(now))
-            }
-            None => {}
+            ToClaimant::Free { name, .. } => self.change(cx, &name, |it, _, _| it.ask_anew(now)),
         }
         self.wake(cx);
-        Ok(())
+    }
+
+    fn reported(&mut self, cx: &mut Context, seed: Addr, report: Report) {
+        let now = cx.now();
+        if let Some(report) = self.lookups.reported(now, seed, report)
+            && let Some(name) = report.name()
+        {
+            self.change(cx, name, |it, _, common| it.reported(now, common, seed, &report));
+        }
     }
 
     // Progress.
@@ -213,7 +212,6 @@ impl PeerClaims {
             None => {
                 self.names.remove(name);
                 self.timers.cancel(name);
-                self.common.renewals.remove(name);
             }
         }
     }

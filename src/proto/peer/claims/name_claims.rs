@@ -17,11 +17,11 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, backoff};
-use crate::proto::machine::claims::{ClaimError, ClaimRequest, ClaimTerm};
-use crate::proto::machine::commands::{CommandId, PeerReply};
+use crate::proto::machine::RequestId;
+use crate::proto::machine::claims::{ClaimError, ClaimReply, ClaimRequest, ClaimTerm};
 use crate::proto::machine::event::Severity;
 use crate::proto::message::claims::{
-    ANSWER_TIMEOUT, ClaimVote, FencingToken, LineState, REPEAT, Report, Ticket, ToVoter,
+    ANSWER_TIMEOUT, ClaimVote, FencingToken, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
 };
 use crate::proto::peer::context::Context;
 
@@ -41,12 +41,10 @@ const DELIVERY: Duration = Duration::from_millis(25);
 #[derive(Debug, Default)]
 pub(super) struct Common {
     /// The greatest token that this peer has used or received.
-    last_token: FencingToken,
+    last_token: u64,
     last_ticket: Ticket,
     last_request: u64,
     pub releases: Releases,
-    /// The names whose validity has changed, with the token and the new end.
-    pub renewals: SortedMap<Arc<str>, (u64, Time)>,
     pub flaw: ClaimFlaw,
 }
 
@@ -61,7 +59,7 @@ impl Common {
 /// A claim that is not granted yet.
 #[derive(Debug)]
 struct Waiter {
-    command: CommandId,
+    command: RequestId,
     lease: Duration,
     term: ClaimTerm,
     /// Time up to which the command waits for another holder to release the name.
@@ -93,7 +91,7 @@ struct Attempt {
 /// A command that waits until a new time to live is covered.
 #[derive(Debug)]
 struct Renewal {
-    command: CommandId,
+    command: RequestId,
     ttl: Duration,
     answer_by: Time,
 }
@@ -102,7 +100,7 @@ struct Renewal {
 #[derive(Debug)]
 struct Held {
     /// The command whose cancellation releases the name. None once a time to live was renewed.
-    command: Option<CommandId>,
+    command: Option<RequestId>,
     votes: Lease,
     lease: Duration,
     /// Whether the holder is another process, which cannot be stopped at once.
@@ -124,12 +122,17 @@ impl Held {
         Need { lease: self.lease, ttl, rest: self.ends.unwrap_or_default().since(now) }
     }
 
+    /// Reports to the program up to which time the claim is valid now.
+    fn report_validity(&self, cx: &mut Context, name: &Arc<str>) {
+        let (name, token, until) = (Arc::clone(name), self.votes.token, self.valid_until());
+        cx.turn().reply(ClaimReply::Valid { name, token, until });
+    }
+
     /// Reports the end of the claim to the program, once. `what` is the event for the log.
-    fn report_end(&mut self, cx: &mut Context, name: &Arc<str>, what: (Severity, &'static str)) {
+    fn report_end(&mut self, cx: &mut Context, name: &Arc<str>, what: LogLine) {
         if !std::mem::replace(&mut self.is_lost, true) {
             log(cx, what, name, self.votes.token);
-            cx.turn()
-                .reply(PeerReply::ClaimLost { name: Arc::clone(name), token: self.votes.token });
+            cx.turn().reply(ClaimReply::Lost { name: Arc::clone(name), token: self.votes.token });
             for Renewal { command, .. } in self.renewals.drain(..) {
                 reply(cx, command, Err(ClaimError::Over));
             }
@@ -137,9 +140,13 @@ impl Held {
     }
 }
 
-const LOST: (Severity, &str) = (Severity::Warn, "claim lost");
-const RELEASED: (Severity, &str) = (Severity::Info, "claim released");
-const EXPIRED: (Severity, &str) = (Severity::Info, "claim expired");
+/// The level and the words of an event about a claim.
+#[derive(Clone, Copy)]
+struct LogLine(Severity, &'static str);
+
+const LOST: LogLine = LogLine(Severity::Warn, "claim lost");
+const RELEASED: LogLine = LogLine(Severity::Info, "claim released");
+const EXPIRED: LogLine = LogLine(Severity::Info, "claim expired");
 
 /// This peer's claims of one name.
 #[derive(Debug)]
@@ -179,7 +186,7 @@ impl NameClaims {
     }
 
     /// The token with which the name is held, and the time up to which it is valid.
-    pub fn held(&self) -> Option<(u64, Time)> {
+    pub fn held(&self) -> Option<(FencingToken, Time)> {
         let held = self.held.as_ref().filter(|held| !held.is_lost)?;
         Some((held.votes.token, held.valid_until()))
     }
@@ -195,8 +202,9 @@ impl NameClaims {
         &mut self,
         cx: &Context,
         common: &Common,
-        command: CommandId,
-        (ClaimRequest { lease, wait, .. }, term): (ClaimRequest, ClaimTerm),
+        command: RequestId,
+        ClaimRequest { lease, wait, .. }: ClaimRequest,
+        term: ClaimTerm,
     ) {
         self.waiting.push_back(Waiter {
             command,
@@ -215,7 +223,7 @@ impl NameClaims {
     pub fn renew(
         &mut self,
         now: Time,
-        command: CommandId,
+        command: RequestId,
         token: FencingToken,
         ttl: Duration,
     ) -> bool {
@@ -238,13 +246,13 @@ impl NameClaims {
     }
 
     /// Whether this command holds the name or waits for it.
-    pub fn has_command(&self, command: CommandId) -> bool {
+    pub fn has_command(&self, command: RequestId) -> bool {
         self.held.as_ref().is_some_and(|held| held.command == Some(command))
             || self.waiting.iter().any(|waiter| waiter.command == command)
     }
 
     /// Ends the claim of this command.
-    pub fn cancel(&mut self, cx: &mut Context, common: &mut Common, command: CommandId) {
+    pub fn cancel(&mut self, cx: &mut Context, common: &mut Common, command: RequestId) {
         if self.held.as_ref().is_some_and(|held| held.command == Some(command)) {
             self.end_held(cx, common, RELEASED);
         }
@@ -270,7 +278,7 @@ impl NameClaims {
     }
 
     /// Ends the claim against the will of its holder. The name stays taken if that is another process.
-    fn give_up(&mut self, cx: &mut Context, common: &mut Common, what: (Severity, &'static str)) {
+    fn give_up(&mut self, cx: &mut Context, common: &mut Common, what: LogLine) {
         match &mut self.held {
             Some(held) if held.is_remote && common.flaw != ClaimFlaw::ReleasesAtLeave => {
                 held.report_end(cx, &self.name, LOST);
@@ -279,7 +287,7 @@ impl NameClaims {
         }
     }
 
-    fn end_held(&mut self, cx: &mut Context, common: &mut Common, what: (Severity, &'static str)) {
+    fn end_held(&mut self, cx: &mut Context, common: &mut Common, what: LogLine) {
         if let Some(mut held) = self.held.take() {
             held.report_end(cx, &self.name, what);
             common.releases.release(cx, &self.name, &held.votes);
@@ -342,7 +350,9 @@ impl NameClaims {
         cx: &mut Context,
         common: &mut Common,
         seed: Addr,
-        (token, sent, vote): (u64, Time, ClaimVote),
+        token: FencingToken,
+        sent: Time,
+        vote: ClaimVote,
     ) {
         if let ClaimVote::Low(least) = vote {
             common.last_token = common.last_token.max(least.saturating_sub(1));
@@ -353,14 +363,13 @@ impl NameClaims {
                 held.votes.hurry(cx.now());
             }
             if held.valid_until() != before {
-                common.renewals.insert(Arc::clone(&self.name), (token, held.valid_until()));
+                held.report_validity(cx, &self.name);
             }
             // Only seeds that have lost their votes can refuse a holder.
             if held.votes.counts().1 >= cx.quorum() && common.flaw != ClaimFlaw::IgnoresRefusals {
                 // Another claim may hold the name already, so a client has no time left.
-                let ends = cx.now() + Duration::from_millis(1);
-                held.ends = Some(ends);
-                common.renewals.insert(Arc::clone(&self.name), (token, ends));
+                held.ends = Some(cx.now() + Duration::from_millis(1));
+                held.report_validity(cx, &self.name);
                 self.give_up(cx, common, LOST);
             }
         } else if let Some(attempt) = self.attempt.as_mut().filter(|it| it.lease.token == token) {
@@ -390,7 +399,7 @@ impl NameClaims {
         self.refuse_overdue(cx, common);
         let tickets = self.take_tickets(cx, common);
         let attempt = self.request_votes(cx, common);
-        let held = self.renew_held(cx, common);
+        let held = self.renew_held(cx);
         let first = self.waiting.front();
         let is_hurried =
             first.is_some_and(|first| first.wait_until <= now) && self.attempt.is_none();
@@ -432,7 +441,7 @@ impl NameClaims {
                 return Some(self.next_request);
             }
             common.last_ticket = common.last_ticket.saturating_add(1).max(waiter.began.micros());
-            let mut ticket = common.last_ticket.min(Ticket::MAX >> 1);
+            let mut ticket = common.last_ticket.min(MAX_TICKET);
             if common.flaw == ClaimFlaw::JumpsTheLine {
                 ticket = 1;
             }
@@ -453,7 +462,7 @@ impl NameClaims {
         let is_hasty = common.flaw == ClaimFlaw::GrantsLate && now < attempt.lease.valid_until();
         if attempt.lease.covers(now, first.need()) || is_hasty {
             if let (Some(attempt), Some(first)) = (self.attempt.take(), self.waiting.pop_front()) {
-                self.grant(cx, common, &first, attempt.lease);
+                self.grant(cx, &first, attempt.lease);
             }
         } else if attempt.ends <= now
             || attempt.lease.is_outdated(cx)
@@ -467,7 +476,7 @@ impl NameClaims {
         }
     }
 
-    fn grant(&mut self, cx: &mut Context, common: &mut Common, waiter: &Waiter, mut votes: Lease) {
+    fn grant(&mut self, cx: &mut Context, waiter: &Waiter, mut votes: Lease) {
         let (token, ttl) = (votes.token, waiter.need().ttl);
         votes.granted(cx.now());
         let held = Held {
@@ -479,9 +488,9 @@ impl NameClaims {
             renewals: Vec::new(),
             is_lost: false,
         };
-        common.renewals.insert(Arc::clone(&self.name), (token, held.valid_until()));
+        held.report_validity(cx, &self.name);
         (self.held, self.failures) = (Some(held), 0);
-        log(cx, (Severity::Info, "claim granted"), &self.name, token);
+        log(cx, LogLine(Severity::Info, "claim granted"), &self.name, token);
         reply(cx, waiter.command, Ok(token));
     }
 
@@ -493,8 +502,9 @@ impl NameClaims {
             if cx.now() < self.paused_until {
                 return Some(self.paused_until);
             }
-            let token = common.last_token.saturating_add(1).max(least).max(cx.wall().millis());
-            common.last_token = token;
+            common.last_token =
+                common.last_token.saturating_add(1).max(least).max(cx.wall().millis());
+            let token = FencingToken(common.last_token);
             self.first_token.get_or_insert(token);
             let ends = cx.now() + backoff(ATTEMPT, self.failures);
             self.attempt = Some(Attempt { lease: Lease::new(cx, token), ends });
@@ -504,7 +514,7 @@ impl NameClaims {
     }
 
     /// Answers the renewals of a time to live, and renews the votes.
-    fn renew_held(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
+    fn renew_held(&mut self, cx: &mut Context) -> Option<Time> {
         let (now, held) = (cx.now(), self.held.as_mut()?);
         if held.is_lost {
             return Some(held.valid_until());
@@ -514,7 +524,7 @@ impl NameClaims {
             let need = Need { lease: Duration::ZERO, ttl: renewal.ttl, rest: Duration::ZERO };
             if held.votes.covers(now, need) {
                 (held.ends, held.command, held.is_remote) = (Some(now + renewal.ttl), None, true);
-                common.renewals.insert(Arc::clone(&self.name), (token, held.valid_until()));
+                held.report_validity(cx, &self.name);
                 reply(cx, renewal.command, Ok(token));
             } else if renewal.answer_by <= now {
                 reply(cx, renewal.command, Err(ClaimError::NoQuorum));
@@ -528,15 +538,14 @@ impl NameClaims {
     }
 }
 
-pub(super) fn reply(cx: &mut Context, command: CommandId, result: Result<u64, ClaimError>) {
-    cx.turn().reply(PeerReply::Claimed { token: command.0, result });
+pub(super) fn reply(
+    cx: &mut Context,
+    request: RequestId,
+    result: Result<FencingToken, ClaimError>,
+) {
+    cx.turn().reply(ClaimReply::Claimed { request, result });
 }
 
-fn log(
-    cx: &mut Context,
-    (severity, what): (Severity, &'static str),
-    name: &str,
-    token: FencingToken,
-) {
+fn log(cx: &mut Context, LogLine(severity, what): LogLine, name: &str, token: FencingToken) {
     cx.turn().note(severity, what, vec![("name", name.to_owned()), ("token", token.to_string())]);
 }

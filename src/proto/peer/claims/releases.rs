@@ -10,7 +10,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::message::claims::{LEASES, MAX_NAMES, REPEAT, ToVoter};
+use crate::proto::message::claims::{FencingToken, LEASES, MAX_NAMES, REPEAT, ToVoter};
 use crate::proto::peer::context::Context;
 
 /// Maximum number of releases that are kept: two for each name that the seeds have room for. Beyond
@@ -18,7 +18,7 @@ use crate::proto::peer::context::Context;
 const MAX_RELEASES: usize = 2 * MAX_NAMES;
 
 /// A name and a token.
-type Key = (Arc<str>, u64);
+type Key = (Arc<str>, FencingToken);
 
 #[derive(Debug)]
 struct Release {
@@ -43,7 +43,8 @@ impl Releases {
     pub fn release(&mut self, cx: &mut Context, name: &Arc<str>, lease: &Lease) {
         let (key, held) = ((Arc::clone(name), lease.token), lease.was_valid());
         // The release of a held name also ends this peer's earlier claims of it.
-        let earlier = self.open.range((Arc::clone(name), 0)..key.clone()).filter(|_| held);
+        let earlier =
+            self.open.range((Arc::clone(name), FencingToken(0))..key.clone()).filter(|_| held);
         for key in earlier.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.remove(&key);
         }
@@ -70,7 +71,8 @@ impl Releases {
     }
 
     /// Sends a release to the seeds that have not acknowledged it, or to `only` one of them.
-    fn send(&self, cx: &mut Context, key @ (name, token): &Key, only: Option<Addr>) {
+    fn send(&self, cx: &mut Context, key: &Key, only: Option<Addr>) {
+        let (name, token) = key;
         let Some(Release { held, acknowledged, .. }) = self.open.get(key) else { return };
         for seed in cx.config.network.seeds().to_vec() {
             if !acknowledged.contains(&seed) && only.is_none_or(|only| only == seed) {

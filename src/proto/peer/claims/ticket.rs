@@ -97,7 +97,7 @@ impl OwnTicket {
     pub fn refusal(&self, cx: &Context) -> ClaimError {
         let reasons = self.states(cx).filter_map(|(_, state)| match state {
             // Of several votes, the one with the greatest token is the holder's.
-            LineState::Voted { by, token } => Some(((2, token), ClaimError::Held { by })),
+            LineState::Voted { by, token } => Some(((2, token.0), ClaimError::Held { by })),
             LineState::Full => Some(((1, 0), ClaimError::Full)),
             LineState::Behind { by } if by != cx.me() => Some(((0, 0), ClaimError::Held { by })),
             _ => None,

@@ -6,7 +6,6 @@ use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
 
 pub(super) fn send(cx: &mut Context, seed: Addr, message: ToVoter) {
-    let message = message.encode(cx.config.network.told_number());
     cx.report(PeerEvent::ClaimMessageQueued { seed, message });
 }
 

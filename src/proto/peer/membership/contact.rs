@@ -80,7 +80,10 @@ impl Contact {
     /// Checks the silences, and reports if no neighbour sends anything.
     pub fn check(&mut self, cx: &mut Context, seeds: &SeedClient) {
         let (now, detection) = (cx.now(), &cx.config.detection);
-        if !cx.config.network.has_seeds() || !seeds.is_member(cx) || cx.own.is_leaving() {
+        if !cx.config.network.has_seeds()
+            || !seeds.registration.is_member(cx)
+            || cx.own.is_leaving()
+        {
             return self.reset(now);
         }
         let (quiet, timeout) =

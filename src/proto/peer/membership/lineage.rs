@@ -6,7 +6,7 @@
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::proto::membership::registry::{Record, Registry};
+use crate::proto::membership::registry::Registry;
 use crate::proto::message::lineage::{Founding, Introduction};
 
 /// Maximum number of foundings of one network. Each hello has all of them. The oldest half is kept,
@@ -40,11 +40,6 @@ impl Lineage {
             self.foundings.remove(&middle);
         }
         is_new && self.foundings.contains(&founding)
-    }
-
-    /// The foundings, as entries of a member list.
-    pub(super) fn records(&self) -> impl Iterator<Item = (Addr, Record)> {
-        self.foundings().map(Founding::to_record)
     }
 
     /// The introduction for a connection to `to`. A probe of a host name only finds an address, so
@@ -135,7 +130,7 @@ impl Lineage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::membership::registry::Status;
+    use crate::proto::membership::registry::{Record, Status};
 
     fn addr(port: u16) -> Addr {
         ([127, 0, 0, 1], port).into()

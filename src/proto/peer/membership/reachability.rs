@@ -10,9 +10,9 @@ use rand::seq::IndexedRandom;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
+use crate::proto::machine::OpenResult;
 use crate::proto::machine::log_dedup::RateLimit;
-use crate::proto::machine::{OpenResult, Remote};
-use crate::proto::message::{Detection, Purpose};
+use crate::proto::message::{Detection, Envelope, Purpose};
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
@@ -52,22 +52,12 @@ impl Reachability {
         if self.failing_since.is_none() {
             links = links.choose(&mut cx.rng).copied().into_iter().collect();
         }
-        let request = Detection::SuspectNotice { peer: cx.me(), incarnation: cx.own.incarnation() };
+        let request = Envelope::ProbeMe { address: cx.me(), incarnation: cx.own.incarnation() };
         cx.turn().send_many(links, request);
     }
 
-    /// Handles a neighbour's request for a probe, or its report that the probe has failed. Returns
-    /// false for any other message.
-    pub fn received(&mut self, cx: &mut Context, link: Remote, message: &Detection) -> bool {
-        match *message {
-            Detection::SuspectNotice { peer, .. } if peer == link.addr => self.probe(cx, peer),
-            Detection::Witness { peer, .. } if peer == cx.me() => self.failed(cx, link.addr),
-            _ => return false,
-        }
-        true
-    }
-
-    fn probe(&mut self, cx: &mut Context, peer: Addr) {
+    /// Handles a neighbour's request for a probe.
+    pub fn probe(&mut self, cx: &mut Context, peer: Addr) {
         let dial = Dial::Back(peer);
         let is_due = cx.members.alive(&peer).is_some() && !cx.connections.is_dialling(dial);
         if is_due && self.probes.allows(cx.now(), PROBES_A_MINUTE) {
@@ -86,7 +76,8 @@ impl Reachability {
         }
     }
 
-    fn failed(&mut self, cx: &mut Context, witness: Addr) {
+    /// Handles a neighbour's report that the probe has failed.
+    pub fn failed(&mut self, cx: &mut Context, witness: Addr) {
         let (now, timeout) = (cx.now(), cx.config.detection.suspect_timeout);
         if now.since(self.reached) < timeout {
             return;

@@ -27,12 +27,13 @@ use crate::proto::base::timers::Timers;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::{Merge, RETENTION, Record, Registry, Status};
-use crate::proto::message::lineage::Origin;
-use crate::proto::message::{Breach, Hello, Members, Purpose, Refusal, Refused, Welcome};
+use crate::proto::message::lineage::{Founding, Origin};
+use crate::proto::message::{Breach, Envelope, Greeting, Members, Purpose, Refused, Welcome};
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::{Authority, Context, is_believable, may_exceed};
 use crate::proto::peer::event::{AwaitedReply, PeerEvent};
@@ -201,8 +202,8 @@ impl Seedless {
     /// Sends this peer's list over a new link, if it opened the link or has not caught up yet.
     pub fn greet(&self, cx: &mut Context, conn: Conn, opened_here: bool) {
         if opened_here || !self.catch_up.is_done() {
-            let records = all_records(cx);
-            cx.turn().send(conn, Members::Handshake(records));
+            let list = with_foundings(cx, Members::Handshake(all_records(cx)));
+            cx.turn().send(conn, list);
         }
     }
 
@@ -221,6 +222,7 @@ impl Seedless {
         detector: &FailureDetector,
         Remote { conn, addr: from }: Remote,
         message: Members,
+        foundings: Vec<Founding>,
     ) -> Result<(), Breach> {
         if cx.authority() != Authority::Peers {
             return Err(Breach);
@@ -233,12 +235,13 @@ impl Seedless {
             Members::Changed(records) => (records, AwaitedReply::Nothing),
             Members::Digest(theirs) => {
                 if theirs != cx.members.status_digest() && self.allow_list(cx.now(), conn) {
-                    let records = all_records(cx);
-                    cx.turn().send(conn, Members::Handshake(records));
+                    let list = with_foundings(cx, Members::Handshake(all_records(cx)));
+                    cx.turn().send(conn, list);
                 }
                 (Vec::new(), AwaitedReply::Nothing)
             }
         };
+        self.strangers.learn(cx, conn, foundings);
         self.learn(cx, detector, Remote { conn, addr: from }, records);
         cx.report(PeerEvent::RecordsLearned { link: Remote { conn, addr: from }, reply });
         Ok(())
@@ -258,7 +261,7 @@ impl Seedless {
             AwaitedReply::Nothing => {}
             AwaitedReply::SendList => {
                 if is_link && self.allow_list(cx.now(), conn) {
-                    let list = self.peers_message(store, all_records(cx));
+                    let list = with_foundings(cx, self.peers_message(store, all_records(cx)));
                     cx.turn().send(conn, list);
                 }
             }
@@ -295,7 +298,6 @@ impl Seedless {
         records: Vec<(Addr, Record)>,
     ) {
         let (mut news, mut history, mut deaths) = (Vec::new(), Vec::new(), Vec::new());
-        self.strangers.learn(cx, conn, &records);
         for (peer, mut record) in records {
             if !record.voters.is_empty() {
                 record = record.with(|facts| facts.voters.clear());
@@ -495,7 +497,7 @@ impl Seedless {
     // Other networks.
 
     /// Checks the network of a caller. Returns the origin with which this peer refuses it.
-    pub fn screen(&mut self, cx: &Context, store: &StoreState, hello: &Hello) -> Option<Origin> {
+    pub fn screen(&mut self, cx: &Context, store: &StoreState, hello: &Greeting) -> Option<Origin> {
         if !strangers::is_stranger(cx, hello) {
             return None;
         }
@@ -504,9 +506,9 @@ impl Seedless {
     }
 
     /// Handles a refusal. Returns the error that the dial ends with.
-    pub fn refused(&mut self, cx: &mut Context, dial: Dial, refusal: Refusal) -> OpenError {
+    pub fn dial_failed(&mut self, cx: &mut Context, dial: Dial, failure: OpenFailure) -> OpenError {
         let contacts = self.named(cx.now());
-        self.strangers.refused(cx, &contacts, dial, refusal)
+        self.strangers.dial_failed(cx, &contacts, dial, failure)
     }
 
     fn named(&self, now: Time) -> Contacts {
@@ -833,8 +835,9 @@ impl Seedless {
         cx.report(PeerEvent::CaughtUp);
         // Other replicas may wait for a neighbour that has caught up.
         let mine = cx.members.get(&me).map(|record| (me, record.clone()));
-        let (links, records) = (cx.links(), mine.into_iter().chain(cx.lineage.records()).collect());
-        cx.turn().send_many(links, self.peers_message(store, records));
+        let message = with_foundings(cx, self.peers_message(store, mine.into_iter().collect()));
+        let links = cx.links();
+        cx.turn().send_many(links, message);
     }
 }
 
@@ -843,10 +846,13 @@ fn record_now(cx: &Context, incarnation: Incarnation, status: Status) -> Record 
     Record::plain(incarnation, status, cx.wall().millis(), Vec::new())
 }
 
-/// The records of all members, and the foundings of the network.
 fn all_records(cx: &Context) -> Vec<(Addr, Record)> {
-    let members = cx.members.iter().map(|(peer, record)| (*peer, record.clone()));
-    members.chain(cx.lineage.records()).collect()
+    cx.members.iter().map(|(peer, record)| (*peer, record.clone())).collect()
+}
+
+/// Adds the foundings of this peer's network to a message.
+fn with_foundings(cx: &Context, message: Members) -> Envelope {
+    Envelope::members(message, cx.lineage.foundings().collect())
 }
 
 /// Sends changed records to all neighbours except the one that sent them.

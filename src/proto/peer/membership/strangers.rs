@@ -15,17 +15,19 @@ use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::{Conn, OpenError};
-use crate::proto::membership::registry::Record;
 use crate::proto::message::lineage::{Founding, Introduction, Origin};
-use crate::proto::message::{Hello, Members, Refusal, Refused};
+use crate::proto::message::{Envelope, Greeting, Members, Refused};
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::Context;
 
 /// Maximum number of links in one minute that are dialled because of a refusal. A process that
 /// refuses those as well would otherwise be dialled in a tight loop.
 const REDIALS_A_MINUTE: u32 = 240;
+/// Maximum number of contacts in an origin. More would not fit the opening frame.
+const MAX_CONTACTS: usize = 32;
 
 /// The part of the settings that ties this peer to a network.
 pub(super) struct Contacts {
@@ -52,22 +54,26 @@ pub(super) struct Strangers {
 }
 
 impl Strangers {
-    /// Handles a refusal, and takes in a former member that has lost its data. Returns the error that
-    /// the dial ends with: `Garbage` if the member that this peer knows does not run there any more.
-    pub fn refused(
+    /// Handles a failed dial, and takes in a former member that has lost its data. Returns the error
+    /// that the dial ends with: `Garbage` if the member that this peer knows does not run there any more.
+    pub fn dial_failed(
         &mut self,
         cx: &mut Context,
         contacts: &Contacts,
         dial: Dial,
-        refusal: Refusal,
+        failure: OpenFailure,
     ) -> OpenError {
         let (peer, _) = dial.to();
-        let Some(origin) = Origin::from_refusal(&refusal).filter(|_| !peer.is_of_name()) else {
-            // No running member changes the name of its network, or gets seeds.
-            let is_replaced = matches!(refusal.reason, Refused::Network | Refused::SeedList)
-                && matches!(dial, Dial::Probe(_) | Dial::Back(_))
-                && cx.members.alive(&peer).is_some_and(|record| record.incarnation > 0);
-            return if is_replaced { OpenError::Garbage } else { OpenError::Refused(refusal) };
+        let origin = match failure {
+            OpenFailure::Stranger(origin) if !peer.is_of_name() => origin,
+            failure => {
+                let error = failure.into_error();
+                // No running member changes the name of its network, or gets seeds.
+                let is_replaced = matches!(&error, OpenError::Refused(refusal) if matches!(refusal.reason, Refused::Network | Refused::SeedList))
+                    && matches!(dial, Dial::Probe(_) | Dial::Back(_))
+                    && cx.members.alive(&peer).is_some_and(|record| record.incarnation > 0);
+                return if is_replaced { OpenError::Garbage } else { error };
+            }
         };
         let last_run = |address: &Addr| cx.members.get(address).map(|record| record.incarnation);
         self.taken.retain(|address, last| last_run(address) == Some(*last));
@@ -92,10 +98,10 @@ impl Strangers {
         OpenError::Garbage
     }
 
-    /// Adopts the foundings among a neighbour's records, and forwards the new ones.
-    pub(super) fn learn(&mut self, cx: &mut Context, conn: Conn, records: &[(Addr, Record)]) {
+    /// Adopts the foundings that a neighbour has sent, and forwards the new ones.
+    pub(super) fn learn(&mut self, cx: &mut Context, conn: Conn, foundings: Vec<Founding>) {
         let theirs: SortedSet<Founding> =
-            records.iter().filter_map(Founding::from_record).collect();
+            foundings.into_iter().filter(|it| it.by.is_for_peers()).collect();
         let had_network = cx.lineage.foundings().next().is_some();
         let mut new: Vec<Founding> = theirs.into_iter().filter(|it| cx.lineage.add(*it)).collect();
         new.retain(|it| cx.lineage.foundings().any(|kept| kept == *it));
@@ -108,8 +114,7 @@ impl Strangers {
         }
         let mut links = cx.links();
         links.retain(|other| *other != conn);
-        let records = new.into_iter().map(Founding::to_record).collect();
-        cx.turn().send_many(links, Members::Changed(records));
+        cx.turn().send_many(links, Envelope::members(Members::Changed(Vec::new()), new));
     }
 
     /// Notes the writes of this peer's network, if the last records have joined it with another. No
@@ -154,14 +159,14 @@ pub(super) fn found_network(cx: &mut Context) {
 
 /// Whether a caller belongs to another network, and no operator wants the two joined. A caller of
 /// an earlier release names no network, and is accepted.
-pub(super) fn is_stranger(cx: &Context, hello: &Hello) -> bool {
-    let Some(Introduction { joins, foundings, .. }) = Introduction::from_hello(hello) else {
+pub(super) fn is_stranger(cx: &Context, hello: &Greeting) -> bool {
+    let Some(Introduction { joins, foundings, .. }) = &hello.introduction else {
         return false;
     };
     // Peers of earlier releases forward no foundings, so two members may have none in common.
     let is_listed =
         cx.members.get(&hello.from).is_some_and(|record| record.incarnation == hello.incarnation);
-    !(joins
+    !(*joins
         || foundings.is_empty()
         || is_listed
         || cx.lineage.is_invited(&hello.from)
@@ -176,7 +181,7 @@ pub(super) fn origin(cx: &Context, store: &StoreState, contacts: Contacts) -> Op
         || cx.lineage.foundings().any(|founding| founding.by != me)
         || cx.members.iter().any(|(peer, record)| *peer != me && record.incarnation > 0);
     let Contacts { named, are_awaited, removed, was_empty } = contacts;
-    let contacts = [named, removed].concat();
+    let contacts: Vec<Addr> = named.into_iter().chain(removed).take(MAX_CONTACTS).collect();
     match cx.lineage.foundings().next().filter(|_| has_past) {
         // A newcomer may have been faster than the old network, which must still recognise this peer.
         Some(_) if was_empty && contacts.is_empty() => {

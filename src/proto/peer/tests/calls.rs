@@ -1,8 +1,9 @@
 //! Direct requests: their connections, timeouts and flow control.
 
 use super::*;
-use crate::proto::machine::commands::ReplyTo;
-use crate::proto::message::Calls;
+use crate::proto::machine::RequestId;
+use crate::proto::machine::calls::{CallCommand, CallReply, ReplyTo};
+use crate::proto::message::call::{Call, CallKind, REPLY_TIMEOUT};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -10,27 +11,33 @@ const SECOND: Duration = Duration::from_secs(1);
 fn call(stage: &mut Stage, token: u64, to: u16, bytes: usize) -> Option<Conn> {
     stage.effects.clear();
     let (to, payload) = (addr(to), vec![0; bytes].into());
-    stage.give(Input::Command(PeerCommand::Call { token, to, payload }));
+    stage.give(Input::Command(PeerCommand::Call { token, to, payload }.into()));
     let conn = stage.opened(|at, purpose| (at, purpose) == (to, Purpose::Ask))?;
     stage.welcome(conn, to, Role::Peer, 1);
     Some(conn)
 }
 
 fn reply(stage: &mut Stage, conn: Conn, number: u64) {
-    stage.hear(conn, Calls::Reply { number, result: Ok("yes".into()) }.into());
+    stage.hear(conn, Call::Reply { number, result: Ok("yes".into()) });
 }
 
 /// The requests that have ended since the last `call`, and whether each got a reply.
 fn ended(stage: &Stage) -> Vec<(u64, bool)> {
     let ended = stage.effects.iter().filter_map(|effect| match effect {
-        Effect::Reply(PeerReply::Replied { token, result }) => Some((*token, result.is_ok())),
+        Effect::Reply(ToHost::Call(CallReply::Ended { request, result })) => {
+            Some((request.0, result.is_ok()))
+        }
         _ => None,
     });
     ended.collect()
 }
 
 fn sent(stage: &Stage) -> usize {
-    stage.sent(|message| matches!(message, Message::Calls(_)))
+    stage.sent_any(|message| matches!(message, Envelope::Call(_)))
+}
+
+fn request(number: u64) -> Call {
+    Call::Request { number, limit: REPLY_TIMEOUT, kind: CallKind::Program, payload: "?".into() }
 }
 
 #[test]
@@ -88,9 +95,9 @@ fn large_requests_wait_for_a_congested_connection_and_leave_in_bursts() {
 #[test]
 fn a_request_to_the_own_program_times_out() {
     let mut stage = Stage::new(3, 0);
-    stage.give(Input::Command(PeerCommand::TakeCalls));
+    stage.give(Input::Command(PeerCommand::TakeCalls.into()));
     let (to, payload) = (stage.peer.cx.me(), "?".into());
-    stage.give(Input::Command(PeerCommand::Call { token: 1, to, payload }));
+    stage.give(Input::Command(PeerCommand::Call { token: 1, to, payload }.into()));
     assert_eq!(ended(&stage), []);
     stage.pass(SECOND * 6);
     assert_eq!(ended(&stage), [(1, false)]);
@@ -112,11 +119,11 @@ fn idle_connections_make_room_and_a_suspension_ends_them() {
 
 /// Lets a member connect and send a request. Returns where the reply goes.
 fn called_by(stage: &mut Stage, from: u16, conn: Conn) -> ReplyTo {
-    stage.give(Input::Command(PeerCommand::TakeCalls));
+    stage.give(Input::Command(PeerCommand::TakeCalls.into()));
     let hello = stage.peer.network().hello(Role::Peer, addr(from), 1, Purpose::Ask);
-    stage.give(Input::Incoming { conn, hello });
-    stage.hear(conn, Calls::Request { number: 1, payload: "?".into() }.into());
-    ReplyTo { conn: Some(conn), number: 1 }
+    stage.give(Input::Incoming { conn, hello: hello.into() });
+    stage.hear(conn, request(1));
+    ReplyTo { conn: Some(conn), number: 1, limit: REPLY_TIMEOUT }
 }
 
 #[test]
@@ -127,7 +134,7 @@ fn a_caller_that_does_not_read_loses_only_its_own_replies() {
         let to = called_by(&mut stage, from, conn);
         stage.give(Input::Congested { conn });
         for _ in 0..replies {
-            stage.give(Input::Command(PeerCommand::Reply { to, payload: payload.clone() }));
+            stage.give(Input::Command(PeerCommand::Reply { to, payload: payload.clone() }.into()));
         }
     }
     assert!(stage.effects.contains(&Effect::Close { conn: 903 }));
@@ -140,9 +147,9 @@ fn a_leaving_peer_refuses_new_requests_and_sends_its_last_replies() {
     let (mut stage, conn) = (Stage::new(3, 0), 901);
     let to = called_by(&mut stage, 1, conn);
     stage.give(Input::Congested { conn });
-    stage.give(Input::Command(PeerCommand::Reply { to, payload: "yes".into() }));
-    stage.give(Input::Command(PeerCommand::Leave));
-    stage.hear(conn, Calls::Request { number: 2, payload: "?".into() }.into());
+    stage.give(Input::Command(PeerCommand::Reply { to, payload: "yes".into() }.into()));
+    stage.give(Input::Command(PeerCommand::Leave.into()));
+    stage.hear(conn, request(2));
     stage.pass(SECOND * 2);
     assert_eq!(sent(&stage), 2);
 }
@@ -153,7 +160,7 @@ fn a_request_cancelled_before_sending_is_never_sent() {
     let conn = call(&mut stage, 0, 1, 1).unwrap();
     stage.give(Input::Congested { conn });
     call(&mut stage, 1, 1, 1);
-    stage.peer.handle_call(stage.now, CallCommand::Cancel { token: 1 }, &mut stage.effects);
+    stage.give(Input::Command(CallCommand::Cancel { request: RequestId(1) }.into()));
     stage.give(Input::Relieved { conn });
     assert_eq!((ended(&stage), sent(&stage)), (vec![(1, false)], 0));
 }
@@ -163,8 +170,9 @@ fn a_long_time_limit_keeps_the_connection_open_at_both_ends() {
     let (mut caller, mut server) = (Stage::new(3, 0), Stage::new(3, 0));
     let conn = call(&mut caller, 0, 1, 1).unwrap();
     let (to, payload, limit) = (addr(1), "?".into(), SECOND * 90);
-    let command = CallCommand::Call { token: 1, to, payload, limit };
-    caller.peer.handle_call(caller.now, command, &mut caller.effects);
+    let command =
+        CallCommand::Call { request: RequestId(1), to, kind: CallKind::Program, payload, limit };
+    caller.give(Input::Command(command.into()));
     let Some(Effect::Send { message, .. }) = caller.effects.pop() else { panic!("it is sent") };
     called_by(&mut server, 1, 901);
     server.hear(901, message);

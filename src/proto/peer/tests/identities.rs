@@ -3,9 +3,10 @@
 use super::*;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::toy::Toy;
+use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::network::Network;
 use crate::proto::message::id::{message_id, statement};
-use crate::proto::message::{Answer, Hello};
+use crate::proto::message::{Answer, Hello, Response};
 
 const OWNER: Option<Identity> = Some(Identity([1; 32]));
 const OTHER: Option<Identity> = Some(Identity([2; 32]));
@@ -30,9 +31,9 @@ fn an_impostor_cannot_connect_as_a_member() {
             let mut stage = stage();
             let network = stage.peer.cx.config.network.clone();
             let hello = network.hello(Role::Peer, addr(0), 1, purpose);
-            stage.give(Input::Incoming { conn: 91, hello: Hello { identity, ..hello } });
+            stage.give(Input::Incoming { conn: 91, hello: Hello { identity, ..hello }.into() });
             let answered = stage.effects.iter().any(|effect| {
-                matches!(effect, Effect::Answer { conn: 91, answer: Answer::Refused(refusal) }
+                matches!(effect, Effect::Answer { conn: 91, answer: Response::Base(Answer::Refused(refusal)) }
                     if refusal.reason == Refused::WrongIdentity)
             });
             assert_eq!(answered, refused, "{purpose:?} by {identity:?}");
@@ -46,20 +47,23 @@ fn a_link_proves_a_neighbours_identity_before_any_seed_reports_it() {
     let network = stage.peer.cx.config.network.clone();
     // This peer has no record of number 8.
     let link = network.hello(Role::Peer, addr(8), 1, Purpose::Link);
-    stage.give(Input::Incoming { conn: 91, hello: Hello { identity: OWNER, ..link.clone() } });
+    stage.give(Input::Incoming {
+        conn: 91,
+        hello: Hello { identity: OWNER, ..link.clone() }.into(),
+    });
     assert!(stage.peer.neighbours().contains(&addr(8)));
     for (conn, purpose) in [(93, Purpose::Link), (95, Purpose::Errand), (97, Purpose::Ask)] {
         let hello = network.hello(Role::Peer, addr(8), 2, purpose);
-        stage.give(Input::Incoming { conn, hello: Hello { identity: OTHER, ..hello } });
+        stage.give(Input::Incoming { conn, hello: Hello { identity: OTHER, ..hello }.into() });
         let refused = stage.effects.iter().any(|effect| {
-            matches!(effect, Effect::Answer { conn: c, answer: Answer::Refused(refusal) }
+            matches!(effect, Effect::Answer { conn: c, answer: Response::Base(Answer::Refused(refusal)) }
                 if *c == conn && refusal.reason == Refused::WrongIdentity)
         });
         assert!(refused, "{purpose:?}");
     }
     // Without that link, this peer has no data about number 8 any more.
     stage.give(Input::Closed { conn: 91 });
-    stage.give(Input::Incoming { conn: 99, hello: Hello { identity: OTHER, ..link } });
+    stage.give(Input::Incoming { conn: 99, hello: Hello { identity: OTHER, ..link }.into() });
     assert!(stage.peer.neighbours().contains(&addr(8)));
 }
 
@@ -94,7 +98,7 @@ fn said(network: &Network, number: u64, signer: u8) -> Gossip {
 /// The numbers of the delivered messages, and how many were passed on.
 fn spread(stage: &Stage) -> (Vec<u64>, usize) {
     let delivered = |effect: &Effect| match effect {
-        Effect::Reply(PeerReply::Deliver(delivery)) => Some(delivery.gossip.number),
+        Effect::Reply(ToHost::Base(PeerReply::Deliver(delivery))) => Some(delivery.gossip.number),
         _ => None,
     };
     let passed_on = stage.sent(|m| matches!(m, Message::Broadcast(Broadcast::Gossip(_))));
@@ -176,7 +180,7 @@ fn a_moved_member_is_not_suspected_at_its_old_address() {
         }
         stage.give(Input::Closed { conn });
         let probe = stage.probing(0).expect("its link broke");
-        stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+        stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
         assert_eq!(stage.events(suspected), usize::from(!has_moved));
     }
 }

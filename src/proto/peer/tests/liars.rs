@@ -90,7 +90,7 @@ fn a_neighbour_voted_dead_loses_its_link_despite_any_claimed_incarnation() {
     let mut stage = Stage::new(5, 0);
     let network = stage.peer.cx.config.network.clone();
     let hello = network.hello(Role::Peer, addr(0), u64::MAX, Purpose::Link);
-    stage.give(Input::Incoming { conn: 901, hello });
+    stage.give(Input::Incoming { conn: 901, hello: hello.into() });
     assert!(stage.peer.cx.neighbours.contains_key(&addr(0)));
     let seed =
         stage.peer.cx.connections.matching(|session| session == Session::Seed(seed_addr()))[0];
@@ -172,7 +172,7 @@ fn suspecting() -> (Stage, Conn) {
     // of the earlier incarnation, and two of the present one.
     for _ in 0..3 {
         let probe = stage.probing(2).expect("it looks");
-        stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+        stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
     }
     assert!(stage.peer.suspects(&addr(2)));
     stage.effects.clear();
@@ -191,7 +191,7 @@ fn hearsay_of_a_later_incarnation_ends_no_suspicion() {
             assert!(!stage.peer.suspects(&addr(2)));
             continue;
         }
-        stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+        stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
         assert!(stage.peer.suspects(&addr(2)));
         // Further incarnations within a suspect timeout are ignored. Otherwise the liar could
         // postpone the death forever.

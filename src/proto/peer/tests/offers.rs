@@ -4,9 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::kv::message::Exchange;
 use crate::proto::message::id::tag;
-use crate::proto::message::signal::{self, Offer, Signal};
+use crate::proto::message::signal::{self, Exchange, Offer, Signal};
 
 const LARGE: usize = 100_000;
 
@@ -14,12 +13,12 @@ impl Stage {
     /// Links a neighbour that understands signals.
     fn link_with_signals(&mut self, number: u16) -> Conn {
         let conn = self.link(number);
-        self.hear(conn, Signal::Hello.into());
+        self.hear(conn, Signal::Hello);
         conn
     }
 
     /// Takes the messages that were sent since the last call.
-    fn take_sent(&mut self) -> Vec<(Conn, Message)> {
+    fn take_sent(&mut self) -> Vec<(Conn, Envelope)> {
         let sent = self.effects.drain(..).flat_map(|effect| match effect {
             Effect::Send { conn, message } => vec![(conn, message)],
             Effect::SendMany { conns, message } => {
@@ -32,7 +31,7 @@ impl Stage {
 
     fn take_signals(&mut self) -> Vec<(Conn, Signal)> {
         let signal = |(conn, message)| match message {
-            Message::Broadcast(Broadcast::Have(have)) => Some((conn, Signal::read(&have)?)),
+            Envelope::Flow(signal) => Some((conn, signal)),
             _ => None,
         };
         self.take_sent().into_iter().filter_map(signal).collect()
@@ -42,7 +41,7 @@ impl Stage {
     fn offer(&mut self, conn: Conn) -> bool {
         let (tag, bytes) = (tag(&addr(9), 7), LARGE as u64);
         let offer = Offer { tag, floor: 0, dropped_from: 0, bytes, runs: vec![(1, 1)] };
-        self.hear(conn, Signal::Offer(offer).into());
+        self.hear(conn, Signal::Offer(offer));
         let answer = self.take_signals().into_iter().find_map(|(to, signal)| match signal {
             Signal::Answer(signal::Answer { wanted, .. }) if to == conn => Some(!wanted.is_empty()),
             _ => None,
@@ -57,9 +56,13 @@ fn a_large_message_is_offered_to_one_neighbour_at_a_time_and_pushed_to_an_earlie
     let (earlier, one, other) =
         (stage.link(1), stage.link_with_signals(2), stage.link_with_signals(3));
     stage.effects.clear();
-    stage.give(Input::Command(PeerCommand::Publish { token: 1, payload: vec![0; LARGE].into() }));
-    let (pushes, offers): (Vec<_>, Vec<_>) = (stage.take_sent().into_iter())
-        .partition(|(_, message)| matches!(message, Message::Broadcast(Broadcast::Gossip(_))));
+    stage.give(Input::Command(
+        PeerCommand::Publish { token: 1, payload: vec![0; LARGE].into() }.into(),
+    ));
+    let (pushes, offers): (Vec<_>, Vec<_>) =
+        (stage.take_sent().into_iter()).partition(|(_, message)| {
+            matches!(message, Envelope::Base(Message::Broadcast(Broadcast::Gossip(_))))
+        });
     assert!(matches!(pushes[..], [(conn, _)] if conn == earlier));
     assert!(matches!(offers[..], [(conn, _)] if conn == one), "{offers:?}");
     // The first one does not answer.
@@ -71,14 +74,16 @@ fn a_large_message_is_offered_to_one_neighbour_at_a_time_and_pushed_to_an_earlie
 fn a_message_is_requested_again_only_when_its_link_has_fallen_silent() {
     let mut stage = Stage::new(4, 0);
     let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
-    let is_want = |message: &Message| matches!(message, Message::Broadcast(Broadcast::Want(_)));
+    let is_want = |message: &Envelope| {
+        matches!(message, Envelope::Base(Message::Broadcast(Broadcast::Want(_))))
+    };
     assert!(stage.offer(one) && !stage.offer(other));
     for _ in 0..40 {
         stage.pass(Duration::from_millis(500));
         stage.hear(other, Message::Ping(0));
-        stage.peer.arriving(stage.now, one, &mut stage.effects);
+        stage.give(Input::Arriving { conn: one });
     }
-    assert_eq!(stage.sent(is_want), 0);
+    assert_eq!(stage.sent_any(is_want), 0);
     assert!(!stage.peer.suspects(&addr(1)), "its frame has been arriving for 20 s");
     stage.pass(Duration::from_secs(12));
     let sent = stage.take_sent();
@@ -92,18 +97,20 @@ fn a_replica_accepts_the_writes_of_one_neighbour_at_a_time() {
     let (one, other) = (stage.link_with_signals(1), stage.link_with_signals(2));
     let answer = |stage: &mut Stage, conn| {
         let context = VersionVector::from_iter([("127.0.0.1:9@1".into(), 5)]);
-        stage.hear(conn, Exchange::Offer.with(context).into());
+        stage.hear(conn, Exchange::Offer(context));
         stage.take_sent().into_iter().find_map(|(_, message)| match message {
-            Message::StoreSync(message) => Some(message.exchange()?.0),
+            Envelope::Exchange(step) => Some(step),
             _ => None,
         })
     };
-    assert_eq!(answer(&mut stage, one), Some(Exchange::Accept));
-    assert_eq!(answer(&mut stage, other), Some(Exchange::Decline));
-    stage.hear(one, Exchange::End.with(VersionVector::new()).into());
-    assert_eq!(answer(&mut stage, other), Some(Exchange::Accept));
+    let (accept, decline) =
+        (Exchange::Accept(VersionVector::new()), Exchange::Decline(VersionVector::new()));
+    assert_eq!(answer(&mut stage, one), Some(accept.clone()));
+    assert_eq!(answer(&mut stage, other), Some(decline));
+    stage.hear(one, Exchange::End);
+    assert_eq!(answer(&mut stage, other), Some(accept.clone()));
     stage.pass(Duration::from_millis(1_100));
-    assert_eq!(answer(&mut stage, one), Some(Exchange::Accept), "the source is silent");
+    assert_eq!(answer(&mut stage, one), Some(accept), "the source is silent");
 }
 
 #[test]
@@ -112,12 +119,11 @@ fn a_peer_that_leaves_warns_of_more_messages_than_it_can_hand_over() {
         let mut stage = Stage::new(4, 0);
         stage.link_with_signals(1);
         for token in 0..count {
-            stage.give(Input::Command(PeerCommand::Publish {
-                token,
-                payload: vec![0; LARGE].into(),
-            }));
+            stage.give(Input::Command(
+                PeerCommand::Publish { token, payload: vec![0; LARGE].into() }.into(),
+            ));
         }
-        stage.give(Input::Command(PeerCommand::Leave));
+        stage.give(Input::Command(PeerCommand::Leave.into()));
         let sent = stage.sent(|it| matches!(it, Message::Broadcast(Broadcast::Gossip(_))));
         let warned =
             stage.events(|it| matches!(it, Event::Note { what: "gossip may be lost", .. }));
@@ -129,12 +135,14 @@ fn a_peer_that_leaves_warns_of_more_messages_than_it_can_hand_over() {
 fn a_message_that_was_handed_over_is_not_sent_again_for_a_late_answer() {
     let mut stage = Stage::new(4, 0);
     let conn = stage.link_with_signals(1);
-    stage.give(Input::Command(PeerCommand::Publish { token: 1, payload: vec![0; LARGE].into() }));
-    stage.give(Input::Command(PeerCommand::Leave));
+    stage.give(Input::Command(
+        PeerCommand::Publish { token: 1, payload: vec![0; LARGE].into() }.into(),
+    ));
+    stage.give(Input::Command(PeerCommand::Leave.into()));
     let tag = tag(&stage.peer.cx.me(), stage.peer.incarnation());
     let (wanted, intake) = (vec![(1, 1)], signal::Intake::default());
     let answer = signal::Answer { tag, serial: 1, intake, wanted, declined: Vec::new() };
-    stage.hear(conn, Signal::Answer(answer).into());
+    stage.hear(conn, Signal::Answer(answer));
     assert_eq!(stage.sent(|it| matches!(it, Message::Broadcast(Broadcast::Gossip(_)))), 1);
 }
 
@@ -150,7 +158,7 @@ proptest! {
         let (conn, _) = (stage.link_with_signals(1), stage.link_with_signals(2));
         let gossip = Gossip { payload: vec![0; LARGE].into(), ..stage.gossip(2) };
         let known = u64::from_be_bytes(tag(&gossip.origin, gossip.life));
-        stage.hear(conn, Broadcast::Gossip(gossip).into());
+        stage.hear(conn, Broadcast::Gossip(gossip));
         for (kind, words, pause) in signals {
             let word = |(choice, small): (usize, u64)| {
                 [known, known, u64::MAX - small, 1 << 40].get(choice).copied().unwrap_or(small)
@@ -158,7 +166,9 @@ proptest! {
             let mut head = *b"signal:\0";
             head[7] = kind;
             let words = [head].into_iter().chain(words.into_iter().map(word).map(u64::to_be_bytes));
-            stage.hear(conn, Broadcast::Have(words.map(|word| (word, Vec::new())).collect()).into());
+            // The form of version 10 yields every kind of signal from a list of numbers.
+            let have = Broadcast::Have(words.map(|word| (word, Vec::new())).collect());
+            stage.hear(conn, crate::compat::version_10::read(have.into(), None));
             stage.pass(Duration::from_millis(pause));
         }
     }

@@ -18,7 +18,7 @@ impl Stage {
     }
 
     /// Waits until a member is probed, and lets that probe fail.
-    fn fail_next_probe(&mut self, number: u16, error: OpenError) {
+    fn fail_next_probe(&mut self, number: u16, error: OpenFailure) {
         while self.probing(number).is_none() {
             self.chat(1);
         }
@@ -54,12 +54,12 @@ fn a_refusal_as_a_stranger_is_no_evidence_of_a_failure() {
 #[test]
 fn a_member_that_refuses_an_errand_to_a_stranger_is_not_probed() {
     let looks = STRANGERS.map(|reason| (refused(reason, Vec::new()), false));
-    for (error, expected) in looks.into_iter().chain([(OpenError::TimedOut, true)]) {
+    for (error, expected) in looks.into_iter().chain([(OpenError::TimedOut.into(), true)]) {
         let mut stage = Stage::new(5, 2);
         let conn = stage.link(4);
         stage.give(Input::Closed { conn });
         let probe = stage.probing(4).expect("it looks");
-        stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+        stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
         let asked = |to: Addr, why| why == Purpose::Errand && to != addr(4);
         let errand = stage.opened(asked).expect("others are asked to look at the suspect");
         let to = stage.peer.cx.connections.dials()[&errand].to().0;
@@ -74,10 +74,10 @@ fn a_refusal_as_a_stranger_resets_the_time_of_silence() {
     for reason in STRANGERS {
         // Member 3 is the only one that is not a neighbour, so it is probed now and then.
         let mut stage = Stage::new(4, 3);
-        stage.fail_next_probe(3, OpenError::TimedOut);
+        stage.fail_next_probe(3, OpenError::TimedOut.into());
         stage.fail_next_probe(3, refused(reason, Vec::new()));
         stage.chat(15);
-        stage.fail_next_probe(3, OpenError::TimedOut);
+        stage.fail_next_probe(3, OpenError::TimedOut.into());
         assert!(!stage.peer.suspects(&addr(3)), "{reason:?}");
     }
 }

@@ -2,11 +2,13 @@
 
 use super::*;
 use crate::proto::base::version_vector::VersionVector;
-use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::commands::{MemberEvent, ToHost};
 use crate::proto::machine::config::Membership;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
 use crate::proto::message::lineage::{Founding, Introduction};
-use crate::proto::message::{Answer, Detection, Hello, Members, Message, StoreSync};
+use crate::proto::message::{
+    Answer, Detection, Envelope, Greeting, Members, Message, Response, StoreSync,
+};
 
 /// Peer 5 in a network without seeds.
 fn stage(contacts: &[u16]) -> Stage {
@@ -44,9 +46,11 @@ impl Stage {
     }
 
     fn order(&mut self, order: OperatorCommand) -> OperatorReply {
-        self.give(Input::Command(PeerCommand::Operate { token: 1, order }));
+        self.give(Input::Command(PeerCommand::Operate { token: 1, order }.into()));
         let outcome = self.effects.iter().rev().find_map(|effect| match effect {
-            Effect::Reply(PeerReply::Operated { outcome, .. }) => Some(outcome.clone()),
+            Effect::Reply(ToHost::Base(PeerReply::Operated { outcome, .. })) => {
+                Some(outcome.clone())
+            }
             _ => None,
         });
         outcome.expect("an order is answered")
@@ -61,7 +65,7 @@ fn a_handshake_is_answered_and_new_records_are_forwarded() {
     let conn = stage.shake_hands(2, &[told(3, 9, Status::Alive)]);
     assert!(stage.knows(1) && stage.knows(2) && stage.knows(3));
     let answered = stage.effects.iter().any(|effect| {
-        matches!(effect, Effect::Send { conn: to, message: Message::Members(Members::Peers { records, .. }) }
+        matches!(effect, Effect::Send { conn: to, message: Envelope::Base(Message::Members(Members::Peers { records, .. })) }
             if *to == conn && records.len() == 4)
     });
     assert!(answered, "with all four that are known: {:?}", stage.effects);
@@ -122,7 +126,7 @@ fn a_peer_probes_before_it_accepts_a_reported_death() {
             let told_so = stage.opened(|to, why| to == addr(2) && why == Purpose::Errand);
             assert!(told_so.is_some(), "and so does the one in question, to rise above it");
         } else {
-            stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+            stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
             assert!(!stage.knows(2), "its own finding, and that of the one who told");
             let confirmed =
                 |event: &Event| matches!(event, Event::DeadNodeConfirmed { votes: 2, .. });
@@ -198,7 +202,7 @@ fn a_contact_gets_time_to_start() {
     assert!(stage.knows(1) && stage.knows(2), "the peers named are the start of the network");
     let refuse_all = |stage: &mut Stage| {
         for (conn, _) in stage.peer.cx.connections.dials() {
-            stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable });
+            stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
         }
     };
     assert!(!stage.peer.is_ready(), "somebody may have something that it lacks");
@@ -273,7 +277,7 @@ fn the_oldest_peer_queries_known_members_that_it_has_no_link_with() {
     // Only peers 1 to 3 run so far, and they open links before this peer's own attempts succeed.
     let links = [1, 2, 3].map(|number| (number, stage.link(number)));
     while let Some(conn) = stage.peer.cx.connections.dials().keys().next().copied() {
-        stage.give(Input::OpenFailed { conn, error: OpenError::TimedOut });
+        stage.give(Input::OpenFailed { conn, error: OpenError::TimedOut.into() });
     }
     for (number, link) in links {
         stage.hear(link, says(number));
@@ -341,7 +345,7 @@ fn the_death_of_an_unknown_peer_is_forwarded_but_is_no_loss() {
     stage.effects.clear();
     stage.hear(teller, Message::Members(Members::Changed(vec![told(3, 7, Status::Dead)])));
     let lost = stage.effects.iter().any(
-        |effect| matches!(effect, Effect::Reply(PeerReply::Member(MemberEvent::Dead(peer))) if *peer == addr(3)),
+        |effect| matches!(effect, Effect::Reply(ToHost::Base(PeerReply::Member(MemberEvent::Dead(peer)))) if *peer == addr(3)),
     );
     assert!(!lost, "nobody here has lost it");
     let passed_on =
@@ -397,8 +401,8 @@ fn a_peer_is_found_by_its_name_and_known_by_its_address() {
 fn a_peer_waits_for_an_unresolved_contact_but_not_for_a_refusing_one() {
     // The seconds after which this peer counts as the first of its network.
     for (error, earliest, latest) in [
-        (OpenError::Unreachable, 1, 1),
-        (OpenError::Unresolved, 15, 21),
+        (OpenError::Unreachable.into(), 1, 1),
+        (OpenError::Unresolved.into(), 15, 21),
         // A peer of another version runs there, and may have data.
         (refused(Refused::Version, Vec::new()), 30, 30),
         (refused(Refused::Network, Vec::new()), 1, 1),
@@ -430,15 +434,23 @@ fn a_peer_waits_for_an_unresolved_contact_but_not_for_a_refusing_one() {
 
 impl Stage {
     /// Peer `number` probes the tested peer. Returns whether it is welcome.
-    fn probed(&mut self, number: u16, incarnation: Incarnation, config: Vec<Addr>) -> bool {
+    fn probed(
+        &mut self,
+        number: u16,
+        incarnation: Incarnation,
+        introduction: Option<Introduction>,
+    ) -> bool {
         self.incoming += 2;
         let hello =
             self.peer.network().hello(Role::Peer, addr(number), incarnation, Purpose::Probe);
         self.effects.clear();
-        self.give(Input::Incoming { conn: self.incoming, hello: Hello { config, ..hello } });
-        self.effects
-            .iter()
-            .any(|it| matches!(it, Effect::Answer { answer: Answer::Welcome(_), .. }))
+        self.give(Input::Incoming {
+            conn: self.incoming,
+            hello: Greeting { base: hello, introduction },
+        });
+        self.effects.iter().any(|it| {
+            matches!(it, Effect::Answer { answer: Response::Base(Answer::Welcome(_)), .. })
+        })
     }
 }
 
@@ -448,8 +460,8 @@ fn peers_of_earlier_releases_and_members_behind_them_are_no_strangers() {
     stage.pass(Duration::from_secs(1));
     stage.shake_hands(1, &[told(2, 9, Status::Alive)]);
     let other = [Founding { at: 1, by: addr(2) }];
-    let of_other = || Introduction::new(addr(5), false, other.into_iter()).to_config();
-    assert!(stage.probed(3, 9, Vec::new()), "an earlier release names no network");
+    let of_other = || Some(Introduction::new(addr(5), false, other.into_iter()));
+    assert!(stage.probed(3, 9, None), "an earlier release names no network");
     assert!(stage.probed(2, 9, of_other()), "this run is a member");
     assert!(!stage.probed(2, 10, of_other()), "only its address is known");
 }
@@ -459,12 +471,16 @@ fn a_join_of_stores_is_logged_whichever_link_brings_the_founding() {
     let mut stage = stage(&[]);
     stage.pass(Duration::from_secs(1));
     let request = Request::put("key", Value::new(&1.into()).unwrap());
-    stage.give(Input::Command(PeerCommand::Store { token: 1, request, seen: None }));
-    let (link, founding) = (stage.link(2), Founding { at: 1, by: addr(2) }.to_record());
-    stage.shake_hands(1, std::slice::from_ref(&founding));
+    stage.give(Input::Command(PeerCommand::Store { token: 1, request, seen: None }.into()));
+    let (link, founding) = (stage.link(2), Founding { at: 1, by: addr(2) });
+    let (first, message) = (stage.link(1), Members::Handshake(vec![told(1, 7, Status::Alive)]));
+    stage.hear(first, Envelope::members(message, vec![founding]));
     let context = [("127.0.0.1:6002@7".into(), 3)].into_iter().collect();
-    let records = vec![told(2, 7, Status::Alive), founding];
-    stage.hear(link, Message::Members(Members::Peers { records, context, caught_up: true }));
+    let records = vec![told(2, 7, Status::Alive)];
+    stage.hear(
+        link,
+        Envelope::members(Members::Peers { records, context, caught_up: true }, vec![founding]),
+    );
     assert_eq!(stage.events(|event| event.to_string().contains("different pasts")), 1);
 }
 
@@ -475,9 +491,9 @@ fn a_probe_that_was_sent_to_a_host_name_does_not_show_that_the_address_works() {
     let witness = Detection::Witness { peer: addr(5), incarnation: stage.peer.incarnation() };
     for _ in 0..7 {
         stage.pass(Duration::from_secs(5));
-        stage.hear(link, witness.clone().into());
+        stage.hear(link, witness.clone());
     }
-    let sent_to = |to| Introduction::new(to, true, std::iter::empty()).to_config();
+    let sent_to = |to| Some(Introduction::new(to, true, std::iter::empty()));
     assert!(stage.probed(1, 7, sent_to(named())));
     assert!(!stage.knows(5) && stage.peer.neighbours().is_empty());
     assert!(stage.probed(1, 7, sent_to(addr(5))));
@@ -493,7 +509,7 @@ fn a_host_name_invites_the_network_at_its_address_only_at_the_first_contact() {
         stage.welcome(probe, addr(1), Role::Peer, incarnation);
         let link = stage.effects.iter().find_map(|effect| match effect {
             Effect::Open { conn, hello, .. } if hello.purpose == Purpose::Link => {
-                Some((*conn, Introduction::from_hello(hello)?.joins))
+                Some((*conn, hello.introduction.as_ref()?.joins))
             }
             _ => None,
         });
@@ -503,8 +519,8 @@ fn a_host_name_invites_the_network_at_its_address_only_at_the_first_contact() {
     assert!(joins);
     stage.welcome(link, addr(1), Role::Peer, 7);
     // The contact passes on its founding, so the two have been in one network.
-    let founding = Founding { at: 5, by: addr(1) }.to_record();
-    stage.hear(link, Message::Members(Members::Changed(vec![founding])));
+    let founding = Founding { at: 5, by: addr(1) };
+    stage.hear(link, Envelope::members(Members::Changed(Vec::new()), vec![founding]));
     stage.hear(link, Message::Members(Members::Changed(vec![told(1, 7, Status::Left)])));
     stage.pass(Duration::from_secs(10));
     assert!(!find(&mut stage, 8).1);

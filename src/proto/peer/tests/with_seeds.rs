@@ -1,6 +1,7 @@
 //! Membership with three seeds. The tests act as the seeds.
 
-use crate::proto::message::{Detection, Message, ToPeer, ToSeed};
+use crate::proto::machine::commands::ToHost;
+use crate::proto::message::{Detection, Envelope, Message, ToPeer, ToSeed};
 
 use super::connections::MAX_SHORT_SESSION;
 use super::*;
@@ -75,17 +76,20 @@ impl Voted {
                             continue;
                         };
                         let request = match message {
-                            Message::ToSeed(ToSeed::Register { request, .. }) => {
+                            Envelope::Base(Message::ToSeed(ToSeed::Register {
+                                request, ..
+                            })) => {
                                 let message = Message::ToPeer(ToPeer::Granted {
                                     request: *request,
                                     votes: 2,
                                 });
-                                inputs.push(Input::Received { conn: *conn, message });
+                                inputs
+                                    .push(Input::Received { conn: *conn, message: message.into() });
                                 *request
                             }
-                            Message::ToSeed(
+                            Envelope::Base(Message::ToSeed(
                                 ToSeed::Refresh { request, .. } | ToSeed::Since { request, .. },
-                            ) => *request,
+                            )) => *request,
                             _ => continue,
                         };
                         let message = match tells(*from) {
@@ -95,7 +99,7 @@ impl Voted {
                             }
                             None => Message::ToPeer(ToPeer::Unchanged { request }),
                         };
-                        inputs.push(Input::Received { conn: *conn, message });
+                        inputs.push(Input::Received { conn: *conn, message: message.into() });
                     }
                     _ => {}
                 }
@@ -127,7 +131,7 @@ impl Voted {
 
     fn member_events(&self, wanted: &MemberEvent) -> usize {
         let told = self.stage.effects.iter().filter_map(|effect| match effect {
-            Effect::Reply(PeerReply::Members { events, .. }) => Some(&events[..]),
+            Effect::Reply(ToHost::Base(PeerReply::Members { events, .. })) => Some(&events[..]),
             _ => None,
         });
         told.flatten().filter(|event| *event == wanted).count()
@@ -198,7 +202,7 @@ fn a_suspect_that_no_quorum_knows_is_forgotten_when_its_death_is_reported() {
     let conn = voted.stage.peer.cx.neighbours.get(&addr(3)).unwrap().conn;
     voted.stage.give(Input::Closed { conn });
     let probe = voted.stage.probing(3).expect("it looks");
-    voted.stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+    voted.stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
     assert!(voted.stage.peer.suspects(&addr(3)));
     for by in [0, 1] {
         let conn = voted.seed_conns[&seed(by)];
@@ -214,11 +218,13 @@ fn one_seed_cannot_answer_a_request_to_another() {
     // Lets time pass until all three seeds have got a request for news.
     let asked = |stage: &Stage, seed_conn: Conn| {
         stage.effects.iter().find_map(|effect| match effect {
-            Effect::Send { conn, message: Message::ToSeed(ToSeed::Refresh { request, .. } | ToSeed::Since { request, .. }) }
-                if *conn == seed_conn =>
-            {
-                Some(*request)
-            }
+            Effect::Send {
+                conn,
+                message:
+                    Envelope::Base(Message::ToSeed(
+                        ToSeed::Refresh { request, .. } | ToSeed::Since { request, .. },
+                    )),
+            } if *conn == seed_conn => Some(*request),
             _ => None,
         })
     };
@@ -228,12 +234,9 @@ fn one_seed_cannot_answer_a_request_to_another() {
     }
     let request = asked(&voted.stage, seed_conns[1]).unwrap();
     voted.stage.hear(seed_conns[0], Message::ToPeer(ToPeer::Unchanged { request }));
-    assert!(
-        voted.stage.peer.seeds.open_request(&seed(1), request).is_some(),
-        "the other one still has to answer"
-    );
+    assert!(voted.stage.peer.seeds.is_open(&seed(1), request), "the other one still has to answer");
     voted.stage.hear(seed_conns[1], Message::ToPeer(ToPeer::Unchanged { request }));
-    assert!(voted.stage.peer.seeds.open_request(&seed(1), request).is_none());
+    assert!(!voted.stage.peer.seeds.is_open(&seed(1), request));
 }
 
 #[test]
@@ -288,7 +291,7 @@ fn a_notice_about_another_incarnation_makes_no_witness() {
     let witness = stage.link(3);
     stage.give(Input::Closed { conn });
     let probe = stage.probing(4).unwrap();
-    stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+    stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
     stage.effects.clear();
     stage.hear(
         witness,
@@ -321,7 +324,7 @@ fn no_consensus_is_logged_without_a_possible_witness() {
     let conn = stage.peer.cx.neighbours.get(&addr(0)).unwrap().conn;
     stage.give(Input::Closed { conn });
     let probe = stage.probing(0).unwrap();
-    stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable });
+    stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
     assert_eq!(stage.sent(|m| matches!(m, Message::ToSeed(ToSeed::DeadNode { .. }))), 1);
     assert_eq!(stage.events(|e| matches!(e, Event::PeerLevelConsensus { .. })), 0);
     assert_eq!(stage.events(|e| matches!(e, Event::Note { what: "sole witness", .. })), 1);
@@ -334,12 +337,12 @@ fn a_replaced_link_is_reported_as_down_and_up() {
     stage.now = stage.now + Duration::from_secs(11);
     stage.incoming += 2;
     let hello = stage.peer.cx.config.network.hello(Role::Peer, addr(1), 2, Purpose::Link);
-    stage.give(Input::Incoming { conn: stage.incoming, hello });
+    stage.give(Input::Incoming { conn: stage.incoming, hello: hello.into() });
     let told: Vec<&MemberEvent> = stage
         .effects
         .iter()
         .filter_map(|effect| match effect {
-            Effect::Reply(PeerReply::Member(event)) => Some(event),
+            Effect::Reply(ToHost::Base(PeerReply::Member(event))) => Some(event),
             _ => None,
         })
         .collect();
@@ -358,9 +361,15 @@ fn an_idle_caller_is_disconnected_regardless_of_the_ping_interval() {
         let network = stage.peer.cx.config.network.clone();
         let hello = network.hello(Role::Peer, addr(0), 1, Purpose::Ask);
         stage.effects.clear();
-        stage.give(Input::Incoming { conn: stage.incoming, hello });
+        stage.give(Input::Incoming { conn: stage.incoming, hello: hello.into() });
         let welcomed = |e: &Effect| {
-            matches!(e, Effect::Answer { answer: crate::proto::message::Answer::Welcome(_), .. })
+            matches!(
+                e,
+                Effect::Answer {
+                    answer: Response::Base(crate::proto::message::Answer::Welcome(_)),
+                    ..
+                }
+            )
         };
         stage.effects.iter().any(welcomed)
     };
@@ -383,7 +392,10 @@ fn a_peer_with_numbered_updates_requests_only_the_missed_ones() {
         voted.stage.pass(Duration::from_millis(500));
         let (first, mut asked) = (voted.seed_conns[&seed(0)], None);
         for effect in std::mem::take(&mut voted.stage.effects) {
-            let Effect::Send { conn, message: Message::ToSeed(said) } = effect else { continue };
+            let Effect::Send { conn, message: Envelope::Base(Message::ToSeed(said)) } = effect
+            else {
+                continue;
+            };
             let (request, since) = match said {
                 ToSeed::Refresh { request, .. } => (request, None),
                 ToSeed::Since { request, news, .. } => (request, Some(news)),
@@ -455,7 +467,7 @@ fn newcomer() -> (Stage, Addr, Conn) {
     let (conn, first) = stage.effects.iter().find_map(call).expect("it dials a seed");
     stage.give(Input::Opened { conn, welcome: welcome_of_seed(first) });
     let lists = vec![SeedList::first((0..3).map(seed))];
-    stage.hear(conn, ToPeer::SeedLists(lists).into());
+    stage.hear(conn, ToPeer::SeedLists(lists));
     (stage, first, conn)
 }
 
@@ -471,7 +483,7 @@ fn calls(stage: &mut Stage, time: Duration) -> SortedMap<Addr, usize> {
             }
         }
         for (conn, _) in stage.peer.cx.connections.dials() {
-            stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable });
+            stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
         }
     }
     calls
@@ -483,7 +495,7 @@ fn a_newcomer_asks_a_seed_once_and_does_not_wait_for_a_missing_list() {
     let is_register = |said: &Message| matches!(said, Message::ToSeed(ToSeed::Register { .. }));
     let is_refresh = |said: &Message| matches!(said, Message::ToSeed(ToSeed::Refresh { .. }));
     assert_eq!((stage.sent(is_register), stage.sent(is_refresh)), (1, 0));
-    stage.hear(conn, ToPeer::Granted { request: 1, votes: 2 }.into());
+    stage.hear(conn, ToPeer::Granted { request: 1, votes: 2 });
     let calls = calls(&mut stage, Duration::from_millis(2_500));
     let others = (0..3).map(seed).filter(|seed| *seed != first);
     let others: Vec<usize> = others.map(|seed| calls.get(&seed).copied().unwrap_or(0)).collect();
@@ -493,7 +505,7 @@ fn a_newcomer_asks_a_seed_once_and_does_not_wait_for_a_missing_list() {
 #[test]
 fn a_seed_that_has_accepted_is_called_again_while_no_quorum_has() {
     let (mut stage, first, conn) = newcomer();
-    stage.hear(conn, ToPeer::Granted { request: 1, votes: 2 }.into());
+    stage.hear(conn, ToPeer::Granted { request: 1, votes: 2 });
     stage.give(Input::Closed { conn });
     let calls = calls(&mut stage, Duration::from_secs(15));
     assert!(calls.contains_key(&first), "it may know of other seeds by now: {calls:?}");
@@ -502,10 +514,10 @@ fn a_seed_that_has_accepted_is_called_again_while_no_quorum_has() {
 #[test]
 fn a_config_that_names_only_seeds_that_have_accepted_makes_a_member_at_once() {
     let (mut stage, first, conn) = newcomer();
-    stage.hear(conn, ToPeer::Granted { request: 1, votes: 2 }.into());
+    stage.hear(conn, ToPeer::Granted { request: 1, votes: 2 });
     assert!(!stage.peer.is_registered(), "one of three is no quorum");
     let read = ConfiguredSeeds { seeds: vec![first], written: 1 };
-    stage.give(Input::Command(PeerCommand::Configure(read)));
+    stage.give(Input::Command(PeerCommand::Configure(read).into()));
     assert!(stage.peer.is_registered());
 }
 
@@ -544,7 +556,8 @@ fn a_peer_that_started_with_a_wrong_clock_joins_once_the_clock_is_set() {
                     voted.stage.give(Input::Opened { conn, welcome: welcome_of_seed(to) });
                 }
                 Effect::Send { conn, message } => {
-                    let Message::ToSeed(ToSeed::Register { request, .. }) = message else {
+                    let Envelope::Base(Message::ToSeed(ToSeed::Register { request, .. })) = message
+                    else {
                         continue;
                     };
                     let reason = "known in a later incarnation".to_owned();
@@ -558,7 +571,7 @@ fn a_peer_that_started_with_a_wrong_clock_joins_once_the_clock_is_set() {
     (0..4).for_each(|_| deny(&mut voted));
     assert_eq!(voted.stage.peer.incarnation(), start.millis());
     let ahead = (NOW.micros() - start.micros()).cast_signed();
-    voted.stage.peer.set_clock(voted.stage.now, ahead, &mut voted.stage.effects);
+    voted.stage.give(Input::ClockSet { ahead });
     (0..4).for_each(|_| deny(&mut voted));
     assert_eq!(voted.stage.peer.incarnation(), known + 1);
 }
@@ -589,7 +602,7 @@ fn a_peer_without_tags_requests_them_only_once() {
         let conn = stage.link(0);
         let inputs = [
             Input::Received { conn, message: Tags::Sum(7).into() },
-            Input::Command(PeerCommand::Tag([("role".into(), "web".into())].into())),
+            Input::Command(PeerCommand::Tag([("role".into(), "web".into())].into()).into()),
         ];
         for next in order {
             stage.give(inputs[next].clone());
@@ -607,10 +620,7 @@ fn a_peer_withdraws_the_tags_that_it_had_before_its_restart() {
     let mut stage = Stage::with(3, |config| config);
     let (conn, member) = (stage.link(0), stage.peer.cx.me());
     let (number, tags) = (1 << 60, [("role".into(), "old".into())].into());
-    stage.hear(
-        conn,
-        Tags::Changed(vec![TaggedMember { member, incarnation: 1, number, tags }]).into(),
-    );
+    stage.hear(conn, Tags::Changed(vec![TaggedMember { member, incarnation: 1, number, tags }]));
     let corrections = stage.sent(|sent| {
         let Message::Tags(Tags::Changed(tagged)) = sent else { return false };
         tagged[0].tags.is_empty() && tagged[0].number > number
@@ -624,13 +634,13 @@ fn a_name_is_held_once_a_quorum_has_confirmed_its_votes() {
     let mut voted = Voted::new();
     let (lease, wait) = (Duration::from_secs(5), Duration::ZERO);
     let request = ClaimRequest { name: "leader".into(), lease, wait };
-    voted.stage.give(Input::Command(PeerCommand::Claim { token: 1, request }));
+    voted.stage.give(Input::Command(PeerCommand::Claim { token: 1, request }.into()));
     // The first two rounds are those for the ticket and for the turn.
     for (round, is_held) in [(1, false), (2, false), (3, false), (4, true)] {
         let requests: Vec<(Conn, Message)> = std::mem::take(&mut voted.stage.effects)
             .into_iter()
             .filter_map(|effect| match effect {
-                Effect::Send { conn, message: Message::Claims(request) } => {
+                Effect::Send { conn, message: Envelope::Base(Message::Claims(request)) } => {
                     let Claims::Request { name, token, sent, .. } = request else { return None };
                     let vote = if token == 0 { ClaimVote::Low(1) } else { ClaimVote::Granted };
                     Some((conn, Message::Claims(Claims::Answer { name, token, sent, vote })))
@@ -651,10 +661,7 @@ fn the_tags_of_a_member_end_with_its_restart_and_not_with_a_refutation() {
     let mut stage = Stage::new(3, 0);
     let (conn, member) = (stage.link(0), addr(1));
     let tags = [("role".into(), "old".into())].into();
-    stage.hear(
-        conn,
-        Tags::Changed(vec![TaggedMember { member, incarnation: 1, number: 1, tags }]).into(),
-    );
+    stage.hear(conn, Tags::Changed(vec![TaggedMember { member, incarnation: 1, number: 1, tags }]));
     let seed = stage.peer.cx.connections.matching(|it| it == Session::Seed(seed_addr()))[0];
     for (incarnation, has_tags) in [(2, true), (500, false)] {
         let record = Record::plain(incarnation, Status::Alive, 1, vec![0]);

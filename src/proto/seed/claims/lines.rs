@@ -143,7 +143,7 @@ impl Lines {
     /// Sends each watcher of a name the report with its request number.
     pub fn notify_watchers(&self, turn: &mut SeedTurn<'_>, name: &str, report: &Report) {
         for &(conn, number) in self.lines.get(name).iter().flat_map(|line| line.watchers.keys()) {
-            turn.send(conn, ToClaimant::Report(Report { number, ..report.clone() }).encode());
+            turn.send(conn, ToClaimant::Report(Report { number, ..report.clone() }));
         }
     }
 
@@ -173,11 +173,11 @@ impl Lines {
                     _ => LineState::Behind { by: called.unwrap_or(rank).1 },
                 };
                 let (name, ticket) = (Arc::clone(name), rank.0);
-                turn.send(rank.2, ToClaimant::Line { name, ticket, state }.encode());
+                turn.send(rank.2, ToClaimant::Line { name, ticket, state });
             }
             if is_free {
                 for (place, conn) in (0..).zip(std::mem::take(&mut line.without_ticket)) {
-                    turn.send(conn, ToClaimant::Free { name: Arc::clone(name), place }.encode());
+                    turn.send(conn, ToClaimant::Free { name: Arc::clone(name), place });
                 }
             }
             first.map(|(_, silent_at)| silent_at)

@@ -46,7 +46,7 @@ const STALLED: Duration = Duration::from_millis(500);
 const OPENING: Duration = Duration::from_millis(450);
 
 /// Answers that wait for a write, each with its connection.
-type Answers = Vec<(Conn, Claims)>;
+type Answers = Vec<(Conn, ToClaimant)>;
 /// A vote that another seed has reported, with the time at which it ends.
 type ForeignVote = (Arc<str>, (Addr, u64), Time);
 
@@ -117,15 +117,18 @@ impl ClaimVotes {
         &mut self,
         cx: &mut SeedContext<'_>,
         (conn, peer, is_member): (Conn, Addr, bool),
-        message: Claims,
+        list: u64,
+        message: ToVoter,
     ) -> Result<(), Breach> {
-        let (message, list) = ToVoter::decode(message)?;
+        if !message.is_sane() {
+            return Err(Breach);
+        }
         let (now, in_force) = (cx.turn.now, cx.electorate.network().told_number());
         // A vote that is due to expire must not be reported or renewed.
         self.wake(cx);
         let knows_votes = self.finish_adoption(cx);
         let may_vote = knows_votes && is_in_quorum(cx);
-        let is_entitled = is_member && list == Some(in_force);
+        let is_entitled = is_member && list == in_force;
         match message {
             ToVoter::Read { .. } | ToVoter::List { .. } if !knows_votes => {}
             ToVoter::Read { name, number, watches } => {
@@ -133,12 +136,12 @@ impl ClaimVotes {
                     self.lines.watch(now, &name, (conn, number));
                 }
                 let report = Report { number, ..self.report_on(now, &name) };
-                cx.turn.send(conn, ToClaimant::Report(report).encode());
+                cx.turn.send(conn, ToClaimant::Report(report));
             }
             ToVoter::List { number } => {
                 let votes = self.names.iter().filter_map(|(name, votes)| votes.reported(now, name));
                 let report = Report { number, free: None, last_ticket: 0, votes: votes.collect() };
-                cx.turn.send(conn, ToClaimant::Report(report).encode());
+                cx.turn.send(conn, ToClaimant::Report(report));
             }
             ToVoter::Wait { name, ticket, stands } => {
                 let is_stalled = self.writing.front().is_some_and(|at| now.since(*at) > STALLED);
@@ -154,7 +157,7 @@ impl ClaimVotes {
                         self.vote(cx, Remote { conn, addr: peer }, &request)
                     }
                     // A seed that has lost its registry has no such member, but may have a new holder.
-                    Some((by, token)) if may_vote && request.holds && token > request.token => {
+                    Some((by, token)) if may_vote && request.holds && token > request.token.0 => {
                         Decision::Answer(ClaimVote::Held { by, token })
                     }
                     _ => Decision::Answer(ClaimVote::Unready),
@@ -188,7 +191,7 @@ impl ClaimVotes {
         }
         if !is_ready {
             let (name, state) = (Arc::clone(name), LineState::Unready);
-            cx.turn.send(conn, ToClaimant::Line { name, ticket, state }.encode());
+            cx.turn.send(conn, ToClaimant::Line { name, ticket, state });
         }
         self.call_next(cx, name, is_ready.then_some(rank));
     }
@@ -200,9 +203,9 @@ impl ClaimVotes {
         }
         let (now, floor, flaws) = (cx.turn.now, self.floor, (cx.electorate.flaw(), self.flaw));
         let vote =
-            |votes: &mut NameVotes| (votes.vote(now, from, (request, floor), flaws), votes.last);
+            |votes: &mut NameVotes| (votes.vote(now, from, request, floor, flaws), votes.last);
         let (decision, last) = self.change(cx, &request.name, vote);
-        if matches!(decision, Decision::Write) && request.token < last {
+        if matches!(decision, Decision::Write) && request.token.0 < last {
             // On disk, the new vote replaces the one with the greater token.
             self.raise_floor(cx, last);
         }
@@ -216,8 +219,7 @@ impl ClaimVotes {
         VoteRequest { name, token, sent, waits, .. }: VoteRequest,
         decision: Decision,
     ) {
-        let answer =
-            |vote| ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote }.encode();
+        let answer = |vote| ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote };
         match decision {
             Decision::Answer(vote) => {
                 if waits && matches!(vote, ClaimVote::Held { .. }) {
@@ -238,14 +240,14 @@ impl ClaimVotes {
         token: FencingToken,
         held: bool,
     ) {
-        let answer = ToClaimant::Released { name: Arc::clone(&name), token }.encode();
+        let answer = ToClaimant::Released { name: Arc::clone(&name), token };
         if !self.names.contains_key(&name) {
             return cx.turn.send(conn, answer);
         }
         let delay = if self.lines.has_waiters(&name) { WRITE_DELAY } else { Duration::ZERO };
         let delayed = self.delayed.entry(Arc::clone(&name));
         delayed.or_insert((cx.turn.now + delay, Vec::new())).1.push((conn, answer));
-        self.change(cx, &name, |votes| votes.release(peer, token, held));
+        self.change(cx, &name, |votes| votes.release(peer, token.0, held));
     }
 
     /// Takes the peer of a closed connection out of all lines. Without one it drops silent peers.
@@ -266,7 +268,7 @@ impl ClaimVotes {
     fn state_of(&self, now: Time, name: &str) -> LineState {
         let votes = self.names.get(name);
         match votes.and_then(NameVotes::voted) {
-            Some((by, token)) => LineState::Voted { by, token },
+            Some((by, token)) => LineState::Voted { by, token: FencingToken(token) },
             None if votes.is_none() && self.is_full() => LineState::Full,
             None if now < self.opens => LineState::Opening,
             None => {
@@ -329,7 +331,7 @@ impl ClaimVotes {
                 if self.flaw == ClaimFlaw::TrustsAddress && by == peer
                     || cx.electorate.flaw() == Flaw::TwoHolders =>
             {
-                LineState::Turn { least: token + 1 }
+                LineState::Turn { least: token.0 + 1 }
             }
             (state, _) => state,
         };
@@ -367,7 +369,12 @@ impl ClaimVotes {
     // The disk.
 
     /// Writes the votes of a name. Afterwards it sends `answer`, and the answers that were delayed.
-    fn write(&mut self, cx: &mut SeedContext<'_>, name: &Arc<str>, answer: Option<(Conn, Claims)>) {
+    fn write(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        name: &Arc<str>,
+        answer: Option<(Conn, ToClaimant)>,
+    ) {
         let Some(claim) = self.names.get(name).map(|votes| votes.to_stored(name)) else { return };
         let delayed = self.delayed.remove(name).into_iter().flat_map(|(_, answers)| answers);
         self.persist(cx, None, claim, answer.into_iter().chain(delayed).collect());
@@ -389,7 +396,7 @@ impl ClaimVotes {
     }
 
     /// Makes sure that new claims need a greater token than this one, also after a restart.
-    fn raise_floor(&mut self, cx: &mut SeedContext<'_>, token: FencingToken) {
+    fn raise_floor(&mut self, cx: &mut SeedContext<'_>, token: u64) {
         if token > self.floor {
             (self.floor, self.greatest) = (token, self.greatest.max(token));
             self.persist(cx, None, self.stored_floor(), Vec::new());

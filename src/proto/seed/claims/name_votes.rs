@@ -16,7 +16,7 @@ use crate::proto::message::claims::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Vote {
     holder: Addr,
-    token: FencingToken,
+    token: u64,
     /// The lease on disk, which begins anew after a restart. No renewal is granted for longer.
     lease: Duration,
     /// Time at which the vote ends, unless the holder renews it.
@@ -30,11 +30,11 @@ struct Vote {
 }
 
 impl Vote {
-    fn new(holder: Addr, token: FencingToken, lease: Duration, expires: Time) -> Self {
+    fn new(holder: Addr, token: u64, lease: Duration, expires: Time) -> Self {
         Self { holder, token, lease, expires, written: lease, is_renewed: false, conn: None }
     }
 
-    fn is_for(&self, holder: Addr, token: FencingToken) -> bool {
+    fn is_for(&self, holder: Addr, token: u64) -> bool {
         (self.holder, self.token) == (holder, token)
     }
 }
@@ -120,7 +120,7 @@ impl NameVotes {
     }
 
     /// Ends a peer's claim.
-    pub fn release(&mut self, peer: Addr, token: FencingToken, held: bool) {
+    pub fn release(&mut self, peer: Addr, token: u64, held: bool) {
         let is_holder = self.votes().any(|vote| vote.holder == peer && vote.token <= token);
         // After the vote has expired, a renewal may still be on its way over an older connection.
         let has_expired = self.voted().is_none() && token <= self.last;
@@ -137,7 +137,8 @@ impl NameVotes {
         &mut self,
         now: Time,
         Remote { conn, addr: peer }: Remote,
-        (&VoteRequest { token, lease, holds, .. }, floor): (&VoteRequest, u64),
+        &VoteRequest { token: FencingToken(token), lease, holds, .. }: &VoteRequest,
+        floor: u64,
         flaws: (Flaw, ClaimFlaw),
     ) -> Decision {
         // Only one process was ever granted a token. But two candidates at one address may choose

@@ -1,7 +1,8 @@
 use super::*;
-use crate::proto::machine::Effect;
 use crate::proto::machine::commands::SeedChange;
-use crate::proto::message::Message;
+use crate::proto::machine::interface::Effect;
+use crate::proto::message::Envelope;
+use crate::proto::message::claims::VoteRequest;
 use crate::proto::seed::tests::fixture::{Fixture, peer, seed};
 
 const NOW: Time = Time::from_millis(1_800_000_000_000);
@@ -20,9 +21,10 @@ impl Stage {
     }
 
     /// Passes a message over the connection `conn` of the peer `from`.
-    fn give(&mut self, (from, conn): (u16, Conn), message: Claims) {
+    fn give(&mut self, (from, conn): (u16, Conn), message: ToVoter) {
+        let list = self.fixture.electorate.network().told_number();
         let mut cx = self.fixture.context(NOW);
-        self.votes.peer_message(&mut cx, (conn, peer(from), true), message).unwrap();
+        self.votes.peer_message(&mut cx, (conn, peer(from), true), list, message).unwrap();
     }
 
     /// Requests a vote, and returns the answer if it needs no write.
@@ -30,34 +32,38 @@ impl Stage {
         &mut self,
         from: (u16, Conn),
         name: &str,
-        token: FencingToken,
+        token: u64,
         holds: bool,
     ) -> Option<ClaimVote> {
-        let (name, list) = (name.into(), self.fixture.electorate.network().told_number());
+        let (name, token) = (name.into(), FencingToken(token));
+        let (lease, sent) = (Duration::from_millis(LEASE), Time::from_micros(1));
         self.give(
             from,
-            Claims::Request { name, token, lease: LEASE, list, sent: 1, waits: false, holds },
+            ToVoter::Request(VoteRequest { name, token, lease, sent, waits: false, holds }),
         );
         self.sent().into_iter().find_map(|message| match message {
-            Claims::Answer { vote, .. } => Some(vote),
+            ToClaimant::Vote { vote, .. } => Some(vote),
             _ => None,
         })
     }
 
-    fn request(&mut self, from: u16, name: &str, token: FencingToken) -> Option<ClaimVote> {
+    fn request(&mut self, from: u16, name: &str, token: u64) -> Option<ClaimVote> {
         self.request_over((from, from.into()), name, token, false)
     }
 
-    fn release(&mut self, from: u16, name: &str, token: FencingToken, held: bool) {
-        self.give((from, from.into()), Claims::Release { name: name.into(), token, held });
+    fn release(&mut self, from: u16, name: &str, token: u64, held: bool) {
+        self.give(
+            (from, from.into()),
+            ToVoter::Release { name: name.into(), token: FencingToken(token), held },
+        );
     }
 
     /// Takes the messages that were sent, and keeps the changes on disk.
-    fn sent(&mut self) -> Vec<Claims> {
+    fn sent(&mut self) -> Vec<ToClaimant> {
         let mut sent = Vec::new();
         for effect in std::mem::take(&mut self.fixture.effects) {
             match effect {
-                Effect::Send { message: Message::Claims(message), .. } => sent.push(message),
+                Effect::Send { message: Envelope::ToClaimant(message), .. } => sent.push(message),
                 Effect::Persist { changes, .. } => {
                     changes.into_iter().for_each(|change| match change {
                         SeedChange::Claim(claim) => {
@@ -74,7 +80,7 @@ impl Stage {
     }
 
     /// Passes the table of another seed that has voted for this peer.
-    fn table(&mut self, holder: u16, token: FencingToken) {
+    fn table(&mut self, holder: u16, token: u64) {
         let votes = vec![(peer(holder), token, LEASE)];
         let rows = vec![TableRow { name: "leader".into(), last: token, ended: 0, votes }];
         let table = Claims::Table { request: None, floor: 0, rows };
@@ -106,7 +112,10 @@ fn another_process_at_the_holders_address_can_neither_take_nor_withdraw_the_vote
     stage.request_over((1, 1), "leader", 7, true);
     for token in [7, 8] {
         assert_eq!(stage.request_over((1, 99), "leader", token, false), held);
-        stage.give((1, 99), Claims::Release { name: "leader".into(), token, held: false });
+        stage.give(
+            (1, 99),
+            ToVoter::Release { name: "leader".into(), token: FencingToken(token), held: false },
+        );
     }
     assert_eq!(stage.request(2, "leader", 9), held);
 }

@@ -8,8 +8,9 @@ use crate::net::codec;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::{ConfiguredSeeds, SeedChange};
+use crate::proto::machine::interface::OpenFailure;
 use crate::proto::membership::registry::RETENTION;
-use crate::proto::message::{Answer, Council};
+use crate::proto::message::{Council, Greeting};
 
 /// Several seeds, each with a disk. Their connections deliver at once and in order.
 pub(super) struct Cluster {
@@ -18,7 +19,7 @@ pub(super) struct Cluster {
     now: Time,
     /// Maps each end of a connection to the other end. An end is (seed, connection number).
     wires: SortedMap<(usize, Conn), (usize, Conn)>,
-    inbox: VecDeque<(usize, Input<SeedCommand>)>,
+    inbox: VecDeque<(usize, Input<ToSeedMachine>)>,
     used: Conn,
     pub(super) network: Network,
     bytes: usize,
@@ -92,7 +93,7 @@ impl Cluster {
     pub(super) fn configure(&mut self, id: usize, seeds: &[u16], written: u64) {
         let seeds = seeds.iter().copied().map(seed_addr).collect();
         let read = SeedCommand::Configure(ConfiguredSeeds { seeds, written });
-        self.inbox.push_back((id, Input::Command(read)));
+        self.inbox.push_back((id, Input::Command(read.into())));
         self.run();
     }
 
@@ -120,7 +121,7 @@ impl Cluster {
     pub(super) fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
-            let wake = self.seeds.iter().flatten().filter_map(Machine::wake_at).min();
+            let wake = self.seeds.iter().flatten().filter_map(StateMachine::wake_at).min();
             match wake {
                 Some(at) if at <= end => self.now = at.max(self.now),
                 _ => break,
@@ -150,15 +151,12 @@ impl Cluster {
             Effect::Answer { conn, answer } => {
                 let Some((other, conn)) = self.wires.get(&(id, conn)).copied() else { return };
                 let identity = self.signed.then(|| signer(id).identity());
-                self.inbox.push_back(match answer {
-                    Answer::Welcome(welcome) => {
+                self.inbox.push_back(match OpenFailure::check(answer) {
+                    Ok(welcome) => {
                         let welcome = Welcome { identity, ..welcome };
                         (other, Input::Opened { conn, welcome })
                     }
-                    Answer::Refused(refusal) => {
-                        let error = OpenError::Refused(refusal);
-                        (other, Input::OpenFailed { conn, error })
-                    }
+                    Err(error) => (other, Input::OpenFailed { conn, error }),
                 });
             }
             Effect::Send { conn, message } => self.send(id, conn, &message),
@@ -178,17 +176,17 @@ impl Cluster {
         }
     }
 
-    fn open(&mut self, id: usize, conn: Conn, to: Addr, hello: Hello) {
+    fn open(&mut self, id: usize, conn: Conn, to: Addr, hello: Greeting) {
         let other = usize::from(to.port()) - 5000;
         let up = self.seeds.get(other).is_some_and(Option::is_some);
         if to.port() < 6000 && up {
             self.used += 2;
             self.wires.insert((id, conn), (other, self.used));
             self.wires.insert((other, self.used), (id, conn));
-            self.inbox.push_back((other, Input::Incoming { conn: self.used, hello }));
+            self.inbox.push_back((other, Input::Incoming { conn: self.used, hello: hello.into() }));
         } else if to.port() < 6000 {
             let error = OpenError::Unreachable;
-            self.inbox.push_back((id, Input::OpenFailed { conn, error }));
+            self.inbox.push_back((id, Input::OpenFailed { conn, error: error.into() }));
         } else {
             // Every member answers its probe.
             let welcome = Welcome {
@@ -231,9 +229,9 @@ impl Cluster {
         self.inbox.push_back((id, Input::Persisted { batch }));
     }
 
-    fn send(&mut self, id: usize, conn: Conn, message: &Message) {
+    fn send(&mut self, id: usize, conn: Conn, message: &Envelope) {
         let mut frame = Vec::new();
-        codec::encode(message, codec::HIGHEST, &mut frame).expect("it fits a frame");
+        codec::encode_envelope(message, codec::HIGHEST, &mut frame).expect("it fits a frame");
         self.bytes += frame.len();
         if let Some((other, conn)) = self.wires.get(&(id, conn)).copied() {
             self.inbox.push_back((other, Input::Received { conn, message: message.clone() }));
@@ -245,9 +243,9 @@ impl Cluster {
         self.used += 2;
         let conn = self.used;
         let hello = self.network.hello(Role::Peer, peer, 1, Purpose::Membership);
-        self.inbox.push_back((id, Input::Incoming { conn, hello }));
+        self.inbox.push_back((id, Input::Incoming { conn, hello: hello.into() }));
         let message = Message::ToSeed(ToSeed::Register { request: 1, incarnation: 1 });
-        self.inbox.push_back((id, Input::Received { conn, message }));
+        self.inbox.push_back((id, Input::Received { conn, message: message.into() }));
         self.run();
     }
 
@@ -258,7 +256,7 @@ impl Cluster {
         };
         let conn = self.wires.iter().find(|wire| is_its_word(*wire)).unwrap().0.1;
         let message = Message::Council(message);
-        self.inbox.push_back((to, Input::Received { conn, message }));
+        self.inbox.push_back((to, Input::Received { conn, message: message.into() }));
         self.run();
     }
 

@@ -209,7 +209,7 @@ fn a_silent_member_is_proposed_dead_only_if_its_probe_fails() {
                     |effect| !matches!(effect, Effect::Open { to, .. } if *to == peer_addr(number)),
                 );
                 stage.give(match &result {
-                    Err(error) => Input::OpenFailed { conn, error: error.clone() },
+                    Err(error) => Input::OpenFailed { conn, error: error.clone().into() },
                     Ok(incarnation) => {
                         let (role, from) = (Role::Peer, peer_addr(number));
                         let (incarnation, leaving) = (*incarnation, false);

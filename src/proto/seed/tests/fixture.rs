@@ -1,15 +1,13 @@
 //! The layers below the parts of a seed, for the tests of one part.
 
-use crate::proto::base::address::Addr;
-use crate::proto::base::address::Incarnation;
+use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::time::Time;
-use crate::proto::machine::EffectOf;
 use crate::proto::machine::OpenResult;
 use crate::proto::machine::config::SeedConfig;
+use crate::proto::machine::interface::EffectOf;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::turn::SeedTurn;
-use crate::proto::membership::change::BootstrapStage;
-use crate::proto::membership::change::{Change, ChangeKind};
+use crate::proto::membership::change::{BootstrapStage, Change, ChangeKind};
 use crate::proto::message::{Role, Welcome};
 use crate::proto::seed::SeedMachine;
 use crate::proto::seed::context::{SeedContext, SeedLog, Voting};

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::proto::base::identity::Identity;
+use crate::proto::message::Envelope;
 
 /// The member, and another process that has the network's key.
 const OWNER: Option<Identity> = Some(Identity([1; 32]));
@@ -13,7 +14,7 @@ impl Stage {
         self.next += 2;
         let (conn, purpose) = (self.next, Purpose::Membership);
         let hello = self.seed.electorate.network().hello(Role::Peer, from, 1, purpose);
-        self.give(Input::Incoming { conn, hello: Hello { identity, ..hello } });
+        self.give(Input::Incoming { conn, hello: Hello { identity, ..hello }.into() });
         conn
     }
 
@@ -66,7 +67,8 @@ impl Stage {
     fn proposed(&self) -> Option<Change> {
         self.effects.iter().rev().find_map(|effect| match effect {
             Effect::SendMany {
-                message: Message::Council(Council::Propose { change, .. }), ..
+                message: Envelope::Base(Message::Council(Council::Propose { change, .. })),
+                ..
             } => Some(change.clone()),
             _ => None,
         })

@@ -19,7 +19,7 @@ use crate::proto::machine::OpenError;
 use crate::proto::machine::network::Network;
 use crate::proto::membership::change::{CastVote, Change, ChangeKind, Decision};
 use crate::proto::membership::registry::{Record, Status};
-use crate::proto::message::{Council, Message, Reconfiguration, Records, ToPeer, ToSeed};
+use crate::proto::message::{Council, Envelope, Message, Reconfiguration, Records, ToPeer, ToSeed};
 
 type Effect = EffectOf<SeedMachine>;
 
@@ -75,7 +75,7 @@ impl Stage {
     }
 
     /// Hands the seed an input. Its writes are durable at once.
-    fn give(&mut self, input: Input<SeedCommand>) {
+    fn give(&mut self, input: Input<ToSeedMachine>) {
         let before = self.effects.len();
         self.seed.handle(self.now, input, &mut self.effects);
         let batches: Vec<u64> = self.effects[before..]
@@ -112,14 +112,14 @@ impl Stage {
     }
 
     fn receive(&mut self, conn: Conn, message: Message) {
-        self.give(Input::Received { conn, message });
+        self.give(Input::Received { conn, message: message.into() });
     }
 
     fn call(&mut self, from: Addr, role: Role, purpose: Purpose) -> Conn {
         self.next += 2;
         let conn = self.next;
         let hello = self.seed.electorate.network().hello(role, from, 1, purpose);
-        self.give(Input::Incoming { conn, hello });
+        self.give(Input::Incoming { conn, hello: hello.into() });
         conn
     }
 
@@ -142,7 +142,8 @@ impl Stage {
         self.effects
             .iter()
             .filter(|effect| match effect {
-                Effect::Send { message, .. } | Effect::SendMany { message, .. } => wanted(message),
+                Effect::Send { message: Envelope::Base(message), .. }
+                | Effect::SendMany { message: Envelope::Base(message), .. } => wanted(message),
                 _ => false,
             })
             .count()
@@ -168,7 +169,7 @@ impl Stage {
                 };
                 Input::Opened { conn, welcome }
             }
-            Err(error) => Input::OpenFailed { conn, error },
+            Err(error) => Input::OpenFailed { conn, error: error.into() },
         });
     }
 
@@ -184,7 +185,7 @@ impl Stage {
             signature,
             list: 1,
         });
-        self.give(Input::Received { conn, message });
+        self.give(Input::Received { conn, message: message.into() });
     }
 
     fn member(&mut self, number: u16) {
@@ -198,7 +199,7 @@ impl Stage {
             record,
             decision: Box::new(decision(peer)),
         });
-        self.give(Input::Received { conn, message });
+        self.give(Input::Received { conn, message: message.into() });
         self.effects.clear();
     }
 
@@ -210,7 +211,7 @@ impl Stage {
             incarnation: 1,
             text: "Dead Node".to_owned(),
         });
-        self.give(Input::Received { conn, message });
+        self.give(Input::Received { conn, message: message.into() });
         conn
     }
 
@@ -242,7 +243,7 @@ fn decision(peer: Addr) -> Decision {
 fn register(stage: &mut Stage) -> Conn {
     let conn = stage.call(peer_addr(0), Role::Peer, Purpose::Membership);
     let message = Message::ToSeed(ToSeed::Register { request: 7, incarnation: 9 });
-    stage.give(Input::Received { conn, message });
+    stage.give(Input::Received { conn, message: message.into() });
     conn
 }
 
@@ -266,7 +267,7 @@ fn a_join_needs_a_dial_back_a_quorum_and_durability_at_a_quorum() {
     let conn = stage.conn_to(2);
     stage.give(Input::Received {
         conn,
-        message: Message::Council(Council::Committed { ballot, list: 1 }),
+        message: Envelope::Base(Message::Council(Council::Committed { ballot, list: 1 })),
     });
     assert_eq!(stage.sent(granted), 1, "durable at two of three");
     let committed = |e: &Event| matches!(e, Event::RegistrationCommitted { votes: 2, of: 3, .. });
@@ -351,7 +352,7 @@ fn an_incarnation_far_in_the_future_cannot_block_an_address() {
     let mut stage = Stage::new(1);
     let conn = stage.call(peer_addr(0), Role::Peer, Purpose::Membership);
     let message = Message::ToSeed(ToSeed::Register { request: 7, incarnation: u64::MAX });
-    stage.give(Input::Received { conn, message });
+    stage.give(Input::Received { conn, message: message.into() });
     assert_eq!(stage.sent(|m| matches!(m, Message::ToPeer(ToPeer::Denied { request: 7, .. }))), 1);
     assert_eq!(stage.status(0), None);
 }
@@ -381,10 +382,10 @@ fn a_leave_is_accepted_only_from_the_peer_itself() {
     stage.seed.registry.registry_mut().merge(peer_addr(0), record);
     let conn = stage.call(peer_addr(0), Role::Peer, Purpose::Membership);
     let leave = Message::ToSeed(ToSeed::Leave { request: 1, incarnation: 1 });
-    stage.give(Input::Received { conn, message: leave.clone() });
+    stage.give(Input::Received { conn, message: leave.clone().into() });
     stage.probe(peer_addr(0), Ok((1, false)));
     assert_eq!(stage.status(0), Some(Status::Alive), "who answers there is not leaving");
-    stage.give(Input::Received { conn, message: leave });
+    stage.give(Input::Received { conn, message: leave.into() });
     stage.probe(peer_addr(0), Ok((1, true)));
     assert_eq!(stage.status(0), Some(Status::Left));
 }
@@ -415,7 +416,7 @@ fn votes_and_commits_of_impostors_are_refused() {
         stage.effects.clear();
         // An impostor connects as seed 1. The seed answers, and ignores all of its messages.
         let conn = stage.call(seed_addr(1), Role::Seed, Purpose::Council);
-        stage.give(Input::Received { conn, message });
+        stage.give(Input::Received { conn, message: message.into() });
         assert_eq!(stage.status(0), Some(Status::Alive));
         let closed = |effect: &Effect| *effect == Effect::Close { conn };
         assert!(stage.effects.iter().any(closed), "and it is hung up on");
@@ -429,7 +430,7 @@ fn a_commit_that_names_no_quorum_of_distinct_seeds_is_refused() {
         let conn = stage.conn_to(1);
         let record = Record::plain(1, Status::Alive, 1, voters);
         let message = commit(1, record.clone());
-        stage.give(Input::Received { conn, message });
+        stage.give(Input::Received { conn, message: message.into() });
         assert_eq!(stage.status(0), None, "{record:?}");
         let refused = |e: &Event| matches!(e, Event::Note { what: "commit refused", .. });
         assert_eq!(stage.events(refused), 1);
@@ -444,7 +445,7 @@ fn a_transition_is_logged_once_even_if_several_seeds_propose_it() {
     for number in [1, 2] {
         let conn = stage.conn_to(number);
         let message = commit(5, record.clone());
-        stage.give(Input::Received { conn, message });
+        stage.give(Input::Received { conn, message: message.into() });
     }
     assert_eq!(stage.events(|e| matches!(e, Event::RegistrationCommitted { .. })), 1);
     let granted = |m: &Message| matches!(m, Message::ToPeer(ToPeer::Granted { request: 7, .. }));
@@ -592,9 +593,10 @@ fn an_even_number_of_seeds_causes_a_warning() {
 /// The member lists that were sent, with the connection of each.
 fn lists(stage: &Stage) -> Vec<(Conn, Records)> {
     let list = |effect: &Effect| match effect {
-        Effect::Send { conn, message: Message::ToPeer(ToPeer::List { records, .. }) } => {
-            Some((*conn, Arc::clone(records)))
-        }
+        Effect::Send {
+            conn,
+            message: Envelope::Base(Message::ToPeer(ToPeer::List { records, .. })),
+        } => Some((*conn, Arc::clone(records))),
         _ => None,
     };
     stage.effects.iter().filter_map(list).collect()

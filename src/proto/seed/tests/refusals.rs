@@ -54,7 +54,7 @@ fn no_seed_takes_a_refusal_for_a_death() {
             while let Some(conn) = stage.dialled(peer_addr(0)) {
                 looks += 1;
                 stage.effects.clear();
-                stage.give(Input::OpenFailed { conn, error: found.clone() });
+                stage.give(Input::OpenFailed { conn, error: found.clone().into() });
             }
             stage.pass(Duration::from_secs(1));
         }

@@ -1,6 +1,7 @@
 //! Tests of the registry data that peers are sent: the list, and updates.
 
 use super::*;
+use crate::proto::message::Envelope;
 
 #[test]
 fn the_member_list_is_cached_until_a_record_changes() {
@@ -24,11 +25,14 @@ fn told(stage: &Stage) -> Vec<Conn> {
     let conns = |effect: &Effect| match effect {
         Effect::Send {
             conn,
-            message: Message::ToPeer(ToPeer::Update(_) | ToPeer::News { .. }),
+            message: Envelope::Base(Message::ToPeer(ToPeer::Update(_) | ToPeer::News { .. })),
         } => {
             vec![*conn]
         }
-        Effect::SendMany { conns, message: Message::ToPeer(ToPeer::News { .. }) } => conns.clone(),
+        Effect::SendMany {
+            conns,
+            message: Envelope::Base(Message::ToPeer(ToPeer::News { .. })),
+        } => conns.clone(),
         _ => Vec::new(),
     };
     stage.effects.iter().flat_map(conns).collect()
@@ -78,7 +82,7 @@ fn ask(stage: &mut Stage, conn: Conn, message: ToSeed) -> Vec<(&'static str, u64
     stage.effects.clear();
     stage.receive(conn, Message::ToSeed(message));
     let said = stage.effects.iter().filter_map(|effect| match effect {
-        Effect::Send { message: Message::ToPeer(said), .. } => Some(match said {
+        Effect::Send { message: Envelope::Base(Message::ToPeer(said)), .. } => Some(match said {
             ToPeer::News { number, records, .. } => ("news", *number, records.len()),
             ToPeer::Told { request, news } => ("told", *news, *request as usize),
             ToPeer::Unchanged { request } => ("unchanged", *request, 0),

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::proto::kv::condition::{Condition, ETag, Tags};
+use crate::proto::machine::commands::ToHost;
+use crate::proto::message::Envelope;
 
 /// The number of missed changes, then keys and their values.
 type Told = (u64, Vec<(String, Option<serde_json::Value>)>);
@@ -22,7 +24,7 @@ impl TestReplica {
             (change.key.to_string(), value)
         };
         let told = self.effects.iter().filter_map(|effect| match effect {
-            Effect::Reply(PeerReply::Changed { changes, missed }) => {
+            Effect::Reply(ToHost::Base(PeerReply::Changed { changes, missed })) => {
                 Some((*missed, changes.iter().map(shown).collect()))
             }
             _ => None,
@@ -152,7 +154,7 @@ fn a_large_change_reports_its_last_keys_and_the_number_missed() {
     stage.is_offered();
     while stage.told().is_empty() {
         let ask = stage.effects.drain(..).rev().find_map(|effect| match effect {
-            Effect::Send { message: Message::StoreSync(ask), .. } => Some(ask),
+            Effect::Send { message: Envelope::Base(Message::StoreSync(ask)), .. } => Some(ask),
             _ => None,
         });
         theirs.effects.clear();

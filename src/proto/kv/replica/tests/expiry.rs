@@ -1,6 +1,7 @@
 //! Values with a time to live.
 
 use super::*;
+use crate::proto::message::Envelope;
 
 const TTL: Duration = Duration::from_secs(30);
 
@@ -106,9 +107,10 @@ fn a_repair_carries_the_whole_time_to_live_and_then_the_time_that_is_left() {
     stage.effects.clear();
     stage.hear(StoreSync::Context { context: VersionVector::new(), answer: false }.into());
     let ttls = stage.effects.iter().find_map(|effect| match effect {
-        Effect::Send { message: Message::StoreSync(it @ StoreSync::Writes(_)), .. } => {
-            Some(it.ttls())
-        }
+        Effect::Send {
+            message: Envelope::Base(Message::StoreSync(it @ StoreSync::Writes(_))),
+            ..
+        } => Some(it.ttls()),
         _ => None,
     });
     assert_eq!(ttls, Some(vec![(0, TTL), (0, TTL * 2 / 3)]));

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::*;
 use crate::proto::kv::table::{CHANGE, MAX_STEP};
+use crate::proto::message::Envelope;
 
 const KEYS: usize = 20_000;
 const TTL: Duration = Duration::from_secs(60);
@@ -53,7 +54,9 @@ impl Mesh {
                 }
                 _ => continue,
             };
-            let Message::StoreSync(message) = message else { panic!("{message:?}") };
+            let Envelope::Base(Message::StoreSync(message)) = message else {
+                panic!("{message:?}")
+            };
             self.messages.extend(conns.into_iter().map(|to| (at, to as usize, message.clone())));
         }
         self.most_changed = self.most_changed.max(changed);
@@ -63,7 +66,7 @@ impl Mesh {
         self.now = self.now + TICK;
         for (from, to, message) in std::mem::take(&mut self.messages) {
             self.turn(to, |it, turn, paths| {
-                it.on_message(turn, from as Conn, message, paths).unwrap()
+                it.on_message(turn, from as Conn, message.into(), paths).unwrap()
             });
         }
         for at in 0..self.replicas.len() {
@@ -217,9 +220,10 @@ fn all_keys_are_sent_to_an_inspecting_peer_in_steps() {
     assert_eq!(stage.effects.len(), 1);
     stage.pass(TICK);
     let frames = stage.effects.iter().filter_map(|effect| match effect {
-        Effect::Send { message: Message::Inspection(Inspection::Keys { keys, more }), .. } => {
-            Some((keys.len(), *more))
-        }
+        Effect::Send {
+            message: Envelope::Base(Message::Inspection(Inspection::Keys { keys, more })),
+            ..
+        } => Some((keys.len(), *more)),
         _ => None,
     });
     assert_eq!(frames.collect::<Vec<_>>(), [(MAX_STEP, true), (KEYS - MAX_STEP, false)]);

@@ -1,0 +1,104 @@
+//! All options of `seed` and `peer`: the released ones of `args`, and those that were added since. The doc
+//! comment of a field is its help text.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, Args, FromArgMatches, Parser};
+
+use super::advertise::Advertise;
+use super::args::{ArgsError, PeerArgs, SeedArgs, ping, switch};
+use super::environment::command;
+use crate::maelstrom;
+use crate::proto::machine::config::{PeerConfig, SeedConfig};
+
+// A doc comment on one of the three types would replace the first line of the help.
+
+// The options of both programs.
+#[derive(Args, Clone, Debug)]
+pub struct NodeOptions {
+    /// The value of `--advertise`, or else the IP that is listened on. The released field holds only an IP.
+    #[arg(skip = Advertise::from(std::net::IpAddr::from([0; 4])))]
+    pub(crate) advertise: Advertise,
+}
+
+#[derive(Parser, Clone, Debug)]
+#[command(name = "seed", mut_args = switch)]
+pub struct SeedOptions {
+    #[command(flatten)]
+    pub(crate) args: SeedArgs,
+    #[command(flatten)]
+    pub(crate) node: NodeOptions,
+}
+
+#[derive(Parser, Clone, Debug)]
+#[command(name = "peer", mut_args = switch)]
+pub struct PeerOptions {
+    #[command(flatten)]
+    pub(crate) args: PeerArgs,
+    #[command(flatten)]
+    pub(crate) node: NodeOptions,
+}
+
+impl SeedOptions {
+    /// Returns the seed's settings. If its address has to be looked up, the caller replaces and checks `me`.
+    pub(crate) fn resolve(&self) -> Result<SeedConfig, ArgsError> {
+        self.args.resolve_with(&self.node.advertise)
+    }
+}
+
+impl PeerOptions {
+    /// Returns the peer's settings. If its address has to be looked up, the caller replaces and checks `me`.
+    pub(crate) fn resolve(&self) -> Result<PeerConfig, ArgsError> {
+        self.args.resolve_with(&self.node.advertise)
+    }
+}
+
+impl PeerArgs {
+    /// Parses the arguments of a Maelstrom node.
+    ///
+    /// # Errors
+    ///
+    /// If clap refuses an argument, or IP, PORT or CONFIG is given.
+    pub fn parse_maelstrom(
+        args: impl IntoIterator<Item = OsString>,
+    ) -> Result<(Self, maelstrom::Options), clap::Error> {
+        let positional = |arg: Arg, value| arg.required(false).default_value(value);
+        let mut command = command::<PeerOptions>()
+            .mut_arg("ip", |arg| positional(arg, "127.0.0.1"))
+            .mut_arg("port", |arg| positional(arg, "0"))
+            .mut_arg("config", |_| {
+                clap::Arg::new("config").index(3).value_parser(clap::value_parser!(PathBuf))
+            });
+        let matches = command.try_get_matches_from_mut(args)?;
+        let is_given = |id: &str| {
+            matches.value_source(id).is_some_and(|source| source != ValueSource::DefaultValue)
+        };
+        if ["ip", "port", "config"].into_iter().any(is_given) {
+            let text = "--maelstrom takes no IP, PORT and CONFIG; leave them out";
+            return Err(command.error(ErrorKind::ArgumentConflict, text));
+        }
+        let args = Self::from_arg_matches(&matches)?;
+        let mut options = maelstrom::Options::new(args.batch);
+        options.workload = args.workload;
+        let peer = &mut options.peer;
+        let set = |id, to: &mut Duration, value| {
+            if is_given(id) {
+                *to = value;
+            }
+        };
+        let detection = &mut peer.detection;
+        set("suspect_timeout", &mut detection.suspect_timeout, args.suspect_timeout);
+        set("sync_interval", &mut peer.sync.sync_interval, args.sync_interval);
+        set("probe_timeout", &mut detection.probe_timeout, args.common.probe_timeout);
+        let usual = detection.ping_interval;
+        detection.ping_interval = ping(args.ping_interval, usual, detection.suspect_timeout)
+            .map_err(|error| command.error(ErrorKind::ArgumentConflict, error))?;
+        peer.sync.fanout = args.fanout;
+        peer.topology.links = args.links;
+        Ok((args, options))
+    }
+}

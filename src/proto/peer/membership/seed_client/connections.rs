@@ -1,0 +1,243 @@
+//! This peer's connections to the seeds. One is opened when there is something to send.
+
+use std::time::Duration;
+
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::{Conn, OpenError, Remote};
+use crate::proto::message::{Envelope, Message, Purpose, Welcome};
+use crate::proto::peer::connections::{Dial, Session};
+use crate::proto::peer::context::Context;
+
+/// Silence after an urgent message at which a seed is pinged, and further silence at which the
+/// connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
+const UNANSWERED: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
+/// Time without a quorum of seeds after which a warning is logged. A seed restarts in less.
+const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
+
+/// The state that this peer keeps for each seed.
+#[derive(Clone, Debug, Default)]
+struct KnownSeed {
+    dialling: Option<Conn>,
+    conn: Option<Conn>,
+    /// Messages that wait for the connection.
+    queue: Vec<Envelope>,
+    /// Number of consecutive dial timeouts.
+    timeouts: u32,
+    /// When its last message about members arrived.
+    heard: Time,
+    /// Time of the first urgent message or of the ping since its last message, and whether it is a ping.
+    unanswered: Option<(Time, bool)>,
+    /// Its reason for refusing this peer.
+    refusal: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub struct SeedConnections {
+    seeds: SortedMap<Addr, KnownSeed>,
+    /// Time since which no quorum of the present seeds is connected.
+    without_quorum_since: Option<Time>,
+}
+
+impl SeedConnections {
+    /// Number of connected seeds.
+    pub fn connected(&self) -> usize {
+        self.all_connected().count()
+    }
+
+    pub fn is_connected(&self, seed: &Addr) -> bool {
+        self.seeds.get(seed).is_some_and(|seed| seed.conn.is_some())
+    }
+
+    /// The first connected seed, by address.
+    pub(super) fn first_connected(&self) -> Option<Addr> {
+        self.all_connected().next().copied()
+    }
+
+    /// The connected seeds.
+    pub(super) fn all_connected(&self) -> impl Iterator<Item = &Addr> {
+        self.seeds.iter().filter(|(_, seed)| seed.conn.is_some()).map(|(addr, _)| addr)
+    }
+
+    /// Time for which no quorum of the present seeds has been connected.
+    pub(super) fn without_quorum_for(&self, now: Time) -> Duration {
+        self.without_quorum_since.map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    /// A seed's reason for refusing this peer.
+    pub(super) fn refusal_of(&self, seed: &Addr) -> Option<String> {
+        self.seeds.get(seed)?.refusal.clone()
+    }
+
+    pub(super) fn set_refusal(&mut self, seed: &Addr, refusal: Option<String>) {
+        self.change(seed, |known| known.refusal = refusal);
+    }
+
+    /// When the last message of a seed about members arrived.
+    pub(super) fn heard(&self, seed: &Addr) -> Time {
+        self.seeds.get(seed).map_or(Time::default(), |known| known.heard)
+    }
+
+    pub(super) fn mark_heard(&mut self, now: Time, seed: &Addr) {
+        self.change(seed, |known| known.heard = now);
+    }
+
+    /// Notes that a seed has served this peer, so that the next dial gets the usual time.
+    pub(super) fn mark_served(&mut self, seed: &Addr) {
+        self.change(seed, |known| known.timeouts = 0);
+    }
+
+    /// Notes that any message of a seed has arrived.
+    pub fn mark_answering(&mut self, seed: &Addr) {
+        self.change(seed, |known| known.unanswered = None);
+    }
+
+    fn change(&mut self, seed: &Addr, change: impl FnOnce(&mut KnownSeed)) {
+        if let Some(known) = self.seeds.get_mut(seed) {
+            change(known);
+        }
+    }
+
+    /// Sends a message to a seed. Opens a connection first if there is none.
+    pub fn send(&mut self, cx: &mut Context, seed: Addr, message: impl Into<Envelope>) {
+        let known = self.seeds.entry(seed).or_default();
+        if let Some(conn) = known.conn {
+            cx.turn().send(conn, message);
+            return;
+        }
+        known.queue.push(message.into());
+        if known.dialling.is_none() {
+            // Double the dial timeout after each timeout, up to four times its usual value.
+            // Otherwise a thousand peers could keep a busy seed from ever answering in time.
+            let usual = cx.config.detection.probe_timeout;
+            let within = backoff((usual, usual.saturating_mul(4)), known.timeouts);
+            let dial = Dial::Seed(seed);
+            known.dialling = Some(cx.dial_within(seed, Purpose::Membership, dial, within));
+        }
+    }
+
+    /// Notes that an urgent message is about to be sent, and pings a seed that stays silent. Returns
+    /// true if the ping has no answer either.
+    pub(super) fn is_silent(&mut self, cx: &mut Context, seed: Addr) -> bool {
+        let (now, known) = (cx.now(), self.seeds.entry(seed).or_default());
+        match (known.conn, known.unanswered) {
+            (None, _) => known.unanswered = None,
+            (Some(_), None) => known.unanswered = Some((now, false)),
+            // A seed that is not ready, or of protocol version 9, answers nothing else.
+            (Some(conn), Some((since, false))) if now.since(since) >= UNANSWERED.0 => {
+                known.unanswered = Some((now, true));
+                let ping = Message::Ping(cx.wall().micros());
+                cx.turn().send(conn, ping);
+            }
+            (Some(_), Some((since, is_ping))) => {
+                return is_ping && now.since(since) >= UNANSWERED.1;
+            }
+        }
+        false
+    }
+
+    /// Closes the connection with a seed that is assumed to hang. Returns false if there was none.
+    pub(super) fn hang_up(&mut self, cx: &mut Context, seed: Addr) -> bool {
+        self.mark_answering(&seed);
+        let Some(conn) = self.seeds.get_mut(&seed).and_then(|known| known.conn.take()) else {
+            return false;
+        };
+        cx.connections.remove(conn);
+        cx.turn().close(conn);
+        self.count(cx);
+        true
+    }
+
+    /// Sends the messages that have waited for this connection.
+    pub(super) fn opened(
+        &mut self,
+        cx: &mut Context,
+        Remote { conn, addr: seed }: Remote,
+        welcome: &Welcome,
+    ) {
+        if let Some(identity) = welcome.identity {
+            cx.config.network_mut().meet(seed, identity);
+        }
+        cx.connections.insert(conn, Session::Seed(seed));
+        self.change(&seed, |known| {
+            (known.dialling, known.conn) = (None, Some(conn));
+            (known.refusal, known.unanswered) = (None, None);
+            for message in std::mem::take(&mut known.queue) {
+                cx.turn().send(conn, message);
+            }
+        });
+        self.count(cx);
+    }
+
+    /// Drops the messages that have waited for a connection.
+    pub(super) fn not_opened(&mut self, cx: &mut Context, seed: Addr, error: &OpenError) {
+        log_unreachable(cx, seed, error);
+        self.change(&seed, |known| {
+            if *error == OpenError::TimedOut {
+                known.timeouts = known.timeouts.saturating_add(1);
+            }
+            known.dialling = None;
+            known.queue.clear();
+            known.refusal = match error {
+                OpenError::Refused(refusal) => Some(refusal.reason.words().to_owned()),
+                _ => None,
+            };
+        });
+    }
+
+    /// Handles the loss of a connection. Returns false if it had been replaced.
+    pub(super) fn lost(&mut self, cx: &mut Context, Remote { conn, addr: seed }: Remote) -> bool {
+        let known = self.seeds.get_mut(&seed).filter(|known| known.conn == Some(conn));
+        let Some(known) = known else { return false };
+        known.conn = None;
+        self.count(cx);
+        true
+    }
+
+    /// Closes the connections to seeds that are no longer in force.
+    pub(super) fn drop_replaced(&mut self, cx: &mut Context) {
+        self.seeds.retain(|seed, known| {
+            let stays = cx.config.network.seeds().contains(seed);
+            for conn in known.conn.into_iter().chain(known.dialling).filter(|_| !stays) {
+                cx.connections.remove(conn);
+                cx.turn().close(conn);
+            }
+            stays
+        });
+        self.count(cx);
+    }
+
+    /// Notes whether a quorum is connected.
+    fn count(&mut self, cx: &mut Context) {
+        let has_quorum = self.connected() >= cx.quorum();
+        cx.own.update_seed_quorum(cx.now(), has_quorum);
+        let since = self.without_quorum_since.or(Some(cx.now()));
+        self.without_quorum_since = since.filter(|_| !has_quorum);
+    }
+
+    /// Logs a warning once a minute while this peer reaches no quorum of seeds.
+    pub(super) fn check_quorum(&self, cx: &mut Context) {
+        if self.without_quorum_for(cx.now()) >= WITHOUT_QUORUM {
+            let mut missing = cx.config.network.seeds().to_vec();
+            missing.retain(|seed| !self.is_connected(seed));
+            let keys = vec![
+                ("reached", self.connected().to_string()),
+                ("quorum", cx.quorum().to_string()),
+                ("missing", Addr::join(&missing)),
+            ];
+            cx.warn_once("no quorum of seeds", keys);
+        }
+    }
+}
+
+fn log_unreachable(cx: &mut Context, seed: Addr, error: &OpenError) {
+    // A seed that is down or busy is normal. A refusal or an unknown name needs an operator.
+    let (severity, what) = match error {
+        OpenError::Refused(_) => (Severity::Warn, "seed refused the link"),
+        OpenError::Unresolved => (Severity::Warn, "seed not reached"),
+        _ => (Severity::Debug, "seed not reached"),
+    };
+    cx.log_reason(severity, (what, "seed", seed), error.to_string());
+}

@@ -1,0 +1,444 @@
+//! This peer as a client of the seeds. This file passes each message, failure and timer to its part.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `connections` | one connection to each seed |
+//! | `requests` | the open requests, and their deadlines |
+//! | `registration` | the registration, and the leave |
+//! | `polling` | polls for changes of the members, and reports the links |
+//! | `lists` | which list of seeds is followed |
+//!
+//! `quorum_view` evaluates the seeds' reports about members.
+
+mod connections;
+mod lists;
+mod polling;
+mod registration;
+mod requests;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use self::connections::SeedConnections;
+use self::lists::SeedLists;
+use self::polling::Polling;
+use self::registration::{Attempt, Registration};
+use self::requests::{Requests, SeedRequest};
+use super::quorum_view::QuorumView;
+use super::seed_reports::{Changes, SeedReport};
+use super::shared_members::SharedMembers;
+use crate::proto::base::address::{Addr, Incarnation, MemberId};
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::earliest;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::network::Network;
+use crate::proto::machine::{OpenResult, Remote};
+use crate::proto::membership::registry::Status;
+use crate::proto::message::{Breach, Envelope, Message, Records, ToPeer, ToSeed};
+use crate::proto::peer::context::{Context, may_exceed};
+use crate::proto::peer::event::PeerEvent;
+
+/// The client of the seeds.
+#[derive(Debug)]
+pub struct SeedClient {
+    /// The reports of the seeds about members.
+    view: QuorumView,
+    requests: Requests,
+    pub registration: Registration,
+    pub polling: Polling,
+    pub lists: SeedLists,
+}
+
+impl SeedClient {
+    pub fn new(network: &Network) -> Self {
+        Self {
+            view: QuorumView::new(network.seeds().len(), network.quorum()),
+            requests: Requests::default(),
+            registration: Registration::default(),
+            polling: Polling::default(),
+            lists: SeedLists::new(network),
+        }
+    }
+
+    /// Shares memory and work with other peers of this process.
+    pub fn share(&mut self, with: SharedMembers) {
+        self.view.share(with);
+    }
+
+    pub fn connections(&self) -> &SeedConnections {
+        &self.requests.connections
+    }
+
+    pub fn connections_mut(&mut self) -> &mut SeedConnections {
+        &mut self.requests.connections
+    }
+
+    #[cfg(test)]
+    pub fn is_open(&self, seed: &Addr, request: u64) -> bool {
+        self.requests.get(seed, request).is_some()
+    }
+
+    pub fn wake_at(&self) -> Option<Time> {
+        let (registration, leave) =
+            (self.registration.wake_at(), self.registration.leave_ends.next());
+        earliest([registration, self.requests.wake_at(), self.polling.wake_at(), leave])
+    }
+
+    /// Handles the timer that is due first. Those that are due at the same time fire in this order.
+    pub fn wake(&mut self, cx: &mut Context) {
+        let due = self.wake_at();
+        if due == self.registration.wake_at() {
+            self.attempt(cx, Registration::wake);
+        } else if due == self.requests.wake_at() {
+            if let Some((id, seed)) = self.requests.wake(cx) {
+                self.hang_up(cx, seed);
+                self.request_failed(cx, id);
+            }
+        } else if due == self.polling.wake_at() {
+            self.polling.wake(cx, &mut self.requests, &self.view);
+        } else {
+            self.registration.leave_ends.cancel();
+            cx.report(PeerEvent::LeaveEnded);
+        }
+    }
+
+    /// Explains why a quorum of the seeds refuses this peer, if it does. Each of them refuses the
+    /// connection, or has this peer as dead or left.
+    pub fn rejection(&self, cx: &Context) -> Option<String> {
+        let me = cx.me();
+        let mut reasons: Vec<String> = Vec::new();
+        for seed in cx.config.network.seeds() {
+            let refused = self.connections().refusal_of(seed);
+            let record = self.view.reported_by(&cx.members, seed, &me).flatten();
+            let present = record.filter(|record| record.incarnation >= cx.own.incarnation());
+            let gone = present.and_then(|record| match record.status {
+                Status::Alive => None,
+                Status::Left => Some("it has this peer as left".to_owned()),
+                Status::Dead => Some("it has this peer as dead".to_owned()),
+            });
+            reasons.extend(refused.or(gone).map(|reason| format!("{seed}: {reason}")));
+        }
+        (reasons.len() >= cx.quorum()).then(|| reasons.join("; "))
+    }
+
+    // Connections.
+
+    /// Sends a message that is repeated until it is answered. Replaces a connection that stays silent.
+    pub fn send_urgent(&mut self, cx: &mut Context, seed: Addr, message: impl Into<Envelope>) {
+        if self.requests.connections.is_silent(cx, seed) {
+            self.hang_up(cx, seed);
+        }
+        self.requests.connections.send(cx, seed, message);
+    }
+
+    /// Pings all seeds, because nothing else shows that this peer is still connected.
+    pub fn ping_all(&mut self, cx: &mut Context) {
+        for seed in cx.config.network.seeds().to_vec() {
+            self.send_urgent(cx, seed, Message::Ping(cx.wall().micros()));
+        }
+    }
+
+    /// Reports a death to all seeds.
+    pub fn report_death(
+        &mut self,
+        cx: &mut Context,
+        MemberId { peer, incarnation }: MemberId,
+        text: &str,
+    ) {
+        for seed in cx.config.network.seeds().to_vec() {
+            let text = text.to_owned();
+            self.requests.connections.send(cx, seed, ToSeed::DeadNode { peer, incarnation, text });
+        }
+    }
+
+    fn hang_up(&mut self, cx: &mut Context, seed: Addr) {
+        if self.requests.connections.hang_up(cx, seed) {
+            self.fail_requests_to(cx, seed);
+        }
+    }
+
+    /// Handles the result of dialling a seed.
+    pub fn dial_ended(&mut self, cx: &mut Context, seed: Remote, result: OpenResult) {
+        let connections = &mut self.requests.connections;
+        match result {
+            Ok(welcome) => {
+                connections.opened(cx, seed, &welcome);
+                self.polling.connected(cx, connections, seed.addr);
+            }
+            Err(error) => {
+                connections.not_opened(cx, seed.addr, &error);
+                self.fail_requests_to(cx, seed.addr);
+            }
+        }
+    }
+
+    /// Handles the loss of a connection to a seed.
+    pub fn connection_lost(&mut self, cx: &mut Context, seed: Remote) {
+        if self.requests.connections.lost(cx, seed) {
+            self.fail_requests_to(cx, seed.addr);
+            self.polling.connection_lost(cx);
+        }
+    }
+
+    /// Logs a warning once a minute while this member reaches no quorum of seeds.
+    pub fn check_quorum(&self, cx: &mut Context) {
+        if self.registration.is_member(cx) {
+            self.connections().check_quorum(cx);
+        }
+    }
+
+    fn fail_requests_to(&mut self, cx: &mut Context, seed: Addr) {
+        for id in self.requests.sent_to(seed) {
+            self.request_failed(cx, id);
+        }
+    }
+
+    fn request_failed(&mut self, cx: &mut Context, id: u64) {
+        let Some(open) = self.requests.end(id) else { return };
+        match open.request {
+            SeedRequest::Register(incarnation) if incarnation == cx.own.incarnation() => {
+                self.attempt(cx, Registration::ask_next_seed);
+            }
+            SeedRequest::Register(_) => {}
+            SeedRequest::Leave => self.registration.ask_next_to_leave(cx, &mut self.requests),
+            SeedRequest::Refresh(_) => {
+                self.follow_remaining(cx);
+                self.polling.failed(cx, &self.requests.connections);
+            }
+        }
+    }
+
+    // Registration.
+
+    /// Starts an attempt to register.
+    pub fn register(&mut self, cx: &mut Context) {
+        self.attempt(cx, Registration::begin);
+    }
+
+    /// Registers again after this peer has raised its incarnation.
+    pub fn register_anew(&mut self, cx: &mut Context) {
+        self.registration.lose(cx);
+        self.register(cx);
+    }
+
+    /// Takes a step of the registration.
+    fn attempt(
+        &mut self,
+        cx: &mut Context,
+        step: fn(&mut Registration, &mut Context, &mut Requests) -> Attempt,
+    ) {
+        if step(&mut self.registration, cx, &mut self.requests) == Attempt::Failed {
+            self.follow_remaining(cx);
+            // Poll as well: a seed that already accepted this peer gets no more `Register`
+            // requests, but may have a newer seed list.
+            self.polling.keep_going(cx.now());
+        }
+    }
+
+    fn count_accepts(&mut self, cx: &mut Context) {
+        if self.registration.complete(cx) {
+            self.polling.registered(cx);
+        }
+    }
+
+    /// Requests the seeds to commit this peer's leave.
+    pub fn leave(&mut self, cx: &mut Context) {
+        if self.requests.last == 0 {
+            return cx.report(PeerEvent::LeaveEnded);
+        }
+        self.polling.stop();
+        self.registration.leave(cx, &mut self.requests);
+    }
+
+    // Messages of the seeds.
+
+    /// Handles a message of a seed.
+    pub fn received(
+        &mut self,
+        cx: &mut Context,
+        seed: Addr,
+        message: ToPeer,
+    ) -> Result<(), Breach> {
+        self.requests.connections.mark_heard(cx.now(), &seed);
+        let report = |cx: &mut Context, report| cx.report(PeerEvent::SeedReported { seed, report });
+        match message {
+            ToPeer::Granted { request, .. } => self.granted(cx, seed, request),
+            ToPeer::Denied { request, reason, known, .. } => {
+                self.denied(cx, seed, request, reason, known);
+            }
+            ToPeer::List { request, records, more } => {
+                return self.list_received(cx, seed, request, records, more);
+            }
+            ToPeer::Unchanged { request } => self.unchanged(cx, seed, request),
+            ToPeer::NoMember { peer } => report(cx, SeedReport::Absent([peer].into())),
+            ToPeer::Update(records) => report(cx, SeedReport::Records(records)),
+            ToPeer::SeedLists(lists) => self.lists.received(cx, seed, lists),
+            ToPeer::News { number, records, dropped } => {
+                if self.polling.count_news(&seed, number) {
+                    report(cx, SeedReport::Records(records));
+                    if !dropped.is_empty() {
+                        report(cx, SeedReport::Absent(dropped));
+                    }
+                }
+            }
+            ToPeer::Told { request, news } => self.polling.told(&seed, request, news),
+        }
+        Ok(())
+    }
+
+    fn granted(&mut self, cx: &mut Context, seed: Addr, id: u64) {
+        let Some(request) = self.requests.get(&seed, id).map(|open| open.request) else { return };
+        match request {
+            SeedRequest::Register(incarnation)
+                if incarnation == cx.own.incarnation() && !cx.own.is_leaving() =>
+            {
+                self.requests.connections.set_refusal(&seed, None);
+                if self.registration.add_accept(cx, seed) {
+                    self.count_accepts(cx);
+                    cx.report(PeerEvent::SeedAccepted);
+                }
+            }
+            SeedRequest::Leave if cx.own.is_leaving() => self.registration.leave_granted(cx.now()),
+            _ => {}
+        }
+    }
+
+    fn denied(
+        &mut self,
+        cx: &mut Context,
+        seed: Addr,
+        id: u64,
+        reason: String,
+        known: Incarnation,
+    ) {
+        let Some(request) = self.requests.get(&seed, id).map(|open| open.request) else { return };
+        let (severity, what) = match request {
+            SeedRequest::Register(_) => (Severity::Warn, "registration denied"),
+            SeedRequest::Leave => (Severity::Warn, "leave denied"),
+            SeedRequest::Refresh(_) => (Severity::Debug, "refresh denied"),
+        };
+        if matches!(request, SeedRequest::Register(_)) {
+            self.requests.connections.set_refusal(&seed, Some(reason.clone()));
+        }
+        cx.log_reason(severity, (what, "seed", seed), reason);
+        // If the seed knows this incarnation or a later one, register again with a higher
+        // incarnation.
+        let is_outdated = known >= cx.own.incarnation() && may_exceed(known, cx.wall());
+        if request == SeedRequest::Register(cx.own.incarnation()) && is_outdated {
+            self.requests.end(id);
+            cx.own.exceed(known);
+            self.register_anew(cx);
+        } else {
+            self.request_failed(cx, id);
+        }
+    }
+
+    /// Handles `Unchanged`: the seed has no further changes for this peer.
+    fn unchanged(&mut self, cx: &mut Context, seed: Addr, id: u64) {
+        let request = self.requests.get(&seed, id).map(|open| open.request);
+        let Some(SeedRequest::Refresh(version)) = request else { return };
+        self.requests.end(id);
+        self.polling.answered();
+        // The seed confirmed the digest sent with the request. If this peer's member list has
+        // changed since, ignore the confirmation. The next poll compares again.
+        if version == Some(self.view.version()) {
+            cx.report(PeerEvent::SeedReported { seed, report: SeedReport::Same });
+            self.mark_list_received(&seed, id);
+        }
+    }
+
+    fn mark_list_received(&mut self, seed: &Addr, id: u64) {
+        self.requests.connections.mark_served(seed);
+        self.polling.mark_list_received(seed, id);
+    }
+
+    /// Handles one frame of a list. A list over the limits is a breach.
+    fn list_received(
+        &mut self,
+        cx: &mut Context,
+        seed: Addr,
+        id: u64,
+        mut records: Records,
+        more: bool,
+    ) -> Result<(), Breach> {
+        self.view.reuse(&cx.members, &mut records);
+        let Some(open) = self.requests.add_frame(seed, id, records, more)? else { return Ok(()) };
+        if matches!(open.request, SeedRequest::Register(_)) {
+            open.log_list(cx);
+        }
+        let is_missing = matches!(open.request, SeedRequest::Refresh(_)) && !open.names(&cx.me());
+        self.polling.answered();
+        self.mark_list_received(&seed, id);
+        cx.report(PeerEvent::SeedReported { seed, report: SeedReport::List(open.frames) });
+        cx.report(PeerEvent::ListReceived { seed, is_missing });
+        Ok(())
+    }
+
+    /// Adds a seed's report, and updates the members to what a quorum reports now.
+    pub fn apply_report(&mut self, cx: &mut Context, seed: Addr, report: &SeedReport) {
+        let changes = self.view.apply(cx.members.edit(), seed, report);
+        report_changes(cx, seed, changes);
+    }
+
+    /// Continues after a seed's member list was evaluated. `is_missing` is set if that list lacks
+    /// this peer. If this peer is registered, the seed must have lost data, so this peer registers
+    /// there again.
+    pub fn list_evaluated(&mut self, cx: &mut Context, seed: Addr, is_missing: bool) {
+        if is_missing && cx.own.is_registered() {
+            Registration::ask(cx, &mut self.requests, seed);
+        }
+        if !cx.own.is_registered() {
+            self.attempt(cx, Registration::ask_next_seed);
+        }
+    }
+
+    // The list of seeds.
+
+    /// Without a quorum, follows the seeds that still answer, or a changed CONFIG.
+    fn follow_remaining(&mut self, cx: &mut Context) {
+        let connections = &self.requests.connections;
+        if connections.connected() < cx.quorum() {
+            self.lists.follow_remaining(cx, connections, self.registration.was_accepted);
+            self.fall_back_on_config(cx);
+        }
+    }
+
+    /// Handles a CONFIG that was read again. A peer with a quorum of seeds only compares it with
+    /// the list in force. If there is no quorum, now or later, the peer starts again with the seeds
+    /// in CONFIG.
+    pub fn configure(&mut self, cx: &mut Context, seeds: Vec<Addr>) {
+        self.lists.configure(cx, seeds);
+        self.fall_back_on_config(cx);
+    }
+
+    fn fall_back_on_config(&mut self, cx: &mut Context) {
+        if self.lists.fall_back_on_config(cx, &self.requests.connections) {
+            self.registration.was_accepted = false;
+        }
+    }
+
+    /// Continues with the new seeds. If a quorum of them has accepted this peer, it is registered.
+    pub fn seeds_replaced(&mut self, cx: &mut Context) {
+        let (seeds, quorum) = (cx.config.network.seeds().to_vec(), cx.quorum());
+        self.lists.clear();
+        self.registration.drop_replaced(&seeds);
+        self.requests.drop_replaced(cx);
+        let changes = self.view.set_seeds(cx.members.edit(), &seeds, quorum);
+        self.count_accepts(cx);
+        self.polling.seeds_replaced(cx);
+        self.register(cx);
+        if let Some(seed) = self.connections().first_connected().or(seeds.first().copied()) {
+            report_changes(cx, seed, Arc::new(changes));
+        }
+    }
+}
+
+fn report_changes(cx: &mut Context, seed: Addr, changes: Arc<Changes>) {
+    for previous in &changes.previous_identities {
+        cx.members.add_previous_identity(cx.now(), *previous);
+    }
+    if !changes.is_empty() {
+        cx.report(PeerEvent::ChangesAccepted { seed, changes });
+    }
+}

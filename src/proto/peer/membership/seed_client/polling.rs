@@ -1,0 +1,235 @@
+//! Polls the seeds for changes of the members (*news*), and reports this peer's links to them.
+
+use std::time::Duration;
+
+use super::connections::SeedConnections;
+use super::requests::{OpenRequest, Requests, SeedRequest};
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::timers::Timers;
+use crate::proto::message::ToSeed;
+use crate::proto::peer::context::Context;
+use crate::proto::peer::membership::quorum_view::QuorumView;
+
+/// Interval for polling the seeds for updates. Seeds also push updates unprompted.
+const REFRESH: Duration = Duration::from_secs(10);
+/// Delay between registration and the first poll of all seeds. Until then only a quorum of seeds
+/// reports to this peer. If one of them failed, too few would remain to confirm a membership
+/// change.
+const FIRST_REFRESH: Duration = Duration::from_secs(2);
+/// Delay before the next poll after losing a seed connection, since an update may have been lost
+/// with it. While no quorum is connected, the delay doubles up to `REFRESH`.
+const REFRESH_SOON: Duration = Duration::from_millis(500);
+/// Delay that batches link changes into one report. A starting peer opens several links in a row.
+const REPORT_DELAY: Duration = Duration::from_millis(500);
+
+/// The progress of the polls over the last connection to one seed.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    /// The last request that the seed answered with its full list, or by confirming the digest.
+    list_answered: Option<u64>,
+    /// Sequence number of the last batch of registry changes (`News`) received without a gap.
+    /// `None` until the seed has sent a first number over this connection.
+    news: Option<u64>,
+}
+
+/// Timers that are due at the same time fire in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// Request membership updates from each seed.
+    Refresh,
+    /// Report the links to a seed.
+    ReportLinks,
+}
+
+#[derive(Debug, Default)]
+pub struct Polling {
+    seeds: SortedMap<Addr, Progress>,
+    /// Number of consecutive failed polls.
+    failures: u32,
+    /// Whether the first poll after the registration is still to be sent.
+    is_first: bool,
+    timers: Timers<Timer>,
+}
+
+impl Polling {
+    /// Number of connected seeds that have sent their whole list of members.
+    pub fn lists_received(&self) -> usize {
+        self.seeds.values().filter(|seed| seed.list_answered.is_some()).count()
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Time> {
+        self.timers.next()
+    }
+
+    /// Handles the timer that is due first.
+    pub(super) fn wake(&mut self, cx: &mut Context, requests: &mut Requests, view: &QuorumView) {
+        match self.timers.due(cx.now()) {
+            Some((_, Timer::Refresh)) => self.refresh(cx, requests, view),
+            Some((_, Timer::ReportLinks)) => report_links(cx, &mut requests.connections),
+            None => {}
+        }
+    }
+
+    /// Polls the seeds immediately, because updates may have been missed.
+    pub fn refresh_now(&mut self, cx: &Context) {
+        self.failures = 0;
+        self.timers.set_earlier(Timer::Refresh, cx.now());
+    }
+
+    /// Coalesces the next poll with this ping round, if it is nearly due.
+    pub fn refresh_with_pings(&mut self, cx: &Context) {
+        self.timers.hurry(&Timer::Refresh, cx.now(), cx.early_deadline(REFRESH));
+    }
+
+    /// Reports the links to a connected seed soon. The seeds show the overlay to operators.
+    pub fn report_links_soon(&mut self, cx: &Context) {
+        self.timers.set_if_unset(Timer::ReportLinks, cx.now() + REPORT_DELAY);
+    }
+
+    /// Polls after the usual interval at the latest.
+    pub(super) fn keep_going(&mut self, now: Time) {
+        self.timers.set_earlier(Timer::Refresh, now + REFRESH);
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.timers.cancel(&Timer::Refresh);
+    }
+
+    pub(super) fn registered(&mut self, cx: &mut Context) {
+        self.is_first = true;
+        let pause = cx.jitter(FIRST_REFRESH);
+        self.timers.set(Timer::Refresh, cx.now() + pause);
+    }
+
+    /// Begins anew over a new connection.
+    pub(super) fn connected(&mut self, cx: &Context, connections: &SeedConnections, seed: Addr) {
+        if connections.is_connected(&seed) {
+            self.seeds.insert(seed, Progress::default());
+        }
+        if connections.connected() == cx.quorum() && self.failures > 0 {
+            // The seeds may have voted this peer dead while it could not reach them.
+            self.refresh_now(cx);
+        }
+    }
+
+    pub(super) fn connection_lost(&mut self, cx: &mut Context) {
+        if cx.own.is_registered() && !cx.own.is_leaving() {
+            self.refresh_after(cx, REFRESH_SOON);
+        }
+    }
+
+    /// Repeats a failed poll early while no quorum is connected.
+    pub(super) fn failed(&mut self, cx: &mut Context, connections: &SeedConnections) {
+        if connections.connected() < cx.quorum() && !cx.own.is_leaving() {
+            self.refresh_after(cx, backoff((REFRESH_SOON, REFRESH), self.failures));
+            self.failures += 1;
+        }
+    }
+
+    fn refresh_after(&mut self, cx: &mut Context, pause: Duration) {
+        let pause = cx.jitter(pause);
+        self.timers.set_earlier(Timer::Refresh, cx.now() + pause);
+    }
+
+    /// Forgets the seeds that are no longer in force, and polls the others at once.
+    pub(super) fn seeds_replaced(&mut self, cx: &Context) {
+        self.seeds.retain(|seed, _| cx.config.network.seeds().contains(seed));
+        self.timers.set_earlier(Timer::Refresh, cx.now());
+    }
+
+    /// Polls each seed for membership updates.
+    fn refresh(&mut self, cx: &mut Context, requests: &mut Requests, view: &QuorumView) {
+        let pause = cx.pause(REFRESH);
+        self.timers.set(Timer::Refresh, cx.now() + pause);
+        if cx.own.is_leaving() {
+            return;
+        }
+        // In a large network, the first poll skips unconnected seeds if a quorum is connected.
+        // During a mass join the digests rarely match, so each extra seed would send its full list.
+        // By the next poll they probably match.
+        let is_first = std::mem::take(&mut self.is_first);
+        let waits = is_first && cx.is_large() && requests.connections.connected() >= cx.quorum();
+        for seed in cx.config.network.seeds().to_vec() {
+            let is_later = waits && !requests.connections.is_connected(&seed);
+            let is_poll = |open: &OpenRequest| {
+                open.seed == seed && matches!(open.request, SeedRequest::Refresh(_))
+            };
+            if !is_later && !requests.iter().any(is_poll) {
+                self.poll(cx, requests, view, seed);
+            }
+        }
+        report_links(cx, &mut requests.connections);
+    }
+
+    /// Requests the news since the last ones, or else compares the digests of the lists.
+    pub(super) fn poll(
+        &self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        view: &QuorumView,
+        seed: Addr,
+    ) {
+        let progress = self.seeds.get(&seed).filter(|_| requests.connections.is_connected(&seed));
+        let list = cx.config.network.told_number();
+        match progress.and_then(|it| Some((it.news?, view.sum_of(&cx.members, &seed)?))) {
+            Some((news, sum)) => {
+                let message = |request| ToSeed::Since { request, news, sum, list };
+                requests.send(cx, seed, SeedRequest::Refresh(None), message);
+            }
+            None => {
+                let digest = cx.members.status_digest();
+                let message = |request| ToSeed::Refresh { request, digest, list };
+                requests.send(cx, seed, SeedRequest::Refresh(Some(view.version())), message);
+            }
+        }
+    }
+
+    /// Notes that a seed has answered a poll.
+    pub(super) fn answered(&mut self) {
+        self.failures = 0;
+    }
+
+    /// Notes that this peer has the whole list of a seed, as of this request.
+    pub(super) fn mark_list_received(&mut self, seed: &Addr, request: u64) {
+        if let Some(progress) = self.seeds.get_mut(seed) {
+            progress.list_answered = Some(request);
+        }
+    }
+
+    /// Notes the number of the last news that the answer to a request has included.
+    pub(super) fn told(&mut self, seed: &Addr, request: u64, news: u64) {
+        if let Some(progress) =
+            self.seeds.get_mut(seed).filter(|it| it.list_answered == Some(request))
+        {
+            progress.news = Some(news);
+        }
+    }
+
+    /// Tracks the sequence number of a seed's batch of registry changes. Returns false for a
+    /// duplicate.
+    pub(super) fn count_news(&mut self, seed: &Addr, number: u64) -> bool {
+        let Some(known) = self.seeds.get_mut(seed) else { return true };
+        match known.news {
+            Some(last) if number <= last => return false,
+            Some(last) if number == last + 1 => known.news = Some(number),
+            // There is a gap, which the next poll will fill.
+            Some(_) | None => {}
+        }
+        true
+    }
+}
+
+/// Reports the links to a connected seed. If there is none, the next poll sends the report.
+fn report_links(cx: &mut Context, connections: &mut SeedConnections) {
+    if let Some(seed) = connections.first_connected()
+        && cx.own.is_registered()
+        && !cx.own.is_leaving()
+    {
+        // The machine's time never goes back, so it orders the reports.
+        let number = cx.now().micros();
+        let neighbours = cx.neighbours.keys().copied().collect();
+        connections.send(cx, seed, ToSeed::Links { number, neighbours });
+    }
+}

@@ -1,0 +1,215 @@
+//! This peer's registration with the seeds, and its leave.
+//!
+//! The peer is registered once a quorum of seeds has accepted its incarnation. A seed that is down
+//! or hangs costs at most [`NEXT_SEED_AFTER`], after which another one gets the same request.
+
+use std::time::Duration;
+
+use rand::RngExt;
+
+use super::requests::{OpenRequest, Requests, SeedRequest};
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::{SortedSet, sort_by_key};
+use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::timers::{Alarm, Timers};
+use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::message::ToSeed;
+use crate::proto::peer::context::{Context, sample};
+use crate::proto::peer::event::PeerEvent;
+
+/// Time after which another seed gets the same request. It is a few round trips across an ocean,
+/// and far less than the deadline of the request.
+const NEXT_SEED_AFTER: Duration = Duration::from_millis(300);
+/// Initial and maximum backoff between registration attempts.
+const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// Time that a leaving peer waits for a seed to grant its leave. The whole leave may take 2 s
+/// (docs/CONTRACT.md).
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(1_300);
+/// Time that a peer keeps running after its leave was granted, so that the record can spread.
+/// Meanwhile it reports to every caller that it is leaving.
+const LEAVE_DELAY: Duration = Duration::from_millis(150);
+
+/// Timers that are due at the same time fire in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// Start another attempt to register.
+    Register,
+    /// The seed is slow to answer: send the same request to another one.
+    NextSeed,
+}
+
+/// The state of an attempt to register or to leave, after a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Attempt {
+    /// It goes on, or there is none.
+    Open,
+    /// All seeds were tried without a quorum. The next attempt begins after a pause.
+    Failed,
+}
+
+#[derive(Debug, Default)]
+pub struct Registration {
+    /// Seeds that have accepted this incarnation.
+    accepted: SortedSet<Addr>,
+    /// Stack of seeds still to try in this attempt.
+    next: Vec<Addr>,
+    failed_attempts: u32,
+    /// Whether a quorum of the present seeds has ever accepted this peer.
+    pub(super) was_accepted: bool,
+    timers: Timers<Timer>,
+    /// The end of the wait for the seeds to grant this peer's leave, and for the record to spread.
+    pub(super) leave_ends: Alarm,
+}
+
+impl Registration {
+    /// Number of seeds that have accepted this incarnation.
+    pub fn accepted(&self) -> usize {
+        self.accepted.len()
+    }
+
+    /// Whether this peer is registered. It also counts while it refutes a suspicion: the seeds have its
+    /// earlier incarnation as alive until they have the new one.
+    pub fn is_member(&self, cx: &Context) -> bool {
+        cx.own.is_registered() || self.was_accepted && cx.members.alive(&cx.me()).is_some()
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Time> {
+        self.timers.next()
+    }
+
+    /// Handles the timer that is due first.
+    pub(super) fn wake(&mut self, cx: &mut Context, requests: &mut Requests) -> Attempt {
+        match self.timers.due(cx.now()) {
+            Some((_, Timer::Register)) => self.begin(cx, requests),
+            Some((_, Timer::NextSeed)) => self.ask_next_seed(cx, requests),
+            None => Attempt::Open,
+        }
+    }
+
+    /// Starts an attempt to register, trying the seeds in random order. Skips seeds that have
+    /// accepted this peer or still have its request open.
+    pub(super) fn begin(&mut self, cx: &mut Context, requests: &mut Requests) -> Attempt {
+        if cx.own.is_leaving() || cx.own.is_registered() {
+            return Attempt::Open;
+        }
+        self.timers.cancel(&Timer::Register);
+        let request = SeedRequest::Register(cx.own.incarnation());
+        let mut seeds = cx.config.network.seeds().to_vec();
+        seeds.retain(|seed| {
+            !self.accepted.contains(seed)
+                && !requests.iter().any(|open| open.request == request && open.seed == *seed)
+        });
+        let order = sample(&mut cx.rng, seeds.len(), seeds.len()).into_iter();
+        self.next = order.filter_map(|index| seeds.get(index).copied()).collect();
+        self.ask_next_seed(cx, requests)
+    }
+
+    /// Ends the registration, because this peer has raised its incarnation.
+    pub(super) fn lose(&mut self, cx: &mut Context) {
+        self.accepted.clear();
+        cx.own.lose_registration();
+    }
+
+    /// Requests one seed to accept this incarnation.
+    pub(super) fn ask(cx: &mut Context, requests: &mut Requests, seed: Addr) {
+        let incarnation = cx.own.incarnation();
+        let message = |request| ToSeed::Register { request, incarnation };
+        requests.send(cx, seed, SeedRequest::Register(incarnation), message);
+    }
+
+    /// Sends the pending `Register` or `Leave` request to the next untried seed.
+    pub(super) fn ask_next_seed(&mut self, cx: &mut Context, requests: &mut Requests) -> Attempt {
+        self.timers.cancel(&Timer::NextSeed);
+        if cx.own.is_leaving() {
+            self.ask_next_to_leave(cx, requests);
+            return Attempt::Open;
+        }
+        if cx.own.is_registered() {
+            return Attempt::Open;
+        }
+        // A request counts as answered once it is granted, even if the list that usually follows does
+        // not arrive.
+        let request = SeedRequest::Register(cx.own.incarnation());
+        let is_pending =
+            |open: &OpenRequest| open.request == request && !self.accepted.contains(&open.seed);
+        if let Some(seed) = self.next.pop() {
+            Self::ask(cx, requests, seed);
+            self.timers.set(Timer::NextSeed, cx.now() + NEXT_SEED_AFTER);
+        } else if !requests.iter().any(is_pending) {
+            self.retry_later(cx);
+            return Attempt::Failed;
+        }
+        Attempt::Open
+    }
+
+    fn retry_later(&mut self, cx: &mut Context) {
+        let pause = backoff(RETRY, self.failed_attempts).mul_f64(cx.rng.random_range(0.5..1.0));
+        self.timers.set(Timer::Register, cx.now() + pause);
+        self.failed_attempts += 1;
+        if self.failed_attempts == 3 {
+            let accepted = format!("{}/{}", self.accepted(), cx.quorum());
+            let advice = "are enough seeds running and reachable?".to_owned();
+            let keys = vec![("accepted", accepted), ("advice", advice)];
+            cx.turn().note(Severity::Warn, "not registered yet", keys);
+        }
+    }
+
+    /// Counts a seed that has accepted this incarnation. Returns false if it is not needed.
+    pub(super) fn add_accept(&mut self, cx: &mut Context, seed: Addr) -> bool {
+        let is_new = !cx.own.is_registered() && self.accepted.insert(seed);
+        if is_new {
+            let (count, quorum) = (self.accepted(), cx.quorum());
+            cx.turn().log(Event::Registered { seed, count, quorum });
+        }
+        is_new
+    }
+
+    /// Completes the registration if a quorum of the seeds has accepted this peer. Returns whether that
+    /// has happened now.
+    pub(super) fn complete(&mut self, cx: &mut Context) -> bool {
+        if self.accepted() < cx.quorum() || cx.own.is_registered() || cx.own.is_leaving() {
+            return false;
+        }
+        cx.own.gain_registration();
+        (self.was_accepted, self.failed_attempts) = (true, 0);
+        self.next.clear();
+        self.timers.cancel(&Timer::NextSeed);
+        cx.turn().member(MemberEvent::Registered);
+        cx.report(PeerEvent::Registered);
+        true
+    }
+
+    /// Forgets the seeds that are no longer in force.
+    pub(super) fn drop_replaced(&mut self, seeds: &[Addr]) {
+        self.accepted.retain(|seed| seeds.contains(seed));
+        self.next.retain(|seed| seeds.contains(seed));
+    }
+
+    /// Requests the seeds to commit this peer's leave, the connected ones first.
+    pub(super) fn leave(&mut self, cx: &mut Context, requests: &mut Requests) {
+        self.timers = Timers::default();
+        self.leave_ends.set(cx.now() + LEAVE_TIMEOUT);
+        self.next = cx.config.network.seeds().to_vec();
+        sort_by_key(&mut self.next, |seed| requests.connections.is_connected(seed));
+        self.ask_next_to_leave(cx, requests);
+    }
+
+    pub(super) fn ask_next_to_leave(&mut self, cx: &mut Context, requests: &mut Requests) {
+        if let Some(seed) = self.next.pop() {
+            let incarnation = cx.own.incarnation();
+            requests.send(cx, seed, SeedRequest::Leave, |request| ToSeed::Leave {
+                request,
+                incarnation,
+            });
+            self.timers.set(Timer::NextSeed, cx.now() + NEXT_SEED_AFTER);
+        } else if !requests.iter().any(|open| open.request == SeedRequest::Leave) {
+            cx.report(PeerEvent::LeaveEnded);
+        }
+    }
+
+    pub(super) fn leave_granted(&mut self, now: Time) {
+        self.leave_ends.set(now + LEAVE_DELAY);
+    }
+}

@@ -1,0 +1,159 @@
+//! The requests to seeds that have no whole answer yet, and their deadlines.
+
+use std::time::Duration;
+
+use super::connections::SeedConnections;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
+use crate::proto::machine::event::{Event, Severity};
+use crate::proto::membership::registry::Record;
+use crate::proto::message::{Breach, Records, ToSeed};
+use crate::proto::peer::context::Context;
+
+/// Slack added to a request's timeout, on top of the time for the probe and the vote.
+const REQUEST_MARGIN: Duration = Duration::from_millis(900);
+/// Number of times that the deadline of a request is extended while the seed sends other messages.
+const MAX_EXTENSIONS: u32 = 3;
+/// Maximum number of records in one list.
+const MAX_LIST: usize = 1 << 20;
+/// Maximum number of frames in one list. The number of records alone is no limit, because a frame
+/// may be empty.
+const MAX_FRAMES: usize = 4_096;
+
+/// The purpose of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeedRequest {
+    Register(Incarnation),
+    Leave,
+    /// With `QuorumView::version` at the time of sending, if the request carries a digest.
+    Refresh(Option<u64>),
+}
+
+/// A request that a seed has not fully answered.
+#[derive(Clone, Debug)]
+pub struct OpenRequest {
+    pub seed: Addr,
+    pub request: SeedRequest,
+    started: Time,
+    extensions: u32,
+    /// The received frames of the list that the seed sends in answer.
+    pub frames: Vec<Records>,
+}
+
+impl OpenRequest {
+    /// Whether the received frames contain a record of `peer`.
+    pub fn names(&self, peer: &Addr) -> bool {
+        let mut records = self.frames.iter().flat_map(|frame| frame.iter());
+        records.any(|(other, _): &(Addr, Record)| other == peer)
+    }
+
+    /// Logs the list that answered a registration.
+    pub fn log_list(&self, cx: &mut Context) {
+        let seed = self.seed;
+        cx.turn().log(Event::PeerListReceived { seed, frames: self.frames.clone() });
+        let took = cx.now().since(self.started).as_secs_f64() * 1e3;
+        let keys = vec![("seed", seed.to_string()), ("took", format!("{took:.1}ms"))];
+        cx.turn().note(Severity::Debug, "registration answered", keys);
+    }
+}
+
+/// The open requests, and the connections over which they are sent.
+#[derive(Debug, Default)]
+pub struct Requests {
+    pub connections: SeedConnections,
+    open: SortedMap<u64, OpenRequest>,
+    deadlines: Timers<u64>,
+    /// Number of the last request. 0 if there was none.
+    pub last: u64,
+}
+
+impl Requests {
+    pub fn get(&self, seed: &Addr, id: u64) -> Option<&OpenRequest> {
+        self.open.get(&id).filter(|open| open.seed == *seed)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &OpenRequest> {
+        self.open.values()
+    }
+
+    /// The numbers of the open requests to a seed.
+    pub fn sent_to(&self, seed: Addr) -> Vec<u64> {
+        self.open.iter().filter(|(_, open)| open.seed == seed).map(|(id, _)| *id).collect()
+    }
+
+    /// Sends a request. `message` gets its number.
+    pub fn send(
+        &mut self,
+        cx: &mut Context,
+        seed: Addr,
+        request: SeedRequest,
+        message: impl FnOnce(u64) -> ToSeed,
+    ) {
+        self.last += 1;
+        let (started, extensions, frames) = (cx.now(), 0, Vec::new());
+        self.open.insert(self.last, OpenRequest { seed, request, started, extensions, frames });
+        self.deadlines.set(self.last, cx.now() + request_timeout(cx));
+        self.connections.send(cx, seed, message(self.last));
+    }
+
+    pub fn end(&mut self, id: u64) -> Option<OpenRequest> {
+        self.deadlines.cancel(&id);
+        self.open.remove(&id)
+    }
+
+    /// Keeps one frame of a list. Ends the request and returns it if the list is complete. A list over
+    /// the limits is a breach.
+    pub fn add_frame(
+        &mut self,
+        seed: Addr,
+        id: u64,
+        records: Records,
+        more: bool,
+    ) -> Result<Option<OpenRequest>, Breach> {
+        let Some(open) = self.open.get_mut(&id).filter(|open| open.seed == seed) else {
+            return Ok(None);
+        };
+        let length = open.frames.iter().map(|frame| frame.len()).sum::<usize>();
+        if length + records.len() > MAX_LIST || open.frames.len() >= MAX_FRAMES {
+            return Err(Breach);
+        }
+        open.frames.push(records);
+        Ok(if more { None } else { self.end(id) })
+    }
+
+    pub fn wake_at(&self) -> Option<Time> {
+        self.deadlines.next()
+    }
+
+    /// Handles the deadline that is due first. Returns the number of a request whose seed is silent, and
+    /// that seed. A seed that still sends messages is only busy, so the deadline is extended. A retry would
+    /// make that seed repeat its work, which is costly in a mass join.
+    pub fn wake(&mut self, cx: &Context) -> Option<(u64, Addr)> {
+        let (now, timeout) = (cx.now(), request_timeout(cx));
+        let (_, id) = self.deadlines.due(now)?;
+        let open = self.open.get_mut(&id)?;
+        open.extensions += 1;
+        let may_extend = open.request != SeedRequest::Leave && open.extensions <= MAX_EXTENSIONS;
+        if may_extend && now.since(self.connections.heard(&open.seed)) < timeout {
+            self.deadlines.set(id, now + timeout);
+            return None;
+        }
+        Some((id, open.seed))
+    }
+
+    /// Drops the requests to seeds that are no longer in force, and closes their connections.
+    pub fn drop_replaced(&mut self, cx: &mut Context) {
+        // Keep `Leave` requests, so that their failure triggers a retry at the next seed.
+        let seeds = cx.config.network.seeds();
+        self.open
+            .retain(|_, open| open.request == SeedRequest::Leave || seeds.contains(&open.seed));
+        self.connections.drop_replaced(cx);
+    }
+}
+
+/// Time for the answer to a request: the seed probes this peer, and then the seeds vote.
+pub fn request_timeout(cx: &Context) -> Duration {
+    cx.config.detection.probe_timeout * 2 + REQUEST_MARGIN
+}

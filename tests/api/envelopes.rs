@@ -1,0 +1,198 @@
+//! The messages that version 11 has added keep their bytes, and their meaning in version 10.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rumormill::net::codec::{
+    self, EncodeError, HEADER, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VersionRange,
+};
+use rumormill::proto::base::time::Time;
+use rumormill::proto::message::call::{Call, CallKind, Undelivered};
+use rumormill::proto::message::claims::{
+    ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
+    VoteRequest,
+};
+use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
+use rumormill::proto::message::signal::{Answer, Exchange, Intake, Offer, Signal};
+use rumormill::proto::message::{Envelope, Greeting, Hello, Members, Response};
+
+use crate::wire::{addr, assert_recorded, clock, hello, only, record};
+
+/// Names all kinds of messages. A missing kind does not compile, and a kind without an example fails a
+/// test.
+macro_rules! kinds {
+    ($($name:literal $pattern:pat,)*) => {
+        const KINDS: &[&str] = &[$($name),*];
+
+        fn kind(message: &Envelope) -> &'static str {
+            match message {
+                Envelope::Base(_) => unreachable!("wire.rs has these"),
+                $($pattern => $name,)*
+            }
+        }
+    };
+}
+
+kinds! {
+    "Flow::Hello" Envelope::Flow(Signal::Hello),
+    "Flow::Mark" Envelope::Flow(Signal::Mark { .. }),
+    "Flow::Receipt" Envelope::Flow(Signal::Receipt(..)),
+    "Flow::Offer" Envelope::Flow(Signal::Offer(_)),
+    "Flow::Answer" Envelope::Flow(Signal::Answer(_)),
+    "Flow::Fetching" Envelope::Flow(Signal::Fetching(..)),
+    "Exchange::Offer" Envelope::Exchange(Exchange::Offer(_)),
+    "Exchange::Accept" Envelope::Exchange(Exchange::Accept(_)),
+    "Exchange::Decline" Envelope::Exchange(Exchange::Decline(_)),
+    "Exchange::End" Envelope::Exchange(Exchange::End),
+    "ToVoter::Read" Envelope::ToVoter { message: ToVoter::Read { .. }, .. },
+    "ToVoter::List" Envelope::ToVoter { message: ToVoter::List { .. }, .. },
+    "ToVoter::Wait" Envelope::ToVoter { message: ToVoter::Wait { .. }, .. },
+    "ToVoter::Request" Envelope::ToVoter { message: ToVoter::Request(_), .. },
+    "ToVoter::Release" Envelope::ToVoter { message: ToVoter::Release { .. }, .. },
+    "ToClaimant::Report" Envelope::ToClaimant(ToClaimant::Report(_)),
+    "ToClaimant::Line" Envelope::ToClaimant(ToClaimant::Line { .. }),
+    "ToClaimant::Vote" Envelope::ToClaimant(ToClaimant::Vote { .. }),
+    "ToClaimant::Released" Envelope::ToClaimant(ToClaimant::Released { .. }),
+    "ToClaimant::Free" Envelope::ToClaimant(ToClaimant::Free { .. }),
+    "ToClaimant::NoRival" Envelope::ToClaimant(ToClaimant::NoRival { .. }),
+    "ToClaimant::Unready" Envelope::ToClaimant(ToClaimant::Unready { .. }),
+    "Members" Envelope::Members { .. },
+    "ProbeMe" Envelope::ProbeMe { .. },
+    "Call::Request" Envelope::Call(Call::Request { .. }),
+    "Call::Reply" Envelope::Call(Call::Reply { .. }),
+}
+
+fn founding() -> Founding {
+    Founding { at: 1_795_250_907_430, by: addr(6001) }
+}
+
+fn of_flow() -> Vec<Envelope> {
+    let (tag, intake) = ([7; 8], Intake { rate: 125_000, is_backlogged: true });
+    let (runs, declined) = (vec![(3, 2), (9, 1)], vec![(5, 4)]);
+    vec![
+        Signal::Hello.into(),
+        Signal::Mark { total: 70_000, served: 2 }.into(),
+        Signal::Receipt(70_000, intake).into(),
+        Signal::Offer(Offer { tag, floor: 3, dropped_from: 1, bytes: 9, runs: runs.clone() })
+            .into(),
+        Signal::Answer(Answer { tag, serial: 1, intake, wanted: runs, declined }).into(),
+        Signal::Fetching(tag, 4).into(),
+        Exchange::Offer(clock()).into(),
+        Exchange::Accept(clock()).into(),
+        Exchange::Decline(clock()).into(),
+        Exchange::End.into(),
+    ]
+}
+
+fn of_claims() -> Vec<Envelope> {
+    let name = || Arc::from("job");
+    let (token, by, sent) = (FencingToken(8), addr(6001), Time::from_micros(300));
+    let (lease, holds, waits) = (Duration::from_secs(5), true, false);
+    let to_voter = |list, message| Envelope::ToVoter { list, message };
+    let vote = |is_renewed| {
+        let claim = NamedClaim { name: name(), token: 8, holder: Some(by), lease: 4_000 };
+        ReportedVote { claim, is_renewed }
+    };
+    let report =
+        |free, votes| ToClaimant::Report(Report { number: 4, free, last_ticket: 6, votes });
+    let line = |state| ToClaimant::Line { name: name(), ticket: 7, state }.into();
+    vec![
+        to_voter(2, ToVoter::Read { name: name(), number: 4, watches: true }),
+        to_voter(0, ToVoter::List { number: 4 }),
+        to_voter(2, ToVoter::Wait { name: name(), ticket: 7, stands: true }),
+        to_voter(
+            2,
+            ToVoter::Request(VoteRequest { name: name(), token, lease, sent, holds, waits }),
+        ),
+        to_voter(0, ToVoter::Release { name: name(), token, held: true }),
+        report(None, vec![vote(true), vote(false)]).into(),
+        report(Some(name()), Vec::new()).into(),
+        line(LineState::Turn { least: 9 }),
+        line(LineState::Behind { by }),
+        line(LineState::Voted { by, token }),
+        line(LineState::Opening),
+        line(LineState::Full),
+        line(LineState::Unready),
+        ToClaimant::Vote { name: name(), token, sent, vote: ClaimVote::Granted }.into(),
+        ToClaimant::Released { name: name(), token }.into(),
+        ToClaimant::Free { name: name(), place: 1 }.into(),
+        ToClaimant::NoRival { name: name(), number: 4 }.into(),
+        ToClaimant::Unready { name: name(), number: 4 }.into(),
+    ]
+}
+
+/// At least one example of each kind. A new one is added at the end.
+pub fn examples() -> Vec<Envelope> {
+    let limit = Duration::from_secs(2);
+    let request = |kind| Call::Request { number: 3, limit, kind, payload: "hi".into() }.into();
+    let reply = |result| Call::Reply { number: 3, result }.into();
+    let message = Members::Changed(vec![(addr(6002), record())]);
+    let others = vec![
+        Envelope::Members { message, foundings: vec![founding()] },
+        Envelope::ProbeMe { address: addr(6000), incarnation: 5 },
+        request(CallKind::Program),
+        request(CallKind::Query),
+        reply(Ok("ho".into())),
+        reply(Err(Undelivered::NotServed)),
+        reply(Err(Undelivered::Other("busy".to_owned()))),
+    ];
+    [of_flow(), of_claims(), others].concat()
+}
+
+/// The frames of the examples that this version has a form for. Each is read back.
+fn frames(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
+    let mut frames = Vec::new();
+    let introduction = Introduction::new(addr(6001), true, [founding()].into_iter());
+    let base = Hello { config: Vec::new(), ..hello() };
+    let (greeting, mut frame) = (Greeting { base, introduction: Some(introduction) }, Vec::new());
+    codec::encode_greeting(&greeting, only(version), &mut frame).unwrap();
+    assert_eq!(codec::decode_opening(&frame[HEADER..]).unwrap().greeting().unwrap(), greeting);
+    frames.push(("introduction", frame));
+
+    let contacts = || vec![addr(6002)];
+    let founded = Origin::Founded { founding: founding(), contacts: contacts() };
+    for origin in [Origin::Undecided, Origin::Blank { contacts: contacts() }, founded] {
+        let (response, mut frame) = (Response::Stranger(origin), Vec::new());
+        codec::encode_response(&response, version, &mut frame).unwrap();
+        let read = codec::decode_response(&frame[HEADER..], VersionRange::ours()).unwrap();
+        assert_eq!(read, (version, response));
+        frames.push(("stranger", frame));
+    }
+
+    for message in examples() {
+        let mut frame = Vec::new();
+        match codec::encode_envelope(&message, version, &mut frame) {
+            Err(EncodeError::Version(_)) => continue,
+            result => result.unwrap(),
+        }
+        let mut read = codec::decode_envelope(&frame[HEADER..], version, Some(addr(6000))).unwrap();
+        // The receiver only repeats the number, so version 10 leaves the time limit in it.
+        if let Envelope::Call(Call::Request { number, .. }) = &mut read {
+            *number %= 1 << 44;
+        }
+        assert_eq!(read, message, "in version {version}");
+        frames.push((kind(&message), frame));
+    }
+    frames
+}
+
+#[test]
+fn every_kind_has_an_example() {
+    let shown: BTreeSet<&str> = examples().iter().map(kind).collect();
+    assert_eq!(shown, KINDS.iter().copied().collect());
+}
+
+#[test]
+fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_and_11() {
+    for version in [VERSION_10, VERSION_11] {
+        assert_recorded(&format!("envelopes-{version}.txt"), &frames(version));
+    }
+}
+
+#[test]
+fn version_9_has_no_form_for_claims_and_calls() {
+    let is_later = |name: &str| ["To", "Call"].iter().any(|start| name.starts_with(start));
+    let names = |version| frames(version).into_iter().map(|(name, _)| name);
+    assert!(names(VERSION_9).eq(names(VERSION_10).filter(|name| !is_later(name))));
+}

@@ -1,0 +1,67 @@
+//! Networks in the middle of an upgrade. In every second checked run, some nodes speak only protocol
+//! version 10. All that crosses their links is encoded in that version, and decoded again.
+//!
+//! `.ci/mixed` runs the machines and the programs of earlier releases.
+
+use rumormill::net::codec::{self, EncodeError, HEADER, VERSION_10, VersionRange};
+use rumormill::proto::message::{Envelope, Greeting, Response};
+
+use super::check::Side;
+use super::node::NodeId;
+use super::world::World;
+
+const OLD: VersionRange = VersionRange::new(VERSION_10.number(), VERSION_10.number());
+
+/// The old nodes of a run, as bits. It takes no random number from the run, so the faults of a run do
+/// not depend on its versions.
+pub fn old_nodes(number: u64) -> u64 {
+    if number.is_multiple_of(2) {
+        0
+    } else {
+        number.wrapping_mul(0x9e37_79b9_7f4a_7c15).swap_bytes()
+    }
+}
+
+impl World {
+    fn is_old(&self, node: NodeId) -> bool {
+        self.checks.is_some() && (self.old_nodes >> (node % 64)) & 1 == 1
+    }
+
+    fn has_old_end(&self, side: Side) -> bool {
+        let (from, to) = self.nodes_of(side);
+        self.is_old(from) || self.is_old(to)
+    }
+
+    pub(super) fn hello_on_wire(&self, from: NodeId, hello: Greeting) -> Greeting {
+        if !self.is_old(from) {
+            return hello;
+        }
+        let mut bytes = Vec::new();
+        codec::encode_greeting(&hello, OLD, &mut bytes).unwrap();
+        codec::decode_opening(&bytes[HEADER..]).unwrap().greeting().unwrap()
+    }
+
+    pub(super) fn answer_on_wire(&self, side: Side, answer: Response) -> Response {
+        if !self.has_old_end(side) {
+            return answer;
+        }
+        let mut bytes = Vec::new();
+        codec::encode_response(&answer, VERSION_10, &mut bytes).unwrap();
+        codec::decode_response(&bytes[HEADER..], OLD).unwrap().1
+    }
+
+    /// None if the version of the link has no form for the message.
+    pub(super) fn message_on_wire(&mut self, side: Side, message: Envelope) -> Option<Envelope> {
+        if !self.has_old_end(side) {
+            return Some(message);
+        }
+        self.tally.one("frames of version 10");
+        let mut bytes = Vec::new();
+        match codec::encode_envelope(&message, VERSION_10, &mut bytes) {
+            Err(EncodeError::Version(_)) => return None,
+            result => result.unwrap(),
+        }
+        let sender = self.nodes[self.nodes_of(side).0].addr;
+        Some(codec::decode_envelope(&bytes[HEADER..], VERSION_10, Some(sender)).unwrap())
+    }
+}
