@@ -352,7 +352,7 @@ async fn seed(
     let (listen, seeds) = (args.common.listen(), config.network.seeds().len());
     let starting = Starting { role: Role::Seed, me: config.me, seeds, has_console: false };
     let (mut startup, port) =
-        Startup::begin(&args.common, bind(listen).await?, starting, (gate, &log)).await?;
+        Startup::begin(&args.common, bind(listen).await?, starting, gate, &log).await?;
     config.me = loop {
         let find = async {
             let me = own_address::find(advertise, listen, config.network.seeds(), &startup).await?;
@@ -416,8 +416,7 @@ async fn peer(
     let listen = listener.local_addr()?;
     let (me, seeds) = (advertise.address(listen), config.network.seeds().len());
     let starting = Starting { role: Role::Peer, me, seeds, has_console: commands.is_some() };
-    let (mut startup, port) =
-        Startup::begin(&args.common, listener, starting, (gate, &log)).await?;
+    let (mut startup, port) = Startup::begin(&args.common, listener, starting, gate, &log).await?;
     let contacts = args.peers.as_deref().unwrap_or(config.network.seeds());
     config.me = tokio::select! {
         biased;

@@ -45,9 +45,8 @@ fn stranger(part: u8, data: &[u8]) {
     }
     let (_, mut session) = dialling.finish(&second, b"hello").expect("its answer");
     let (mut sealed, mut plain) = (BytesMut::from(data), BytesMut::new());
-    while let Ok(true) = session.opener.open(&mut sealed, &mut plain) {
-        panic!("nobody guesses a record");
-    }
+    let opened = session.opener.open(&mut sealed, &mut plain);
+    assert!(!matches!(opened, Ok(true)), "nobody guesses a record");
 }
 
 /// The request in a member's first message, and its answer.

@@ -54,7 +54,8 @@ impl Startup {
         common: &Common,
         listener: TcpListener,
         Starting { role, me, seeds, has_console }: Starting,
-        (gate, handle): (Gate, &LogHandle),
+        gate: Gate,
+        handle: &LogHandle,
     ) -> Result<(Self, Port), ExitReason> {
         let is_followed = has_console || common.http.is_some();
         let followed = is_followed.then(|| EventLog::new(common.log_level.into()));

@@ -142,8 +142,9 @@ impl Stream for Watch {
 async fn resumed(
     mut client: Client,
     path: String,
-    (replica, last): (usize, String),
+    position: (usize, String),
 ) -> Result<Resumed, ClientError> {
+    let (replica, last) = position;
     if !last.is_empty() {
         let events = client.follow(&path, Some(&last)).await?;
         if client.servers.current == replica {

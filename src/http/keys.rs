@@ -67,7 +67,7 @@ pub async fn read(
     if watch {
         wait_for_past(&peer, &body).await?;
         let last = last_of(&headers);
-        return self::watch(&peer, &followers, (listing.prefix, initial), last).await;
+        return self::watch(&peer, &followers, listing.prefix, initial, last).await;
     }
     let seen = seen_of(&peer, &body).await?;
     let (values, brings_metadata) = (listing.values, seen.is_some());
@@ -90,7 +90,8 @@ pub async fn read(
 async fn watch(
     peer: &PeerHandle,
     followers: &Followers,
-    (prefix, initial): (String, bool),
+    prefix: String,
+    initial: bool,
     last: Option<u64>,
 ) -> Served {
     let follower = peer.store().changes(last).await?;

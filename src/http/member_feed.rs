@@ -53,11 +53,13 @@ impl MemberFeed {
     pub async fn changes(&self, peer: &PeerHandle) -> Result<&Recent<MemberChange>, Stopped> {
         self.0
             .get_or_try_init(async || {
-                let subscriptions = (peer.member_events().await?, peer.tag_changes().await?);
+                // Subscribe first, so that no change is lost after the look at the members.
+                let (events, tag_changes) =
+                    (peer.member_events().await?, peer.tag_changes().await?);
                 let members = peer.look(views::members).await?.into_iter();
                 let tags = members.map(|member| (member.address, member.tags)).collect();
                 let changes = Recent::new(MAX_MEMBER_CHANGES.0, MAX_MEMBER_CHANGES.1);
-                task::spawn(record(peer.clone(), subscriptions, tags, changes.clone()));
+                task::spawn(record(peer.clone(), events, tag_changes, tags, changes.clone()));
                 Ok(changes)
             })
             .await
@@ -67,7 +69,8 @@ impl MemberFeed {
 /// Records changes until the peer stops. `tags` has those that clients know of each member.
 async fn record(
     peer: PeerHandle,
-    (mut events, mut tag_changes): (MemberEvents, TagChanges),
+    mut events: MemberEvents,
+    mut tag_changes: TagChanges,
     mut tags: SortedMap<Addr, TagMap>,
     changes: Recent<MemberChange>,
 ) -> Option<()> {

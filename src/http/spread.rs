@@ -31,7 +31,7 @@ type Receipt = Result<Option<Time>, String>;
 
 /// Converts a time of another clock to this one. The other clock showed `theirs` at some time
 /// between `asked` and `answered`.
-fn by_our_clock(time: Time, theirs: Time, (asked, answered): (Time, Time)) -> Time {
+fn by_our_clock(time: Time, theirs: Time, asked: Time, answered: Time) -> Time {
     let (asked, answered) = (asked.micros(), answered.micros());
     let shift = if theirs.micros() < asked {
         i128::from(asked) - i128::from(theirs.micros())
@@ -49,8 +49,7 @@ async fn ask(peer: PeerHandle, member: Addr, id: MessageId) -> (Addr, Receipt) {
     let order = OperatorCommand::Ask { peer: member, topic: Topic::Message(id) };
     let told = match peer.operate(order).await {
         Ok(OperatorReply::Asked(Ok(Holding::Arrival(Arrival { received, now })))) => {
-            let between = (asked, wall_clock());
-            Ok(received.map(|at| by_our_clock(at, now, between)))
+            Ok(received.map(|at| by_our_clock(at, now, asked, wall_clock())))
         }
         Ok(OperatorReply::Asked(Err(why))) => Err(why),
         Ok(other) => Err(format!("unexpected answer: {other:?}")),
@@ -133,7 +132,6 @@ mod tests {
     #[test]
     fn a_remote_time_is_corrected_only_if_the_clocks_must_differ() {
         let time = Time::from_micros;
-        let asked = (time(1_000), time(1_400));
         for (theirs, came, expected) in [
             (1_000, 900, 900),
             (1_399, 900, 900),
@@ -142,7 +140,11 @@ mod tests {
             (11_400, 10_900, 900),
             (u64::MAX, u64::MAX, 1_400),
         ] {
-            assert_eq!(by_our_clock(time(came), time(theirs), asked), time(expected), "{theirs}");
+            assert_eq!(
+                by_our_clock(time(came), time(theirs), time(1_000), time(1_400)),
+                time(expected),
+                "{theirs}"
+            );
         }
     }
 }

@@ -360,7 +360,8 @@ impl Deliveries {
     pub fn hear(
         &mut self,
         now: Time,
-        (from, over): (&str, Option<&str>),
+        from: &str,
+        over: Option<&str>,
         mark: &DeliveryMark,
         asks: bool,
     ) -> bool {
@@ -481,7 +482,7 @@ mod tests {
     }
 
     fn hear(to: &mut Deliveries, now: Time, from: &str, body: &Value) -> bool {
-        to.hear(now, (from, None), &mark(body), body["asks"] == true)
+        to.hear(now, from, None, &mark(body), body["asks"] == true)
     }
 
     fn mark(body: &Value) -> DeliveryMark {
@@ -606,14 +607,14 @@ mod tests {
         assert_eq!((again.bodies.len(), again.over), (1, vec!["a".to_owned(), "b".to_owned()]));
         // It arrives over `b`, and so does the answer.
         let now = START + ROUND_TRIP * 2;
-        assert!(hub.hear(now, ("c", Some("b")), &mark(&again.bodies[0]), true));
+        assert!(hub.hear(now, "c", Some("b"), &mark(&again.bodies[0]), true));
         let answer = hub.due(now + ACKNOWLEDGE).remove(0);
         assert_eq!((answer.to.as_str(), answer.over), ("c", vec!["b".to_owned()]));
-        node.hear(now + ACKNOWLEDGE, ("hub", Some("b")), &mark(&answer.bodies[0]), false);
+        node.hear(now + ACKNOWLEDGE, "hub", Some("b"), &mark(&answer.bodies[0]), false);
         let next = node.send(now + ACKNOWLEDGE, "hub", frames(2), true);
         assert_eq!(next.over, ["b"]);
         // Once something arrives directly, the partition has healed.
-        node.hear(now + ROUND_TRIP, ("hub", None), &mark(&answer.bodies[0]), false);
+        node.hear(now + ROUND_TRIP, "hub", None, &mark(&answer.bodies[0]), false);
         assert!(node.send(now + ROUND_TRIP, "hub", frames(3), true).over.is_empty());
     }
 }

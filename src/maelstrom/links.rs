@@ -75,7 +75,8 @@ impl NodeLinks {
     /// (one with a lower address) is held for batching. `has_hub` is true if one node forwards all
     /// gossip, and false in a full mesh.
     pub fn new(
-        (me, run_id): (Addr, u64),
+        me: Addr,
+        run_id: u64,
         all: impl Iterator<Item = (String, Addr)>,
         company: Duration,
         has_hub: bool,
@@ -149,7 +150,7 @@ impl NodeLinks {
     /// Records that the machine delivered a gossip message from the most recently received frames.
     pub fn holds(&mut self, origin: Addr, number: u64) {
         if let Some(sightings) = &mut self.sightings {
-            sightings.holds((origin, number), self.last == Some(origin));
+            sightings.holds(origin, number, self.last == Some(origin));
         }
     }
 
@@ -291,9 +292,10 @@ impl NodeLinks {
     pub fn frames<C>(
         &mut self,
         now: Time,
-        (src, over): (&str, Option<&str>),
+        route: (&str, Option<&str>),
         body: &Frames,
     ) -> (Vec<Input<C>>, Option<String>) {
+        let (src, over) = route;
         let Some(from) = self.addresses.get(src).copied().filter(|from| *from != self.me) else {
             return (
                 Vec::new(),
@@ -312,7 +314,7 @@ impl NodeLinks {
             }
         }
         let mark = body.mark.as_ref();
-        if mark.is_some_and(|mark| !self.delivery.hear(now, (src, over), mark, body.asks)) {
+        if mark.is_some_and(|mark| !self.delivery.hear(now, src, over, mark, body.asks)) {
             return (inputs, complaint);
         }
         for frame in &body.frames {
@@ -419,7 +421,7 @@ pub(super) struct Sightings {
 
 impl Sightings {
     /// Notes that a message has arrived, directly or not.
-    pub fn holds(&mut self, (origin, number): (Addr, u64), is_direct: bool) {
+    pub fn holds(&mut self, origin: Addr, number: u64, is_direct: bool) {
         let held = self.held.entry(origin).or_default();
         *held = number.max(*held);
         if is_direct {
@@ -436,7 +438,8 @@ impl Sightings {
     }
 
     /// Notes that another node has a message.
-    pub fn are_elsewhere(&mut self, now: Time, (origin, number): (Addr, u64), at: &str) {
+    pub fn are_elsewhere(&mut self, now: Time, message: (Addr, u64), at: &str) {
+        let (origin, number) = message;
         if number > self.held.get(&origin).copied().unwrap_or_default() {
             self.ahead.entry(origin).or_insert_with(|| (number, now, at.to_owned()));
         }
@@ -470,11 +473,11 @@ mod tests {
         let origin = |last| Addr::from(([10, 0, 0, last], 1));
         let start = Time::from_millis(5);
         let mut sightings = Sightings::default();
-        sightings.holds((origin(1), 7), true);
+        sightings.holds(origin(1), 7, true);
         for (last, number) in [(1, 7), (2, 3), (3, 1)] {
             sightings.are_elsewhere(start, (origin(last), number), "n9");
         }
-        sightings.holds((origin(3), 1), false);
+        sightings.holds(origin(3), 1, false);
         assert_eq!(sightings.wake_at(), Some(start + LATE));
         sightings.are_elsewhere(start + LATE / 2, (origin(2), 4), "n8");
         assert_eq!(sightings.lost(start + LATE / 2), []);

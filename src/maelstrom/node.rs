@@ -266,7 +266,7 @@ impl Node {
         let company = batch.saturating_sub(DEFAULT_BATCH) / 4;
         let run_id = self.rng.random();
         let nodes = all.iter().cloned().zip(addresses);
-        let links = NodeLinks::new((me, run_id), nodes, company, !batch.is_zero());
+        let links = NodeLinks::new(me, run_id, nodes, company, !batch.is_zero());
         let others = all.into_iter().filter(|other| *other != name).collect();
         let mut elements = Elements::default();
         if let Some(workload) = self.options.workload {

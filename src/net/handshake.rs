@@ -248,7 +248,7 @@ impl Incomplete {
             (false, None) => opening.greeting()?,
             #[cfg(feature = "encryption")]
             (true, Some(security)) => {
-                return self.read_sealed_hello((opening, version), network, security).await;
+                return self.read_sealed_hello(opening, version, network, security).await;
             }
             #[cfg(not(feature = "encryption"))]
             (true, Some(security)) => security.unreachable(),
@@ -342,14 +342,15 @@ async fn open_by_name(
     let end = Instant::now() + within;
     let looked_up = timeout_at(end, names::look_up(to)).await;
     let addresses = looked_up.unwrap_or(Err(OpenError::Unresolved))?;
-    let first = open_first((to, addresses), hello, within, terms);
+    let first = open_first(to, addresses, hello, within, terms);
     timeout_at(end, first).await.unwrap_or(Err(OpenError::TimedOut.into()))
 }
 
 /// Dials the addresses concurrently, with staggered starts. The first success wins. If all fail,
 /// returns the error with the highest `evidence_rank`.
 async fn open_first(
-    (to, mut addresses): (Addr, Vec<SocketAddr>),
+    to: Addr,
+    mut addresses: Vec<SocketAddr>,
     hello: &Greeting,
     within: Duration,
     Terms { speaks, security }: Terms<'_>,
@@ -455,10 +456,11 @@ const GARBAGE: DialError = DialError::Final(OpenError::Garbage);
     expect(unused_variables, reason = "no identity is checked")
 )]
 async fn dial(
-    (to, at): (Addr, SocketAddr),
+    target: (Addr, SocketAddr),
     hello: &Greeting,
     Terms { speaks, security }: Terms<'_>,
 ) -> Result<(Opened, Welcome), DialError> {
+    let (to, at) = target;
     let probe = hello.purpose == Purpose::Probe;
     let connected = connect(at, probe, os::LOCAL_REFUSAL_TIME).await;
     let stream = connected.map_err(|error| evidence_of(&error, interfaces::has_network))?;

@@ -272,7 +272,7 @@ impl<M: Hosted> Node<M> {
     fn prepare(machine: M, port: Port, address: Addr, network: Network) -> (Host<M>, Handle<M>) {
         let log = NodeLog::new(port.log.clone(), M::ROLE, address);
         let security = port.security.clone();
-        let (host, inbox) = Host::start(machine, port, (address, log.clone()), network);
+        let (host, inbox) = Host::start(machine, port, address, log.clone(), network);
         let post_room = Arc::new(Semaphore::new(MAX_POSTED as usize));
         (host, Handle { address, inbox, post_room, log, security })
     }

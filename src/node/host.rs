@@ -130,7 +130,8 @@ impl<M: Hosted> Host<M> {
     pub fn start(
         machine: M,
         port: Port,
-        (me, log): (Addr, NodeLog),
+        me: Addr,
+        log: NodeLog,
         network: Network,
     ) -> (Self, mpsc::Sender<Inbound<M>>) {
         let (sender, inbox) = mpsc::channel(INBOX);

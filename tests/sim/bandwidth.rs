@@ -395,7 +395,7 @@ impl World {
         match outcome {
             Outcome::Sent(message) => {
                 self.tally.add(PAYLOAD_COPIES, payloads(&message) as u64);
-                self.propagate(link, 1 - from, message.into());
+                self.propagate(link, 1 - from, message);
             }
             Outcome::Lost(message) => {
                 if let Some(checks) = &mut self.checks {

@@ -93,7 +93,7 @@ impl<M: StateMachine> Stage<M> {
             _ => Purpose::Ask,
         };
         let role = if role % 4 == 0 { Role::Seed } else { Role::Peer };
-        let identity = (identity % 4 != 0).then(|| Identity([identity % 4; 32]));
+        let identity = (identity % 4 != 0).then_some(Identity([identity % 4; 32]));
         self.call(role, addr(u16::from(port % 24)), purpose, identity);
     }
 

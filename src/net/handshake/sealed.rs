@@ -21,7 +21,8 @@ impl Incomplete {
     /// Reads the hello of an encrypted link.
     pub(super) async fn read_sealed_hello(
         mut self,
-        (opening, version): (Opening<'_>, ProtocolVersion),
+        opening: Opening<'_>,
+        version: ProtocolVersion,
         network: &Network,
         security: &Security,
     ) -> Result<(Opened, Greeting), AcceptError> {
@@ -100,7 +101,7 @@ impl Incomplete {
         if !session.is_with(&identity) {
             return Err(GARBAGE);
         }
-        self.check_identity((to, purpose), (identity, plain), session, security)
+        self.check_identity(to, purpose, identity, plain, session, security)
     }
 
     /// Whether the next bytes are a plain handshake frame rather than an encrypted record. A
@@ -127,14 +128,16 @@ impl Incomplete {
             }
         };
         let Some(identity) = codec::take_identity(&mut plain) else { return Err(GARBAGE) };
-        self.check_identity((to, Purpose::Probe), (identity, plain), session, security)
+        self.check_identity(to, Purpose::Probe, identity, plain, session, security)
     }
 
     /// Checks the identity that the called process has proven, and reads its answer.
     fn check_identity(
         self,
-        (to, purpose): (Addr, Purpose),
-        (identity, mut plain): (Identity, BytesMut),
+        to: Addr,
+        purpose: Purpose,
+        identity: Identity,
+        mut plain: BytesMut,
         session: Session,
         security: &Security,
     ) -> Result<(Opened, Welcome), DialError> {

@@ -397,7 +397,7 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     let within = Duration::from_secs(20);
     let dial = async |addresses: Vec<SocketAddr>| {
         let greeting = hello.clone().into();
-        let dial = open_first((name, addresses), &greeting, within, Terms::ours(None));
+        let dial = open_first(name, addresses, &greeting, within, Terms::ours(None));
         timeout(within / 2, dial)
             .await
             .expect("nobody is waited for in vain")
@@ -409,7 +409,7 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     // At one of the addresses another network answers, which is reported. At the other one no
     // process listens.
     let foreign = Hello { network: "other".to_owned(), ..hello.clone() }.into();
-    let dial = open_first((name, vec![good, refused]), &foreign, within, Terms::ours(None)).await;
+    let dial = open_first(name, vec![good, refused], &foreign, within, Terms::ours(None)).await;
     assert_eq!(dial.err(), Some(refusal_of(Refused::Network).into()));
 }
 

@@ -67,7 +67,8 @@ impl fmt::Display for Time {
 
 /// Exponential backoff: `first * 2^failures`, with the exponent capped at 8 and the result at
 /// `last`.
-pub(crate) fn backoff((first, last): (Duration, Duration), failures: u32) -> Duration {
+pub(crate) fn backoff(range: (Duration, Duration), failures: u32) -> Duration {
+    let (first, last) = range;
     first.saturating_mul(1 << failures.min(8)).min(last)
 }
 

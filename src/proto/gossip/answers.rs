@@ -50,7 +50,7 @@ impl Plumtree {
             }
             Signal::Offer(offer) => return self.on_offer(turn, conn, &offer),
             Signal::Answer(answer) => return self.on_answer(turn, conn, &answer),
-            Signal::Fetching(tag, number) => self.on_fetching(turn.now, conn, (tag, number)),
+            Signal::Fetching(tag, number) => self.on_fetching(turn.now, conn, tag, number),
         }
         Ok(())
     }
@@ -101,7 +101,7 @@ impl Plumtree {
         let serial = link.inflow.answers;
         let numbers = runs.iter().flat_map(|(first, many)| *first..first + many);
         let (mut wanted, declined): (Vec<u64>, Vec<u64>) =
-            numbers.partition(|number| self.needs(now, conn, (*tag, *number)));
+            numbers.partition(|number| self.needs(now, conn, *tag, *number));
         if let Some(at) = self.missed.note_floor(now, &self.list, offer, wanted.first().copied()) {
             self.timers.set_if_unset(PlumtreeTimer::Missed(*tag), at);
         }
@@ -130,7 +130,7 @@ impl Plumtree {
     }
 
     /// Whether a message that is offered over a link is neither here nor on its way over another one.
-    fn needs(&self, now: Time, conn: Conn, (tag, number): (Tag, u64)) -> bool {
+    fn needs(&self, now: Time, conn: Conn, tag: Tag, number: u64) -> bool {
         let origin = self.list.by_tag(&tag).and_then(|index| self.list.origin(index));
         let is_here = origin.is_some_and(|origin| origin.seen.contains(number));
         let source = self.source_of(now, (tag, number));

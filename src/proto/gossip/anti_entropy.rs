@@ -110,9 +110,10 @@ impl Plumtree {
         turn: &mut PeerTurn<'_>,
         conn: Conn,
         rng: &mut SmallRng,
-        (round, count, digest): (u64, u64, [u8; 32]),
+        theirs: (u64, u64, [u8; 32]),
         fresh: bool,
     ) -> Result<(), Breach> {
+        let (round, count, digest) = theirs;
         if count > (MAX_MESSAGES + MAX_PLACEHOLDERS) as u64 {
             return Err(Breach);
         }

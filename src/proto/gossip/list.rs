@@ -233,7 +233,7 @@ impl MessageList {
         let Some(index) = known.or_else(|| self.origins.add(name, ahead, is_member)) else {
             return Offer::Refused(Rejection::Crowded);
         };
-        Offer::New(self.insert(now, gossip, (index, identity), id))
+        Offer::New(self.insert(now, gossip, index, identity, id))
     }
 
     /// Adds a message and returns its log position.
@@ -241,7 +241,8 @@ impl MessageList {
         &mut self,
         now: Time,
         gossip: &Gossip,
-        (index, identity): (usize, Option<Identity>),
+        index: usize,
+        identity: Option<Identity>,
         id: MessageId,
     ) -> u64 {
         self.remove_placeholder(&id);
@@ -255,7 +256,7 @@ impl MessageList {
             let (number, next) = (gossip.number, origin.in_order.end);
             let at = if number < next {
                 origin.in_order.start = origin.in_order.start.max(number + 1);
-                let order = order_by_number(&self.log, &self.index, (number, &id));
+                let order = order_by_number(&self.log, &self.index, number, &id);
                 origin.held.partition_point(|held| order(held) == Ordering::Less)
             } else {
                 let start = if number == next { origin.in_order.start } else { number };
@@ -313,7 +314,7 @@ impl MessageList {
             }
             (Some(_), Some(_)) => {
                 let id = message_id(gossip);
-                let order = order_by_number(&self.log, &self.index, (gossip.number, &id));
+                let order = order_by_number(&self.log, &self.index, gossip.number, &id);
                 let at = origin.held.binary_search_by(order).ok()?;
                 origin.held.get(at).map(|held| Offer::Known(self.log.full_position(*held)))
             }
@@ -362,7 +363,7 @@ impl MessageList {
         self.held -= 1;
         self.bytes -= length;
         if let Some(origin) = self.origins.get_mut(origin.into()) {
-            let order = order_by_number(&self.log, &self.index, (number, self.index.id(id)));
+            let order = order_by_number(&self.log, &self.index, number, self.index.id(id));
             if let Ok(at) = origin.held.binary_search_by(order) {
                 origin.held.remove(at);
                 origin.in_order.start = origin.in_order.start.max(number + 1);
@@ -450,8 +451,9 @@ impl MessageList {
     pub(super) fn dropped_for(
         &self,
         tag: &Tag,
-        (count, bytes): (usize, usize),
+        size: (usize, usize),
     ) -> impl Iterator<Item = (u64, u64)> {
+        let (count, bytes) = size;
         let index = self.by_tag(tag).unwrap_or(usize::MAX);
         // The messages of earlier incarnations are dropped first.
         let held = self.origin(index).map_or((0, 0), |origin| (origin.held.len(), origin.bytes));
@@ -639,7 +641,8 @@ fn step_before(now: Time, by: Duration, step: Duration) -> Time {
 fn order_by_number<'a>(
     arrivals: &'a MessageLog,
     index: &'a IdIndex,
-    (number, id): (u64, &'a MessageId),
+    number: u64,
+    id: &'a MessageId,
 ) -> impl Fn(&u32) -> Ordering {
     move |held| {
         let header = arrivals.get(arrivals.full_position(*held)).map(|arrival| arrival.header);

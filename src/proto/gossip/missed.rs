@@ -74,7 +74,8 @@ impl MissedMessages {
         &mut self,
         turn: &mut PeerTurn<'_>,
         list: &MessageList,
-        (tag, requested): (Tag, Option<u64>),
+        tag: Tag,
+        requested: Option<u64>,
     ) -> Option<Time> {
         let dropped = self.origins.get_mut(&tag)?;
         let offered = std::mem::replace(&mut dropped.offered, u64::MAX);

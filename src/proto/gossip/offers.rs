@@ -47,7 +47,7 @@ impl Plumtree {
                 }
             };
             let Some(link) = self.links.get_mut(&conn) else { return };
-            if let Some((offer, bytes)) = link.owed.next_offer((&self.list, &link.known), pipe) {
+            if let Some((offer, bytes)) = link.owed.next_offer(&self.list, &link.known, pipe) {
                 self.uplink.begin_offer(turn.now, conn, bytes);
                 self.uplink.was_last_offer_of_store = false;
                 self.counters.announced += offer.runs.iter().map(|(_, many)| many).sum::<u64>();
@@ -121,7 +121,7 @@ impl Plumtree {
 
     /// Handles a neighbour's report that it has requested a message elsewhere. The message is then only
     /// announced to it, in case that source fails.
-    pub(super) fn on_fetching(&mut self, now: Time, conn: Conn, (tag, number): (Tag, u64)) {
+    pub(super) fn on_fetching(&mut self, now: Time, conn: Conn, tag: Tag, number: u64) {
         let position = self.positions_of(&tag, &vec![(number, 1)]).first().copied();
         let Some(link) = self.links.get_mut(&conn) else { return };
         match position {
@@ -159,12 +159,9 @@ impl Plumtree {
 
     /// Whether this peer can take `count` messages of an origin from `number` on, and still pass on all
     /// that it owes.
-    pub(super) fn has_room(
-        &self,
-        now: Time,
-        (tag, number): (Tag, u64),
-        (count, bytes): (usize, usize),
-    ) -> bool {
+    pub(super) fn has_room(&self, now: Time, name: (Tag, u64), size: (usize, usize)) -> bool {
+        let (tag, number) = name;
+        let (count, bytes) = size;
         let links = self.awaited_links(now);
         if links.is_empty() {
             return true;

@@ -266,7 +266,8 @@ impl OriginTable {
     }
 
     /// Whether this peer has reached its own publish rate limit (`OWN_BURST`).
-    pub fn is_over_publish_rate(&self, now: Time, (me, incarnation): &(Addr, Incarnation)) -> bool {
+    pub fn is_over_publish_rate(&self, now: Time, origin: &(Addr, Incarnation)) -> bool {
+        let (me, incarnation) = origin;
         self.peers
             .get(me)
             .is_some_and(|peer| peer.paid_until(*incarnation).prompt.since(now) > OWN_BURST)

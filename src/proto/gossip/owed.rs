@@ -83,7 +83,8 @@ impl Owed {
         }
     }
 
-    pub fn add(&mut self, (tag, number): (Tag, u64), position: u64) {
+    pub fn add(&mut self, name: (Tag, u64), position: u64) {
+        let (tag, number) = name;
         let range = self.origins.entry(tag).or_insert(OwedRange {
             next: number,
             is_due: false,
@@ -152,7 +153,8 @@ impl Owed {
     /// bytes. None if nothing is owed.
     pub fn next_offer(
         &mut self,
-        (list, known): (&MessageList, &BitWindow),
+        list: &MessageList,
+        known: &BitWindow,
         pipe: usize,
     ) -> Option<(Offer, usize)> {
         let is_lazy = self.is_lazy();

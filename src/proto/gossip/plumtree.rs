@@ -602,7 +602,7 @@ impl Plumtree {
         let (from, peer) = from.map(|from| (from.conn, from.addr)).unzip();
         turn.over_limit_times(Limit::Messages, None, self.list.take_dropped());
         self.report_unfetched(turn);
-        let push = self.choose_links(turn, from, (tag, announcement), gossip.payload.len());
+        let push = self.choose_links(turn, from, tag, announcement, gossip.payload.len());
         self.counters.payloads_sent += push.len() as u64;
         if self.flaw == Flaw::ForwardTwice {
             self.sent.send_gossip(turn, push.clone(), gossip.clone());
@@ -623,7 +623,8 @@ impl Plumtree {
         &mut self,
         turn: &mut PeerTurn<'_>,
         from: Option<Conn>,
-        (tag, announcement): (Tag, Announcement),
+        tag: Tag,
+        announcement: Announcement,
         bytes: usize,
     ) -> Vec<Conn> {
         let (now, is_own) = (turn.now, from.is_none());
@@ -887,7 +888,7 @@ impl Plumtree {
     fn report_missed(&mut self, turn: &mut PeerTurn<'_>, tag: Tag) {
         let requested = self.missing.range((tag, 0)..=(tag, u64::MAX)).next();
         let requested = requested.map(|((_, number), _)| *number);
-        if let Some(again) = self.missed.report(turn, &self.list, (tag, requested)) {
+        if let Some(again) = self.missed.report(turn, &self.list, tag, requested) {
             self.timers.set(PlumtreeTimer::Missed(tag), again);
         }
     }

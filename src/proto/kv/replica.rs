@@ -511,7 +511,7 @@ impl Replication {
                 if !self.transfers.is_fetching(conn, round) {
                     return Ok(());
                 }
-                self.on_snapshot_part(turn, conn, (part, snapshot, more), paths)
+                self.on_snapshot_part(turn, conn, part, snapshot, more, paths)
             }
         }
     }
@@ -687,7 +687,7 @@ impl Replication {
         }
         self.neighbours.record_repair(turn.now, conn, 0);
         self.send_ended_counts(turn, conn, theirs);
-        if self.send_lacking(turn, conn, (theirs, had), MAX_REPAIRED_BYTES) == Some(true) {
+        if self.send_lacking(turn, conn, theirs, had, MAX_REPAIRED_BYTES) == Some(true) {
             self.send_context(turn, conn, true);
         }
     }
@@ -709,7 +709,8 @@ impl Replication {
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
-        (theirs, had): (&VersionVector, Option<&VersionVector>),
+        theirs: &VersionVector,
+        had: Option<&VersionVector>,
         most: usize,
     ) -> Option<bool> {
         let Some(mut writes) = self.store.since(theirs) else {
@@ -846,7 +847,9 @@ impl Replication {
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
-        (number, mut part, more): (u64, Snapshot, bool),
+        number: u64,
+        mut part: Snapshot,
+        more: bool,
         paths: &Paths,
     ) -> Result<(), Breach> {
         let versions = part.versions.iter_mut().flat_map(|(_, versions)| versions);

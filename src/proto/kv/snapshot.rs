@@ -321,9 +321,10 @@ impl SnapshotTransfers {
         &mut self,
         store: &StoreState,
         now: Time,
-        (conn, round): (Conn, u64),
+        question: (Conn, u64),
         seen: Option<VersionVector>,
     ) -> Option<StoreSync> {
+        let (conn, round) = question;
         if let Some(seen) = seen {
             if !self.allow_snapshot(now, conn) {
                 return None;

@@ -119,7 +119,7 @@ impl PeerMachine {
                 return;
             }
             OperatorCommand::Ask { peer, topic } => {
-                if self.inspector.ask(&mut self.cx, RequestId(token), (peer, topic)) {
+                if self.inspector.ask(&mut self.cx, RequestId(token), peer, topic) {
                     return;
                 }
                 OperatorReply::Asked(Err("too many questions are under way".to_owned()))

@@ -334,7 +334,9 @@ impl Context {
     pub fn log_reason(
         &mut self,
         severity: Severity,
-        (what, key, peer): (&'static str, &'static str, Addr),
+        what: &'static str,
+        key: &'static str,
+        peer: Addr,
         reason: String,
     ) {
         let is_new = self.is_new_line(what, peer, &reason);

@@ -127,12 +127,7 @@ impl InitialSync {
     /// Checks whether the initial sync is complete, or cannot progress any more. `knows_others` is
     /// true once this peer has found the other members, or has found that there are none. `heard`
     /// is when the last part of a snapshot arrived.
-    pub fn check(
-        &mut self,
-        cx: &mut Context,
-        (store, heard): (&StoreState, Time),
-        knows_others: bool,
-    ) {
+    pub fn check(&mut self, cx: &mut Context, store: &StoreState, heard: Time, knows_others: bool) {
         if !self.is_under_way() {
             return;
         }

@@ -205,9 +205,9 @@ impl PeerMachine {
                 }
             }
             Dial::Link(peer) => self.overlay.dial_ended(cx, Remote { conn, addr: peer }, result),
-            Dial::Probe(_) => self.detector.probe_ended(cx, (conn, result)),
+            Dial::Probe(_) => self.detector.probe_ended(cx, conn, result),
             Dial::Notice { to, suspect } => {
-                self.detector.notice_dial_ended(cx, (conn, to, suspect), result);
+                self.detector.notice_dial_ended(cx, conn, to, suspect, result);
             }
             Dial::Sync(peer) => self.sync_rounds.dial_ended(
                 cx,
@@ -216,10 +216,10 @@ impl PeerMachine {
                 result,
             ),
             Dial::Question { to, command } => {
-                self.inspector.dial_ended(cx, (conn, to, command), result);
+                self.inspector.dial_ended(cx, conn, to, command, result);
             }
             Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),
-            Dial::Name(name) => self.seedless.name_answered(cx, (name, result)),
+            Dial::Name(name) => self.seedless.name_answered(cx, name, result),
             Dial::Search(_) => result.iter().for_each(|welcome| self.seedless.found(cx, welcome)),
             Dial::Back(peer) => Reachability::probe_ended(cx, peer, &result),
         }
@@ -277,8 +277,7 @@ impl PeerMachine {
                 Envelope::Call(message),
             ) => self.calls.request_received(cx, Remote { conn, addr: from }, message),
             (Session::QuestionReceived { .. }, Base(Message::Inspection(message))) => {
-                let data = (&mut self.replica, self.gossip.list());
-                inspect::question_received(cx, data, (conn, message))
+                inspect::question_received(cx, &mut self.replica, self.gossip.list(), conn, message)
             }
             _ => Err(Breach),
         };

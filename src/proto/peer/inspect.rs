@@ -118,12 +118,7 @@ impl Inspector {
     }
 
     /// Sends an operator's question to another peer. Returns false if too many are open.
-    pub fn ask(
-        &mut self,
-        cx: &mut Context,
-        command: RequestId,
-        (to, topic): (Addr, Topic),
-    ) -> bool {
+    pub fn ask(&mut self, cx: &mut Context, command: RequestId, to: Addr, topic: Topic) -> bool {
         if self.open.len() >= MAX_QUESTIONS {
             return false;
         }
@@ -135,8 +130,8 @@ impl Inspector {
     }
 
     /// Requests a replica's context for the initial sync. `number` tells the requests apart.
-    pub fn ask_replica(&mut self, cx: &mut Context, (to, number): (Addr, u64)) {
-        if !self.ask(cx, RequestId(OWN_QUESTIONS + number), (to, Topic::Writes)) {
+    pub fn ask_replica(&mut self, cx: &mut Context, to: Addr, number: u64) {
+        if !self.ask(cx, RequestId(OWN_QUESTIONS + number), to, Topic::Writes) {
             cx.report(PeerEvent::ReplicaAnswered { peer: to, context: None });
         }
     }
@@ -145,7 +140,9 @@ impl Inspector {
     pub fn dial_ended(
         &mut self,
         cx: &mut Context,
-        (conn, to, command): (Conn, Addr, RequestId),
+        conn: Conn,
+        to: Addr,
+        command: RequestId,
         result: OpenResult,
     ) {
         match (result, self.open.get(&command)) {
@@ -234,8 +231,10 @@ pub(super) fn holding(
 /// Answers another peer's request for data. Any other message is a breach.
 pub(super) fn question_received(
     cx: &mut Context,
-    (replica, list): (&mut Replication, &MessageList),
-    (conn, message): (Conn, Inspection),
+    replica: &mut Replication,
+    list: &MessageList,
+    conn: Conn,
+    message: Inspection,
 ) -> Result<(), Breach> {
     let topic = match message {
         Inspection::Ask(None) => Topic::Keys,

@@ -135,7 +135,7 @@ impl PeerMachine {
             }
             PeerEvent::MemberGone { peer, record, seed } => {
                 if let Some(seed) = seed.filter(|_| record.status == Status::Dead) {
-                    self.detector.log_death(cx, (seed, peer, &record));
+                    self.detector.log_death(cx, seed, peer, &record);
                 }
                 self.detector.member_gone(&peer, record.incarnation);
                 self.initial_sync.answered(&peer, None);
@@ -192,7 +192,7 @@ impl PeerMachine {
 
             // The store.
             PeerEvent::ReplicaChosen { peer, number } => {
-                self.inspector.ask_replica(cx, (peer, number));
+                self.inspector.ask_replica(cx, peer, number);
             }
             PeerEvent::ReplicaAnswered { peer, context } => {
                 self.initial_sync.answered(&peer, context);
@@ -381,15 +381,19 @@ impl PeerMachine {
             }
             Authority::Nobody => true,
         };
-        self.initial_sync.check(&mut self.cx, (store, self.replica.last_part()), knows_others);
+        self.initial_sync.check(&mut self.cx, store, self.replica.last_part(), knows_others);
     }
 
     /// Checks whether this replica has the data of the others.
     pub(super) fn check_caught_up(&mut self) {
         self.check_initial_sync();
         if self.cx.authority() == Authority::Peers {
-            let parts = (&self.overlay, self.replica.store(), &self.initial_sync);
-            self.seedless.check_caught_up(&mut self.cx, parts);
+            self.seedless.check_caught_up(
+                &mut self.cx,
+                &self.overlay,
+                self.replica.store(),
+                &self.initial_sync,
+            );
         }
     }
 }

@@ -98,7 +98,7 @@ impl Tree {
                 let path = |conn| self.paths.get(&conn).unwrap_or(&unknown);
                 let all =
                     all.map(|(peer, neighbour)| (*peer, neighbour.conn, path(neighbour.conn)));
-                self.choice.choose((cx.me(), cx.now()), (&cx.members, cx.older_hanging()), all)
+                self.choice.choose(cx.me(), cx.now(), &cx.members, cx.older_hanging(), all)
             }
         };
         gossip.set_parent(&mut cx.turn(), position.parent, position.is_root);
@@ -228,8 +228,10 @@ impl ParentChoice {
     /// is the number of older neighbours left out of `neighbours` because they have stalled.
     fn choose<'a>(
         &mut self,
-        (me, now): (Addr, Time),
-        (members, hanging): (&Registry, usize),
+        me: Addr,
+        now: Time,
+        members: &Registry,
+        hanging: usize,
         neighbours: impl Iterator<Item = (Addr, Conn, &'a RootDistance)>,
     ) -> Position {
         let mine = seniority(members, &me);
@@ -322,7 +324,7 @@ mod tests {
         let all: Vec<(u16, RootDistance)> = neighbours.iter().map(distance).collect();
         let all =
             all.iter().map(|(number, distance)| (addr(*number), u64::from(*number), distance));
-        tree.choose((addr(5), Time::default()), (&members, 0), all)
+        tree.choose(addr(5), Time::default(), &members, 0, all)
     }
 
     #[test]

@@ -274,7 +274,8 @@ impl Bootstrap {
     pub fn founders_received(
         &mut self,
         cx: &mut SeedContext<'_>,
-        (seed, stage): (Addr, BootstrapStage),
+        seed: Addr,
+        stage: BootstrapStage,
         records: u64,
         theirs: &[u64],
     ) {

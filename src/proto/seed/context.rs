@@ -143,7 +143,7 @@ impl SeedContext<'_> {
             _ => return,
         };
         let keys = vec![(key, seed.to_string()), ("reason", reason.to_owned())];
-        self.note_change(Severity::Warn, what, (seed, reason), keys);
+        self.note_change(Severity::Warn, what, seed, reason, keys);
     }
 
     /// Logs a refused report of a death.
@@ -159,7 +159,8 @@ impl SeedContext<'_> {
         &mut self,
         severity: Severity,
         what: &'static str,
-        (seed, outcome): (Addr, &str),
+        seed: Addr,
+        outcome: &str,
         keys: Keys,
     ) {
         let is_news = self.log.repeats.should_log(self.turn.now, what, seed, outcome);
@@ -170,7 +171,8 @@ impl SeedContext<'_> {
     pub fn warn_once(
         &mut self,
         what: &'static str,
-        (seed, outcome): (Addr, &str),
+        seed: Addr,
+        outcome: &str,
         keys: impl FnOnce(&Self) -> Keys,
     ) {
         if self.log.repeats.should_log(self.turn.now, what, seed, outcome) {

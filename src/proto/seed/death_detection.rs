@@ -202,7 +202,8 @@ impl Present {
 }
 
 /// The position of a seed among those that probe a member; 0 is the first.
-fn turn_of(peer: &Addr, (index, seeds): (u16, usize)) -> u32 {
+fn turn_of(peer: &Addr, place: (u16, usize)) -> u32 {
+    let (index, seeds) = place;
     let turn = (usize::from(peer.port()) + usize::from(index)) % seeds.max(1);
     u32::try_from(turn).unwrap_or(u32::MAX)
 }
@@ -223,7 +224,8 @@ impl Absences {
     /// report the death.
     fn silent(
         &mut self,
-        (now, suspect_timeout): (Time, Duration),
+        now: Time,
+        suspect_timeout: Duration,
         registry: &Registry,
         messages: impl Iterator<Item = (Addr, Time)>,
         neighbours: impl Fn(&Addr) -> Vec<Addr>,
@@ -496,9 +498,15 @@ impl DeathDetector {
     /// Searches for members that have been silent for too long.
     pub fn find_silent(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
         let of = (cx.electorate.own_index(), cx.electorate.count());
-        let times = (cx.turn.now, cx.electorate.suspect_timeout());
         let (messages, neighbours) = (last_messages(cx), |peer: &Addr| links.neighbours(peer));
-        let silent = self.absences.silent(times, cx.registry, messages, neighbours, of);
+        let silent = self.absences.silent(
+            cx.turn.now,
+            cx.electorate.suspect_timeout(),
+            cx.registry,
+            messages,
+            neighbours,
+            of,
+        );
         self.probes.silent.extend(silent.into_iter().map(|it| (it.peer, it.incarnation)));
         cx.events.push(SeedEvent::ProbesWaiting);
     }
@@ -721,8 +729,14 @@ mod tests {
         let search = |second: u64| {
             let last = NOW + Duration::from_secs(second / 12 * 12);
             let messages = [(peer(3), NOW), (peer(3), last), (peer(6), NOW)].into_iter();
-            let times = (NOW + Duration::from_secs(second), Duration::from_secs(15));
-            let due = absences.silent(times, &registry, messages, &neighbours, (index, 3));
+            let due = absences.silent(
+                NOW + Duration::from_secs(second),
+                Duration::from_secs(15),
+                &registry,
+                messages,
+                &neighbours,
+                (index, 3),
+            );
             due.into_iter().map(move |MemberId { peer, .. }| (second, peer.port() - 6_000))
         };
         (0..seconds).flat_map(search).collect()

@@ -80,10 +80,9 @@ pub(super) struct Electorate {
 }
 
 /// Returns what a seed of `list` signs when it accepts a change in `network`.
-pub(super) fn accept_statement(
-    (network, list): (&str, &SeedList),
-    (peer, incarnation, status, identity): Transition,
-) -> Statement {
+pub(super) fn accept_statement(seeds: (&str, &SeedList), change: Transition) -> Statement {
+    let (network, list) = seeds;
+    let (peer, incarnation, status, identity) = change;
     Statement::new("vote", network, |hash| {
         hash.update(list.number.to_le_bytes());
         hash.update(list.digest());
@@ -245,7 +244,8 @@ impl Electorate {
     /// The identities in those lists stay unverified.
     pub fn accepted_lists(
         &self,
-        (sender, received): (&Addr, Vec<SeedList>),
+        sender: &Addr,
+        received: Vec<SeedList>,
         config: &ConfiguredSeeds,
         trust: ConfigTrust,
     ) -> Vec<SeedList> {
@@ -274,7 +274,7 @@ impl Electorate {
             let before = if count == 0 { network.list() } else { &lists[count - 1] };
             // By sending the list, a seed vouches for it as if it had signed it.
             let vouches = before.contains(sender) && !next.accepts.contains_key(sender);
-            let signed = self.signatures((before, next), &identities) + usize::from(vouches);
+            let signed = self.signatures(before, next, &identities) + usize::from(vouches);
             if !next.follows(before) || signed < before.quorum() {
                 break;
             }
@@ -289,7 +289,7 @@ impl Electorate {
         let mut identities = SortedMap::new();
         for pair in self.network().lists_after(0).windows(2) {
             let [before, next] = pair else { continue };
-            let signed = self.signatures((before, next), &identities);
+            let signed = self.signatures(before, next, &identities);
             if next.follows(before) && signed >= before.quorum() {
                 identities.extend(next.newly_named(before));
             }
@@ -356,7 +356,8 @@ impl Electorate {
     pub fn has_signed_list(
         &self,
         seed: &Addr,
-        (list, signature): (&SeedList, Option<&Signature>),
+        list: &SeedList,
+        signature: Option<&Signature>,
     ) -> bool {
         let statement = || list.statement(&self.network().name);
         !self.is_signing()
@@ -368,7 +369,8 @@ impl Electorate {
     /// for seeds whose identity this seed has not learned directly.
     fn signatures(
         &self,
-        (before, list): (&SeedList, &SeedList),
+        before: &SeedList,
+        list: &SeedList,
         named: &SortedMap<Addr, Identity>,
     ) -> usize {
         let Some(signer) = self.signing.as_ref() else { return 0 };
@@ -436,8 +438,10 @@ impl Electorate {
     pub fn check_record(
         &mut self,
         sender: &Addr,
-        (peer, record): (&Addr, &Record),
-        (quorum, enough): (usize, usize),
+        peer: &Addr,
+        record: &Record,
+        quorum: usize,
+        enough: usize,
     ) -> Proof {
         if !self.is_seed(sender) {
             return Proof::Invalid;
@@ -616,7 +620,7 @@ mod tests {
         let received = vec![first_again.clone(), two.clone(), alone];
         let accepted = |seeds: &[Addr], trust| {
             let config = ConfiguredSeeds { seeds: seeds.to_vec(), written: 5 };
-            electorate.accepted_lists((&seed(1), received.clone()), &config, trust)
+            electorate.accepted_lists(&seed(1), received.clone(), &config, trust)
         };
         let (near, same, none) = (ConfigTrust::Near, ConfigTrust::Same, ConfigTrust::None);
         assert_eq!(accepted(&seeds, same), [], "CONFIG has the list in force");
@@ -640,8 +644,12 @@ mod tests {
         list.accepts = [1, 2, 4].map(|index| (seed(index), Toy(index).sign(&statement))).into();
         let config = electorate.configured();
         for (sender, expected) in [(1, false), (2, false), (3, true)] {
-            let received = (&seed(sender), vec![list.clone()]);
-            let accepted = electorate.accepted_lists(received, &config, ConfigTrust::None);
+            let accepted = electorate.accepted_lists(
+                &seed(sender),
+                vec![list.clone()],
+                &config,
+                ConfigTrust::None,
+            );
             assert_eq!(accepted.len() == 1, expected, "sent by seed {sender}");
         }
     }
@@ -704,11 +712,11 @@ mod tests {
         ];
         for (what, voters, sender, expected) in table {
             let record = record(&join, voters);
-            let proof = signing().check_record(&seed(*sender), (&join.peer, &record), (3, 3));
+            let proof = signing().check_record(&seed(*sender), &join.peer, &record, 3, 3);
             assert_eq!(proof == Proof::Proven, *expected, "{what}");
         }
         let unsigned = record(&join, &[(0, 0), (1, 1), (2, 2)]).unsigned();
-        let proof = plain().check_record(&seed(1), (&join.peer, &unsigned), (3, 3));
+        let proof = plain().check_record(&seed(1), &join.peer, &unsigned, 3, 3);
         assert_eq!(proof, Proof::Proven, "plain links");
     }
 
@@ -732,7 +740,7 @@ mod tests {
         let join = change(ChangeKind::Join);
         let unsigned = record(&join, &[(0, 0), (1, 1), (2, 2)]).unsigned();
         let receive = |electorate: &mut Electorate, sender| {
-            electorate.check_record(&seed(sender), (&join.peer, &unsigned), (3, 3))
+            electorate.check_record(&seed(sender), &join.peer, &unsigned, 3, 3)
         };
         let senders = [1, 1, 2, 2].map(|sender| receive(&mut electorate, sender));
         assert_eq!(senders, [Proof::Unproven; 4]);

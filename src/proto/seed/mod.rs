@@ -564,10 +564,14 @@ impl SeedParts {
                     Base(Message::ToSeed(message)) => {
                         self.peer_message(cx, conn, &session, message)
                     }
-                    Envelope::ToVoter { list, message } => {
-                        let from = (conn, session.peer, session.is_member(cx.registry));
-                        self.claims.peer_message(cx, from, list, message)
-                    }
+                    Envelope::ToVoter { list, message } => self.claims.peer_message(
+                        cx,
+                        conn,
+                        session.peer,
+                        session.is_member(cx.registry),
+                        list,
+                        message,
+                    ),
                     Base(Message::Pong(_)) => {
                         self.judge.connection_changed(cx, &self.deaths, session.peer);
                         Ok(())
@@ -611,9 +615,7 @@ impl SeedParts {
                 self.deaths.report(cx, &report);
                 Ok(())
             }
-            request => {
-                self.requests.request(cx, &self.proposals, (conn, session, is_owner), request)
-            }
+            request => self.requests.request(cx, &self.proposals, conn, session, is_owner, request),
         }
     }
 
@@ -635,21 +637,20 @@ impl SeedParts {
                     return Err(Breach);
                 }
                 if is_seed {
-                    let from = (seed, stage);
-                    self.bootstrap.founders_received(cx, from, count, &founders);
+                    self.bootstrap.founders_received(cx, seed, stage, count, &founders);
                 }
-                self.sync.compare(cx, &self.bootstrap, seed, ((count, digest), stage));
+                self.sync.compare(cx, &self.bootstrap, seed, (count, digest), stage);
             }
             Council::Branches(branches) => {
                 return self.sync.branches_received(cx, &seed, &branches);
             }
             Council::Leaves(leaves) => return self.sync.leaves_received(cx, &seed, &leaves),
             Council::Holdings { leaves, more } => {
-                self.sync.holdings_received(cx, &seed, (leaves, more));
+                self.sync.holdings_received(cx, &seed, leaves, more);
             }
             Council::Records { mut records, wanted, done } => {
                 records.retain(|_| is_seed);
-                self.sync.records_received(cx, seed, records, (&wanted, done));
+                self.sync.records_received(cx, seed, records, &wanted, done);
             }
             _ if !is_seed => {}
             // A vote counts only under the seed list under which it was given. A seed with an older
@@ -662,15 +663,14 @@ impl SeedParts {
             }
             Council::Vote { ballot, accept, reason, known, signature, .. } => {
                 let vote = if accept { Ok(Accept { reason, signature }) } else { Err(reason) };
-                self.proposals.vote_received(cx, (ballot, seed), vote, known);
+                self.proposals.vote_received(cx, ballot, seed, vote, known);
             }
             Council::Commit { ballot, peer, record, decision } => {
-                let committed = (peer, record);
-                self.sync.commit_received(cx, by(ballot), committed, decision);
+                self.sync.commit_received(cx, by(ballot), peer, record, decision);
             }
             Council::Committed { ballot, .. } => self.proposals.acknowledged(cx, ballot, seed),
             Council::Expire { round, records } => {
-                self.sync.expire_received(cx, (seed, round), records);
+                self.sync.expire_received(cx, seed, round, records);
             }
             Council::Expired { round } => self.sync.expired_received(cx, &seed, round),
             Council::Forget(lives) => registry_sync::remove(cx, lives),
@@ -727,7 +727,7 @@ impl SeedParts {
             }
             SeedEvent::Persisted(write) => self.persisted(cx, write),
             SeedEvent::RecordStored { peer, record, ballot, decision } => {
-                self.proposals.record_stored(cx, (peer, record), ballot, decision);
+                self.proposals.record_stored(cx, peer, record, ballot, decision);
             }
             SeedEvent::DeathReported { peer, incarnation } => {
                 let is_under_way =
@@ -824,7 +824,7 @@ impl SeedParts {
         let votes = record.voters.len();
         let (incarnation, status, identity) = (record.incarnation, record.status, record.identity);
         let (is_in_update, flaw) = (self.requests.has_change(&peer), cx.electorate.flaw());
-        let added = cx.registry.add(cx.turn.wall(), (peer, record), is_in_update, flaw);
+        let added = cx.registry.add(cx.turn.wall(), peer, record, is_in_update, flaw);
         if added.merge == Merge::Nothing {
             return;
         }

@@ -415,7 +415,7 @@ mod tests {
         };
         assert_eq!(objection(&fixture, None), Some(Objection::NoMember), "nobody has sent it");
         let member = Record::plain(5, Status::Alive, 1, vec![1, 2]);
-        let proof = fixture.electorate.check_record(&seed(2), (&peer(1), &member), (2, 2));
+        let proof = fixture.electorate.check_record(&seed(2), &peer(1), &member, 2, 2);
         assert_eq!(proof, Proof::Unproven);
         assert_eq!(objection(&fixture, None), None);
         assert_eq!(objection(&fixture, Some(few)), Some(Objection::TooFewReporters(few)));

@@ -200,7 +200,8 @@ impl Paxos {
     pub fn promised(
         &mut self,
         by: Addr,
-        (round, accepted): (Round, Option<(Round, SeedList)>),
+        round: Round,
+        accepted: Option<(Round, SeedList)>,
         in_force: &SeedList,
         renew: impl FnOnce(Vec<Addr>) -> SeedList,
     ) -> Option<Reconfiguration> {
@@ -237,10 +238,11 @@ impl Paxos {
     pub fn accepted(
         &mut self,
         by: Addr,
-        (round, signature): (Round, Option<Signature>),
+        accept: (Round, Option<Signature>),
         in_force: &SeedList,
         ignores_next_quorum: bool,
     ) -> Option<SeedList> {
+        let (round, signature) = accept;
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.round == round)?;
         let accepts = attempt.accepts.as_mut()?;
         accepts.insert(by, signature);
@@ -306,7 +308,7 @@ mod tests {
         let (old, new) = (list(1, &[1, 2, 3]), list(2, &[1, 2, 3, 4]));
         let mut proposer = Paxos::new(7);
         let round = propose(&mut proposer, NOW, new.clone());
-        let mut promised = |port| proposer.promised(seed(port), (round, None), &old, renew);
+        let mut promised = |port| proposer.promised(seed(port), round, None, &old, renew);
         assert_eq!(promised(4), None, "it is no seed yet");
         assert_eq!(promised(1), None);
         assert_eq!(promised(2), Some(Reconfiguration::Accept { round, list: new.clone() }));
@@ -338,9 +340,9 @@ mod tests {
         let earlier = |number| Round { number, by: seed(3) };
         let mut proposer = Paxos::new(7);
         let round = propose(&mut proposer, NOW, ours.clone());
-        proposer.promised(seed(1), (round, Some((earlier(1), ours))), &old, renew);
-        let promise = (round, Some((earlier(2), theirs.clone())));
-        let accept = proposer.promised(seed(2), promise, &old, renew);
+        proposer.promised(seed(1), round, Some((earlier(1), ours)), &old, renew);
+        let accept =
+            proposer.promised(seed(2), round, Some((earlier(2), theirs.clone())), &old, renew);
         assert_eq!(accept, Some(Reconfiguration::Accept { round, list: theirs }));
     }
 
@@ -350,8 +352,13 @@ mod tests {
         for (accepted, proposed) in [(99_000, 99_000), (101_000, 101_000), (5, 100_000)] {
             let mut proposer = Paxos::new(7);
             let round = propose(&mut proposer, NOW, at(100_000));
-            let promise = (round, Some((Round { number: 1, by: seed(2) }, at(accepted))));
-            proposer.promised(seed(1), promise, &list(1, &[1]), renew);
+            proposer.promised(
+                seed(1),
+                round,
+                Some((Round { number: 1, by: seed(2) }, at(accepted))),
+                &list(1, &[1]),
+                renew,
+            );
             assert_eq!(proposer.proposed_list(), Some(&at(proposed)));
         }
     }

@@ -209,7 +209,9 @@ impl PeerRequests {
         &mut self,
         cx: &mut SeedContext<'_>,
         proposals: &Proposals,
-        (conn, session, is_owner): (Conn, &PeerSession, bool),
+        conn: Conn,
+        session: &PeerSession,
+        is_owner: bool,
         message: ToSeed,
     ) -> Result<(), Breach> {
         let (request, is_change) = match message {
@@ -339,8 +341,10 @@ fn send_seed_lists(cx: &mut SeedContext<'_>, conn: Conn, list: u64) {
 fn propose(
     cx: &mut SeedContext<'_>,
     request: RequestId,
-    (kind, at): (ChangeKind, u64),
-    (peer, identity): (Addr, Option<Identity>),
+    kind: ChangeKind,
+    at: u64,
+    peer: Addr,
+    identity: Option<Identity>,
     incarnation: Incarnation,
 ) {
     let change = Change { kind, peer, incarnation, at, reporters: Vec::new(), identity };
@@ -381,7 +385,7 @@ fn register(
     // choose their neighbours by that time.
     let joined = known.filter(|known| known.status == Status::Alive).map(|known| known.at);
     let at = joined.unwrap_or(cx.turn.wall().millis());
-    propose(cx, request, (ChangeKind::Join, at), (peer, identity), incarnation);
+    propose(cx, request, ChangeKind::Join, at, peer, identity, incarnation);
 }
 
 fn leave(
@@ -399,7 +403,7 @@ fn leave(
     let same = known.filter(|known| known.incarnation == incarnation);
     let identity = same.map_or(identity, |known| known.identity);
     let at = cx.turn.wall().millis();
-    propose(cx, request, (ChangeKind::Leave, at), (peer, identity), incarnation);
+    propose(cx, request, ChangeKind::Leave, at, peer, identity, incarnation);
 }
 
 #[cfg(test)]

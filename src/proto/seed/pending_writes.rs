@@ -51,7 +51,8 @@ pub(super) enum PendingWrite {
 
 impl PendingWrite {
     /// A record for which no ballot waits.
-    pub fn record((peer, record): (Addr, Record)) -> Self {
+    pub fn record(entry: (Addr, Record)) -> Self {
+        let (peer, record) = entry;
         PendingWrite::Record { peer, record, ballot: None, decision: None }
     }
 

@@ -220,7 +220,8 @@ impl Proposals {
     pub fn vote_received(
         &mut self,
         cx: &mut SeedContext<'_>,
-        (ballot, voter): (u64, Addr),
+        ballot: u64,
+        voter: Addr,
         vote: Vote,
         known: Incarnation,
     ) {
@@ -309,7 +310,8 @@ impl Proposals {
     pub fn record_stored(
         &mut self,
         cx: &mut SeedContext<'_>,
-        (peer, record): (Addr, Record),
+        peer: Addr,
+        record: Record,
         BallotId { proposer, ballot }: BallotId,
         decision: Option<Box<Decision>>,
     ) {
@@ -625,8 +627,13 @@ mod tests {
 
         fn accept(&mut self, ballot: u64, voter: u16) {
             let vote = Ok(Accept { reason: "yes".to_owned(), signature: None });
-            let of = (ballot, seed(voter));
-            self.proposals.vote_received(&mut self.fixture.context(NOW), of, vote, 0);
+            self.proposals.vote_received(
+                &mut self.fixture.context(NOW),
+                ballot,
+                seed(voter),
+                vote,
+                0,
+            );
         }
 
         fn acknowledge(&mut self, ballot: u64, by: u16) {

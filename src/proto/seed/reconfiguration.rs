@@ -226,7 +226,7 @@ impl SeedListChanges {
     fn warn_of_config(&self, cx: &mut SeedContext<'_>, what: &'static str, advice: &str) {
         let in_force = Addr::join(cx.electorate.seeds());
         let outcome = format!("{in_force} {advice}");
-        cx.warn_once(what, (cx.electorate.me(), &outcome), |cx| {
+        cx.warn_once(what, cx.electorate.me(), &outcome, |cx| {
             vec![
                 ("number", cx.electorate.list().number.to_string()),
                 ("in-force", in_force),
@@ -334,7 +334,7 @@ impl SeedListChanges {
         let (missing, why): (Vec<Addr>, Vec<String>) =
             unconnected.map(|(seed, why)| (seed, format!("{seed}: {why}"))).unzip();
         let missing = Addr::join(&missing);
-        cx.warn_once("no quorum of seeds", (cx.electorate.me(), &missing), |cx| {
+        cx.warn_once("no quorum of seeds", cx.electorate.me(), &missing, |cx| {
             vec![
                 ("reached", cx.connections.connected().to_string()),
                 ("quorum", cx.electorate.network().quorum().to_string()),
@@ -386,7 +386,7 @@ impl SeedListChanges {
         } else {
             ConfigTrust::None
         };
-        let accepted = cx.electorate.accepted_lists((seed, lists.clone()), config, trust);
+        let accepted = cx.electorate.accepted_lists(seed, lists.clone(), config, trust);
         if !accepted.is_empty() {
             cx.persist(vec![PendingWrite::Lists(accepted)]);
         } else if bootstrap.gives_way_to(cx, &config.seeds, seed, &lists) {
@@ -394,7 +394,7 @@ impl SeedListChanges {
         } else if newest > network.told_number() {
             let reason = "no quorum of known seeds has signed it; write the seeds in force into CONFIG, \
                           and start with an empty data directory";
-            cx.warn_once("seed list refused", (*seed, reason), |_| {
+            cx.warn_once("seed list refused", *seed, reason, |_| {
                 vec![
                     ("from", seed.to_string()),
                     ("number", newest.to_string()),
@@ -407,8 +407,7 @@ impl SeedListChanges {
     /// Adopts the forced lists for which this seed has given up its network. Other empty seeds may
     /// still send the earlier list.
     pub fn take_forced(&self, cx: &mut SeedContext<'_>, seed: &Addr, lists: Vec<SeedList>) {
-        let received = (seed, lists);
-        let lists = cx.electorate.accepted_lists(received, &self.config.read, ConfigTrust::Near);
+        let lists = cx.electorate.accepted_lists(seed, lists, &self.config.read, ConfigTrust::Near);
         cx.persist(vec![PendingWrite::Lists(lists)]);
     }
 
@@ -487,7 +486,8 @@ impl SeedListChanges {
 
     /// Sends a request to all seeds that have not answered it. The other seeds get it only once the
     /// round is on this seed's disk.
-    fn ask(&mut self, cx: &mut SeedContext<'_>, (question, answered): PaxosQuestion) {
+    fn ask(&mut self, cx: &mut SeedContext<'_>, asked: PaxosQuestion) {
+        let (question, answered) = asked;
         if self.paxos.is_round_durable() {
             let others = cx.connections.seeds_and_candidates();
             let others: Vec<Addr> = others.filter(|seed| !answered.contains(seed)).collect();
@@ -534,7 +534,7 @@ impl SeedListChanges {
         };
         if round.number > greatest_round(&cx.turn) {
             let reason = "the two clocks are decades apart: look at them".to_owned();
-            self.decline(cx, seed, (number, round), Ok(reason));
+            self.decline(cx, seed, number, round, Ok(reason));
             return;
         }
         // Only seeds may propose. Over plain links that cannot be checked, because any process may
@@ -546,7 +546,7 @@ impl SeedListChanges {
         let result = match question {
             Reconfiguration::Accept { list, .. } => {
                 if let Some(reason) = self.objection(cx, &list) {
-                    self.decline(cx, seed, (number, round), Ok(reason));
+                    self.decline(cx, seed, number, round, Ok(reason));
                     return;
                 }
                 let signature = cx.electorate.sign_list(&list);
@@ -570,7 +570,7 @@ impl SeedListChanges {
                 let (state, answer) = (Box::new(state), Box::new(answer));
                 cx.persist(vec![PendingWrite::Acceptor { state, to: seed, answer }]);
             }
-            Err(promised) => self.decline(cx, seed, (number, round), Err(promised)),
+            Err(promised) => self.decline(cx, seed, number, round, Err(promised)),
         }
     }
 
@@ -579,7 +579,8 @@ impl SeedListChanges {
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: Addr,
-        (list, round): (u64, Round),
+        list: u64,
+        round: Round,
         why: Result<String, Round>,
     ) {
         let (reason, promised) = match why {
@@ -605,7 +606,7 @@ impl SeedListChanges {
             Reconfiguration::Promise { round, accepted, .. } => {
                 let (in_force, now) = (cx.electorate.list(), cx.turn.wall().millis());
                 let renew = |seeds| cx.electorate.next_list(now, seeds);
-                let question = self.paxos.promised(seed, (round, accepted), in_force, renew);
+                let question = self.paxos.promised(seed, round, accepted, in_force, renew);
                 let is_first = seed == cx.electorate.me() && self.paxos.round_persisted(round);
                 if let Some(question) = question {
                     self.ask(cx, (question, SortedSet::new()));
@@ -639,7 +640,7 @@ impl SeedListChanges {
         seed: Addr,
         accept: (Round, Option<Signature>),
     ) {
-        let is_signed = |list| cx.electorate.has_signed_list(&seed, (list, accept.1.as_ref()));
+        let is_signed = |list| cx.electorate.has_signed_list(&seed, list, accept.1.as_ref());
         if !self.paxos.proposed_list().is_none_or(is_signed) {
             return; // other seeds could not verify this accept
         }
@@ -723,7 +724,7 @@ fn note_delay(cx: &mut SeedContext<'_>, next: &SeedList, by: Addr, reason: &str)
         ("reason", reason.to_owned()),
     ];
     let severity = if reason == CONFIG_LACKS { Severity::Warn } else { Severity::Info };
-    cx.note_change(severity, "seed list waits", (by, reason), keys);
+    cx.note_change(severity, "seed list waits", by, reason, keys);
 }
 
 /// Sends a caller the lists that it lacks.

@@ -343,7 +343,8 @@ impl RegistrySync {
         cx: &mut SeedContext<'_>,
         bootstrap: &Bootstrap,
         seed: Addr,
-        (held, stage): (Held, BootstrapStage),
+        held: Held,
+        stage: BootstrapStage,
     ) {
         let is_seed = cx.electorate.is_seed(&seed);
         if is_seed {
@@ -408,7 +409,8 @@ impl RegistrySync {
         &mut self,
         cx: &mut SeedContext<'_>,
         seed: &Addr,
-        (leaves, more): (Fingerprints, bool),
+        leaves: Fingerprints,
+        more: bool,
     ) {
         let (lacking, wanted) = self.tree.compare_records(cx.registry, leaves);
         send_records(cx, seed, lacking, wanted, (!more).then_some(cx.voting.stage));
@@ -421,7 +423,8 @@ impl RegistrySync {
         cx: &mut SeedContext<'_>,
         seed: Addr,
         mut records: Vec<(Addr, Record)>,
-        (wanted, done): (&Fingerprints, Option<BootstrapStage>),
+        wanted: &Fingerprints,
+        done: Option<BootstrapStage>,
     ) {
         // Records that are on this disk already need no write.
         records.retain(|(peer, record)| cx.registry.get(peer) != Some(record));
@@ -450,7 +453,8 @@ impl RegistrySync {
         &mut self,
         cx: &mut SeedContext<'_>,
         ballot: BallotId,
-        (peer, record): (Addr, Record),
+        peer: Addr,
+        record: Record,
         decision: Box<Decision>,
     ) {
         let is_its_own = decision.change.peer == peer && decision.proposer == ballot.proposer;
@@ -500,7 +504,8 @@ impl RegistrySync {
     pub fn expire_received(
         &mut self,
         cx: &mut SeedContext<'_>,
-        (seed, round): (Addr, u64),
+        seed: Addr,
+        round: u64,
         records: Vec<(Addr, Record)>,
     ) {
         let all = records.len();
@@ -619,7 +624,7 @@ fn proven(
         let ends_unknown = record.status != Status::Alive && cx.registry.get(peer).is_none();
         let others = cx.electorate.count().saturating_sub(1).max(1);
         let enough = if ends_unknown { enough.min(others) } else { enough };
-        let reason = match cx.electorate.check_record(&seed, (peer, record), (quorum, enough)) {
+        let reason = match cx.electorate.check_record(&seed, peer, record, quorum, enough) {
             Proof::Proven => return true,
             Proof::Unproven => {
                 is_all = false;
@@ -635,7 +640,7 @@ fn proven(
         if is_assumed {
             cx.turn.note(Severity::Debug, "commit refused", keys);
         } else {
-            cx.note_change(Severity::Warn, "commit refused", (seed, reason), keys);
+            cx.note_change(Severity::Warn, "commit refused", seed, reason, keys);
         }
         false
     });

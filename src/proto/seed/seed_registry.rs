@@ -139,7 +139,8 @@ impl SeedRegistry {
     pub fn add(
         &mut self,
         now: Time,
-        (peer, record): (Addr, Record),
+        peer: Addr,
+        record: Record,
         is_in_update: bool,
         flaw: Flaw,
     ) -> Added {
@@ -286,12 +287,12 @@ mod tests {
         };
         let new = addr(9_999);
         assert_eq!((listed(&mut registry, addr(7)), listed(&mut registry, new)), (Some(9), None));
-        registry.add(NOW, (new, record(1, Status::Alive)), false, Flaw::default());
+        registry.add(NOW, new, record(1, Status::Alive), false, Flaw::default());
         let earlier = Record::plain(1, Status::Alive, 5, vec![0]);
-        registry.add(NOW, (addr(7), earlier), true, Flaw::default());
+        registry.add(NOW, addr(7), earlier, true, Flaw::default());
         let unchanged = (listed(&mut registry, addr(7)), listed(&mut registry, new));
         assert_eq!(unchanged, (Some(9), None), "the update brings both");
-        registry.add(NOW, (addr(7), record(1, Status::Alive)), false, Flaw::default());
+        registry.add(NOW, addr(7), record(1, Status::Alive), false, Flaw::default());
         assert_eq!(
             (listed(&mut registry, addr(7)), listed(&mut registry, new)),
             (Some(1), Some(1))
@@ -303,9 +304,9 @@ mod tests {
         let mut registry = SeedRegistry::default();
         assert_eq!(registry.list().len(), 1, "an empty list is one empty frame");
         let joined = record(1, Status::Alive);
-        registry.add(NOW, (addr(1), joined.clone()), false, Flaw::None);
+        registry.add(NOW, addr(1), joined.clone(), false, Flaw::None);
         assert_eq!(&*registry.list()[0].0, [(addr(1), joined)]);
-        registry.add(NOW, (addr(1), record(1, Status::Dead)), false, Flaw::None);
+        registry.add(NOW, addr(1), record(1, Status::Dead), false, Flaw::None);
         assert!(registry.drop_record(NOW, addr(1), 1) && !registry.drop_record(NOW, addr(1), 1));
         assert!(registry.list()[0].0.is_empty());
     }
@@ -315,8 +316,7 @@ mod tests {
         let addr = |text: &str| text.parse::<Addr>().unwrap();
         let mut registry = SeedRegistry::default();
         let mut set = |peer: &str, incarnation, status| {
-            let record = (addr(peer), record(incarnation, status));
-            registry.add(NOW, record, false, Flaw::None);
+            registry.add(NOW, addr(peer), record(incarnation, status), false, Flaw::None);
             ["10.0.0.1:9", "[::ffff:10.0.0.1]:9", "[2001:db8::7]:9", "[2001:db8:0:1::7]:9"]
                 .map(|peer| registry.members_of_source(&addr(peer)))
         };

@@ -139,7 +139,8 @@ impl Keys {
         self.written.iter()
     }
 
-    fn set(&mut self, (key, versions): (Arc<str>, Vec<Version>)) {
+    fn set(&mut self, entry: (Arc<str>, Vec<Version>)) {
+        let (key, versions) = entry;
         let before = if versions.is_empty() {
             self.deleted.insert(key.clone());
             self.written.remove(&key)

@@ -216,7 +216,7 @@ impl Replication {
     fn serve_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
         let feed = self.feeds.links.get_mut(&conn);
         if let Some(bytes) = feed.and_then(|feed| feed.offered.take()) {
-            let has_more = self.send_lacking(turn, conn, (theirs, None), bytes);
+            let has_more = self.send_lacking(turn, conn, theirs, None, bytes);
             let feed = self.feeds.links.entry(conn).or_default();
             feed.is_behind = has_more != Some(false);
             if feed.accepted_with.replace(theirs.total()) == Some(theirs.total()) {

@@ -621,7 +621,7 @@ fn remote_writes_are_exempt_from_quota_and_key_length() {
     let long = "k".repeat(MAX_KEY);
     for key in ["k", &long] {
         let (write, _) = other.put(NOW, key, value(json!(1)), None);
-        assert!(stage.hear(StoreSync::Write(write).into()));
+        assert!(stage.hear(StoreSync::Write(write)));
         assert_eq!(stage.replica.store.get(key).len(), 1);
     }
     let turn = &mut PeerTurn { now: NOW, ahead: 0, effects: &mut stage.effects };
@@ -630,5 +630,5 @@ fn remote_writes_are_exempt_from_quota_and_key_length() {
     stage.replica.on_request(turn, 2, relayed, None, &TestReplica::paths());
     assert_eq!(stage.replica.store.get("short").len(), 1);
     let (write, _) = other.put(NOW, &format!("{long}k"), value(json!(1)), None);
-    assert!(!stage.hear(StoreSync::Write(write).into()), "no peer lets a client write that");
+    assert!(!stage.hear(StoreSync::Write(write)), "no peer lets a client write that");
 }

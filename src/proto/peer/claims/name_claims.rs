@@ -403,8 +403,13 @@ impl NameClaims {
         let first = self.waiting.front();
         let is_hurried =
             first.is_some_and(|first| first.wait_until <= now) && self.attempt.is_none();
-        let first = (first.and_then(|first| first.ticket), is_hurried);
-        let ticket = self.ticket.update(cx, &self.name, first, common.flaw);
+        let ticket = self.ticket.update(
+            cx,
+            &self.name,
+            first.and_then(|first| first.ticket),
+            is_hurried,
+            common.flaw,
+        );
         let deadlines =
             self.waiting.iter().flat_map(|waiter| [waiter.wait_until, waiter.answer_by]);
         let deadlines = deadlines.filter(|at| now < *at);

@@ -112,7 +112,8 @@ impl OwnTicket {
         &mut self,
         cx: &mut Context,
         name: &Arc<str>,
-        (ticket, is_hurried): (Option<Ticket>, bool),
+        ticket: Option<Ticket>,
+        is_hurried: bool,
         flaw: ClaimFlaw,
     ) -> Option<Time> {
         let wait = |ticket, stands| ToVoter::Wait { name: Arc::clone(name), ticket, stands };

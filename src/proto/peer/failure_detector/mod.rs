@@ -295,7 +295,7 @@ impl FailureDetector {
     }
 
     /// Handles the end of a probe.
-    pub fn probe_ended(&mut self, cx: &mut Context, (conn, result): (Conn, OpenResult)) {
+    pub fn probe_ended(&mut self, cx: &mut Context, conn: Conn, result: OpenResult) {
         match self.probes.ended(cx, conn, result) {
             Some(Outcome::Alive(probe, welcome)) => {
                 let peer = probe.peer;
@@ -494,7 +494,9 @@ impl FailureDetector {
     pub fn notice_dial_ended(
         &mut self,
         cx: &mut Context,
-        (conn, to, suspect): (Conn, Addr, Addr),
+        conn: Conn,
+        to: Addr,
+        suspect: Addr,
         result: OpenResult,
     ) {
         match result {
@@ -879,7 +881,7 @@ impl FailureDetector {
 
     /// Logs a death that the seeds have committed. Uses debug level unless this peer was the dead
     /// peer's neighbour or helped to detect the death.
-    pub fn log_death(&self, cx: &mut Context, (seed, peer, record): (Addr, Addr, &Record)) {
+    pub fn log_death(&self, cx: &mut Context, seed: Addr, peer: Addr, record: &Record) {
         let suspected = self.suspicions.get(&peer);
         let suspected = suspected.filter(|s| s.incarnation <= record.incarnation);
         let is_own = |s: &Suspicion| !s.asked || s.reported.is_some() || !cx.is_large();

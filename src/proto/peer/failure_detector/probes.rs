@@ -231,8 +231,13 @@ impl Probes {
             return None;
         }
         let detection = &cx.config.detection;
-        let times = (detection.ping_interval, detection.suspect_timeout);
-        match self.failed(cx.now(), &probe, &error, times) {
+        match self.failed(
+            cx.now(),
+            &probe,
+            &error,
+            detection.ping_interval,
+            detection.suspect_timeout,
+        ) {
             ProbeFailure::Repeat => self.open(
                 cx,
                 MemberId { peer, incarnation: probe.incarnation },
@@ -254,7 +259,8 @@ impl Probes {
         now: Time,
         probe: &Probe,
         error: &OpenError,
-        (ping_interval, suspect_timeout): (Duration, Duration),
+        ping_interval: Duration,
+        suspect_timeout: Duration,
     ) -> ProbeFailure {
         let hard = *error != OpenError::TimedOut;
         let expected = probe.is_failure_expected();
@@ -345,7 +351,7 @@ mod tests {
     #[test]
     fn a_failed_probe_is_classified_by_its_error() {
         let peer = ([127, 0, 0, 1], 6000).into();
-        let times = (Duration::from_secs(5), Duration::from_secs(15));
+        let (interval, timeout) = (Duration::from_secs(5), Duration::from_secs(15));
         let start = Time::from_millis(60_000);
         let notice = Reason::Notice { conn: 1, from: peer, incarnation: 1 };
         let (unreachable, silent) = (OpenError::Unreachable, OpenError::TimedOut);
@@ -360,17 +366,17 @@ mod tests {
             (Reason::LinkLost, false, false, unreachable.clone(), hard),
             (notice, false, false, unreachable.clone(), hard),
             (Reason::NotLinked, true, false, unreachable, hard),
-            (Reason::Drawn, false, false, silent.clone(), ProbeFailure::Later(start + times.0)),
+            (Reason::Drawn, false, false, silent.clone(), ProbeFailure::Later(start + interval)),
             (Reason::LinkLost, false, false, silent.clone(), soft),
             (Reason::Suspected, false, false, silent.clone(), soft),
             (notice, false, true, silent, ProbeFailure::Repeat),
         ];
         for (reason, second, slept, error, expected) in table {
             let mut probes = Probes::default();
-            probes.mark_awake(if slept { start + times.0 } else { Time::default() });
+            probes.mark_awake(if slept { start + interval } else { Time::default() });
             let probe = probe(peer, reason, start, second);
             assert_eq!(
-                probes.failed(start, &probe, &error, times),
+                probes.failed(start, &probe, &error, interval, timeout),
                 expected,
                 "{probe:?}, {error:?}"
             );
@@ -392,18 +398,23 @@ mod tests {
     #[test]
     fn a_silent_member_is_suspected_after_the_suspect_timeout() {
         let peer = ([127, 0, 0, 1], 6000).into();
-        let times = (Duration::from_secs(5), Duration::from_secs(12));
         let (start, mut probes) = (Time::from_millis(60_000), Probes::default());
         let (mut now, mut count) = (start, 0);
         let end = loop {
             count += 1;
             let probe = probe(peer, Reason::Drawn, now, false);
-            match probes.failed(now, &probe, &OpenError::TimedOut, times) {
+            match probes.failed(
+                now,
+                &probe,
+                &OpenError::TimedOut,
+                Duration::from_secs(5),
+                Duration::from_secs(12),
+            ) {
                 ProbeFailure::Later(next) => now = next,
                 other => break other,
             }
         };
         assert_eq!(end, ProbeFailure::NotFound { hard: false });
-        assert_eq!((now, count), (start + times.1, 4));
+        assert_eq!((now, count), (start + Duration::from_secs(12), 4));
     }
 }

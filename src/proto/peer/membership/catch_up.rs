@@ -135,7 +135,8 @@ impl CatchUp {
     pub fn progress(
         &mut self,
         now: Time,
-        (me, members): (Addr, &Registry),
+        me: Addr,
+        members: &Registry,
         store: &StoreState,
         around: Surroundings,
     ) -> Progress {
@@ -218,7 +219,7 @@ mod tests {
             let mut all = members(others);
             all.merge(me, record(8, Status::Alive, 1));
             let progress =
-                catch_up.progress(NOW + *after, (me, &all), &store, around(*linked, false));
+                catch_up.progress(NOW + *after, me, &all, &store, around(*linked, false));
             assert_eq!(progress, *expected, "{what}");
             assert_eq!(catch_up.is_done(), *expected == caught_up, "{what}");
         }
@@ -234,7 +235,7 @@ mod tests {
         assert_eq!(catch_up.contacts_to_call(me, &all), [running]);
         assert!(catch_up.contacts_to_call(running, &all).is_empty(), "it is not the oldest");
         let progress = |catch_up: &mut CatchUp, all: &Registry| {
-            catch_up.progress(NOW + LOOK, (me, all), &store, around(true, true))
+            catch_up.progress(NOW + LOOK, me, all, &store, around(true, true))
         };
         assert_eq!(progress(&mut catch_up, &all), Progress::Waits);
         catch_up.mark_tried(&running);

@@ -662,16 +662,16 @@ impl Seedless {
     }
 
     /// Handles the result of probing a host name.
-    pub fn name_answered(&mut self, cx: &mut Context, (name, result): (Addr, OpenResult)) {
+    pub fn name_answered(&mut self, cx: &mut Context, name: Addr, result: OpenResult) {
         match result {
-            Ok(welcome) if welcome.from.is_for_peers() => self.name_found(cx, (name, &welcome)),
+            Ok(welcome) if welcome.from.is_for_peers() => self.name_found(cx, name, &welcome),
             Ok(_) => {}
             Err(error) => self.name_not_found(cx, name, &error),
         }
         cx.report(PeerEvent::WaitForPeersEnded);
     }
 
-    fn name_found(&mut self, cx: &mut Context, (name, welcome): (Addr, &Welcome)) {
+    fn name_found(&mut self, cx: &mut Context, name: Addr, welcome: &Welcome) {
         let peer = welcome.from;
         // Wait for this contact's list, unless it is a neighbour and so sends its list anyway.
         if self.names.found(name, peer)
@@ -722,7 +722,7 @@ impl Seedless {
             OpenError::Unresolved => Severity::Warn,
             _ => Severity::Info,
         };
-        cx.log_reason(severity, ("named peer not found", "name", name), error.to_string());
+        cx.log_reason(severity, "named peer not found", "name", name, error.to_string());
     }
 
     // Commands of an operator.
@@ -807,7 +807,9 @@ impl Seedless {
     pub fn check_caught_up(
         &mut self,
         cx: &mut Context,
-        (overlay, store, initial_sync): (&Overlay, &StoreState, &InitialSync),
+        overlay: &Overlay,
+        store: &StoreState,
+        initial_sync: &InitialSync,
     ) {
         let is_calling = cx.connections.dialled_links() > 0 || initial_sync.is_asking();
         if self.catch_up.is_done() || initial_sync.is_under_way() && is_calling {
@@ -816,7 +818,7 @@ impl Seedless {
         let me = cx.me();
         let silent = self.catch_up.contacts_to_call(me, &cx.members);
         let around = self.surroundings(cx);
-        let progress = self.catch_up.progress(cx.now(), (me, &cx.members), store, around);
+        let progress = self.catch_up.progress(cx.now(), me, &cx.members, store, around);
         for peer in silent {
             // A contact whose dial just failed is retried only after its cooldown.
             if !overlay.is_avoided(cx.now(), &peer) {

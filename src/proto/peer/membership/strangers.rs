@@ -200,7 +200,7 @@ pub(super) fn origin(cx: &Context, store: &StoreState, contacts: Contacts) -> Op
 pub fn log_refusal(cx: &mut Context, from: Addr, origin: &Origin) {
     if matches!(origin, Origin::Founded { .. }) && cx.allow_line_about(&from) {
         let reason = "the caller belongs to another network, which had a member at this address";
-        cx.log_reason(Severity::Info, ("link refused", "from", from), reason.to_owned());
+        cx.log_reason(Severity::Info, "link refused", "from", from, reason.to_owned());
     }
 }
 

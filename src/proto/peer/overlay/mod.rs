@@ -633,8 +633,13 @@ impl Overlay {
 /// Nothing else would show the cause.
 fn log_foreign(cx: &mut Context, peer: Addr, reason: Refused) {
     if reason.is_of_a_stranger() {
-        let subject = ("peer refused the link", "peer", peer);
-        cx.log_reason(Severity::Warn, subject, reason.words().to_owned());
+        cx.log_reason(
+            Severity::Warn,
+            "peer refused the link",
+            "peer",
+            peer,
+            reason.words().to_owned(),
+        );
     }
 }
 

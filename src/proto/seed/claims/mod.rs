@@ -116,7 +116,9 @@ impl ClaimVotes {
     pub fn peer_message(
         &mut self,
         cx: &mut SeedContext<'_>,
-        (conn, peer, is_member): (Conn, Addr, bool),
+        conn: Conn,
+        peer: Addr,
+        is_member: bool,
         list: u64,
         message: ToVoter,
     ) -> Result<(), Breach> {
@@ -149,7 +151,7 @@ impl ClaimVotes {
                     self.opens = now + OPENING;
                 }
                 let is_ready = may_vote && !is_stalled && is_entitled;
-                self.wait(cx, &name, (ticket, peer, conn), (stands, is_ready));
+                self.wait(cx, &name, (ticket, peer, conn), stands, is_ready);
             }
             ToVoter::Request(request) => {
                 let decision = match self.names.get(&request.name).and_then(NameVotes::voted) {
@@ -176,9 +178,11 @@ impl ClaimVotes {
         &mut self,
         cx: &mut SeedContext<'_>,
         name: &Arc<str>,
-        (ticket, peer, conn): (Ticket, Addr, Conn),
-        (stands, mut is_ready): (bool, bool),
+        waiter: (Ticket, Addr, Conn),
+        stands: bool,
+        mut is_ready: bool,
     ) {
+        let (ticket, peer, conn) = waiter;
         let rank = (ticket, peer, conn);
         if !stands || !is_ready {
             self.lines.leave(name, rank);

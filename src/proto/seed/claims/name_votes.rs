@@ -200,7 +200,8 @@ impl NameVotes {
     }
 
     /// Takes over the vote of another seed. Returns whether it has to be written.
-    pub fn adopt(&mut self, now: Time, (holder, token): (Addr, u64), expires: Time) -> bool {
+    pub fn adopt(&mut self, now: Time, claim: (Addr, u64), expires: Time) -> bool {
+        let (holder, token) = claim;
         if expires <= now || token <= self.ended {
             return false;
         }

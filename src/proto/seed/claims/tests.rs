@@ -24,7 +24,7 @@ impl Stage {
     fn give(&mut self, (from, conn): (u16, Conn), message: ToVoter) {
         let list = self.fixture.electorate.network().told_number();
         let mut cx = self.fixture.context(NOW);
-        self.votes.peer_message(&mut cx, (conn, peer(from), true), list, message).unwrap();
+        self.votes.peer_message(&mut cx, conn, peer(from), true, list, message).unwrap();
     }
 
     /// Requests a vote, and returns the answer if it needs no write.

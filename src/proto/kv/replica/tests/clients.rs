@@ -136,7 +136,7 @@ fn changes_are_reported_once_durable_and_only_while_watched() {
     assert!(stage.told().is_empty(), "a crash could still undo it");
     stage.persisted();
     let theirs = writes(1).remove(0);
-    assert!(stage.hear(StoreSync::Write(theirs).into()));
+    assert!(stage.hear(StoreSync::Write(theirs)));
     stage.persisted();
     stage.ask(Request::delete("mine"), None).unwrap();
     let one = |key: &str, value| (0, vec![(key.to_owned(), value)]);
@@ -158,7 +158,7 @@ fn a_large_change_reports_its_last_keys_and_the_number_missed() {
             _ => None,
         });
         theirs.effects.clear();
-        theirs.hear(ask.expect("it asks for the next part").into());
+        theirs.hear(ask.expect("it asks for the next part"));
         for effect in theirs.effects.drain(..) {
             if let Effect::Send { message, .. } = effect {
                 assert!(stage.hear(message));

@@ -105,7 +105,7 @@ fn a_repair_carries_the_whole_time_to_live_and_then_the_time_that_is_left() {
     stage.put("session", value(json!("on")).with_ttl(TTL));
     stage.pass(TTL / 3);
     stage.effects.clear();
-    stage.hear(StoreSync::Context { context: VersionVector::new(), answer: false }.into());
+    stage.hear(StoreSync::Context { context: VersionVector::new(), answer: false });
     let ttls = stage.effects.iter().find_map(|effect| match effect {
         Effect::Send {
             message: Envelope::Base(Message::StoreSync(it @ StoreSync::Writes(_))),
@@ -118,7 +118,7 @@ fn a_repair_carries_the_whole_time_to_live_and_then_the_time_that_is_left() {
     let mut writer = StoreState::new("127.0.0.1:2@7".into());
     let write = Write::clone(&writer.put(NOW, "session", value(json!("on")), None).0);
     let (mut message, mut other) = (StoreSync::Write(Arc::new(write)), TestReplica::new());
-    assert!(message.set_ttls(ttls.unwrap()) && other.hear(message.into()));
+    assert!(message.set_ttls(ttls.unwrap()) && other.hear(message));
     let value = &other.replica.store().get("session")[0].value;
     assert_eq!((value.ttl(), value.deadline()), (Some(TTL), Some(NOW + TTL * 2 / 3)));
 }

@@ -239,5 +239,5 @@ fn log_unreachable(cx: &mut Context, seed: Addr, error: &OpenError) {
         OpenError::Unresolved => (Severity::Warn, "seed not reached"),
         _ => (Severity::Debug, "seed not reached"),
     };
-    cx.log_reason(severity, (what, "seed", seed), error.to_string());
+    cx.log_reason(severity, what, "seed", seed, error.to_string());
 }

@@ -321,7 +321,7 @@ impl SeedClient {
         if matches!(request, SeedRequest::Register(_)) {
             self.requests.connections.set_refusal(&seed, Some(reason.clone()));
         }
-        cx.log_reason(severity, (what, "seed", seed), reason);
+        cx.log_reason(severity, what, "seed", seed, reason);
         // If the seed knows this incarnation or a later one, register again with a higher
         // incarnation.
         let is_outdated = known >= cx.own.incarnation() && may_exceed(known, cx.wall());
