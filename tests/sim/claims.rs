@@ -142,7 +142,7 @@ fn a_network_without_claims_and_tags_sends_no_messages_about_them() {
     world.run_for(Duration::from_secs(60));
     let words = world.trace.words();
     assert!(words.contains("Council(Compare"), "the log has the messages");
-    for kind in ["Claims(", "Tags(", "Calls("] {
+    for kind in ["Claims(", "ToVoter", "ToClaimant", "Tags(", "Call("] {
         assert!(!words.contains(kind), "{kind}");
     }
 }
@@ -273,7 +273,9 @@ fn a_rival_waits_quietly_with_an_even_number_of_seeds() {
     compete(&mut world, &peers[1..]);
     world.run_for(LEASE);
     // Each of five tickets a second is in the log as two seeds are sent it, and as they receive it.
-    let requests = world.trace.words().matches("Claims(Request { name: \"job\", token: 0,").count();
+    let requests =
+        ["message: Wait {", "message: Read {"].map(|it| world.trace.words().matches(it).count());
+    let requests: usize = requests.iter().sum();
     assert!((1..=110).contains(&requests), "{requests}");
 }
 
@@ -440,7 +442,7 @@ fn a_lookup_never_names_a_candidate_that_has_the_vote_of_one_seed() {
         wait(&mut world, peers[0], MINUTE);
         // The candidate is cut off from two seeds just after its turn.
         world.trace.in_words();
-        while !world.trace.words().contains("lease: 60000") {
+        while !world.trace.words().contains("lease: 60s") {
             world.run_for(Duration::from_micros(100));
         }
         world.cut_between(1 << peers[0], 1 << seeds[1] | 1 << seeds[2]);
@@ -489,7 +491,9 @@ fn released_names_cost_nothing_and_a_full_table_is_reported() {
     let before = world.trace.words().len();
     world.run_for(MINUTE);
     let words = world.trace.words();
-    let mut lines = words[before..].lines().filter(|line| line.contains("Claims(")).peekable();
+    let is_of_claims =
+        |line: &&str| ["Claims(", "ToVoter", "ToClaimant"].iter().any(|it| line.contains(it));
+    let mut lines = words[before..].lines().filter(is_of_claims).peekable();
     assert!(lines.peek().is_some() && lines.all(|line| line.contains("rows: []")));
     assert!(!words[before..].contains("Persist {"));
 }

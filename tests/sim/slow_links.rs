@@ -44,9 +44,10 @@ type Figure = (&'static str, f64, Goal);
 
 const ZERO: Goal = Goal::Always(0.0);
 
-/// Runs a scenario with each number, prints its figures, and asserts their goals and the invariants.
+/// Runs a scenario with each number, prints its figures, and asserts their goals and the invariants. The
+/// quick suite makes a third of the runs.
 fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Figure>) + Sync) {
-    let runs = for_all(numbers(1, runs), |number| {
+    let runs = for_all(numbers(runs.div_ceil(3), runs), |number| {
         let (load, mut figures) = scenario(number);
         load.write_trace(&format!("{}-{number}", name.replace([' ', '/'], "-")));
         let violations = &load.world.checks.as_ref().unwrap().violations;
@@ -189,7 +190,8 @@ fn a_flood_loses_no_accepted_message() {
 
 #[test]
 fn a_large_message_reaches_all_in_six_link_times_and_about_once() {
-    judge("large message", TIMED_RUNS, |number| {
+    // About one run in four needs a further hop, so the median needs many runs.
+    judge("large message", 7 * TIMED_RUNS, |number| {
         let rates = Rates::mbit(20.0);
         let mut load = network(number, 20, rates);
         let peers = load.peers.clone();

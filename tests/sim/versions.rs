@@ -38,11 +38,14 @@ impl World {
         }
         let mut bytes = Vec::new();
         codec::encode_greeting(&hello, OLD, &mut bytes).unwrap();
-        codec::decode_opening(&bytes[HEADER..]).unwrap().greeting().unwrap()
+        let mut read = codec::decode_opening(&bytes[HEADER..]).unwrap().greeting().unwrap();
+        read.base.identity = hello.identity; // the encryption carries it
+        read
     }
 
+    /// A welcome is the same in all versions.
     pub(super) fn answer_on_wire(&self, side: Side, answer: Response) -> Response {
-        if !self.has_old_end(side) {
+        if answer.is_welcome() || !self.has_old_end(side) {
             return answer;
         }
         let mut bytes = Vec::new();

@@ -146,7 +146,11 @@ impl Stage {
     }
 
     fn sent(&self, wanted: impl Fn(&Message) -> bool) -> usize {
-        self.sent_any(|envelope| matches!(envelope, Envelope::Base(message) if wanted(message)))
+        self.sent_any(|envelope| match envelope {
+            Envelope::Base(message) => wanted(message),
+            Envelope::Members { message, .. } => wanted(&message.clone().into()),
+            _ => false,
+        })
     }
 
     fn sent_any(&self, wanted: impl Fn(&Envelope) -> bool) -> usize {

@@ -9,7 +9,9 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::ClaimRequest;
 use crate::proto::machine::commands::{ConfiguredSeeds, MemberEvent};
 use crate::proto::membership::seed_list::SeedList;
-use crate::proto::message::claims::{ClaimVote, Claims};
+use crate::proto::message::claims::{
+    ClaimVote, LineState, Report, ToClaimant, ToVoter, VoteRequest,
+};
 use crate::proto::message::tags::{TaggedMember, Tags};
 
 fn seed(number: u16) -> Addr {
@@ -635,15 +637,25 @@ fn a_name_is_held_once_a_quorum_has_confirmed_its_votes() {
     let (lease, wait) = (Duration::from_secs(5), Duration::ZERO);
     let request = ClaimRequest { name: "leader".into(), lease, wait };
     voted.stage.give(Input::Command(PeerCommand::Claim { token: 1, request }.into()));
+    let agree = |request| match request {
+        ToVoter::Read { name, number, .. } => {
+            ToClaimant::Report(Report::of_holder(number, name, None))
+        }
+        ToVoter::Wait { name, ticket, .. } => {
+            ToClaimant::Line { name, ticket, state: LineState::Turn { least: 1 } }
+        }
+        ToVoter::Request(VoteRequest { name, token, sent, .. }) => {
+            ToClaimant::Vote { name, token, sent, vote: ClaimVote::Granted }
+        }
+        other => panic!("{other:?}"),
+    };
     // The first two rounds are those for the ticket and for the turn.
     for (round, is_held) in [(1, false), (2, false), (3, false), (4, true)] {
-        let requests: Vec<(Conn, Message)> = std::mem::take(&mut voted.stage.effects)
+        let requests: Vec<(Conn, ToClaimant)> = std::mem::take(&mut voted.stage.effects)
             .into_iter()
             .filter_map(|effect| match effect {
-                Effect::Send { conn, message: Envelope::Base(Message::Claims(request)) } => {
-                    let Claims::Request { name, token, sent, .. } = request else { return None };
-                    let vote = if token == 0 { ClaimVote::Low(1) } else { ClaimVote::Granted };
-                    Some((conn, Message::Claims(Claims::Answer { name, token, sent, vote })))
+                Effect::Send { conn, message: Envelope::ToVoter { message, .. } } => {
+                    Some((conn, agree(message)))
                 }
                 _ => None,
             })
