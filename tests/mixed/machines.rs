@@ -40,6 +40,7 @@ enum Out {
     Persist(u64),
     Delivered(Vec<u8>),
     Granted(u64),
+    Ended(u64),
     Replied(u64),
 }
 
@@ -53,7 +54,7 @@ fn address(node: usize) -> SocketAddr {
     ([10, 0, 0, 1], 5000 + node as u16).into()
 }
 
-/// Defines `start` for the machines of one tree. Any failure, loss of a claim or suspicion panics.
+/// Defines `start` for the machines of one tree. Any failure or suspicion panics.
 macro_rules! host {
     ($module:ident, $tree:ident) => {
         mod $module {
@@ -244,8 +245,8 @@ macro_rules! host {
                                     assert_eq!(result.unwrap(), question(token));
                                     out.push(Out::Replied(token));
                                 }
-                                PeerReply::ClaimLost { .. }
-                                | PeerReply::Member(
+                                PeerReply::ClaimLost { token, .. } => out.push(Out::Ended(token)),
+                                PeerReply::Member(
                                     MemberEvent::Suspected(_) | MemberEvent::Dead(_),
                                 ) => {
                                     panic!("{reply:?}")
@@ -338,6 +339,9 @@ impl World {
             Out::Persist(batch) => self.at(self.now + 1_000, node, In::Persisted(batch)),
             Out::Delivered(id) => assert!(self.delivered.insert((node, id)), "delivered twice"),
             Out::Replied(number) => assert!(self.open_calls.remove(&number)),
+            Out::Ended(token) => {
+                assert!(token < self.grant.0 || self.now >= self.grant.1, "a claim is lost");
+            }
             Out::Granted(token) => {
                 assert!(token > self.grant.0 && self.now >= self.grant.1, "two holders");
                 self.grant = (token, self.now + self.draw(100_000));

@@ -9,7 +9,7 @@ ip link set lo up
 cd "$(mktemp -d)"
 echo "the logs are in $PWD"
 
-stop() { jobs -p | xargs -r kill -9; wait 2> /dev/null; }
+stop() { jobs -p | xargs -r kill -9; wait; } 2> /dev/null
 trap stop EXIT
 fail() { echo "FAILED: $*" >&2; exit 1; }
 
