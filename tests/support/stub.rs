@@ -237,7 +237,12 @@ impl Line {
         let mut frames = codec::frames();
         loop {
             while let Some(frame) = codec::next_frame(&mut frames, &mut self.rest).unwrap() {
-                match codec::decode(&frame, self.version).unwrap() {
+                let message = match codec::decode(&frame, self.version) {
+                    // The released `Message` has no form for it.
+                    Err(codec::DecodeError::Version(codec::VERSION_10)) => continue,
+                    result => result.unwrap(),
+                };
+                match message {
                     Message::ToPeer(
                         ToPeer::Update(_) | ToPeer::News { .. } | ToPeer::Told { .. },
                     ) => {}
