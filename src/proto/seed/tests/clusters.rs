@@ -183,7 +183,7 @@ impl Cluster {
             self.used += 2;
             self.wires.insert((id, conn), (other, self.used));
             self.wires.insert((other, self.used), (id, conn));
-            self.inbox.push_back((other, Input::Incoming { conn: self.used, hello: hello.into() }));
+            self.inbox.push_back((other, Input::Incoming { conn: self.used, hello }));
         } else if to.port() < 6000 {
             let error = OpenError::Unreachable;
             self.inbox.push_back((id, Input::OpenFailed { conn, error: error.into() }));
