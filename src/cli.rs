@@ -399,7 +399,7 @@ async fn seed(
             return ended.map_err(ExitReason::running);
         }
     }
-    signals.stopped(&log, &voice, api.before(seed.stop())).await
+    signals.stopped(&log, &voice, api.before(seed.end())).await
 }
 
 async fn peer(
@@ -458,7 +458,7 @@ async fn peer(
         () = quit => {}
         ended = peer.ended() => return ended.map_err(ExitReason::running),
     }
-    signals.stopped(&log, &voice, api.before(peer.leave())).await
+    signals.stopped(&log, &voice, api.before(peer.leave_checked())).await
 }
 
 fn not_started(error: StartError) -> ExitReason {

@@ -3,13 +3,17 @@
 
 use std::any::Any;
 use std::fmt;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::LazyLock;
 use std::task::{Context, Poll, ready};
+use std::thread;
+use std::time::Duration;
 
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio::time::Sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -52,6 +56,18 @@ pub fn spawn_on<T: Send + 'static>(
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     let work: Box<dyn FnOnce() -> AnyResult + Send> = Box::new(|| Box::new(work()));
     Task(tokio::task::spawn_blocking(work), PhantomData)
+}
+
+/// Sleeps on a timer with a thread of its own, which no blocked runtime holds up. The thread starts
+/// with the first call. If the system refuses it, the current runtime's timer is used.
+pub fn sleep_apart(duration: Duration) -> Sleep {
+    static TIMER: LazyLock<Option<Handle>> = LazyLock::new(|| {
+        let runtime = Builder::new_current_thread().enable_time().build().ok()?;
+        let (handle, run) = (runtime.handle().clone(), move || runtime.block_on(pending::<()>()));
+        thread::Builder::new().name("lease timer".to_owned()).spawn(run).ok().map(|_| handle)
+    });
+    let _within = TIMER.as_ref().map(Handle::enter);
+    tokio::time::sleep(duration)
 }
 
 impl<T> Task<T> {
@@ -118,8 +134,6 @@ impl<T> fmt::Debug for Tasks<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
-
     use tokio::sync::oneshot;
 
     use super::*;

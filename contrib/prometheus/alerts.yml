@@ -44,7 +44,7 @@ groups:
         annotations:
           summary: "peer {{ $labels.instance }} has no link, and so hears nothing"
       - alert: RumormillDropping
-        expr: sum by (instance, limit) (increase(rumormill_dropped_total[10m])) > 0
+        expr: sum by (instance, limit) (increase(rumormill_dropped_total{limit!~"eager_.*"}[10m])) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -53,7 +53,7 @@ groups:
         expr: increase(rumormill_gossip_missed_total[10m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "peer {{ $labels.instance }} was too slow for some messages"
+          summary: "peer {{ $labels.instance }} was too slow or too long away for some messages"
       - alert: RumormillClockSkew
         expr: rumormill_clock_skew_seconds >= 10
         for: 10m

@@ -186,7 +186,7 @@ impl Signals {
         &mut self,
         log: &LogHandle,
         voice: &NodeLog,
-        stop: impl Future<Output = ()>,
+        stop: impl Future<Output = Result<(), String>>,
     ) -> Result<(), ExitReason> {
         notify(&["STOPPING=1"]);
         // A terminal that closes now is no second request to stop.
@@ -196,7 +196,7 @@ impl Signals {
         tokio::pin!(stop);
         loop {
             tokio::select! {
-                _ = &mut stop => return Ok(()),
+                ended = &mut stop => return ended.unwrap_or(Ok(())).map_err(ExitReason::running),
                 () = self.stop_requested(log, voice) => {
                     if told.elapsed() >= SAME_SIGNAL {
                         return Err(ExitReason::SecondSignal);

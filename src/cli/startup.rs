@@ -145,12 +145,12 @@ impl Api {
     }
 
     /// Stops the API, and then the node, so that open requests are still answered.
-    pub async fn before(self, node: impl Future<Output = ()>) {
+    pub async fn before<T>(self, node: impl Future<Output = T>) -> T {
         if let Some((stop, task)) = self.0 {
             let _ = stop.send(());
             let _ = task.await;
         }
-        node.await;
+        node.await
     }
 }
 

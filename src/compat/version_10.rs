@@ -54,7 +54,7 @@ pub(crate) fn read(message: Message, sender: Option<Addr>) -> Envelope {
 pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
     Some(Cow::Owned(match envelope {
         Envelope::Base(message) => return Some(Cow::Borrowed(message)),
-        Envelope::Flow(signal) => write_signal(signal).into(),
+        Envelope::Flow(signal) => write_signal(signal)?.into(),
         Envelope::Exchange(step) => write_exchange(step).into(),
         Envelope::ToVoter { list, message } => write_to_voter(message.clone(), *list).into(),
         Envelope::ToClaimant(message) => write_to_claimant(message.clone()).into(),
@@ -65,6 +65,7 @@ pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
             Detection::SuspectNotice { peer, incarnation }.into()
         }
         Envelope::Call(call) => write_call(call.clone()).into(),
+        Envelope::Inquiry(_) | Envelope::EarlierRun { .. } => return None,
     }))
 }
 
@@ -126,7 +127,7 @@ fn words_of(runs: &Runs) -> Vec<u64> {
     [runs.len() as u64].into_iter().chain(pairs).collect()
 }
 
-fn write_signal(signal: &Signal) -> Broadcast {
+fn write_signal(signal: &Signal) -> Option<Broadcast> {
     let word = u64::from_be_bytes;
     let words = match *signal {
         Signal::Hello => vec![HELLO],
@@ -142,14 +143,20 @@ fn write_signal(signal: &Signal) -> Broadcast {
             [head, words_of(wanted), words_of(declined)].concat()
         }
         Signal::Fetching(tag, number) => vec![FETCHING, word(tag), number],
+        Signal::Evicted(_) => return None,
     };
-    Broadcast::Have(words.into_iter().map(|word| (word.to_be_bytes(), Runs::new())).collect())
+    Some(Broadcast::Have(words.into_iter().map(|word| (word.to_be_bytes(), Runs::new())).collect()))
 }
 
-// Offers of writes. A step is a `SnapshotPart` of round 0, which no snapshot has.
+// Offers of writes. A step is a `SnapshotPart` of round 0, which no snapshot has. A declined snapshot
+// is one without writes.
 
 fn read_exchange(message: &StoreSync) -> Option<Exchange> {
-    let StoreSync::SnapshotPart { round: 0, part, context, .. } = message else { return None };
+    let StoreSync::SnapshotPart { round, part, context, .. } = message else { return None };
+    if *round != 0 {
+        let declined = Exchange::NoSnapshot(*round);
+        return (context.is_empty() && *message == write_exchange(&declined)).then_some(declined);
+    }
     match part {
         0 => Some(Exchange::Offer(context.clone())),
         1 => Some(Exchange::Accept(context.clone())),
@@ -160,15 +167,16 @@ fn read_exchange(message: &StoreSync) -> Option<Exchange> {
 }
 
 fn write_exchange(step: &Exchange) -> StoreSync {
-    let (part, context) = match step.clone() {
-        Exchange::Offer(context) => (0, context),
-        Exchange::Accept(context) => (1, context),
-        Exchange::Decline(context) => (2, context),
-        Exchange::End => (3, VersionVector::new()),
+    let (round, part, context) = match step.clone() {
+        Exchange::Offer(context) => (0, 0, context),
+        Exchange::Accept(context) => (0, 1, context),
+        Exchange::Decline(context) => (0, 2, context),
+        Exchange::End => (0, 3, VersionVector::new()),
+        Exchange::NoSnapshot(round) => (round, 0, VersionVector::new()),
     };
     let (seals, standing, entries) = Default::default();
     StoreSync::SnapshotPart {
-        round: 0,
+        round,
         part,
         context,
         lamport: 0,
@@ -448,10 +456,10 @@ fn read_origin(others: &[Addr]) -> Option<Origin> {
     let (kind, rest) = others.split_first()?;
     match (to_number(kind)?, rest) {
         (0, _) => Some(Origin::Undecided),
-        (1, contacts) => Some(Origin::Blank { contacts: contacts.to_vec() }),
-        (2, [at, by, contacts @ ..]) => {
+        (1, known) => Some(Origin::Blank { known: known.to_vec() }),
+        (2, [at, by, known @ ..]) => {
             let founding = Founding { at: to_number(at)?, by: *by };
-            Some(Origin::Founded { founding, contacts: contacts.to_vec() })
+            Some(Origin::Founded { founding, known: known.to_vec() })
         }
         _ => None,
     }
@@ -467,9 +475,9 @@ pub(crate) fn write_answer(response: Response) -> Answer {
 pub(super) fn write_origin(origin: Origin) -> Refusal {
     let others = match origin {
         Origin::Undecided => vec![to_address(0)],
-        Origin::Blank { contacts } => [vec![to_address(1)], contacts].concat(),
-        Origin::Founded { founding, contacts } => {
-            [vec![to_address(2), to_address(founding.at), founding.by], contacts].concat()
+        Origin::Blank { known } => [vec![to_address(1)], known].concat(),
+        Origin::Founded { founding, known } => {
+            [vec![to_address(2), to_address(founding.at), founding.by], known].concat()
         }
     };
     Refusal { reason: Refused::Network, others }
@@ -508,7 +516,7 @@ mod tests {
             Signal::Fetching(tag, 4),
         ];
         for signal in all {
-            let Broadcast::Have(have) = write_signal(&signal) else { panic!("{signal:?}") };
+            let Some(Broadcast::Have(have)) = write_signal(&signal) else { panic!("{signal:?}") };
             assert!(have.iter().all(|(_, runs)| runs.is_empty()));
             assert_eq!(read_signal(&have), Some(signal));
             (0..have.len()).for_each(|cut| assert_eq!(read_signal(&have[..cut]), None));

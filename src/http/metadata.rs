@@ -31,6 +31,8 @@ const HEADER: HeaderName = HeaderName::from_static(METADATA);
 /// Maximum length in bytes of the metadata in a header. By default nginx refuses an answer with
 /// more than 4,096 bytes of headers.
 const MAX_HEADER: usize = 3_000;
+/// The header of an answer whose metadata cannot be shortened enough. A request with it is refused.
+const TOO_LONG: &str = r#"{"too-long":true}"#;
 
 /// The metadata in the header or the query of a request.
 pub struct RequestMetadata(Option<Value>);
@@ -43,6 +45,12 @@ impl RequestMetadata {
         }
         let mut brought = Self(None);
         for text in texts.iter().filter(|text| !text.trim().is_empty()) {
+            if text == TOO_LONG {
+                return Err(bad(format!(
+                    "the {METADATA} of the last answer did not fit a header, because clients write at too \
+                     many replicas; send the one from its body, in the body"
+                )));
+            }
             let json = json::exactly(text.as_bytes());
             let json = json.map_err(|error| {
                 bad(format!("{METADATA} {error}; send it as the last answer had it"))
@@ -129,6 +137,19 @@ fn header_of(metadata: &Value) -> Option<HeaderValue> {
     (text.len() <= MAX_HEADER).then(|| HeaderValue::try_from(text).ok())?
 }
 
+/// A header with a shorter form of metadata that is too long for one. `None` if there is no such form.
+async fn short_header_of(
+    peer: &PeerHandle,
+    metadata: &Value,
+    brought: &Value,
+) -> Option<HeaderValue> {
+    let parse = |json| Seen::from_json(json, |_| true).ok().flatten();
+    let (seen, before) = (parse(metadata)?, parse(brought).unwrap_or_default());
+    let fits = |seen: &Seen| header_of(&seen.to_json()).is_some();
+    let short = peer.look(move |machine| machine.replica().store().shortened(&seen, &before, fits));
+    header_of(&short.await.ok()??.to_json())
+}
+
 /// Parses the causal metadata in a request body.
 pub async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Seen>, ApiError> {
     let metadata = match body {
@@ -187,6 +208,11 @@ impl From<StoreError> for ApiError {
                     .fold(failure, |failure, (name, value)| failure.with(&name, value))
                     .tagged(ETag::of(&versions))
             }
+            StoreError::Behind => failure.with(
+                "reason",
+                "this replica lacks writes that the client has seen; if they are lost for good, as after \
+                 all peers were restored from a backup, send the request without causal-metadata",
+            ),
             _ => failure,
         }
     }
@@ -237,6 +263,7 @@ pub fn shown(versions: &[Version], seen: &Seen) -> Map<String, Value> {
 /// Adds `causal-metadata` to each answer as a header, and to each error as a field. If the handler
 /// sets none, the request's metadata is echoed, because clients send back what they last received.
 pub async fn with_metadata<F: Future<Output = Response>>(
+    peer: PeerHandle,
     request: Request,
     next: impl FnOnce(Request) -> F,
 ) -> Response {
@@ -251,11 +278,13 @@ pub async fn with_metadata<F: Future<Output = Response>>(
     };
     let (parts, rest) = request.into_parts();
     let elsewhere = RequestMetadata::read(&parts).ok().and_then(|brought| brought.0);
+    let has_marker = parts.headers.get(HEADER).is_some_and(|header| header == TOO_LONG);
+    let uses_header = parts.headers.contains_key(HEADER);
     let mut response = next(Request::from_parts(parts, rest)).await;
     let brought = || {
         let body: Option<Value> = serde_json::from_slice(without_mark(&body)).ok();
         let brought = body.and_then(|mut body| Some(body.get_mut(METADATA)?.take()));
-        brought.or(elsewhere).filter(Value::is_object).unwrap_or_default()
+        brought.or_else(|| elsewhere.clone()).filter(Value::is_object).unwrap_or_default()
     };
     let told = response.extensions_mut().remove::<AnswerMetadata>();
     let metadata = match response.extensions_mut().remove::<ApiError>() {
@@ -267,7 +296,13 @@ pub async fn with_metadata<F: Future<Output = Response>>(
         }
         None => told.map_or_else(brought, |AnswerMetadata(seen)| seen),
     };
-    if let Some(header) = header_of(&metadata) {
+    let header = match header_of(&metadata) {
+        // A client that sent the marker would otherwise go on without any metadata.
+        _ if has_marker => None,
+        None => short_header_of(&peer, &metadata, &brought()).await,
+        fitting => fitting,
+    };
+    if let Some(header) = header.or(uses_header.then(|| HeaderValue::from_static(TOO_LONG))) {
         response.headers_mut().insert(HEADER, header);
     }
     response

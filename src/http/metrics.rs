@@ -61,6 +61,11 @@ fn gauges_of_peer(peer: &PeerMachine) -> Vec<Metric> {
         ("registered", "Whether a quorum of seeds has accepted it", peer.is_registered().into()),
         ("members", "Members as this peer knows them", number(peer.members().size())),
         ("neighbours", "Links of the overlay", number(peer.neighbours().len())),
+        (
+            "contacts_apart",
+            "Named peers that belong to another network",
+            number(peer.contacts_apart()),
+        ),
         ("messages", "Gossip messages held", number(peer.rumors().list().len())),
         (
             "clock_skew_seconds",

@@ -41,7 +41,7 @@ type KeyPath = Result<Path<String>, PathRejection>;
 /// 9110, sections 13.1.3 and 13.1.4).
 const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_RANGE];
 
-pub fn routes(followers: Followers) -> Router<PeerHandle> {
+pub fn routes(peer: PeerHandle, followers: Followers) -> Router<PeerHandle> {
     let list = move |peer, uri, headers, brought, body| {
         keys::read(peer, followers, uri, headers, brought, body)
     };
@@ -51,7 +51,9 @@ pub fn routes(followers: Followers) -> Router<PeerHandle> {
         .route("/kvs/sync", get(whole).merge(put(reserved)).merge(delete(delete_reserved)))
         .route("/kvs/{*key}", key)
         .route("/replica/kvs/{*key}", put(relayed_write).merge(delete(relayed_delete)))
-        .route_layer(from_fn(|request, next| with_metadata(request, |it| unconditional(it, next))))
+        .route_layer(from_fn(move |request, next| {
+            with_metadata(peer.clone(), request, |it| unconditional(it, next))
+        }))
 }
 
 /// Refuses unsupported conditions. If they were ignored, a write could happen that the client

@@ -24,6 +24,8 @@ use crate::task;
 
 /// The wait of [`Peer::claim`]: longer than any process runs.
 const FOR_EVER: Duration = Duration::from_secs(u32::MAX as u64);
+/// Interval at which [`Claim::lost`] reads the clock. A timer may stand still while the machine sleeps.
+const CLOCK_CHECK: Duration = Duration::from_secs(1);
 
 /// A name that this peer holds. No other member holds it, until the claim is released or lost.
 ///
@@ -109,11 +111,15 @@ impl Claim {
         self.token.0
     }
 
-    /// Waits until the peer no longer holds the name.
+    /// Waits until the peer no longer holds the name. It ends with the lease also if the peer's
+    /// runtime is blocked, provided that another thread polls it.
     pub async fn lost(&self) {
         let mut validity = self.validity.clone();
         while !self.is_lost() {
-            let _ = validity.changed().await;
+            tokio::select! {
+                _ = validity.changed() => {}
+                () = task::sleep_apart(self.time_left().min(CLOCK_CHECK)) => {}
+            }
         }
     }
 

@@ -342,23 +342,24 @@ impl<M: Hosted> Node<M> {
         self.handle.configure(read).await
     }
 
-    /// Sends the stop command, and waits until the node has ended.
-    pub(super) async fn end(mut self) {
-        self.request_end().await;
+    /// Sends the stop command, and waits until the node has ended. Returns the reason if it has failed.
+    pub(crate) async fn end(mut self) -> Result<(), String> {
+        self.request_end().await
     }
 
     /// Like [`Node::end`], but aborts the node once `limit` has passed.
-    pub(super) async fn end_within(mut self, limit: Duration) {
-        if timeout(limit, self.request_end()).await.is_err() {
-            self.task.abort();
-            let _ = self.ended().await;
+    pub(super) async fn end_within(mut self, limit: Duration) -> Result<(), String> {
+        if let Ok(outcome) = timeout(limit, self.request_end()).await {
+            return outcome;
         }
+        self.task.abort();
+        self.ended().await.or_else(|reason| if reason == ENDED { Ok(()) } else { Err(reason) })
     }
 
-    async fn request_end(&mut self) {
+    async fn request_end(&mut self) -> Result<(), String> {
         let stop = Box::new(|_: &mut M::Waiters| Some(M::stop()));
         let _ = self.handle.inbox.send(Inbound::Ask(stop)).await;
-        let _ = self.ended().await;
+        self.ended().await
     }
 
     /// Ends the node at once, as a crash would. Other processes are not notified.

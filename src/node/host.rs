@@ -237,12 +237,9 @@ impl<M: Hosted> Host<M> {
     async fn end(mut self) -> Result<(), String> {
         self.listener.abort();
         self.conns.close_all(&mut self.log);
-        // The disk writer may be blocked on a full inbox, trying to report a durable batch. Close
-        // the inbox first, or waiting for the writer would deadlock.
-        self.inbox.close();
-        let writer = self.writer.take();
-        let finish = move || writer.is_some_and(|writer| writer.finish());
-        if task::spawn_blocking(finish).await.unwrap_or(false) {
+        M::on_end(&mut self.waiters, &mut self.log);
+        self.log.flush();
+        if self.finish_writing().await {
             // Callers may still wait for a write that was on its way to the disk. They get their
             // answers now.
             self.on_inbound(self.clock.now(), Inbound::Durable(self.submitted));
@@ -251,6 +248,30 @@ impl<M: Hosted> Host<M> {
         }
         let _ = timeout(FAREWELL_TIME, self.conns.farewells()).await;
         self.ended.take().unwrap_or(Ok(()))
+    }
+
+    /// Waits for the disk writer, and closes the inbox. Returns whether all changes were written.
+    async fn finish_writing(&mut self) -> bool {
+        let writer = self.writer.take();
+        let mut finish = task::spawn_blocking(|| writer.is_some_and(|writer| writer.finish()));
+        let mut is_written = false;
+        // The writer reports through the inbox, and blocks while that is full.
+        loop {
+            tokio::select! {
+                result = &mut finish, if !self.inbox.is_closed() => {
+                    is_written = result.unwrap_or(false);
+                    self.inbox.close();
+                }
+                inbound = self.inbox.recv() => match inbound {
+                    Some(failure @ Inbound::DiskFailed(_)) => {
+                        self.on_inbound(self.clock.now(), failure);
+                        self.log.flush();
+                    }
+                    Some(_) => {}
+                    None => return is_written,
+                }
+            }
+        }
     }
 
     /// Handles a batch of inputs, then flushes the log. So log lines are written before the send
@@ -393,7 +414,7 @@ impl<M: Hosted> Host<M> {
                 Some(_) => self.unwritten.push((batch, changes)),
                 None => self.follow_up.push_back(Input::Persisted { batch }),
             },
-            Effect::Stopped => self.ended = Some(Ok(())),
+            Effect::Stopped => _ = self.ended.get_or_insert(Ok(())),
         }
     }
 

@@ -19,6 +19,8 @@ pub async fn keep_lineage(peer: Handle<PeerMachine>, mut file: LineageFile) -> R
         let text = peer.look(PeerMachine::lineage).await?;
         if text == file.text() {
             events.next().await.ok_or(Stopped)?;
+            // A list of many members brings many events at once.
+            events.skip_unread();
             continue;
         }
         let old = file.clone();

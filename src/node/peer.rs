@@ -100,12 +100,15 @@ impl Peer {
         config.check()?;
         let (me, network, port) = (config.me, config.network.clone(), port.into());
         let neighbours = (!network.has_seeds()).then(|| NeighboursFile::of(replica.directory()));
-        let lineage = (!network.has_seeds()).then(|| LineageFile::open(replica.directory()));
+        let lineage =
+            (!network.has_seeds()).then(|| LineageFile::open(replica.directory())).transpose()?;
         let machine = signing(PeerMachine::new(config, super::random_seed()), &port);
         let machine = machine
             .recovered(replica.take_store())
             .with_lineage(lineage.as_ref().map_or("", LineageFile::text))
-            .linked_before(neighbours.as_ref().map(NeighboursFile::read).unwrap_or_default());
+            .linked_before(
+                neighbours.as_ref().map(NeighboursFile::read).transpose()?.unwrap_or_default(),
+            );
         let peer = Self::run_durable(machine, port, me, network, |(durable, failed)| {
             replica.start(durable, failed)
         })?;
@@ -130,6 +133,11 @@ impl Peer {
     /// Leaves the network and stops. This takes at most 2 s, even if the leave announcement has not
     /// reached all neighbours. Afterwards the port is free.
     pub async fn leave(self) {
-        self.end_within(LEAVE_LIMIT).await;
+        let _ = self.leave_checked().await;
+    }
+
+    /// As [`Peer::leave`]. The error is that of a disk that has failed meanwhile, and is in the log too.
+    pub(crate) async fn leave_checked(self) -> Result<(), String> {
+        self.end_within(LEAVE_LIMIT).await
     }
 }

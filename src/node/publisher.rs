@@ -1,7 +1,6 @@
 //! Publishes a program's messages through its peer.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc::error::TrySendError;
@@ -9,14 +8,12 @@ use tokio::sync::mpsc::error::TrySendError;
 use super::handle::{MAX_POSTED, also_on_node};
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
-use super::waiters::PeerWaiters;
+use super::waiters::{PeerWaiters, Posted};
 use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::machine::commands::{PeerCommand, PublishError, TopicError};
 use crate::proto::message::id::MessageId;
 use crate::proto::message::topic::with_topic;
 
-/// Initial and maximum pause before a busy peer is asked again to publish.
-const BUSY_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 /// Bytes that a posted message counts in addition to its payload. So at most 16,384 wait.
 const POSTED_BYTES: u32 = MAX_POSTED >> 14;
 
@@ -65,7 +62,7 @@ impl Publisher {
     }
 
     /// As [`Publisher::publish`], but waits for as long as the peer is [`PublishError::Busy`]. A loop of
-    /// these calls publishes as fast as the network passes the messages on.
+    /// these calls publishes as fast as the network passes the messages on. Callers are served in order.
     ///
     /// # Errors
     ///
@@ -74,14 +71,14 @@ impl Publisher {
         &self,
         payload: impl Into<Bytes>,
     ) -> Result<MessageId, PublishError> {
-        let (payload, (mut pause, longest)) = (payload.into(), BUSY_PAUSES);
-        loop {
-            match self.publish(payload.clone()).await {
-                Err(PublishError::Busy) => tokio::time::sleep(pause).await,
-                result => return result,
-            }
-            pause = (pause * 2).min(longest);
-        }
+        let payload = payload.into();
+        let room = Arc::clone(&self.0.post_room).acquire_many_owned(room_for(&payload)?).await;
+        let _room = room.map_err(|_| PublishError::Leaving)?;
+        let publish = |waiting: &mut PeerWaiters, answer| {
+            waiting.posted.push_back(Posted { payload, answer: Some(answer), _room });
+            None
+        };
+        self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
     }
 
     /// As [`Publisher::publish_to`], but waits like [`Publisher::publish_waiting`].
@@ -99,7 +96,8 @@ impl Publisher {
     }
 
     /// Publishes without waiting for the message's id. While the peer is [`PublishError::Busy`], up to
-    /// 32 MiB of posted messages wait in their order. They are lost if the peer stops before that ends.
+    /// 32 MiB of posted messages wait in their order. If the peer stops before that ends, they are lost
+    /// and it warns.
     ///
     /// # Errors
     ///
@@ -107,12 +105,10 @@ impl Publisher {
     /// published, and the caller may try again.
     pub fn post(&self, payload: impl Into<Bytes>) -> Result<(), PublishError> {
         let payload = payload.into();
-        let bytes = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= MAX_PAYLOAD);
-        let bytes = bytes.ok_or(PublishError::TooLong(payload.len()))?;
-        let room = Arc::clone(&self.0.post_room).try_acquire_many_owned(POSTED_BYTES + bytes);
-        let room = room.map_err(|_| PublishError::Busy)?;
+        let room = Arc::clone(&self.0.post_room).try_acquire_many_owned(room_for(&payload)?);
+        let _room = room.map_err(|_| PublishError::Busy)?;
         let publish = Box::new(|waiting: &mut PeerWaiters| {
-            waiting.posted.push_back((payload, room));
+            waiting.posted.push_back(Posted { payload, answer: None, _room });
             None
         });
         self.0.inbox.try_send(Inbound::Ask(publish)).map_err(|error| match error {
@@ -120,6 +116,12 @@ impl Publisher {
             TrySendError::Closed(_) => PublishError::Leaving,
         })
     }
+}
+
+/// The bytes that a payload takes of `MAX_POSTED`.
+fn room_for(payload: &Bytes) -> Result<u32, PublishError> {
+    let bytes = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= MAX_PAYLOAD);
+    Ok(POSTED_BYTES + bytes.ok_or(PublishError::TooLong(payload.len()))?)
 }
 
 impl PeerHandle {

@@ -148,7 +148,7 @@ impl Seed {
     /// Stops the seed. Queued messages are sent, then the connections close. Afterwards the port is
     /// free.
     pub async fn stop(self) {
-        self.end().await;
+        let _ = self.end().await;
     }
 }
 

@@ -360,7 +360,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert!(!write.is_finished(), "it is not on disk yet");
-        node.end().await;
+        let _ = node.end().await;
         assert!(write.await.unwrap().unwrap().created);
     }
 }

@@ -115,3 +115,63 @@ async fn nodes_and_handles_have_the_same_methods() {
     assert!(handle.member(peer.address()).await.unwrap().is_some());
     assert_eq!(handle.topology().await.unwrap().nodes.len(), 1);
 }
+
+#[tokio::test]
+async fn a_leader_on_another_thread_learns_of_its_loss_while_the_peer_stalls() {
+    let (_seed, network) = start_seed().await;
+    let peer = start_peer(&network, EventLog::default()).await;
+    let (lease, wait) = (Duration::from_secs(1), Duration::from_secs(20));
+    let claim = peer.claim_with(ClaimRequest { name: "leader".into(), lease, wait }).await.unwrap();
+    let (lost, is_lost) = std::sync::mpsc::channel();
+    let stalled = tokio::runtime::Handle::current();
+    std::thread::spawn(move || {
+        stalled.block_on(claim.lost());
+        lost.send(())
+    });
+    // This blocks the only thread of the peer's runtime, and with it the runtime's timers.
+    is_lost.recv_timeout(wait).expect("the lease has ended");
+}
+
+#[cfg(feature = "durable")]
+#[tokio::test]
+async fn a_disk_that_fails_during_the_stop_makes_it_fail() {
+    use crate::proto::machine::Batch;
+    use crate::proto::peer::PeerMachine;
+
+    struct FailsAtLast(Box<dyn FnOnce(String) + Send>);
+    impl std::fmt::Debug for FailsAtLast {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("FailsAtLast")
+        }
+    }
+    impl<C> host::DiskWriter<C> for FailsAtLast {
+        fn write(&self, _: Vec<Batch<C>>) {}
+
+        fn finish(self: Box<Self>) -> bool {
+            self.0("no space left".to_owned());
+            false
+        }
+    }
+
+    let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let (me, network) = (listener.local_addr().unwrap().into(), Network::without_seeds("test"));
+    let machine = PeerMachine::new(PeerConfig::new(me, network.clone()), 1);
+    let start = |(_, failed)| Ok::<_, ()>(FailsAtLast(failed));
+    let peer = Peer::run_durable(machine, listener.into(), me, network, start).unwrap();
+    assert_eq!(peer.leave_checked().await, Err("no space left".to_owned()));
+}
+
+#[tokio::test]
+async fn a_waiting_publisher_is_served_after_the_messages_that_wait_before_it() {
+    let (_seed, network) = start_seed().await;
+    let peer = start_peer(&network, EventLog::default()).await;
+    let publisher = peer.publisher();
+    // These are more than a peer publishes at once.
+    for _ in 0..4_000 {
+        while publisher.post("earlier").is_err() {
+            tokio::task::yield_now().await;
+        }
+    }
+    publisher.publish_waiting("last").await.unwrap();
+    assert_eq!(peer.look(|peer| peer.rumors().list().len()).await, Ok(4_001));
+}

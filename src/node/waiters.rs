@@ -25,6 +25,7 @@ use crate::proto::machine::calls::{CallError, CallReply};
 use crate::proto::machine::commands::{
     ConfiguredSeeds, MemberEvent, PeerCommand, PeerReply, PublishError, ToHost, ToPeerMachine,
 };
+use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Role;
@@ -36,13 +37,21 @@ use crate::proto::peer::PeerMachine;
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;
 
+/// A message that waits for room.
+pub struct Posted {
+    pub payload: Bytes,
+    /// The caller, if it waits for the result.
+    pub answer: Option<oneshot::Sender<Published>>,
+    /// Its share of the bound for all waiting messages.
+    pub _room: OwnedSemaphorePermit,
+}
+
 /// Callers that wait for answers of a peer, by their request, and the subscribers.
 #[derive(Default)]
 pub struct PeerWaiters {
     requests_made: u64,
     pub published: HashMap<RequestId, oneshot::Sender<Published>>,
-    /// Payloads that were posted and wait for room, each with its share of their bound.
-    pub posted: VecDeque<(Bytes, OwnedSemaphorePermit)>,
+    pub posted: VecDeque<Posted>,
     pub stored: HashMap<RequestId, oneshot::Sender<Reply>>,
     pub operated: HashMap<RequestId, oneshot::Sender<OperatorReply>>,
     pub replied: HashMap<RequestId, oneshot::Sender<Result<Bytes, CallError>>>,
@@ -128,9 +137,23 @@ impl Hosted for PeerMachine {
     }
 
     fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<ToPeerMachine> {
-        waiting.posted.front().filter(|(payload, _)| self.can_publish(now, payload.len()))?;
-        let (payload, _) = waiting.posted.pop_front()?;
-        Some(PeerCommand::Publish { token: waiting.next_request().0, payload }.into())
+        while waiting.posted.front()?.answer.as_ref().is_some_and(oneshot::Sender::is_closed) {
+            waiting.posted.pop_front();
+        }
+        waiting.posted.front().filter(|first| self.can_publish(now, first.payload.len()))?;
+        let (Posted { payload, answer, .. }, id) =
+            (waiting.posted.pop_front()?, waiting.next_request());
+        waiting.published.extend(answer.map(|answer| (id, answer)));
+        Some(PeerCommand::Publish { token: id.0, payload }.into())
+    }
+
+    fn on_end(waiting: &mut PeerWaiters, log: &mut HostLog) {
+        let count = waiting.posted.drain(..).filter(|posted| posted.answer.is_none()).count();
+        if count > 0 {
+            let reason = "this peer stops before it has had room for its posted messages";
+            let keys = vec![("count", count.to_string()), ("reason", reason.to_owned())];
+            log.push(Event::Note { severity: Severity::Warn, what: "gossip may be lost", keys });
+        }
     }
 
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {

@@ -5,10 +5,11 @@
 //! whose identity was learned. The secret is generated once. It is complete on disk before it is
 //! used, and no other user can read it.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use super::small_file::SmallFile;
 use super::{StorageError, UNFINISHED, put_in_place, remove_if_there};
 use crate::net::secure::{KnownSeeds, Secret};
 use crate::os::{create_private, exposes_made};
@@ -21,8 +22,6 @@ use crate::proto::machine::network::Network;
 const SECRET: &str = "identity";
 /// Name of the file with the identities of seeds.
 const KNOWN_SEEDS: &str = "known-seeds";
-/// Maximum bytes of either file: room for ten thousand seeds.
-const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The file with the secret of a data directory.
 pub(crate) fn secret_file(dir: &Path) -> PathBuf {
@@ -50,8 +49,9 @@ pub fn open_secret(dir: &Path) -> Result<Secret, StorageError> {
     if exposes_made(&fs::metadata(&file).map_err(failed)?) {
         return Err(StorageError::Exposed(file));
     }
-    let text = read(&file).map_err(failed)?;
-    Secret::parse(&text).map_err(|error| StorageError::Damaged { file, what: error.to_string() })
+    let secret = SmallFile::new(dir, SECRET)
+        .read(|text| Secret::parse(text).map_err(|it| it.to_string()))?;
+    secret.ok_or_else(|| failed(io::ErrorKind::NotFound.into()))
 }
 
 /// Generates a secret and writes it under a temporary name first, so that a crash cannot leave a
@@ -66,12 +66,6 @@ fn make_secret(unfinished: &Path, file: &Path) -> io::Result<()> {
     remove_if_there(unfinished)
 }
 
-fn read(file: &Path) -> io::Result<String> {
-    let mut text = String::new();
-    File::open(file)?.take(MAX_FILE_BYTES).read_to_string(&mut text)?;
-    Ok(text)
-}
-
 /// The identities of a network's seeds. Those in the settings take precedence over those learned
 /// before a restart. New ones are added to the file.
 ///
@@ -79,42 +73,24 @@ fn read(file: &Path) -> io::Result<String> {
 ///
 /// If the file cannot be read, or a line is not of the form `ADDRESS IDENTITY`.
 pub fn open_known_seeds(dir: &Path, network: &Network) -> Result<KnownSeeds, StorageError> {
-    let file = dir.join(KNOWN_SEEDS);
-    let learned = match read(&file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(source) => return Err(StorageError::Disk { file, source }),
-        Ok(text) => parse(&text)
-            .map_err(|line| StorageError::Damaged { file: file.clone(), what: bad_line(line) })?,
-    };
+    let file = SmallFile::new(dir, KNOWN_SEEDS);
+    let mut learned = file.read_lines("a seed's address and its identity", |line| {
+        let (seed, identity) = line.split_once(' ')?;
+        Some((Addr::listed(seed).ok()?, identity.trim().parse::<Identity>().ok()?))
+    })?;
     // If a seed has several lines, the last one wins. The file may have a seed that CONFIG does not
     // list yet.
     let mut seeds: SortedMap<Addr, Option<Identity>> =
-        learned.into_iter().map(|(seed, identity)| (seed, Some(identity))).collect();
+        learned.iter().map(|(seed, identity)| (*seed, Some(*identity))).collect();
     for seed in network.seeds() {
         let known = seeds.entry(*seed).or_default();
         *known = network.identity(seed).or(*known);
     }
-    Ok(KnownSeeds::new(seeds, move |seed, identity| append(&file, seed, identity)))
-}
-
-fn bad_line(line: usize) -> String {
-    format!("line {line} is not a seed's address and its identity")
-}
-
-/// Parses `ADDRESS IDENTITY` lines. Fails with the number of the first invalid line.
-fn parse(text: &str) -> Result<Vec<(Addr, Identity)>, usize> {
-    let pair = |line: &str| {
-        let (seed, identity) = line.trim().split_once(' ')?;
-        Some((Addr::listed(seed).ok()?, identity.trim().parse().ok()?))
-    };
-    let lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
-    lines.map(|(number, line)| pair(line).ok_or(number)).collect()
-}
-
-fn append(file: &PathBuf, seed: Addr, identity: &Identity) -> io::Result<()> {
-    let mut file = OpenOptions::new().create(true).append(true).open(file)?;
-    file.write_all(format!("{seed} {identity}\n").as_bytes())?;
-    file.sync_all()
+    Ok(KnownSeeds::new(seeds, move |seed, identity| {
+        let all = learned.iter().copied().chain([(seed, *identity)]);
+        let lines: String = all.map(|(seed, identity)| format!("{seed} {identity}\n")).collect();
+        file.replace(&lines).map(|()| learned.push((seed, *identity)))
+    }))
 }
 
 #[cfg(test)]
@@ -168,6 +144,12 @@ mod tests {
         let network = network.with_identity(addr(2), id(3));
         let known = open_known_seeds(dir.path(), &network).unwrap();
         assert_eq!(known.known(&addr(2)), Some(id(3)));
+        // An earlier release was killed while it added a line.
+        fs::write(dir.path().join(KNOWN_SEEDS), format!("{} {}\n127.0.0.1:8 0a", addr(7), id(7)))
+            .unwrap();
+        assert!(open_known_seeds(dir.path(), &network).unwrap().answered(addr(8), &id(8)));
+        let known = open_known_seeds(dir.path(), &network).unwrap();
+        assert_eq!((known.known(&addr(7)), known.known(&addr(8))), (Some(id(7)), Some(id(8))));
         fs::write(dir.path().join(KNOWN_SEEDS), "\n127.0.0.1:1\n").unwrap();
         let error = open_known_seeds(dir.path(), &network).unwrap_err().to_string();
         assert!(error.contains("line 2"), "{error}");

@@ -1,30 +1,29 @@
 //! The lineage of a peer without seeds, in a text file in its data directory.
 
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
-use super::replace_durably;
+use super::StorageError;
+use super::small_file::SmallFile;
+use crate::proto::peer::PeerMachine;
 
 /// Name of the file.
-const FILE: &str = "lineage";
-/// Maximum bytes read from the file, enough for the longest lineage.
-const MAX_FILE_BYTES: u64 = 512 << 10;
+pub(super) const FILE: &str = "lineage";
 
 /// The file with the lineage of one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct LineageFile {
-    dir: PathBuf,
+    file: SmallFile,
     text: String,
 }
 
 impl LineageFile {
-    /// Reads the file in this data directory. A missing or unreadable file counts as empty, and the
-    /// peer then joins the first network that it reaches.
-    pub fn open(dir: &Path) -> Self {
-        let file = File::open(dir.join(FILE));
-        let text = file.and_then(|file| io::read_to_string(file.take(MAX_FILE_BYTES)));
-        Self { dir: dir.to_owned(), text: text.unwrap_or_default() }
+    /// Reads the file in this data directory, if there is one. A damaged file is an error, because the
+    /// peer would otherwise join the first network that it reaches.
+    pub fn open(dir: &Path) -> Result<Self, StorageError> {
+        let file = SmallFile::new(dir, FILE);
+        let text = file.read(|text| PeerMachine::check_lineage(text).map(|()| text.to_owned()))?;
+        Ok(Self { file, text: text.unwrap_or_default() })
     }
 
     /// The text that is on disk.
@@ -34,7 +33,20 @@ impl LineageFile {
 
     /// Stores this text, and returns once it is on disk.
     pub fn replaced(self, text: String) -> io::Result<Self> {
-        replace_durably(&self.dir, FILE, text.as_bytes())?;
+        self.file.replace(&text)?;
         Ok(Self { text, ..self })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_file_is_an_error_that_names_it() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(FILE), "founded 127.0.0.1:1 5\n\0\0\0").unwrap();
+        let error = LineageFile::open(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("lineage is damaged") && error.contains("line 2"), "{error}");
     }
 }

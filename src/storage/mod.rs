@@ -11,10 +11,10 @@ mod lineage;
 mod neighbours;
 mod registry;
 mod replica;
+mod small_file;
 mod tags;
 mod volume;
 
-use std::io::Write as _;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
@@ -100,6 +100,8 @@ fn way_on(file: &Path) -> &'static str {
     if file.ends_with(JOURNAL) {
         "restore it together with its store.redb, or give up the writes in it, which then come back \
          only from other replicas: move it away and create an empty file of that name"
+    } else if file.ends_with(lineage::FILE) {
+        "restore it, or move it away: the peer then joins the first network that it reaches"
     } else {
         "move it away, or choose another --data-dir"
     }
@@ -181,18 +183,6 @@ fn open(dir: &Path, name: &str) -> Result<(Database, PathBuf), StorageError> {
     // leftover and can be removed.
     remove_if_there(&unfinished).map_err(failed)?;
     Ok((database, file))
-}
-
-/// Replaces the content of a small file. After a crash or a power cut it has the old or the new
-/// content, and the new one once this has returned.
-fn replace_durably(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let unfinished = dir.join(format!("{name}{UNFINISHED}"));
-    let mut file = fs::File::create(&unfinished)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    drop(file);
-    fs::rename(&unfinished, dir.join(name))?;
-    os::sync_dir(dir)
 }
 
 fn remove_if_there(file: &Path) -> io::Result<()> {

@@ -4,19 +4,17 @@
 //! since takes the new setting, and every other tag stays as the operator left it. So the later
 //! decision wins, wherever it was made.
 
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::{StorageError, replace_durably};
+use super::StorageError;
+use super::small_file::SmallFile;
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
 
 /// Name of the file.
 const FILE: &str = "tags.json";
-/// Maximum bytes read from the file, enough for two sets of tags in which every byte is escaped.
-const MAX_FILE_BYTES: u64 = 64 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct KeptTags {
@@ -41,7 +39,7 @@ impl KeptTags {
 /// The file with the tags of one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct TagsFile {
-    dir: PathBuf,
+    file: SmallFile,
     kept: KeptTags,
 }
 
@@ -49,18 +47,12 @@ impl TagsFile {
     /// Reads the file in this data directory, if there is one, and combines it with the tags in the
     /// settings. A damaged file is an error, because a drained peer would otherwise serve again.
     pub fn open(dir: &Path, settings: TagMap) -> Result<Self, StorageError> {
-        let (file, mut text) = (dir.join(FILE), Vec::new());
-        let damaged = |what| StorageError::Damaged { file: file.clone(), what };
-        let kept = match File::open(&file)
-            .and_then(|it| it.take(MAX_FILE_BYTES).read_to_end(&mut text))
-        {
-            Ok(_) => serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                KeptTags { tags: settings.clone(), settings: settings.clone() }
-            }
-            Err(source) => return Err(StorageError::Disk { file, source }),
-        };
-        let opened = Self { dir: dir.to_owned(), kept: kept.with_settings(settings) };
+        let file = SmallFile::new(dir, FILE);
+        let kept =
+            file.read(|text| serde_json::from_str(text).map_err(|error| error.to_string()))?;
+        let kept =
+            kept.unwrap_or_else(|| KeptTags { tags: settings.clone(), settings: settings.clone() });
+        let opened = Self { file, kept: kept.with_settings(settings) };
         if opened.kept != kept && size_of(opened.tags()) <= MAX_TAGS {
             // A peer starts on a full disk too. The next start then comes to the same result.
             let _ = opened.write();
@@ -83,7 +75,7 @@ impl TagsFile {
     }
 
     fn write(&self) -> io::Result<()> {
-        replace_durably(&self.dir, FILE, &serde_json::to_vec(&self.kept)?)
+        self.file.replace(&serde_json::to_string(&self.kept)?)
     }
 }
 

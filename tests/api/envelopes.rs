@@ -13,8 +13,9 @@ use rumormill::proto::message::claims::{
     ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
     VoteRequest,
 };
+use rumormill::proto::message::inquiry::{Inquiry, Sighting};
 use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
-use rumormill::proto::message::signal::{Answer, Exchange, Intake, Offer, Signal};
+use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
 use rumormill::proto::message::{Envelope, Greeting, Hello, Members, Response};
 
 use crate::wire::{addr, assert_recorded, clock, hello, only, record};
@@ -61,6 +62,11 @@ kinds! {
     "ProbeMe" Envelope::ProbeMe { .. },
     "Call::Request" Envelope::Call(Call::Request { .. }),
     "Call::Reply" Envelope::Call(Call::Reply { .. }),
+    "Inquiry::Question" Envelope::Inquiry(Inquiry::Question { .. }),
+    "Inquiry::Answer" Envelope::Inquiry(Inquiry::Answer { .. }),
+    "EarlierRun" Envelope::EarlierRun { .. },
+    "Flow::Evicted" Envelope::Flow(Signal::Evicted(_)),
+    "Exchange::NoSnapshot" Envelope::Exchange(Exchange::NoSnapshot(_)),
 }
 
 fn founding() -> Founding {
@@ -136,6 +142,17 @@ pub fn examples() -> Vec<Envelope> {
         reply(Ok("ho".into())),
         reply(Err(Undelivered::NotServed)),
         reply(Err(Undelivered::Other("busy".to_owned()))),
+        Inquiry::Question { peer: addr(6001), within: limit }.into(),
+        Inquiry::Answer { peer: addr(6001), sighting: Sighting::Reached }.into(),
+        Envelope::EarlierRun { ended: limit },
+        Signal::Evicted(Evicted {
+            origin: addr(6001),
+            life: 5,
+            floor: 9,
+            groups: vec![(3, limit)],
+        })
+        .into(),
+        Exchange::NoSnapshot(4).into(),
     ];
     [of_flow(), of_claims(), others].concat()
 }
@@ -150,9 +167,9 @@ fn frames(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
     assert_eq!(codec::decode_opening(&frame[HEADER..]).unwrap().greeting().unwrap(), greeting);
     frames.push(("introduction", frame));
 
-    let contacts = || vec![addr(6002)];
-    let founded = Origin::Founded { founding: founding(), contacts: contacts() };
-    for origin in [Origin::Undecided, Origin::Blank { contacts: contacts() }, founded] {
+    let known = || vec![addr(6002)];
+    let founded = Origin::Founded { founding: founding(), known: known() };
+    for origin in [Origin::Undecided, Origin::Blank { known: known() }, founded] {
         let (response, mut frame) = (Response::Stranger(origin), Vec::new());
         codec::encode_response(&response, version, &mut frame).unwrap();
         let read = codec::decode_response(&frame[HEADER..], VersionRange::ours()).unwrap();

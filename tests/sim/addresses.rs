@@ -69,6 +69,12 @@ impl Hosts {
         self.world.command(id, PeerCommand::Store { token: 1, request, seen: None });
     }
 
+    /// Sends `PUT /view` with this place to a peer.
+    fn admit(&mut self, id: NodeId, place: u8) {
+        let order = OperatorCommand::Admit(peer_addr(place));
+        self.world.command(id, PeerCommand::Operate { token: 1, order });
+    }
+
     fn restart_empty(&mut self, ids: &[NodeId]) {
         ids.iter().for_each(|id| self.world.crash(*id));
         self.pass(1);
@@ -238,13 +244,9 @@ fn naming_a_peer_joins_two_networks_with_a_warning() {
         // It misses the join, and has only the founding of B afterwards.
         hosts.world.crash(b[1]);
         let mut all = [&a[..], &b[..]].concat();
-        let admit = |place| {
-            let order = OperatorCommand::Admit(peer_addr(place));
-            PeerCommand::Operate { token: 1, order }
-        };
         match number % 3 {
-            0 => hosts.world.command(a[1], admit(3)),
-            1 => hosts.world.command(b[2], admit(1)),
+            0 => hosts.admit(a[1], 3),
+            1 => hosts.admit(b[2], 1),
             _ => all.push(hosts.start(20, &[0, 10])),
         }
         hosts.pass(10);
@@ -287,7 +289,7 @@ fn a_member_that_restarts_empty_gets_its_data_before_it_is_ready() {
 }
 
 #[test]
-fn the_first_peer_returns_to_its_network_after_a_newcomer_has_taken_it_in() {
+fn a_named_address_whose_new_network_has_an_unknown_member_is_reported_until_it_is_admitted() {
     for_all(numbers(6, 60), |number| {
         let mut hosts = Hosts::new(number);
         let mut ids = hosts.network(&[0, 1, 2], &[0], &["a"]);
@@ -304,8 +306,15 @@ fn the_first_peer_returns_to_its_network_after_a_newcomer_has_taken_it_in() {
         hosts.assert_network(&[ids[0], newcomer], &["b"]);
         ids[1..].iter().for_each(|id| hosts.world.resume(*id));
         hosts.pass(20);
+        hosts.assert_network(&ids[1..], &["a"]);
+        let warnings = hosts.logged(TAKEN);
+        hosts.pass(60);
+        assert_eq!((hosts.peer(ids[1]).contacts_apart(), hosts.logged(TAKEN)), (1, warnings + 2));
+        hosts.admit(ids[1], 0);
+        hosts.pass(10);
         ids.push(newcomer);
         hosts.assert_network(&ids, &["a", "b"]);
+        assert!(ids.iter().all(|id| hosts.peer(*id).contacts_apart() == 0));
     });
 }
 
@@ -365,9 +374,87 @@ fn halves_find_each_other_after_restarts_and_with_new_members() {
         hosts.pass(60);
         hosts.world.heal();
         hosts.pass(20);
+        if number % 3 == 2 {
+            // The left half has lost its founding, and has a member that the right one does not know.
+            hosts.admit(right[1], 0);
+            hosts.pass(10);
+        }
         hosts.assert_network(&ids, &["a", "left", "right"]);
         assert_eq!(hosts.logged(JOINED) > 0, number % 3 == 2, "number {number}");
     });
+}
+
+#[test]
+fn an_admitted_address_is_joined_also_while_its_dead_member_is_still_listed() {
+    for_all(numbers(2, 20), |number| {
+        let mut hosts = Hosts::new(number);
+        let mut a = hosts.network(&[0, 1, 2], &[0], &["a"]);
+        let mut b = hosts.network(&[10], &[10], &["b"]);
+        let old = a.remove(2);
+        hosts.world.conditions.one_way.push((bits(&[old]), bits(&a)));
+        hosts.world.crash(old);
+        b.push(hosts.start(2, &[10]));
+        hosts.pass(1);
+        hosts.admit(a[0], 2);
+        hosts.pass(20);
+        hosts.assert_network(&[a, b].concat(), &["a", "b"]);
+    });
+}
+
+/// Number of ways in which four peers stop and return: the contacts, the kind of stop, the pause between two
+/// returns, who keeps its data, and the order. With fewer peers the same numbers repeat some cases.
+const RETURNS: u64 = 3 * 2 * 2 * 16 * 24;
+
+fn stop_and_return(number: u64, peers: u8) {
+    // The factor has no divisor in common with `RETURNS`, so the first numbers differ in every respect.
+    let mut case = number * 2_849 % RETURNS;
+    let mut draw = |choices: usize| {
+        let (drawn, rest) = (case as usize % choices, case / choices as u64);
+        case = rest;
+        drawn
+    };
+    let (mut hosts, naming) = (Hosts::new(number), draw(3));
+    let named =
+        |place: u8| [vec![0], vec![place.saturating_sub(1)], (0..peers).collect()][naming].clone();
+    let all: Vec<NodeId> = (0..peers).map(|place| hosts.start(place, &named(place))).collect();
+    hosts.pass(3);
+    hosts.put(all[0], "a");
+    hosts.pass(1);
+    let (is_killed, pause) = (draw(2) == 0, [0, 5][draw(2)]);
+    for id in &all {
+        if !is_killed {
+            hosts.world.command(*id, PeerCommand::Leave);
+            hosts.pass(2);
+        }
+        hosts.world.crash(*id);
+    }
+    hosts.pass(1);
+    let (mut down, mut up, mut has_data) = (all.clone(), Vec::new(), false);
+    while !down.is_empty() {
+        let id = down.remove(draw(down.len()));
+        if draw(2) == 0 {
+            hosts.world.lose_replica_disk(id);
+        } else {
+            has_data = true;
+        }
+        hosts.world.start(id);
+        up.push(id);
+        hosts.pass(pause);
+        // One peer with its data knows all others.
+        let lists = |id: &NodeId, other: &NodeId| {
+            hosts.peer(*id).members().alive(&hosts.world.nodes[*other].addr).is_some()
+        };
+        let are_one = up.iter().all(|id| up.iter().all(|other| lists(id, other)));
+        assert!(are_one || !has_data || pause == 0, "number {number}: {up:?} of {peers}");
+    }
+    hosts.pass(10);
+    hosts.assert_network(&all, if has_data { &["a"] } else { &[] });
+    assert_eq!(hosts.logged(TAKEN), 0, "number {number}");
+}
+
+#[test]
+fn up_to_four_peers_become_one_network_again_in_any_order_with_or_without_data() {
+    for_all(numbers(24, 400), |number| (2..=4).for_each(|peers| stop_and_return(number, peers)));
 }
 
 #[test]

@@ -15,8 +15,10 @@ use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::planted::Flaw;
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
 use rumormill::proto::machine::network::Network;
+use rumormill::proto::machine::operator::OperatorCommand;
 
 use super::check::{Checks, Violation};
 use super::faults::FaultInjector;
@@ -181,9 +183,12 @@ fn calm(world: &mut World, injector: &mut FaultInjector) -> Option<Duration> {
     }
     world.run_for(Duration::from_secs(3));
     injector.publish_at_all(world);
-    let mut healed: Option<Time> = None;
+    let (mut healed, mut is_advised): (Option<Time>, _) = (None, false);
     while world.now < since + HEALS_WITHIN {
         world.run_for(Duration::from_millis(500));
+        if world.now > since + HEALS_WITHIN / 3 && !std::mem::replace(&mut is_advised, true) {
+            join_reported_networks(world);
+        }
         match healed {
             _ if !unsettled(world).is_empty() => healed = None,
             None => healed = Some(world.now),
@@ -192,6 +197,19 @@ fn calm(world: &mut World, injector: &mut FaultInjector) -> Option<Duration> {
         }
     }
     healed.map(|at| at.since(since))
+}
+
+/// Sends `PUT /view` to each peer that reports another network at a contact's address. A member that has
+/// lost its disk looks like one once it has met a peer that its old network has never known.
+fn join_reported_networks(world: &mut World) {
+    for id in world.peers_up() {
+        let is_apart = world.nodes[id].peer().is_some_and(|peer| peer.contacts_apart() > 0);
+        if is_apart && world.tally.get("replicas lost") > 0 {
+            world.tally.one("joins by an operator");
+            let order = OperatorCommand::Admit(peer_addr(0));
+            world.command(id, PeerCommand::Operate { token: 0, order });
+        }
+    }
 }
 
 /// Collects the result of a run.

@@ -115,8 +115,6 @@ pub struct Checks {
     /// The identities of large messages, by origin, incarnation and number.
     identities: HashMap<(Addr, Incarnation, u64), (Gossip, MessageId)>,
     pub published: SortedMap<MessageId, Publication>,
-    /// Published messages that need not reach every peer.
-    pub unpromised: SortedSet<MessageId>,
     pub delivered: HashMap<ProcessId, SortedSet<MessageId>>,
     /// When each process was first registered.
     pub registered: HashMap<ProcessId, Time>,
@@ -143,7 +141,6 @@ impl Checks {
             sent: HashMap::new(),
             identities: HashMap::new(),
             published: SortedMap::new(),
-            unpromised: SortedSet::new(),
             delivered: HashMap::new(),
             registered: HashMap::new(),
             stores: Stores::default(),

@@ -13,6 +13,7 @@
 //! - [`keys`] gives every process an identity, in half of the worlds with seeds.
 //! - [`stores`] knows what each replica of the store must show.
 //! - [`chaos`] injects faults and lets the network heal, [`open`] does so without seeds.
+//! - [`faultless`] has bursts of work without faults. [`partial`] drops the packets between some nodes.
 //! - [`addresses`] reuses and changes the addresses of networks without seeds.
 //! - [`planted`] shows that the checkers find planted bugs.
 //! - [`heal`] partitions a network for a minute, or loses a fifth of its messages.
@@ -41,6 +42,8 @@ mod crowds;
 mod degree;
 mod disk;
 pub(crate) mod distance;
+#[cfg(test)]
+mod faultless;
 #[cfg(test)]
 mod faults;
 pub(crate) mod fit;

@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
+use rand::RngExt;
 use rumormill::proto::base::address::Incarnation;
 use rumormill::proto::machine::OpenError;
 
 use super::chaos::{for_all, numbers};
 use super::heal::{bits, network};
 use super::node::NodeId;
+use super::workload::Workload;
 use super::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -131,4 +133,109 @@ fn a_peer_logs_an_unreachable_quorum_and_does_not_mistake_late_pings_for_skew() 
     let (words, peer) = (world.trace.words(), world.nodes[peers[0]].addr.to_string());
     assert!(words.lines().any(|line| line.contains("no quorum of seeds") && line.contains(&peer)));
     assert!(!words.contains("clock skew"));
+}
+
+/// The number of members in the list of each of these nodes.
+fn sizes(world: &World, ids: &[NodeId]) -> Vec<usize> {
+    let size = |id: &NodeId| match &world.nodes[*id] {
+        node if node.is_seed() => node.seed().unwrap().registry().size(),
+        node => node.peer().unwrap().members().size(),
+    };
+    ids.iter().map(size).collect()
+}
+
+#[test]
+fn silence_that_only_the_seeds_observe_removes_nobody() {
+    for_all(numbers(8, 100), |number| {
+        let (mut world, seeds, peers) = network(number, 1 + number as usize % 11);
+        (world.checks, world.conditions.is_orderly) = (None, true);
+        let wait = world.between((Duration::ZERO, SECOND * 30));
+        world.run_for(wait);
+        let mut part_of = |ids: &[NodeId]| -> Vec<NodeId> {
+            let share = [0.3, 0.7, 1.0][world.rng.random_range(0..3)];
+            ids.iter().copied().filter(|_| world.rng.random_bool(share)).collect()
+        };
+        // The seeds may lose each other as well.
+        let far =
+            [part_of(&peers), if number % 3 == 0 { part_of(&seeds) } else { Vec::new() }].concat();
+        let cut = if number % 4 == 3 { part_of(&seeds) } else { seeds.clone() };
+        if world.rng.random() {
+            drop_packets(&mut world, &cut, &far);
+        } else {
+            world.cut_between(bits(&cut), bits(&far));
+        }
+        let (all, heals_at) = ([&seeds[..], &peers[..]].concat(), world.rng.random_range(20..200));
+        for second in 0..heals_at + 60 {
+            if second == heals_at {
+                world.conditions.one_way.clear();
+                world.heal();
+            }
+            world.run_for(SECOND);
+            assert_eq!(
+                sizes(&world, &all),
+                vec![peers.len(); all.len()],
+                "number {number}, {second} s"
+            );
+        }
+        peers.iter().for_each(|peer| assert_eq!(unready(&world, *peer), None, "number {number}"));
+    });
+}
+
+#[test]
+fn a_group_that_dies_with_all_its_neighbours_is_removed() {
+    for_all(numbers(4, 40), |number| {
+        let (mut world, seeds, mut dead) = network(number, 12);
+        (world.checks, world.conditions.is_orderly) = (None, true);
+        let left = dead.split_off(if number % 2 == 0 { 11 } else { 9 });
+        if number % 4 < 2 {
+            world.cut(bits(&dead));
+        }
+        dead.iter().for_each(|id| world.crash(*id));
+        world.run_for(SECOND * 90);
+        let all = [&seeds[..], &left[..]].concat();
+        assert_eq!(sizes(&world, &all), vec![left.len(); all.len()], "number {number}");
+    });
+}
+
+#[test]
+fn members_stay_ready_when_a_firewall_forgets_all_connections() {
+    for_all(numbers(4, 40), |number| {
+        let (mut world, _, peers) = six_peers(number);
+        (0..world.nodes.len()).for_each(|id| world.break_links_of(id));
+        stay_ready(&mut world, &peers, SECOND * 5);
+    });
+}
+
+#[test]
+fn a_cut_off_peer_without_seeds_keeps_its_list_and_says_that_it_is_alone() {
+    for_all(numbers(4, 40), |number| {
+        let mut load = Workload::new(number, 0, 3 + number as usize % 4);
+        let mut others = load.peers.clone();
+        let cut = others.remove(number as usize / 4 % others.len());
+        if number % 2 == 0 {
+            drop_packets(&mut load.world, &[cut], &others);
+        } else {
+            load.world.cut(bits(&[cut]));
+        }
+        load.run_for(SECOND * 120);
+        assert_eq!(sizes(&load.world, &[cut, others[0]]), [others.len() + 1, others.len()]);
+        assert!(unready(&load.world, cut).is_some_and(|why| why.contains("alone")));
+        assert!(load.logged("alone") > 0 && unready(&load.world, others[0]).is_none());
+        load.world.conditions.one_way.clear();
+        load.world.heal();
+        load.run_for(SECOND * 30);
+        assert_eq!(sizes(&load.world, &load.peers), vec![load.peers.len(); load.peers.len()]);
+        assert_eq!(unready(&load.world, cut), None, "number {number}");
+    });
+}
+
+#[test]
+fn one_of_two_peers_without_seeds_removes_its_killed_partner() {
+    let mut load = Workload::new(0, 0, 2);
+    load.crash(load.peers[0]);
+    load.run_for(SECOND);
+    assert_eq!(
+        (sizes(&load.world, &load.peers[1..]), unready(&load.world, load.peers[1])),
+        (vec![1], None)
+    );
 }

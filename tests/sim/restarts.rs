@@ -17,6 +17,7 @@ use rumormill::proto::machine::network::Network;
 use super::chaos::{fast_config, for_all, numbers, peer_addr};
 use super::check::Checks;
 use super::node::{Kind, NodeId};
+use super::workload::{Workload, value};
 use super::world::World;
 use crate::support::depth::from_env;
 
@@ -143,4 +144,40 @@ fn version_vectors_stay_bounded_over_many_restarts() {
 #[test]
 fn writes_of_sealed_replicas_stay_causally_consistent() {
     for_all(numbers(2, 20), |number| live(number, 60, 3, true));
+}
+
+#[test]
+fn the_metadata_of_a_client_stays_bounded_while_replicas_restart() {
+    // The client writes one key or a new one each time, and another client may leave values that it never sees.
+    for_all(0..4, |number| {
+        let (has_new_keys, has_company) = (number & 1 == 1, number & 2 == 2);
+        let Workload { mut world, peers, .. } = Workload::new(number, 0, 2);
+        world.checks = None;
+        let ask = |world: &mut World, id, request, seen| {
+            world.command(id, PeerCommand::Store { token: 1, request, seen });
+            world.run_for(ms(1_200));
+            world.sessions.remove(&1).expect("the request is served")
+        };
+        let (mut seen, mut longest) = (None, 0);
+        for life in 0..120 {
+            let id = peers[life % 2];
+            world.crash(id);
+            world.run_for(ms(2));
+            world.start(id);
+            if has_company {
+                ask(
+                    &mut world,
+                    id,
+                    Request::put(format!("other {life}"), value(1)),
+                    Some(Default::default()),
+                );
+            }
+            let key = format!("key {}", if has_new_keys { life } else { 0 });
+            let after = ask(&mut world, id, Request::put(key.clone(), value(life)), seen);
+            assert_eq!(store(&world, id).get(&key).len(), 1, "a sibling in run {life}");
+            longest = longest.max(after.to_json().as_object().unwrap().len());
+            seen = Some(after);
+        }
+        assert!(longest <= if number == 3 { 60 } else { 22 }, "{longest} entries in case {number}");
+    });
 }

@@ -9,6 +9,7 @@ use rumormill::proto::seed::SeedMachine;
 use super::check::Violation;
 use super::node::{Kind, NodeId};
 use super::overlay;
+use super::workload::missed;
 use super::world::World;
 
 /// The invariants that do not hold yet.
@@ -16,7 +17,7 @@ pub fn unsettled(world: &World) -> Vec<Violation> {
     unsettled_except(world, &SortedSet::new())
 }
 
-/// The invariants that do not hold yet, if the `excused` peers may miss messages.
+/// The invariants that do not hold yet, if the `excused` peers may miss messages that they report.
 pub fn unsettled_except(world: &World, excused: &SortedSet<NodeId>) -> Vec<Violation> {
     let mut found = Vec::new();
     registries(world, &mut found);
@@ -138,16 +139,26 @@ fn stores(world: &World, found: &mut Vec<Violation>) {
 fn messages(world: &World, excused: &SortedSet<NodeId>, found: &mut Vec<Violation>) {
     let Some(checks) = &world.checks else { return };
     let lives: Vec<_> = world.peers_up().into_iter().map(|id| (id, world.nodes[id].life)).collect();
-    for (id, publication) in checks.published.iter().filter(|it| !checks.unpromised.contains(it.0))
-    {
+    // Version 10 has no notice of evicted messages.
+    let reported = |id: NodeId| match world.nodes[id].peer() {
+        _ if world.old_nodes != 0 => u64::MAX,
+        peer => peer.map_or(0, missed),
+    };
+    let mut reported: SortedMap<NodeId, u64> =
+        excused.iter().map(|id| (*id, reported(*id))).collect();
+    for (id, publication) in &checks.published {
         let has = |life| checks.delivered.get(life).is_some_and(|ids| ids.contains(id));
         let Some((holder, _)) = lives.iter().find(|life| has(life)) else { continue };
-        for life in lives.iter().filter(|(id, _)| !excused.contains(id)) {
+        for life in &lives {
             let was_there = checks.registered.get(life).is_some_and(|at| *at <= publication.at);
             // If the publisher lost its identity since, other peers cannot prove that the message
             // was its own.
             let is_lost = world.is_somebody_else_since(&publication.origin, publication.at);
             if was_there && !has(life) && !is_lost {
+                if let Some(left) = reported.get_mut(&life.0).filter(|left| **left > 0) {
+                    *left -= 1;
+                    continue;
+                }
                 let what = format!(
                     "does not have message {} of {}, published at {}, which {} has",
                     publication.number,

@@ -1,5 +1,6 @@
 //! Random networks with limited links, large payloads and some faults. Afterwards each member has
-//! every accepted message, unless it was much slower than the rest or had a fault of its own.
+//! every accepted message. One that was much slower than the rest, or had a fault of its own, may report
+//! a gap instead.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -16,7 +17,6 @@ use super::node::NodeId;
 use super::settle::unsettled_except;
 use super::tally::Tally;
 use super::workload::{Job, Workload, value};
-use super::world::World;
 
 /// Runs in the quick suite and in the deep one.
 const QUICK_RUNS: u64 = 10;
@@ -54,13 +54,13 @@ const COVERED: [&str; 10] = [
 enum Undo {
     Start(NodeId),
     Resume(NodeId),
-    Heal(NodeId),
+    Heal,
 }
 
 struct Run {
     rng: SmallRng,
     load: Workload,
-    /// Peers that may miss messages.
+    /// Peers that may miss messages, if they report them.
     excused: SortedSet<NodeId>,
     undo: Vec<Undo>,
 }
@@ -151,7 +151,7 @@ impl Run {
             2 => {
                 world.note(id, || "== is cut off".to_owned());
                 world.cut(1 << id);
-                self.undo.push(Undo::Heal(id));
+                self.undo.push(Undo::Heal);
             }
             _ => {
                 let links: Vec<usize> = world.nodes[id].conns.values().map(|of| of.0).collect();
@@ -174,16 +174,7 @@ impl Run {
                 self.load.run_for(Duration::from_millis(2));
             }
             Undo::Resume(id) => self.load.world.resume(id),
-            Undo::Heal(id) => {
-                let World { nodes, checks, .. } = &mut self.load.world;
-                // Without seeds it may have found all others dead. Then it kept no message for them.
-                let is_alone = nodes[id].peer().is_some_and(|peer| peer.members().size() <= 1);
-                if let Some(checks) = checks.as_mut().filter(|checks| checks.open && is_alone) {
-                    let own = checks.published.iter().filter(|(_, it)| it.origin == nodes[id].addr);
-                    checks.unpromised.extend(own.map(|(message, _)| *message));
-                }
-                self.load.world.heal();
-            }
+            Undo::Heal => self.load.world.heal(),
         }
     }
 
@@ -211,7 +202,7 @@ impl Run {
         let oldest = self.load.peers[0];
         self.undo.retain(|undo| match undo {
             Undo::Start(id) => *id == oldest || self.rng.random(),
-            Undo::Resume(_) | Undo::Heal(_) => true,
+            Undo::Resume(_) | Undo::Heal => true,
         });
         while !self.undo.is_empty() {
             self.end_oldest_fault();

@@ -258,6 +258,7 @@ impl World {
 
     pub(super) fn give_up(&mut self, link: usize) {
         if self.links[link].ends[0].phase == Phase::Calling {
+            self.tally.one("dials timed out");
             self.dial_failed(link, OpenError::TimedOut.into());
             self.tell_other_end(link, 0);
         }

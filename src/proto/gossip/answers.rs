@@ -13,6 +13,7 @@ use super::runs::gather;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::id::tag;
 use crate::proto::message::signal::{Answer, Intake, Offer, Signal};
 use crate::proto::message::{Breach, Tag};
 
@@ -51,6 +52,12 @@ impl Plumtree {
             Signal::Offer(offer) => return self.on_offer(turn, conn, &offer),
             Signal::Answer(answer) => return self.on_answer(turn, conn, &answer),
             Signal::Fetching(tag, number) => self.on_fetching(turn.now, conn, tag, number),
+            Signal::Evicted(evicted) => {
+                let tag = tag(&evicted.origin, evicted.life);
+                if let Some(at) = self.missed.note_evicted(turn.now, &self.list, tag, evicted)? {
+                    self.timers.set_if_unset(PlumtreeTimer::Missed(tag), at);
+                }
+            }
         }
         Ok(())
     }

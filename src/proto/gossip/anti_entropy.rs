@@ -76,6 +76,9 @@ impl Plumtree {
         let is_busy = link.backpressure.congested || self.creditors.contains(&conn);
         if link.comparison.confirmations < MAX_CONFIRMATIONS && !is_busy {
             link.comparison.confirmations += 1;
+            if link.comparison.awaits_answer_to_digest() {
+                turn.timed_out("comparison");
+            }
             self.send_digest(turn, conn, false);
         }
     }
@@ -85,6 +88,8 @@ impl Plumtree {
         let start = self.list.first_position();
         let Some(link) = self.links.get_mut(&conn) else { return };
         let round = link.comparison.ask(turn.now, start);
+        link.comparison.last_digest = round;
+        link.comparison.digested_before = self.list.settled_before();
         link.comparison.bytes += DIGEST_BYTES;
         self.counters.sync.bytes += DIGEST_BYTES;
         let index = self.list.index();
@@ -98,7 +103,10 @@ impl Plumtree {
         let Some(link) = self.links.get_mut(&conn) else { return };
         if link.comparison.take_answered(to).is_some() {
             self.timers.cancel(&PlumtreeTimer::Confirm(conn));
-            self.mark_synced(conn);
+            // The answer says nothing about the messages that came after the digest.
+            if to >= link.comparison.last_digest {
+                link.mark_synced(link.comparison.digested_before);
+            }
             self.log_comparison(turn, conn);
         }
     }
@@ -117,10 +125,6 @@ impl Plumtree {
         if count > (MAX_MESSAGES + MAX_PLACEHOLDERS) as u64 {
             return Err(Breach);
         }
-        // A guest makes no offers, so it would send messages that are on their way.
-        if self.links.get(&conn).is_some_and(|link| link.guest) && self.is_fetching(turn.now) {
-            return Ok(());
-        }
         self.list.settle(turn.now, fresh);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         link.comparison.bytes += DIGEST_BYTES;
@@ -129,7 +133,7 @@ impl Plumtree {
         if count == index.len() as u64 && digest == index.digest() {
             self.counters.sync.matched += 1;
             turn.send(conn, AntiEntropy::Matched(round));
-            self.mark_synced(conn);
+            link.mark_synced(self.list.settled_before());
             self.log_comparison(turn, conn);
             return Ok(());
         }

@@ -278,7 +278,9 @@ impl Plumtree {
             }
         }
         if self.uplink.is_backed_up(turn.now, conn) {
-            self.owe(conn, &positions);
+            // The other side may have declined them while another source seemed to send them.
+            positions.retain(|at| self.links.get(&conn).is_some_and(|link| !link.sent.get(*at)));
+            self.owe_lacking(conn, &positions, false);
         } else {
             self.send_messages(turn, conn, &positions, false);
         }

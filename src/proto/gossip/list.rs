@@ -29,6 +29,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::message::id::{MessageId, message_id, published};
+use crate::proto::message::signal::Evicted;
 use crate::proto::message::{Gossip, Tag};
 
 /// Maximum number of messages held: an hour at 18 messages a second.
@@ -289,8 +290,7 @@ impl MessageList {
             let oldest = self.log.full_position(oldest);
             let published = self.entry(oldest).map(|entry| entry.published_here().min(now));
             self.quota_floor = self.quota_floor.max(published);
-            self.dropped += 1;
-            self.drop(oldest);
+            self.evict_at(oldest);
         }
         let positions = |list: &Self| list.next_position() - list.first_position();
         while self.held > MAX_MESSAGES || self.bytes > MAX_BYTES || positions(self) > MAX_POSITIONS
@@ -349,8 +349,29 @@ impl MessageList {
         let Some(entry) = self.entry(first) else { return };
         let published = entry.published_here().min(now);
         self.floor = self.floor.max(Some(published));
+        self.evict_at(first);
+    }
+
+    /// Drops a message for lack of room.
+    fn evict_at(&mut self, position: u64) {
+        let facts =
+            self.entry(position).map(|it| (it.origin_index(), it.number(), it.published_by_age()));
+        if let Some((index, number, published)) = facts
+            && let Some(origin) = self.origins.get_mut(index)
+        {
+            origin.evictions.add(number, published);
+        }
         self.dropped += 1;
-        self.drop(first);
+        self.drop(position);
+    }
+
+    /// The messages that were dropped for lack of room, and would not be too old yet.
+    pub(super) fn evicted(&self, now: Time) -> impl Iterator<Item = Evicted> {
+        self.origins.iter().filter_map(move |(index, origin)| {
+            let groups = Some(origin.evictions.groups(now)).filter(|groups| !groups.is_empty())?;
+            let floor = self.floor_of(index);
+            Some(Evicted { origin: origin.addr, life: origin.life, floor, groups })
+        })
     }
 
     fn drop(&mut self, position: u64) {

@@ -4,32 +4,55 @@
 //! Each offer names the lowest number that its sender still holds. A gap below that number is reported
 //! once no other neighbour offers anything from it. The report does not keep a message out, so a
 //! neighbour that lies about its floor suppresses nothing.
+//!
+//! A peer that was away gets no offers. So each link begins with the messages that either side had no
+//! room for, and their ages. A member has missed those that were published since it started, or since
+//! its earlier run ended.
 
 use std::time::Duration;
 
+use super::MAX_AGE;
 use super::list::MessageList;
+use super::origins::MAX_GROUPS;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::Tag;
-use crate::proto::message::signal::Offer;
+use crate::proto::message::signal::{Evicted, Offer};
+use crate::proto::message::{Breach, Tag};
 
 /// Time for other neighbours to offer a message that one has dropped. It is also the least time between
 /// two reports about one origin.
 const GRACE: Duration = Duration::from_secs(3);
 /// Maximum number of origins without a message here whose dropped messages are remembered.
-const MAX_UNKNOWN_ORIGINS: usize = 256;
+pub(super) const MAX_UNKNOWN_ORIGINS: usize = 256;
 
 /// The messages of one origin that some neighbour has dropped.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Dropped {
     /// Lower numbers were reported already, or published before this peer took part.
     from: u64,
     below: u64,
     /// The lowest number that was offered and needed since the last check.
     offered: u64,
+    has_reported: bool,
+    /// The last notice of evictions, and when it arrived.
+    notice: Option<(Evicted, Time)>,
+}
+
+impl Dropped {
+    fn new(from: u64, below: u64) -> Self {
+        Self { from, below, offered: u64::MAX, has_reported: false, notice: None }
+    }
+
+    /// The lowest evicted number that may have been published at `since` or later.
+    fn first_since(&self, since: Time) -> Option<u64> {
+        let (evicted, arrived) = self.notice.as_ref()?;
+        let recent =
+            evicted.groups.iter().filter(|(_, age)| since + (*age).min(MAX_AGE) <= *arrived);
+        recent.map(|(first, _)| (*first).max(1)).min()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -37,9 +60,41 @@ pub(super) struct MissedMessages {
     origins: SortedMap<Tag, Dropped>,
     /// Number of messages that were reported.
     pub count: u64,
+    /// The time since which this peer expects every message.
+    since: Option<Time>,
 }
 
 impl MissedMessages {
+    /// Expects every message that was published less than `ago` before `now`.
+    pub fn expect_since(&mut self, now: Time, ago: Duration) {
+        let ago = u64::try_from(ago.min(MAX_AGE).as_micros()).unwrap_or(0);
+        let since = Time::from_micros(now.micros().saturating_sub(ago));
+        self.since = Some(self.since.map_or(since, |known| known.min(since)));
+    }
+
+    /// Notes what a new neighbour has had no room for. Returns the time for `report`.
+    pub fn note_evicted(
+        &mut self,
+        now: Time,
+        list: &MessageList,
+        tag: Tag,
+        evicted: Evicted,
+    ) -> Result<Option<Time>, Breach> {
+        if evicted.groups.len() > MAX_GROUPS {
+            return Err(Breach);
+        }
+        let origin = list.by_tag(&tag).and_then(|index| list.origin(index));
+        if origin.is_none() && self.origins.len() >= MAX_UNKNOWN_ORIGINS {
+            return Ok(None);
+        }
+        let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
+        let new = Dropped::new(evicted.floor.min(first).max(1), evicted.floor);
+        let dropped = self.origins.entry(tag).or_insert(new);
+        dropped.below = dropped.below.max(evicted.floor);
+        dropped.notice = Some((evicted, now));
+        Ok(Some(now + GRACE))
+    }
+
     /// Notes what the sender of an offer has dropped. `needed` is the lowest offered number that this
     /// peer lacks. Returns the time for `report` if messages are missing below the sender's floor.
     pub fn note_floor(
@@ -58,8 +113,7 @@ impl MissedMessages {
                 None => self.origins.len() < MAX_UNKNOWN_ORIGINS,
             };
         if has_gap {
-            let new = Dropped { from, below: floor, offered: u64::MAX };
-            let dropped = self.origins.entry(tag).or_insert(new);
+            let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, floor));
             dropped.below = dropped.below.max(floor);
         }
         if let (Some(dropped), Some(needed)) = (self.origins.get_mut(&tag), needed) {
@@ -80,21 +134,31 @@ impl MissedMessages {
         let dropped = self.origins.get_mut(&tag)?;
         let offered = std::mem::replace(&mut dropped.offered, u64::MAX);
         let expected = offered.min(requested.unwrap_or(u64::MAX));
-        let Some(origin) = list.by_tag(&tag).and_then(|index| list.origin(index)) else {
+        let origin = list.by_tag(&tag).and_then(|index| list.origin(index));
+        let noticed = dropped.notice.as_ref().map(|(evicted, _)| evicted.origin);
+        let Some(publisher) = origin.map(|origin| origin.addr).or(noticed) else {
             if expected == u64::MAX {
                 self.origins.remove(&tag);
             }
             return (expected < u64::MAX).then(|| turn.now + GRACE);
         };
+        if let Some(first) = self.since.and_then(|since| dropped.first_since(since))
+            && !dropped.has_reported
+        {
+            dropped.from = dropped.from.min(first);
+        }
         let end = dropped.below.min(expected).max(dropped.from);
-        let gaps = origin.seen.gaps(dropped.from, end - dropped.from);
-        let count: u64 = gaps.map(|(first, last)| last - first + 1).sum();
+        let count = origin.map_or(end - dropped.from, |origin| {
+            let gaps = origin.seen.gaps(dropped.from, end - dropped.from);
+            gaps.map(|(first, last)| last - first + 1).sum()
+        });
         dropped.from = end;
         if count > 0 {
+            dropped.has_reported = true;
             self.count = self.count.saturating_add(count);
             let reason = "its neighbours dropped them before this peer could fetch them";
             let keys = vec![
-                ("origin", origin.addr.to_string()),
+                ("origin", publisher.to_string()),
                 ("count", count.to_string()),
                 ("reason", reason.to_owned()),
             ];
@@ -104,8 +168,11 @@ impl MissedMessages {
         (end < dropped.below).then(|| turn.now + GRACE)
     }
 
-    /// Forgets the origins that have been reported on, and that the list no longer knows.
-    pub fn forget_old(&mut self, list: &MessageList) {
-        self.origins.retain(|tag, it| list.by_tag(tag).is_some() || it.from < it.below);
+    /// Forgets the origins that have been reported on, and that neither the list nor a neighbour knows.
+    pub fn forget_old(&mut self, now: Time, list: &MessageList) {
+        self.origins.retain(|tag, it| {
+            let is_noticed = it.notice.as_ref().is_some_and(|(_, at)| now.since(*at) < MAX_AGE);
+            list.by_tag(tag).is_some() || it.from < it.below || is_noticed
+        });
     }
 }

@@ -4,7 +4,8 @@
 //!   requests those that did not arrive. `parent_check` and `parent_watch` notice when the pushes stop.
 //! - `offers` passes on the messages in `owed` when `uplink` has room: large ones, and all over a slow
 //!   link. `answers` requests them, and `downlink` follows them on their way. `missed` reports the
-//!   messages that a slow peer did not get (docs/design/slow-links.md).
+//!   messages that a slow or absent peer did not get (docs/design/slow-links.md). `hand_over` passes on a
+//!   peer's own messages when it leaves.
 //! - `list` holds the messages, packed in `message_log`. `origins` has their publishers, and limits
 //!   their rates.
 //! - `authenticity` signs messages and checks signatures.
@@ -18,6 +19,7 @@ mod answers;
 mod anti_entropy;
 pub(crate) mod authenticity;
 mod downlink;
+mod hand_over;
 pub mod index;
 mod lazy_push;
 pub mod list;

@@ -14,7 +14,6 @@ use super::uplink::NextOffer;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::message::signal::{Answer, Signal};
 use crate::proto::message::{Breach, Runs, Tag};
@@ -28,10 +27,6 @@ const STALL_BYTES: usize = 8 * MAX_PAYLOAD;
 const MARGIN: (usize, usize) = (512, 5 * MAX_PAYLOAD);
 /// Time in which the comparison over a new link finds the earlier messages that the neighbour lacks.
 const FIRST_COMPARISON: Duration = Duration::from_secs(2);
-/// Time that the host allows for the last messages of a peer that leaves.
-const HAND_OVER_TIME: Duration = Duration::from_millis(300);
-/// Maximum bytes of own messages that a leaving peer sends over one link. They fit its queue.
-const MAX_HANDED_OVER: usize = 8 << 20;
 
 impl Plumtree {
     /// Makes the offers for which the uplink has room.
@@ -48,7 +43,7 @@ impl Plumtree {
             };
             let Some(link) = self.links.get_mut(&conn) else { return };
             if let Some((offer, bytes)) = link.owed.next_offer(&self.list, &link.known, pipe) {
-                self.uplink.begin_offer(turn.now, conn, bytes);
+                self.uplink.begin_offer(turn, conn, bytes);
                 self.uplink.was_last_offer_of_store = false;
                 self.counters.announced += offer.runs.iter().map(|(_, many)| many).sum::<u64>();
                 turn.send(conn, Signal::Offer(offer));
@@ -62,7 +57,7 @@ impl Plumtree {
     }
 
     /// Owes messages, unless the other side is known to have them.
-    pub(super) fn owe(&mut self, conn: Conn, positions: &[u64]) {
+    fn owe(&mut self, conn: Conn, positions: &[u64]) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         for position in positions {
             let Some(entry) = self.list.entry(*position) else { continue };
@@ -71,8 +66,8 @@ impl Plumtree {
         }
     }
 
-    /// Owes messages that the other side lacks according to a comparison. `has_more` if the comparison
-    /// was cut short.
+    /// Owes messages that the other side lacks according to its request or a comparison. `has_more` if the
+    /// comparison was cut short.
     pub(super) fn owe_lacking(&mut self, conn: Conn, positions: &[u64], has_more: bool) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         positions.iter().for_each(|position| link.known.clear(*position));
@@ -223,36 +218,5 @@ impl Plumtree {
         let sizes = backlogs.into_values().map(|(_, size)| size);
         let (count, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
         count > MAX_MESSAGES_OF_PEER / 4 || bytes > MAX_BYTES_OF_PEER / 4
-    }
-
-    /// Sends the own messages that no neighbour has yet, because this peer leaves and cannot wait for
-    /// the answers to its offers.
-    pub(crate) fn hand_over(&mut self, turn: &mut PeerTurn<'_>) {
-        let pace = self.uplink.pace(turn.now);
-        let links = self.creditors.iter().filter(|conn| !pace.is_slow(**conn));
-        let mut loads: Vec<(usize, Conn)> = links.map(|conn| (0, *conn)).collect();
-        let is_known = |position: &u64| self.links.values().any(|link| link.known.get(*position));
-        let own = self.author.positions.iter().copied().filter(|position| !is_known(position));
-        let own: Vec<u64> = own.filter(|_| !self.creditors.is_empty()).collect();
-        let (mut count, mut bytes, mut is_unsent) = (0, 0, false);
-        for (position, entry) in own.iter().filter_map(|at| Some((*at, self.list.entry(*at)?))) {
-            (count, bytes) = (count + 1, bytes + entry.cost());
-            let Some((load, conn)) = loads.iter_mut().min() else {
-                is_unsent = true;
-                continue;
-            };
-            *load += entry.cost();
-            if let Some(link) = self.links.get_mut(conn).filter(|_| *load <= MAX_HANDED_OVER) {
-                // An answer to an earlier offer may still request it.
-                link.mark_sent(position);
-                self.counters.payloads_sent += 1;
-                self.sent.send_gossip(turn, vec![*conn], entry.outgoing(turn.now));
-            }
-        }
-        if is_unsent || pace.duration_of(bytes) > HAND_OVER_TIME || bytes > MAX_HANDED_OVER {
-            let reason = "this peer leaves before its neighbours have fetched its messages";
-            let keys = vec![("count", count.to_string()), ("reason", reason.to_owned())];
-            turn.note(Severity::Warn, "gossip may be lost", keys);
-        }
     }
 }

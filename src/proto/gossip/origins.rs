@@ -59,6 +59,41 @@ const OUTLIERS_BELIEVED: u8 = 3;
 /// Bound on the drift between two monotonic clocks: 1 part in 5,000, or 200 ppm.
 const DRIFT_DIVISOR: i64 = 5_000;
 
+/// Milliseconds of publication that one new group of evicted messages spans.
+const GROUP_MILLIS: u64 = 100;
+/// Maximum number of groups of one origin. Older ones are merged, so a report may count too many.
+pub(super) const MAX_GROUPS: usize = 32;
+
+/// When the evicted messages of one origin were published: the first number of each group, and the
+/// time of its last message.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Evictions(Vec<(u64, Time)>);
+
+impl Evictions {
+    pub fn add(&mut self, number: u64, published: Time) {
+        match self.0.last_mut() {
+            Some((first, last))
+                if published.millis() / GROUP_MILLIS <= last.millis() / GROUP_MILLIS =>
+            {
+                (*first, *last) = (number.min(*first), published.max(*last));
+            }
+            _ => self.0.push((number, published)),
+        }
+        if self.0.len() > MAX_GROUPS {
+            let merged = self.0[..MAX_GROUPS / 2]
+                .chunks_exact(2)
+                .map(|two| (two[0].0.min(two[1].0), two[1].1));
+            self.0.splice(..MAX_GROUPS / 2, merged.collect::<Vec<_>>());
+        }
+    }
+
+    /// The groups that are not too old, with their ages.
+    pub fn groups(&self, now: Time) -> Vec<(u64, Duration)> {
+        let groups = self.0.iter().map(|(first, last)| (*first, now.since(*last)));
+        groups.filter(|(_, age)| *age < MAX_AGE).collect()
+    }
+}
+
 /// The estimated clock of an origin.
 #[derive(Clone, Debug)]
 struct ClockEstimate {
@@ -93,6 +128,7 @@ pub struct OriginState {
     is_excess_incarnation: bool,
     /// Anti-entropy skips messages published before this time, by the origin's clock.
     pub(super) compared_from: Time,
+    pub(super) evictions: Evictions,
 }
 
 impl OriginState {
@@ -204,6 +240,11 @@ impl OriginTable {
 
     pub fn get_mut(&mut self, index: usize) -> Option<&mut OriginState> {
         self.slots.get_mut(index)?.as_mut()
+    }
+
+    /// The origins with their indexes.
+    pub fn iter(&self) -> impl Iterator<Item = (usize, &OriginState)> {
+        self.slots.iter().enumerate().filter_map(|(index, slot)| Some((index, slot.as_ref()?)))
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut OriginState> {
@@ -364,6 +405,7 @@ impl OriginTable {
             clock: ClockEstimate { ahead, outliers: 0 },
             is_excess_incarnation: surplus,
             compared_from: Time::default(),
+            evictions: Evictions::default(),
         };
         let index = self.insert(origin);
         let peer = self.peers.entry(name.0).or_default();

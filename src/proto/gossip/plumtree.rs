@@ -20,6 +20,7 @@
 //! A message crosses a link at most once in each direction, and is delivered to the application
 //! once.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,7 +30,7 @@ use rand::rngs::SmallRng;
 use super::authenticity::{Author, KnownMembers, UnverifiedMessages};
 use super::downlink::{DownlinkRate, Inflow};
 use super::list::{MessageList, Offer, Rejection};
-use super::missed::MissedMessages;
+use super::missed::{MAX_UNKNOWN_ORIGINS, MissedMessages};
 use super::owed::Owed;
 use super::parent_watch::ParentWatch;
 use super::reconcile::Comparison;
@@ -49,6 +50,7 @@ use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::id::{MessageId, message_id};
+use crate::proto::message::signal::Signal;
 use crate::proto::message::{Breach, Broadcast, Gossip, Tag};
 
 /// Batching interval for announcements. A peer that misses a push waits up to this long for an
@@ -95,6 +97,8 @@ pub(super) enum PlumtreeTimer {
     Offer,
     /// Report the missed messages of an origin.
     Missed(Tag),
+    /// A peer that leaves stops waiting for receipts.
+    HandOver,
 }
 
 /// The state of gossip over one link.
@@ -105,7 +109,8 @@ pub(super) struct Link {
     pub sent: BitWindow,
     /// Log positions of the messages that the other side is known to have.
     pub known: BitWindow,
-    /// Log positions of the messages that the other side has declined. It may have dropped them since.
+    /// Log positions of the messages that the other side has declined lately. It may have dropped them
+    /// since. They are offered again later, because it also declines what it expects from elsewhere.
     pub declined: BitWindow,
     /// Time at which the link came up.
     pub since: Time,
@@ -148,6 +153,11 @@ pub(super) struct Backpressure {
 }
 
 impl Link {
+    /// Records that the other side has every message before this log position.
+    pub fn mark_synced(&mut self, before: u64) {
+        self.backpressure.synced_before = self.backpressure.synced_before.max(before);
+    }
+
     /// Records that a message is sent over this link.
     pub fn mark_sent(&mut self, position: u64) {
         self.sent.set(position);
@@ -236,6 +246,15 @@ pub(super) struct MissingMessage {
     pub source: Option<(Conn, Option<u64>)>,
 }
 
+/// The own messages that must reach a neighbour before this peer stops.
+#[derive(Debug, Default)]
+pub(super) struct HandOver {
+    /// Log positions of the own messages that may be unconfirmed, oldest first.
+    pub unconfirmed: VecDeque<u64>,
+    /// Until when this peer waits for the receipts that it has requested at its leave.
+    pub until: Option<Time>,
+}
+
 /// Gossip status of one link, for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
@@ -276,6 +295,7 @@ pub struct Plumtree {
     /// The links to which messages are owed.
     pub(super) creditors: SortedSet<Conn>,
     pub(super) missed: MissedMessages,
+    pub(super) handed: HandOver,
     /// The payloads of the present turn.
     pub(crate) sent: Payloads,
     pub(super) timers: Timers<PlumtreeTimer>,
@@ -300,6 +320,7 @@ impl Plumtree {
             downlink: DownlinkRate::default(),
             creditors: SortedSet::new(),
             missed: MissedMessages::default(),
+            handed: HandOver::default(),
             sent: Payloads::default(),
             timers: Timers::default(),
             counters: Counters::default(),
@@ -309,6 +330,7 @@ impl Plumtree {
     /// Starts gossip in this incarnation.
     pub fn start(&mut self, now: Time, incarnation: Incarnation) {
         self.author.start_incarnation(incarnation);
+        self.missed.expect_since(now, Duration::ZERO);
         self.timers.set(PlumtreeTimer::Expire, now + EXPIRE_INTERVAL);
     }
 
@@ -325,6 +347,18 @@ impl Plumtree {
     /// them before it could fetch them.
     pub fn missed(&self) -> u64 {
         self.missed.count
+    }
+
+    /// Counts as missed also what was published since an earlier run of this peer `ended`.
+    pub(crate) fn expect_since(&mut self, now: Time, ended: Duration) {
+        self.missed.expect_since(now, ended);
+    }
+
+    /// Tells a new neighbour which messages the list has had no room for.
+    pub(crate) fn send_evicted(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        for evicted in self.list.evicted(turn.now).take(MAX_UNKNOWN_ORIGINS) {
+            turn.send(conn, Signal::Evicted(evicted));
+        }
     }
 
     pub fn list(&self) -> &MessageList {
@@ -389,6 +423,7 @@ impl Plumtree {
     }
 
     pub(crate) fn link_down(&mut self, conn: Conn) {
+        self.collect_confirmations(conn);
         self.links.remove(&conn);
         self.uplink.remove(conn);
         self.creditors.remove(&conn);
@@ -519,14 +554,6 @@ impl Plumtree {
         }
     }
 
-    /// Records that both sides of a link hold the same messages, except for the freshest.
-    pub(super) fn mark_synced(&mut self, conn: Conn) {
-        let settled = self.list.settled_before();
-        if let Some(link) = self.links.get_mut(&conn) {
-            link.backpressure.synced_before = link.backpressure.synced_before.max(settled);
-        }
-    }
-
     /// Whether messages wait to be pushed.
     pub fn is_gathering(&self) -> bool {
         self.links.values().any(|link| !link.gathered.is_empty())
@@ -571,6 +598,7 @@ impl Plumtree {
         match self.list.offer(turn.now, &gossip, |_, _| true) {
             Offer::New(position) => {
                 self.author.record_published(position);
+                self.handed.add(&self.list, position);
                 Ok(self.spread(turn, None, gossip, position))
             }
             // A new message of this peer has a new number and no age, so it can only be refused
@@ -876,12 +904,12 @@ impl Plumtree {
         for link in self.links.values_mut() {
             link.sent.forget_before(first);
             link.known.forget_before(first);
-            link.declined.forget_before(first);
+            link.declined = BitWindow::starting(first);
             link.backpressure.withheld.forget_before(first);
             link.owed.forget_before(first);
             link.comparison.forget_before(first);
         }
-        self.missed.forget_old(&self.list);
+        self.missed.forget_old(turn.now, &self.list);
         self.timers.set(PlumtreeTimer::Expire, turn.now + EXPIRE_INTERVAL);
     }
 
@@ -910,8 +938,8 @@ impl Plumtree {
                 PlumtreeTimer::Confirm(conn) => self.confirm_sync(turn, conn),
                 PlumtreeTimer::WatchParent => self.watch_parent(turn),
                 PlumtreeTimer::CompareParent => self.judge_parent(turn.now),
-                // Each turn ends with the offers that are due.
-                PlumtreeTimer::Offer => {}
+                // Each turn ends with the offers that are due, or with the stop.
+                PlumtreeTimer::Offer | PlumtreeTimer::HandOver => {}
                 PlumtreeTimer::Missed(tag) => self.report_missed(turn, tag),
             }
         }

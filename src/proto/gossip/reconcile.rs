@@ -204,6 +204,10 @@ impl PendingQuestion {
 /// them.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
+    /// Number of the last question that was a digest.
+    pub last_digest: u64,
+    /// That digest covered the messages before this log position.
+    pub digested_before: u64,
     /// Number of the last question.
     round: u64,
     /// Questions that are not answered yet.
@@ -247,6 +251,11 @@ impl Comparison {
 
     pub fn has_pending(&self) -> bool {
         !self.open.is_empty()
+    }
+
+    /// Whether the last digest is open. Each digest is answered, but a step only if something is wanted.
+    pub fn awaits_answer_to_digest(&self) -> bool {
+        self.open.iter().any(|question| question.round == self.last_digest)
     }
 
     /// Closes question `to` and returns it. None if it was not open.

@@ -333,6 +333,20 @@ impl Uplink {
         }
     }
 
+    /// Requests a receipt for all that was sent over a link.
+    pub fn request_receipt(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.sent += 1;
+            self.unmarked.push(conn);
+            self.send_marks(turn);
+        }
+    }
+
+    /// Whether a mark waits for its receipt.
+    pub fn awaits_receipt(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| !link.marks.is_empty())
+    }
+
     /// Handles a receipt.
     pub fn confirm(&mut self, now: Time, conn: Conn, total: u64) {
         let Some(link) = self.links.get_mut(&conn) else { return };
@@ -345,8 +359,12 @@ impl Uplink {
     }
 
     /// Records an offer of this many bytes.
-    pub fn begin_offer(&mut self, now: Time, conn: Conn, bytes: usize) {
+    pub fn begin_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, bytes: usize) {
+        let now = turn.now;
         if let Some(link) = self.links.get_mut(&conn) {
+            if link.offer.is_some() {
+                turn.timed_out("answer to an offer");
+            }
             link.offer = Some((bytes as u64, link.offer.map_or(now, |(_, first)| first)));
             link.last_offer = now;
         }

@@ -7,6 +7,7 @@
 //! marks an unseen version as seen.
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use super::store::StoreState;
 use super::write::{MAX_ENDED, Write};
 use crate::proto::base::replica_name;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::sorted::{SortedMap, sort_by_key};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Seen, VersionVector};
 use crate::proto::machine::turn::PeerTurn;
@@ -27,6 +28,12 @@ use crate::proto::machine::turn::PeerTurn;
 /// Approximate maximum size in bytes of the metadata that a client is given. The client sends it
 /// with each request, and its writes carry it.
 pub(super) const MAX_SEEN: usize = 64 << 10;
+/// Number of ended incarnations in a client's metadata above which they are sealed, and above which
+/// sealed ones are replaced by their seals.
+const MAX_ENDED_SEEN: usize = 16;
+/// Maximum number of sealed incarnations that stay in a client's metadata because it has seen current
+/// versions of them. Their entries fit a header beside those of the running replicas.
+const MAX_SEALED_SEEN: usize = 40;
 
 impl StoreState {
     /// Shortens a client's metadata. Above `MAX_SEEN`, it forgets which versions of ended
@@ -38,13 +45,95 @@ impl StoreState {
         if seen.size() <= MAX_SEEN || self.seals.is_empty() {
             return;
         }
-        let sealers = self.context.iter().filter(|(name, _)| replica_name::is_seal_name(name));
-        let floor: VersionVector = sealers.map(|(name, count)| (name.clone(), count)).collect();
-        seen.raise_floor(&floor);
+        seen.raise_floor(&self.all_seals());
         seen.clock.retain(|replica, count| {
             replica_name::is_seal_name(replica) || self.seals.count(replica) < count
         });
         self.seals.compact_seen(seen);
+    }
+
+    /// The entries of the context that stand for all seals.
+    fn all_seals(&self) -> VersionVector {
+        let sealers = self.context.iter().filter(|(name, _)| replica_name::is_seal_name(name));
+        sealers.map(|(name, count)| (name.clone(), count)).collect()
+    }
+
+    fn is_sealed(&self, replica: &str, count: u64) -> bool {
+        !replica_name::is_seal_name(replica) && self.seals.count(replica) >= count
+    }
+
+    /// Whether one of a replica's writes after the first `after`, up to `last`, is a current version.
+    fn has_live(&self, replica: &Replica, after: u64, last: u64) -> bool {
+        self.table.is_any_live_between(after, &Dot { replica: replica.clone(), count: last + 1 })
+    }
+
+    /// Replaces the sealed incarnations in a client's metadata by the seals. These count as seen only if
+    /// the client has seen each current version that they cover. Otherwise they go into the floor, and the
+    /// latest entries with current versions stay, as do all for which `is_needed` holds.
+    fn replace_sealed(&self, seen: &mut Seen, is_needed: impl Fn(&str, u64) -> bool) {
+        let bound = seen.bound();
+        let sealed = bound.iter().filter(|(replica, count)| self.is_sealed(replica, *count));
+        let mut sealed: Vec<(&Replica, u64)> = sealed.collect();
+        if sealed.len() <= MAX_ENDED_SEEN {
+            return;
+        }
+        let mut whole = seen.clone();
+        whole.absorb(|clock, it| !self.table.is_any_live_between(clock.get(&it.replica), it));
+        let view = self.seals.view(&whole.clock);
+        let is_unseen = |it: &Replica| self.has_live(it, view.count(it), self.seals.count(it));
+        if self.context.len() <= MAX_SEALED_SEEN && !self.table.live_writers().any(is_unseen) {
+            // Only a replica with all of the context is sure to have none of the overwritten versions.
+            whole.clock.merge(&self.all_seals());
+            whole.raise_floor(&self.context);
+            *seen = whole;
+        } else {
+            sealed.retain(|(replica, count)| self.has_live(replica, 0, *count));
+            let newest = |name: &str| Reverse(replica_name::parse(name).map(|(_, life)| life));
+            sort_by_key(&mut sealed, |(replica, count)| {
+                (!is_needed(replica, *count), newest(replica))
+            });
+            let needed = sealed.partition_point(|(replica, count)| is_needed(replica, *count));
+            sealed.truncate(needed.max(MAX_SEALED_SEEN));
+            let kept: VersionVector =
+                sealed.into_iter().map(|(it, count)| (it.clone(), count)).collect();
+            let stays = |it: &str| kept.get(it) > 0 || !self.is_sealed(it, bound.get(it));
+            seen.clock.retain(|replica, _| stays(replica));
+            seen.extra.retain(|single| stays(&single.replica));
+            seen.raise_floor(&self.all_seals());
+        }
+        self.seals.compact_seen(seen);
+    }
+
+    /// Shortens a client's metadata until it `fits`, and keeps what it has gained since `before` longest.
+    /// Reads stay causal, and writes may leave more siblings. None if not even the floor fits.
+    #[cfg(feature = "http")]
+    pub(crate) fn shortened(
+        &self,
+        seen: &Seen,
+        before: &Seen,
+        fits: impl Fn(&Seen) -> bool,
+    ) -> Option<Seen> {
+        let mut floor = seen.bound();
+        floor.merge(&self.all_seals());
+        self.seals.compact(&mut floor);
+        let runs = seen
+            .clock
+            .iter()
+            .map(|(replica, count)| (true, Dot { replica: replica.clone(), count }));
+        let mut parts: Vec<_> =
+            runs.chain(seen.extra.iter().map(|dot| (false, dot.clone()))).collect();
+        sort_by_key(&mut parts, |(is_run, dot)| (before.contains(dot), !is_run));
+        loop {
+            let runs = parts.iter().filter(|(is_run, _)| *is_run);
+            let mut short =
+                Seen::of(runs.map(|(_, dot)| (dot.replica.clone(), dot.count)).collect());
+            short.add(parts.iter().filter(|(is_run, _)| !is_run).map(|(_, dot)| dot.clone()));
+            short.raise_floor(&floor);
+            if fits(&short) {
+                return Some(short);
+            }
+            parts.truncate(parts.len().checked_sub(1)? * 3 / 4);
+        }
     }
 
     /// Reduces the single writes in the metadata of a client to at most [`MAX_SHOWN`].
@@ -238,15 +327,43 @@ impl Replication {
         let last = self.ended_lives.iter().filter(|(name, count)| before.get(name) == *count);
         let last: VersionVector = last.map(|(name, count)| (name.clone(), count)).collect();
         let enough = self.config.seal_from.saturating_mul(1 + usize::from(self.age_rank()));
-        if last.len() >= enough
-            && let Some(write) = self.store.seal(turn.now, &last)
-        {
+        if last.len() >= enough {
+            self.seal(turn, &last);
+        }
+        self.schedule_compaction(turn);
+    }
+
+    /// Keeps the metadata of a client from growing with the incarnations that have ended. `before` is
+    /// what the client has brought to its request for `key`.
+    pub(super) fn bound_seen(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        key: Option<&str>,
+        before: &Seen,
+        seen: &mut Seen,
+    ) {
+        if seen.clock.len() + seen.floor.len() + seen.extra.len() <= MAX_ENDED_SEEN {
+            return;
+        }
+        let mut ended = self.store.ended_lives(|_| true);
+        ended.merge(&self.ended_lives);
+        let is_unsealed = |name: &str| ended.get(name) > 0 && self.store.context().get(name) > 0;
+        if seen.bound().iter().filter(|(name, _)| is_unsealed(name)).count() > MAX_ENDED_SEEN {
+            self.seal(turn, &ended);
+        }
+        let (before, versions) =
+            (before.bound(), key.map(|key| self.store.get(key)).unwrap_or_default());
+        let is_of_key = |name: &str| versions.iter().any(|version| *version.dot.replica == *name);
+        self.store.replace_sealed(seen, |name, count| before.get(name) < count || is_of_key(name));
+    }
+
+    fn seal(&mut self, turn: &mut PeerTurn<'_>, last: &VersionVector) {
+        if let Some(write) = self.store.seal(turn.now, last) {
             self.counters.seals += 1;
             self.note_for_merge(std::slice::from_ref(&write));
             self.durability.persist(turn, vec![StoreChange::Write(write.clone())]);
             self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
             self.durability.when_durable(turn, DeferredAction::PushWrites(vec![write]));
         }
-        self.schedule_compaction(turn);
     }
 }

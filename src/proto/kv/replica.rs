@@ -441,8 +441,7 @@ impl Replication {
         self.backlog.link_down(conn);
         self.timers.cancel(&ReplicaTimer::Repair(conn));
         if self.transfers.link_down(conn) {
-            self.timers.cancel(&ReplicaTimer::FetchTimeout);
-            self.invite_offers(self.now);
+            self.end_fetch(self.now);
         }
         self.schedule_step(self.now);
     }
@@ -494,9 +493,7 @@ impl Replication {
                 self.on_snapshot_offer(turn, conn);
                 Ok(())
             }
-            StoreSync::SnapshotAsk { round, seen } => {
-                self.on_snapshot_ask(turn, (conn, round), seen)
-            }
+            StoreSync::SnapshotAsk { round, seen } => self.on_snapshot_ask(turn, conn, round, seen),
             StoreSync::SnapshotPart {
                 round,
                 part,
@@ -742,6 +739,7 @@ impl Replication {
     ) {
         self.rename_if_behind(turn, theirs);
         self.neighbours.record_context_received(conn);
+        self.transfers.end_needless(&self.store, conn, theirs);
         match self.basis {
             _ if theirs.is_empty() => {}
             Basis::Data => {}
@@ -770,6 +768,7 @@ impl Replication {
             match timer {
                 ReplicaTimer::RequestTimeout(token) => {
                     if self.blocked.remove(&token).is_some() {
+                        turn.timed_out("writes that a client needs");
                         self.counters.behind += 1;
                         self.durability.when_durable(
                             turn,
@@ -778,8 +777,8 @@ impl Replication {
                     }
                 }
                 ReplicaTimer::FetchTimeout => {
-                    self.transfers.give_up();
-                    self.invite_offers(turn.now);
+                    turn.timed_out("snapshot");
+                    self.end_fetch(turn.now);
                 }
                 ReplicaTimer::Repair(conn) => {
                     // Skip writes that arrived after the repair was deferred. They were already
@@ -795,7 +794,7 @@ impl Replication {
                 ReplicaTimer::Step => self.step(turn, paths),
                 // Each turn ends with the offers that are due.
                 ReplicaTimer::Offer => {}
-                ReplicaTimer::SourceSilent => self.check_source(turn.now),
+                ReplicaTimer::SourceSilent => self.check_source(turn),
                 ReplicaTimer::Announce => {
                     self.announced.record(turn.now, self.store.context());
                     for conn in paths.all.clone() {
@@ -829,14 +828,17 @@ impl Replication {
     fn on_snapshot_ask(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        question: (Conn, u64),
+        conn: Conn,
+        round: u64,
         seen: Option<VersionVector>,
     ) -> Result<(), Breach> {
         if !seen.as_ref().is_none_or(VersionVector::is_sane) {
             return Err(Breach);
         }
-        if let Some(part) = self.transfers.serve(&self.store, turn.now, question, seen) {
-            self.durability.send_when_durable(turn, question.0, part);
+        if !self.transfers.request_part(&self.store, turn.now, conn, round, seen) {
+            self.decline_snapshot(turn, conn, round);
+        } else if let Some(part) = self.transfers.continue_part(&self.store, turn.now, conn) {
+            self.durability.send_when_durable(turn, conn, part);
         }
         Ok(())
     }
@@ -870,7 +872,7 @@ impl Replication {
         }
         match self.transfers.receive_part(&self.store, number, part, more) {
             PartOutcome::Ignored => {}
-            PartOutcome::Ended => self.timers.cancel(&ReplicaTimer::FetchTimeout),
+            PartOutcome::Ended => self.end_fetch(turn.now),
             PartOutcome::Invalid(reason) => return self.refuse_snapshot(turn, reason),
             PartOutcome::More(question) => {
                 self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
@@ -882,6 +884,13 @@ impl Replication {
             }
         }
         Ok(())
+    }
+
+    /// Gives up the snapshot being fetched, so that the neighbours offer their writes again.
+    fn end_fetch(&mut self, now: Time) {
+        self.transfers.give_up();
+        self.timers.cancel(&ReplicaTimer::FetchTimeout);
+        self.invite_offers(now);
     }
 
     /// Aborts the fetch of an invalid snapshot.

@@ -241,6 +241,16 @@ impl StoreError {
         Self::OneOf { key: key.clone(), error: Box::new(self) }
     }
 
+    fn seen_mut(&mut self) -> Option<&mut Seen> {
+        match self {
+            Self::NotFound(seen) | Self::Unseen { seen, .. } | Self::Changed { seen, .. } => {
+                Some(seen)
+            }
+            Self::OneOf { error, .. } => error.seen_mut(),
+            _ => None,
+        }
+    }
+
     /// The new metadata of the client, if the error carries it.
     pub fn seen(&self) -> Option<&Seen> {
         match self {
@@ -251,6 +261,11 @@ impl StoreError {
             _ => None,
         }
     }
+}
+
+/// The new metadata in a reply, to be changed.
+pub(super) fn seen_in(reply: &mut Reply) -> Option<&mut Seen> {
+    reply.as_mut().map_or_else(StoreError::seen_mut, |done| Some(&mut done.seen))
 }
 
 /// The new metadata of the client, if the reply carries it.

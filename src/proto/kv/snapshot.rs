@@ -246,7 +246,13 @@ impl SnapshotTransfers {
         conns.into_iter().filter_map(part).collect()
     }
 
-    fn continue_part(&mut self, store: &StoreState, now: Time, conn: Conn) -> Option<StoreSync> {
+    /// Does one step on the requested part. Returns the part if it is complete.
+    pub fn continue_part(
+        &mut self,
+        store: &StoreState,
+        now: Time,
+        conn: Conn,
+    ) -> Option<StoreSync> {
         let part = self.serving.get_mut(&conn)?.continue_part(store, now)?;
         self.end_serving(|of, serving| of == conn && serving.is_over());
         Some(part)
@@ -313,30 +319,36 @@ impl SnapshotTransfers {
         Some(StoreSync::SnapshotAsk { round, seen: Some(seen.clone()) })
     }
 
-    /// Returns the first part of a snapshot for a replica that has seen `seen`. Without `seen`,
-    /// returns the next part. None if this snapshot is not being served, or if there are too many.
-    /// The other replica then requests it again after the next comparison. Also None if the part
-    /// needs more steps: `step` then returns it.
-    pub fn serve(
+    /// Takes the request for the first part of a snapshot beyond `seen`, or without `seen` for the next
+    /// part. Returns false if this snapshot is not being served, or if there are too many.
+    pub fn request_part(
         &mut self,
         store: &StoreState,
         now: Time,
-        question: (Conn, u64),
+        conn: Conn,
+        round: u64,
         seen: Option<VersionVector>,
-    ) -> Option<StoreSync> {
-        let (conn, round) = question;
+    ) -> bool {
         if let Some(seen) = seen {
             if !self.allow_snapshot(now, conn) {
-                return None;
+                return false;
             }
             self.end_serving(|of, _| of == conn);
             self.serving.insert(conn, SnapshotServe::new(store, now, round, &seen));
             self.begun.insert(conn, now);
         }
-        let serving = self.serving.get_mut(&conn).filter(|serving| serving.round == round)?;
+        let serving = self.serving.get_mut(&conn).filter(|serving| serving.round == round);
+        let Some(serving) = serving else { return false };
         serving.asked = now;
         serving.requested.get_or_insert_default();
-        self.continue_part(store, now, conn)
+        true
+    }
+
+    /// Ends a transfer whose receiver has got the writes in another way, and asks for no further part.
+    pub fn end_needless(&mut self, store: &StoreState, conn: Conn, theirs: &VersionVector) {
+        self.end_serving(|of, serving| {
+            of == conn && serving.requested.is_none() && store.is_as_far(theirs, &serving.context)
+        });
     }
 
     /// Whether a part with this `round` and from this link belongs to the snapshot being fetched.

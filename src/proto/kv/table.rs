@@ -107,6 +107,11 @@ impl Table {
         self.live.get(&dot.replica).is_some_and(|counts| counts.contains_key(&dot.count))
     }
 
+    /// The replicas that have written a current version.
+    pub fn live_writers(&self) -> impl Iterator<Item = &Replica> {
+        self.live.keys()
+    }
+
     /// Whether `before.replica` has a live dot strictly between `after` and `before.count`.
     pub fn is_any_live_between(&self, after: u64, before: &Dot) -> bool {
         after + 1 < before.count

@@ -155,6 +155,8 @@ impl Event {
         match self {
             Event::Note { severity, .. } => *severity,
             Event::Aside(_) => Severity::Debug,
+            // These messages only take another way.
+            Event::OverLimit { limit: Limit::Forwarded | Limit::Own, .. } => Severity::Info,
             Event::RegistrationRejected { .. }
             | Event::DeadNodeRejected { .. }
             | Event::LeaveRejected { .. }

@@ -111,6 +111,11 @@ impl<R, K> Turn<'_, R, K> {
         }
     }
 
+    /// Logs that the wait for an answer has reached its time limit. That never happens without a fault.
+    pub fn timed_out(&mut self, awaited: &str) {
+        self.note(Severity::Debug, "timed out", vec![("awaited", awaited.to_owned())]);
+    }
+
     pub fn note(
         &mut self,
         severity: Severity,

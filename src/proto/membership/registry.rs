@@ -129,6 +129,17 @@ impl Deref for Record {
 }
 
 impl Record {
+    /// How long ago the run of this record may have ended, at most. A silent member is found dead only after
+    /// the suspect timeout.
+    pub(crate) fn ended_before(&self, wall: Time, suspect_timeout: Duration) -> Duration {
+        let since = wall.since(Time::from_millis(self.at));
+        match self.status {
+            Status::Alive => suspect_timeout,
+            Status::Left => since,
+            Status::Dead => since.saturating_add(suspect_timeout),
+        }
+    }
+
     /// A changed copy of the record. Other clones stay as they are.
     #[must_use]
     pub fn with(mut self, change: impl FnOnce(&mut Facts)) -> Self {

@@ -43,16 +43,16 @@ impl Introduction {
     }
 }
 
-/// The origin of a peer that refuses a caller of another network.
+/// The origin of a peer that refuses a caller of another network. `known` are the addresses that the peer
+/// knows, its own among them. An earlier release lists only the other peers that it names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Origin {
     /// The peer has just started, and waits for the answers of its contacts.
     Undecided,
-    /// The peer has no data and has had no other member.
-    Blank { contacts: Vec<Addr> },
-    /// The peer has data or members. `founding` is the first one of its network. A peer that started
-    /// empty and names no other gives its own address and the present time.
-    Founded { founding: Founding, contacts: Vec<Addr> },
+    /// The peer belongs to no network yet.
+    Blank { known: Vec<Addr> },
+    /// `founding` is the first one of the peer's network.
+    Founded { founding: Founding, known: Vec<Addr> },
 }
 
 fn fingerprint(address: Addr, time: u64) -> u64 {

@@ -11,6 +11,8 @@ pub mod gossip;
 mod hello;
 pub mod id;
 #[doc(hidden)]
+pub mod inquiry;
+#[doc(hidden)]
 pub mod lineage;
 pub mod peer;
 pub mod seed;
@@ -18,6 +20,8 @@ pub mod seed;
 pub mod signal;
 pub mod tags;
 pub mod topic;
+
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +35,7 @@ pub use self::gossip::{
 pub use self::hello::{
     Answer, Greeting, Hello, Purpose, Refusal, Refused, Response, Role, Welcome,
 };
+use self::inquiry::Inquiry;
 use self::lineage::Founding;
 pub use self::peer::{Calls, Detection, Members, Parting};
 pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
@@ -65,6 +70,10 @@ pub enum Envelope {
     ProbeMe { address: address::Addr, incarnation: address::Incarnation },
     /// A direct request or its reply.
     Call(Call),
+    /// A seed's question about a member that it does not reach, or the answer.
+    Inquiry(Inquiry),
+    /// The receiver was a member in an earlier run, which may have ended this long ago.
+    EarlierRun { ended: Duration },
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -130,6 +139,7 @@ into_envelope! {
     base: Parting Broadcast AntiEntropy Detection ToSeed ToPeer Council StoreSync Members Inspection
         Reconfiguration Claims Calls Tags;
     Base(Message) Flow(Signal) Exchange(Exchange) ToClaimant(ToClaimant) Call(Call)
+        Inquiry(Inquiry)
 }
 
 impl Envelope {
@@ -165,7 +175,9 @@ impl Envelope {
             Self::ToVoter { .. }
             | Self::ToClaimant(_)
             | Self::Members { .. }
-            | Self::ProbeMe { .. } => true,
+            | Self::ProbeMe { .. }
+            | Self::Inquiry(_)
+            | Self::EarlierRun { .. } => true,
             Self::Call(_) => false,
         }
     }

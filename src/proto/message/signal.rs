@@ -1,9 +1,12 @@
 //! The messages with which neighbours control the flow of payloads over their link
 //! (docs/design/slow-links.md): signals for gossip, and the steps of an offer of writes.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::gossip::{Runs, Tag};
+use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::version_vector::VersionVector;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -23,6 +26,20 @@ pub enum Signal {
     Answer(Answer),
     /// The sender has requested this message from another neighbour, and needs no offer of it.
     Fetching(Tag, u64),
+    /// Sent at the start of a link, for each origin whose messages the sender had no room for.
+    Evicted(Evicted),
+}
+
+/// The messages of one origin that the sender has dropped before their time.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Evicted {
+    pub origin: Addr,
+    pub life: Incarnation,
+    /// The lowest number that may still be held.
+    pub floor: u64,
+    /// The dropped messages in groups, oldest first: the first number of each, and the age of its last
+    /// message. A group ends where the next one begins.
+    pub groups: Vec<(u64, Duration)>,
 }
 
 /// How fast a peer can take payloads.
@@ -59,7 +76,7 @@ pub struct Answer {
     pub declined: Runs,
 }
 
-/// A step in an offer of writes.
+/// A step in an offer of writes or of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Exchange {
     /// The sender has this context, and room to send writes.
@@ -70,13 +87,15 @@ pub enum Exchange {
     Decline(VersionVector),
     /// The requested writes have been sent.
     End,
+    /// The sender has no room for the snapshot of this round now.
+    NoSnapshot(u64),
 }
 
 impl Exchange {
     pub(crate) fn context(&self) -> Option<&VersionVector> {
         match self {
             Self::Offer(context) | Self::Accept(context) | Self::Decline(context) => Some(context),
-            Self::End => None,
+            Self::End | Self::NoSnapshot(_) => None,
         }
     }
 

@@ -380,6 +380,9 @@ impl DirectCalls {
         let now = cx.now();
         self.alarm.cancel();
         self.outbox.alarm.cancel();
+        if self.pending.values().any(|call| call.deadline <= now) {
+            cx.turn().timed_out("reply");
+        }
         self.abandon_all(cx, "no answer in time", |call| call.deadline <= now);
         while let Some((&idle, _)) = self.opened.iter().find(|(_, it)| it.until <= now) {
             self.close(cx, idle);

@@ -93,6 +93,8 @@ pub(super) enum Dial {
     Search(Addr),
     /// A probe of a neighbour that wants to know whether its address is reachable.
     Back(Addr),
+    /// A probe that a seed has requested over the connection `seed`.
+    Inquiry { peer: Addr, seed: Conn },
 }
 
 impl Dial {
@@ -108,6 +110,7 @@ impl Dial {
             | Dial::Calls(to)
             | Dial::Search(to)
             | Dial::Back(to)
+            | Dial::Inquiry { peer: to, .. }
             | Dial::Name(to) => (to, Role::Peer),
         }
     }
@@ -151,6 +154,11 @@ impl Connections {
     /// Whether a connection is being opened for exactly this purpose.
     pub fn is_dialling(&self, dial: Dial) -> bool {
         self.dials.values().any(|other| *other == dial)
+    }
+
+    /// Number of connections that are being opened.
+    pub fn dialled(&self) -> usize {
+        self.dials.len()
     }
 
     /// Number of links that are being opened.

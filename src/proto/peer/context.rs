@@ -258,6 +258,12 @@ impl Context {
         self.members.alive(peer).is_some() || self.neighbours.contains_key(peer)
     }
 
+    /// Whether a member has been seen to run. Without seeds, an operator may name one before that.
+    pub fn has_seen(&self, peer: &Addr) -> bool {
+        let incarnation = self.members.get(peer).map_or(0, |record| record.incarnation);
+        incarnation > 0 && !self.lineage.is_invited(peer)
+    }
+
     /// The oldest neighbour, if it is older than this peer.
     pub fn oldest_neighbour(&self) -> Option<(Addr, Conn)> {
         let all = self.neighbours.iter();

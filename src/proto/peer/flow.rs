@@ -2,6 +2,7 @@
 
 use super::PeerMachine;
 use super::connections::Session;
+use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::Paths;
 use crate::proto::kv::message::ReplicaMessage;
@@ -17,13 +18,19 @@ impl PeerMachine {
 
     /// Whether a payload of this length would be published now.
     pub(crate) fn can_publish(&self, now: Time, bytes: usize) -> bool {
-        !self.gossip.is_over_rate(now) && self.can_keep(now, bytes)
+        !self.cx.own.is_leaving() && !self.gossip.is_over_rate(now) && self.can_keep(now, bytes)
     }
 
     /// Whether an own payload of this length could be kept until it is passed on.
     pub(super) fn can_keep(&self, now: Time, bytes: usize) -> bool {
-        let is_alone = self.cx.members.size() <= 1 && (!self.has_seeds() || self.has_member_list());
-        self.gossip.can_keep(now, bytes, is_alone)
+        self.gossip.can_keep(now, bytes, self.is_only_member())
+    }
+
+    /// Whether no other member could want this peer's messages.
+    pub(super) fn is_only_member(&self) -> bool {
+        let is_other = |(peer, _): (&Addr, _)| *peer != self.cx.me();
+        let has_others = self.cx.members.size() > 1 || self.cx.members.members().any(is_other);
+        !has_others && (!self.has_seeds() || self.has_member_list())
     }
 
     /// Handles a signal. The first one shows that the neighbour understands offers.

@@ -142,6 +142,9 @@ impl InitialSync {
             if let Some(until) = self.next_check(cx.now(), heard, !is_list_due) {
                 return self.next_check.set(until);
             }
+            if self.is_asking() || !has_all {
+                cx.turn().timed_out("data of other replicas");
+            }
             if !cx.own.is_registered() {
                 // Serve the store while unregistered, since the seeds may be unreachable.
                 // Registration restarts the initial sync, and requests then wait again.

@@ -2,6 +2,7 @@
 
 use super::connections::{Dial, Session};
 use super::context::Authority;
+use super::failure_detector::inquiries;
 use super::membership::reachability::Reachability;
 use super::membership::strangers;
 use super::sync_rounds::SyncRounds;
@@ -14,9 +15,10 @@ use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{Input, OpenFailure};
 use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::message::Envelope::Base;
+use crate::proto::message::inquiry::Inquiry;
 use crate::proto::message::{
-    Breach, Broadcast, Detection, Envelope, Greeting, Hello, Message, Parting, Purpose, Refused,
-    Response, Role, Welcome,
+    AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Message, Parting,
+    Purpose, Refused, Response, Role, Welcome,
 };
 
 impl PeerMachine {
@@ -180,6 +182,7 @@ impl PeerMachine {
             Ok(welcome) if dial.is_answered_by(&welcome) && self.can_be(&to, welcome.identity) => {
                 let (mut turn, clocks) = self.cx.turn_with_clocks();
                 clocks.observe(&mut turn, to, welcome.clock);
+                self.seedless.reached(&mut self.cx, &welcome);
                 Ok(welcome)
             }
             Ok(_) => {
@@ -191,8 +194,10 @@ impl PeerMachine {
             }
             Err(failure) => Err(failure.into_error()),
         };
-        let is_probe =
-            matches!(dial, Dial::Probe(_) | Dial::Name(_) | Dial::Search(_) | Dial::Back(_));
+        let is_probe = matches!(
+            dial,
+            Dial::Probe(_) | Dial::Name(_) | Dial::Search(_) | Dial::Back(_) | Dial::Inquiry { .. }
+        );
         if is_probe && result.is_ok() {
             self.cx.turn().close(conn);
         }
@@ -222,6 +227,7 @@ impl PeerMachine {
             Dial::Name(name) => self.seedless.name_answered(cx, name, result),
             Dial::Search(_) => result.iter().for_each(|welcome| self.seedless.found(cx, welcome)),
             Dial::Back(peer) => Reachability::probe_ended(cx, peer, &result),
+            Dial::Inquiry { peer, seed } => inquiries::probe_ended(cx, seed, peer, &result),
         }
         self.cx.connections.set_proven(conn, identity);
     }
@@ -235,6 +241,10 @@ impl PeerMachine {
             self.contact.seed_answered(cx.now());
         }
         let result = match (session, message) {
+            (Session::Neighbour(_) | Session::Seed(_), Envelope::EarlierRun { ended }) => {
+                self.gossip.expect_since(cx.now(), ended);
+                Ok(())
+            }
             (Session::Neighbour(peer), message) => {
                 self.link_received(Remote { conn, addr: peer }, message)
             }
@@ -243,6 +253,10 @@ impl PeerMachine {
             }
             (Session::Seed(seed), Envelope::ToClaimant(message)) => {
                 self.claims.received(cx, seed, message);
+                Ok(())
+            }
+            (Session::Seed(_), Envelope::Inquiry(Inquiry::Question { peer, within })) => {
+                inquiries::asked(cx, conn, peer, within);
                 Ok(())
             }
             (Session::Seed(seed), Base(Message::Ping(number))) => {
@@ -262,6 +276,14 @@ impl PeerMachine {
             }
             (Session::Sync { .. }, Base(Message::Broadcast(Broadcast::Gossip(gossip)))) => {
                 self.gossip_received(conn, gossip)
+            }
+            // A guest makes no offers, so it would send messages that are on their way. The close declines
+            // its comparison.
+            (Session::Sync { .. }, Base(Message::AntiEntropy(AntiEntropy::Digest { .. })))
+                if self.gossip.is_fetching(cx.now()) =>
+            {
+                cx.turn().close(conn);
+                return self.connection_lost(conn, false);
             }
             (Session::Sync { .. }, Base(Message::AntiEntropy(message))) => {
                 self.sync_received(conn, message)
@@ -326,6 +348,7 @@ impl PeerMachine {
                     }
                     Parting::Unlink => {}
                 }
+                self.gossip.mark_passed_on(conn);
                 self.cx.turn().close(conn);
                 self.connection_lost(conn, false);
             }
@@ -352,6 +375,8 @@ impl PeerMachine {
             )
             | Envelope::ToVoter { .. }
             | Envelope::ToClaimant(_)
+            | Envelope::Inquiry(_)
+            | Envelope::EarlierRun { .. }
             | Envelope::Call(_) => return Err(Breach),
         }
         Ok(())

@@ -113,6 +113,7 @@ impl Inspector {
     /// Ends the question whose deadline is first.
     pub fn wake(&mut self, cx: &mut Context) {
         if let Some((_, command)) = self.deadlines.due(cx.now()) {
+            cx.turn().timed_out("answer to a question");
             self.failed(cx, command, "no answer in time");
         }
     }

@@ -58,7 +58,7 @@ use self::context::{Authority, Context};
 use self::failure_detector::FailureDetector;
 use self::initial_sync::InitialSync;
 use self::inspect::Inspector;
-use self::membership::contact::Contact;
+use self::membership::contact::{Contact, Silent};
 use self::membership::lifecycle::Lifecycle;
 use self::membership::lineage::Lineage;
 use self::membership::reachability::Reachability;
@@ -179,6 +179,12 @@ impl PeerMachine {
         self.calls.is_awaited(&self.cx, to)
     }
 
+    /// Number of addresses that this peer names, and at which a peer of another network runs.
+    #[doc(hidden)]
+    pub fn contacts_apart(&self) -> usize {
+        self.seedless.contacts_apart(&self.cx)
+    }
+
     /// The process at the other end of an open connection.
     pub(crate) fn other_end(&self, conn: Conn) -> Option<Addr> {
         self.cx.connections.get(conn)?.peer()
@@ -264,18 +270,24 @@ impl PeerMachine {
         self
     }
 
+    /// Checks a text for [`with_lineage`](Self::with_lineage). The error describes the damage.
+    #[cfg(feature = "durable")]
+    pub(crate) fn check_lineage(text: &str) -> Result<(), String> {
+        Lineage::from_text(text).map(drop)
+    }
+
     /// Restores the [`lineage`](Self::lineage) from before a restart.
     #[doc(hidden)]
     #[must_use]
     pub fn with_lineage(mut self, text: &str) -> Self {
-        self.cx.lineage = Lineage::from_text(text);
+        self.cx.lineage = Lineage::from_text(text).unwrap_or_default();
         self
     }
 
     /// The text that identifies this peer's network without seeds. A host keeps it with the store.
     #[doc(hidden)]
     pub fn lineage(&self) -> String {
-        self.cx.lineage.to_text()
+        self.cx.lineage.to_text(&self.cx.members)
     }
 
     /// When this run of the peer began. Unlike the incarnation, it never changes.
@@ -304,8 +316,10 @@ impl PeerMachine {
         let (seeds_reachable, of) = (self.seeds_reachable(), self.cx.config.network.seeds().len());
         let is_synced = self.initial_sync.is_complete();
         let (ready, reason) = if self.cx.authority() == Authority::Peers {
-            match (self.seedless.absence(), self.seedless.has_caught_up() && is_synced) {
-                (Some(absence), _) => (false, absence.words().into()),
+            let absence = self.seedless.absence().map(Absence::words);
+            let trouble = absence.or(self.contact.silent().map(Silent::words));
+            match (trouble, self.seedless.has_caught_up() && is_synced) {
+                (Some(trouble), _) => (false, trouble.into()),
                 (_, true) => (true, "caught up with the other replicas".into()),
                 _ => (false, "not caught up with an existing replica yet".into()),
             }
@@ -508,6 +522,7 @@ impl PeerMachine {
             Part::Seedless => self.seedless.wake(cx),
             Part::Connections => {
                 for conn in cx.connections.wake(cx.now()) {
+                    self.cx.turn().timed_out("end of a session");
                     self.cx.turn().close(conn);
                     self.connection_lost(conn, false);
                 }
@@ -567,6 +582,9 @@ impl PeerMachine {
         self.gossip.tick(&mut turn, rng);
         if let Some((conn, avoided)) = self.gossip.take_hanging_parent() {
             self.overlay.mark_hanging(&mut self.cx, conn, avoided);
+        }
+        if self.lifecycle.is_leave_over && !self.gossip.is_handing_over(self.cx.now()) {
+            self.stop();
         }
         if self.replica.wake_at().is_some_and(|at| at <= self.cx.now()) {
             let (me, members) = (self.cx.me(), self.cx.members.clone());

@@ -89,9 +89,7 @@ impl PeerMachine {
                     self.seedless.death_agreed(cx, member, witnesses);
                 }
             }
-            PeerEvent::DeathReported { by, member } => {
-                self.detector.notice_received(cx, by, member)
-            }
+            PeerEvent::DeathReported { by, member } => self.detector.check_report(cx, by, member),
             PeerEvent::Departing(peer) => self.detector.departs(cx, peer, None),
             PeerEvent::Expected(peer) => self.detector.expect_start(cx.now(), peer),
             PeerEvent::PastMemberDrawn(member) => self.detector.probe_past_member(cx, member),
@@ -126,7 +124,7 @@ impl PeerMachine {
                 self.overlay.unlink_all(cx);
             }
             PeerEvent::LeaveBegan => self.hand_over(),
-            PeerEvent::LeaveEnded => self.stop(),
+            PeerEvent::LeaveEnded => self.lifecycle.is_leave_over = true,
 
             // Members.
             PeerEvent::MemberRenewed(member) => {
@@ -146,6 +144,9 @@ impl PeerMachine {
             PeerEvent::MembersChanged => {
                 self.choose_parent();
                 self.members_changed();
+                if self.contact.silent().is_some() {
+                    self.contact.check(&mut self.cx, &self.seeds);
+                }
             }
 
             // Seeds.
@@ -211,13 +212,13 @@ impl PeerMachine {
         self.detector.end_rest(&peer);
         self.gossip.link_up(cx.now(), conn, peer, false);
         cx.turn().send(conn, Signal::Hello);
+        self.gossip.send_evicted(&mut cx.turn(), conn);
         self.seeds.polling.report_links_soon(cx);
         self.tree.choose_parent(cx, &mut self.gossip);
         ping(cx, vec![conn]);
-        if cx.authority() == Authority::Peers {
+        if cx.authority() == Authority::Peers && self.seedless.greet(cx, conn, opened_here) {
             // The neighbour answers with the writes that its replica has.
             self.initial_sync.ask(cx.now(), peer);
-            self.seedless.greet(cx, conn, opened_here);
         }
         if opened_here {
             // This fetches messages that were published before the link was up.
@@ -348,7 +349,11 @@ impl PeerMachine {
         self.seeds.leave(cx);
     }
 
-    fn stop(&mut self) {
+    pub(super) fn stop(&mut self) {
+        self.lifecycle.is_leave_over = false;
+        if !self.is_only_member() {
+            self.gossip.warn_of_unconfirmed(&mut self.cx.turn());
+        }
         self.calls.stop(&mut self.cx);
         for conn in self.cx.connections.take_all() {
             self.cx.turn().close(conn);

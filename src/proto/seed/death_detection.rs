@@ -7,13 +7,15 @@
 //! - A member has long been silent, or has closed its connection, and does not answer a probe.
 //!   Neighbours usually detect a death sooner, but a mass failure can take them down as well.
 //!
-//! Each seed still votes by its own probe, so no member that answers is removed.
+//! In the last two cases members are asked first (`inquiries`). Each seed still votes by its own probe,
+//! so no member that answers is removed.
 
 use std::time::Duration;
 
 use super::ballot::{ChangeKey, key};
 use super::context::SeedContext;
 use super::event::SeedEvent;
+use super::inquiries::{Inquiries, PRESENT, death};
 use super::status::ReportedLinks;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
@@ -22,8 +24,9 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
-use crate::proto::membership::change::{Change, ChangeKind, Decision};
+use crate::proto::membership::change::{Change, Decision};
 use crate::proto::membership::registry::{Record, Registry, Status};
+use crate::proto::message::inquiry::Sighting;
 use crate::proto::message::{Role, ToPeer};
 
 /// Maximum number of open death reports per reporter, so that one member cannot fill the table.
@@ -40,19 +43,12 @@ const CASE_LIFETIME: Duration = Duration::from_secs(60);
 const MAX_MEMBER_PROBES: usize = 512;
 /// Retry delay for unanswered probes. It is long enough for a process to start.
 const PROBE_AGAIN: Duration = Duration::from_secs(1);
-/// Number of unanswered probes after which the death of a member is proposed.
+/// Number of unanswered probes after which other members are asked.
 const MAX_FAILURES: u32 = 3;
 
 /// Interval between two searches for silent members. It is long, because each search goes through
 /// all members.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(4);
-/// Time for which a member counts as present after its last message. A member polls for updates
-/// about every ten seconds, and one request may be lost.
-const PRESENT: Duration = Duration::from_secs(20);
-/// Minimum silence after which a member is probed. It is longer than its neighbours usually need to
-/// have a dead member voted out. If their suspect timeout is long, that timeout plus [`STAGGER`]
-/// applies.
-const ABSENCE: Duration = Duration::from_secs(25);
 /// Delay between one seed's probe of a silent member and that of the next seed. The seeds take a
 /// different order for each member. So usually one seed probes a member, and the work is shared.
 const STAGGER: Duration = Duration::from_secs(10);
@@ -162,7 +158,7 @@ impl MemberProbes {
         self.again.get_or_insert(now + PROBE_AGAIN);
     }
 
-    /// Handles a probe without an answer. Returns whether to propose the death.
+    /// Handles a probe without an answer. Returns whether it was the last one.
     fn failed(&mut self, now: Time, mut suspect: Suspect, was_refused: bool) -> bool {
         suspect.failures += if suspect.has_closed && was_refused { MAX_FAILURES } else { 1 };
         let is_dead = suspect.failures >= MAX_FAILURES;
@@ -177,6 +173,9 @@ impl MemberProbes {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Absences {
     silent_since: SortedMap<Addr, Time>,
+    /// Members that fell silent over an open connection. A process that ends closes it, so a refused
+    /// probe of these may come from a firewall.
+    cut_off: SortedSet<Addr>,
     searched: Time,
     /// Members whose connection has ended, and the time to probe them.
     closed: SortedSet<(Time, Addr)>,
@@ -201,15 +200,28 @@ impl Present {
     }
 }
 
+/// A seed's index in the list, and the length of that list.
+#[derive(Clone, Copy)]
+struct Place {
+    index: u16,
+    seeds: usize,
+}
+
+impl Place {
+    fn of(cx: &SeedContext<'_>) -> Self {
+        Self { index: cx.electorate.own_index(), seeds: cx.electorate.count() }
+    }
+}
+
 /// The position of a seed among those that probe a member; 0 is the first.
-fn turn_of(peer: &Addr, place: (u16, usize)) -> u32 {
-    let (index, seeds) = place;
+fn turn_of(peer: &Addr, Place { index, seeds }: Place) -> u32 {
     let turn = (usize::from(peer.port()) + usize::from(index)) % seeds.max(1);
     u32::try_from(turn).unwrap_or(u32::MAX)
 }
 
 impl Absences {
-    fn closed(&mut self, now: Time, peer: Addr, of: (u16, usize)) {
+    fn closed(&mut self, now: Time, peer: Addr, of: Place) {
+        self.cut_off.remove(&peer);
         let turn = turn_of(&peer, of).saturating_add(1);
         self.closed.insert((now + AFTER_CLOSE.saturating_mul(turn), peer));
     }
@@ -225,20 +237,19 @@ impl Absences {
     fn silent(
         &mut self,
         now: Time,
-        suspect_timeout: Duration,
         registry: &Registry,
         messages: impl Iterator<Item = (Addr, Time)>,
         neighbours: impl Fn(&Addr) -> Vec<Addr>,
-        of: (u16, usize),
+        of: Place,
     ) -> Vec<MemberId> {
         if now.since(self.searched) < SEARCH_INTERVAL {
             return Vec::new();
         }
         self.searched = now;
-        let absence = ABSENCE.max(suspect_timeout + STAGGER);
         let present = Present::new(messages);
         let is_present = |peer: &Addr| present.contains(now, peer);
         self.silent_since.retain(|peer, _| registry.alive(peer).is_some());
+        self.cut_off.retain(|peer| registry.alive(peer).is_some() && !is_present(peer));
         let mut due = Vec::new();
         for (peer, record) in registry.members() {
             if is_present(peer) {
@@ -246,8 +257,9 @@ impl Absences {
                 continue;
             }
             let last = present.0.get(peer).copied();
+            self.cut_off.extend(last.map(|_| *peer));
             let since = self.silent_since.entry(*peer).or_insert(last.unwrap_or(now));
-            if now.since(*since) >= absence + STAGGER.saturating_mul(turn_of(peer, of)) {
+            if now.since(*since) >= PRESENT + STAGGER.saturating_mul(turn_of(peer, of)) {
                 // Restart the silence timer, so the member is not probed again in every search.
                 *since = now;
                 if !neighbours(peer).iter().any(is_present) {
@@ -298,6 +310,7 @@ pub(super) struct DeathDetector {
     reports: Reports,
     probes: MemberProbes,
     absences: Absences,
+    inquiries: Inquiries,
 }
 
 /// Groups of timers, in the order in which they fire if they are due at the same time.
@@ -306,6 +319,7 @@ enum Wake {
     Reports,
     Probes,
     Absences,
+    Inquiries,
 }
 
 impl DeathDetector {
@@ -314,6 +328,7 @@ impl DeathDetector {
             (self.reports.deadlines.next(), Wake::Reports),
             (self.probes.again, Wake::Probes),
             (self.absences.wake_at(), Wake::Absences),
+            (self.inquiries.wake_at(), Wake::Inquiries),
         ];
         let set = timers.into_iter().filter_map(|(at, wake)| Some((at?, wake)));
         set.min_by_key(|(at, _)| *at)
@@ -353,6 +368,7 @@ impl DeathDetector {
                     .extend(due.into_iter().filter(|_| cx.voting.may_vote).map(suspect));
                 cx.events.push(SeedEvent::ProbesWaiting);
             }
+            Some((_, Wake::Inquiries)) => self.inquiries.wake(cx),
             None => {}
         }
     }
@@ -451,7 +467,7 @@ impl DeathDetector {
         let quorum = cx.electorate.network().quorum();
         let rejects = decision.votes.iter().filter(|vote| !vote.accept).count();
         let lacked_answers = cx.electorate.count() >= quorum + rejects;
-        let is_own = *reporters == [cx.electorate.me()];
+        let is_own = reporters.first() == Some(&cx.electorate.me());
         if is_own && lacked_answers && cx.connections.connected() >= quorum {
             let failures = MAX_FAILURES - 1;
             let suspect = Suspect { peer, incarnation, failures, has_closed: false };
@@ -497,23 +513,16 @@ impl DeathDetector {
 
     /// Searches for members that have been silent for too long.
     pub fn find_silent(&mut self, cx: &mut SeedContext<'_>, links: &ReportedLinks) {
-        let of = (cx.electorate.own_index(), cx.electorate.count());
+        let of = Place::of(cx);
         let (messages, neighbours) = (last_messages(cx), |peer: &Addr| links.neighbours(peer));
-        let silent = self.absences.silent(
-            cx.turn.now,
-            cx.electorate.suspect_timeout(),
-            cx.registry,
-            messages,
-            neighbours,
-            of,
-        );
+        let silent = self.absences.silent(cx.turn.now, cx.registry, messages, neighbours, of);
         self.probes.silent.extend(silent.into_iter().map(|it| (it.peer, it.incarnation)));
         cx.events.push(SeedEvent::ProbesWaiting);
     }
 
     /// Notes that the connection of a member has ended.
     pub fn connection_closed(&mut self, cx: &SeedContext<'_>, peer: Addr) {
-        let of = (cx.electorate.own_index(), cx.electorate.count());
+        let of = Place::of(cx);
         self.absences.closed(cx.turn.now, peer, of);
     }
 
@@ -530,7 +539,7 @@ impl DeathDetector {
         }
     }
 
-    /// Handles the result of a probe. Proposes the member's death once its retries are used up.
+    /// Handles the result of a probe. Asks other members once its retries are used up.
     pub fn probe_ended(&mut self, cx: &mut SeedContext<'_>, conn: Conn, result: &OpenResult) {
         let Some(suspect) = self.probes.under_way.remove(&conn) else { return };
         if *result == Err(OpenError::Local) {
@@ -551,11 +560,23 @@ impl DeathDetector {
         if record.is_some_and(|record| !is_answer(record))
             && self.probes.failed(cx.turn.now, suspect, was_refused)
         {
-            // If a seed has found the death itself, the change names that seed as the reporter.
-            let change = death(cx, member, vec![cx.electorate.me()]);
-            cx.events.push(SeedEvent::Propose { change, request: None });
+            let is_cut_off = self.absences.cut_off.contains(&member.peer);
+            let has_ended = *result != Err(OpenError::TimedOut) && !is_cut_off;
+            self.inquiries.open(cx, member, has_ended);
         }
         cx.events.push(SeedEvent::ProbesWaiting);
+    }
+
+    /// Handles the answer of the member `from` to a question about `peer`.
+    pub fn answered(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        conn: Conn,
+        from: Addr,
+        peer: Addr,
+        sighting: Sighting,
+    ) {
+        self.inquiries.answered(cx, conn, from, peer, sighting);
     }
 
     /// Number of open cases, and number of members that have reported.
@@ -563,16 +584,6 @@ impl DeathDetector {
     pub fn counts(&self) -> (usize, usize) {
         (self.reports.reporters.len(), self.reports.counts.len())
     }
-}
-
-fn death(
-    cx: &SeedContext<'_>,
-    MemberId { peer, incarnation }: MemberId,
-    reporters: Vec<Addr>,
-) -> Change {
-    let identity = cx.registry.alive(&peer).and_then(|record| record.identity);
-    let (kind, at) = (ChangeKind::Dead, cx.turn.wall().millis());
-    Change { kind, peer, incarnation, at, reporters, identity }
 }
 
 fn refuse(cx: &mut SeedContext<'_>, report: &DeathReport, reason: &str) {
@@ -731,11 +742,10 @@ mod tests {
             let messages = [(peer(3), NOW), (peer(3), last), (peer(6), NOW)].into_iter();
             let due = absences.silent(
                 NOW + Duration::from_secs(second),
-                Duration::from_secs(15),
                 &registry,
                 messages,
                 &neighbours,
-                (index, 3),
+                Place { index, seeds: 3 },
             );
             due.into_iter().map(move |MemberId { peer, .. }| (second, peer.port() - 6_000))
         };
@@ -745,9 +755,9 @@ mod tests {
     #[test]
     fn silent_members_are_probed_by_one_seed_after_another() {
         let none = |_: &Addr| Vec::new();
-        assert_eq!(probes(0, 80, none), [(28, 6), (28, 9), (56, 6), (56, 9)]);
-        assert_eq!(probes(1, 80, none), [(36, 6), (36, 9), (72, 6), (72, 9)]);
-        assert_eq!(probes(2, 80, none), [(48, 6), (48, 9)]);
+        assert_eq!(probes(0, 80, none), [(20, 6), (20, 9), (40, 6), (40, 9), (60, 6), (60, 9)]);
+        assert_eq!(probes(1, 80, none), [(32, 6), (32, 9), (64, 6), (64, 9)]);
+        assert_eq!(probes(2, 80, none), [(40, 6), (40, 9)]);
     }
 
     #[test]
@@ -759,14 +769,14 @@ mod tests {
             6009 => vec![peer(6)],
             _ => Vec::new(),
         };
-        assert_eq!(probes(0, 80, neighbours), [(28, 9), (56, 9)]);
+        assert_eq!(probes(0, 80, neighbours), [(20, 9), (40, 9), (60, 9)]);
     }
 
     #[test]
     fn a_disconnected_member_without_a_present_neighbour_is_probed_soon() {
         let (registry, mut absences) = (registry([3, 6, 9, 12]), Absences::default());
         for number in [3, 4, 6, 9] {
-            absences.closed(NOW, peer(number), (0, 3));
+            absences.closed(NOW, peer(number), Place { index: 0, seeds: 3 });
         }
         let now = NOW + AFTER_CLOSE;
         assert_eq!(absences.wake_at(), Some(now));

@@ -30,6 +30,7 @@ mod context;
 mod death_detection;
 mod electorate;
 mod event;
+mod inquiries;
 mod judge;
 mod objection;
 mod paxos;
@@ -90,6 +91,7 @@ use crate::proto::membership::registry::{Merge, Record, Registry, Status};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::membership::topology::Topology;
 use crate::proto::message::Envelope::{self, Base};
+use crate::proto::message::inquiry::Inquiry;
 
 /// A timer that fires this late means that the process was suspended.
 const OVERSLEPT: Duration = Duration::from_secs(1);
@@ -572,6 +574,10 @@ impl SeedParts {
                         list,
                         message,
                     ),
+                    Envelope::Inquiry(Inquiry::Answer { peer, sighting }) => {
+                        self.deaths.answered(cx, conn, session.peer, peer, sighting);
+                        Ok(())
+                    }
                     Base(Message::Pong(_)) => {
                         self.judge.connection_changed(cx, &self.deaths, session.peer);
                         Ok(())

@@ -24,7 +24,7 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::membership::change::{BootstrapStage, Change, ChangeKind};
 use crate::proto::membership::registry::{Registry, Status};
-use crate::proto::message::{Breach, Records, Refused, ToPeer, ToSeed};
+use crate::proto::message::{Breach, Envelope, Records, Refused, ToPeer, ToSeed};
 
 /// Batching delay for updates to peers. For a death it counts from the previous update, so an
 /// isolated death is sent immediately. Without batching, a thousand peers that join or die at once
@@ -385,6 +385,10 @@ fn register(
     // choose their neighbours by that time.
     let joined = known.filter(|known| known.status == Status::Alive).map(|known| known.at);
     let at = joined.unwrap_or(cx.turn.wall().millis());
+    if let Some(known) = known {
+        let ended = known.ended_before(cx.turn.wall(), cx.electorate.suspect_timeout());
+        cx.turn.send(request.conn, Envelope::EarlierRun { ended });
+    }
     propose(cx, request, ChangeKind::Join, at, peer, identity, incarnation);
 }
 

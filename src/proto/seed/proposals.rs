@@ -68,6 +68,7 @@ impl Proposals {
     /// Rejects a ballot whose deadline has passed.
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
         if let Some((_, ballot)) = self.deadlines.due(cx.turn.now) {
+            cx.turn.timed_out("votes");
             self.reject(cx, ballot);
         }
     }

@@ -381,7 +381,8 @@ impl SeedListChanges {
         let config = &self.config.read;
         let trust = if network.is_assumed() || cx.voting.stage == BootstrapStage::Fresh {
             ConfigTrust::Near
-        } else if is_alone(cx) {
+        } else if cx.connections.connected_up_to(network.told_number()) < network.quorum() {
+            // No quorum is left under this seed's list, so it could decide nothing there.
             ConfigTrust::Same
         } else {
             ConfigTrust::None

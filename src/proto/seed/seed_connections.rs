@@ -297,6 +297,14 @@ impl SeedConnections {
         conns.filter_map(of_member).collect()
     }
 
+    /// The open connections of all members, each with the time of its last message.
+    pub fn of_members(&self, registry: &Registry) -> impl Iterator<Item = (Conn, Time)> {
+        self.open.iter().filter_map(|(conn, session)| match session {
+            SeedSession::FromPeer(it) if it.is_member(registry) => Some((*conn, it.last_message)),
+            _ => None,
+        })
+    }
+
     /// Connections of peers.
     pub fn peers(&self) -> impl Iterator<Item = Conn> {
         let is_peer = |session: &SeedSession| matches!(session, SeedSession::FromPeer(_));
@@ -542,6 +550,11 @@ impl SeedConnections {
     /// Number of seeds connected in both directions, this one included.
     pub fn connected(&self) -> usize {
         self.count(OtherSeed::is_connected)
+    }
+
+    /// As [`connected`](Self::connected), without the seeds that are past this seed list.
+    pub fn connected_up_to(&self, list: u64) -> usize {
+        self.count(|seed| seed.is_connected() && seed.list <= list)
     }
 
     /// The other seeds that are not connected in both directions, each with the reason.

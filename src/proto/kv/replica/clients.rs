@@ -10,7 +10,7 @@ use super::{
     DeferredAction, Limit, PeerTurn, Replication, Seen, Value, Version, VersionVector, Write,
 };
 use crate::proto::kv::condition::Condition;
-use crate::proto::kv::request::{Done, KeyChange, Reply, Request, StoreError};
+use crate::proto::kv::request::{Done, KeyChange, Reply, Request, StoreError, seen_in};
 use crate::proto::kv::store::{EditResult, Listing};
 use crate::proto::kv::write::{Edit, Edited, exported};
 
@@ -35,7 +35,11 @@ impl Replication {
         self.now = turn.now;
         let short = seen.map(|seen| self.store.compacted(seen));
         let seen = short.as_ref();
-        let reply = match request {
+        let key = match &request {
+            Request::Get(key) | Request::Edit(Edit { key, .. }, _) => Some(key.clone()),
+            _ => None,
+        };
+        let mut reply = match request {
             Request::Get(key) => match self.versions_and_seen(&key, seen) {
                 (versions, seen) if versions.is_empty() => Err(StoreError::NotFound(seen)),
                 (versions, seen) => Ok(Done { versions, seen, ..Done::default() }),
@@ -46,6 +50,9 @@ impl Replication {
             Request::AllIf(edits) => self.edit_all_if(turn, edits, seen),
             Request::Relayed(key, value, clock) => self.relay(turn, (key, value), &clock),
         };
+        if let (Some(before), Some(after)) = (seen, seen_in(&mut reply)) {
+            self.bound_seen(turn, key.as_deref(), before, after);
+        }
         self.durability.when_durable(turn, DeferredAction::Answer(token, reply));
     }
 

@@ -140,7 +140,7 @@ impl Replication {
             };
             creditors.remove(&conn);
             links.entry(conn).or_default().offered = Some(FRAME + pipe);
-            uplink.begin_offer(turn.now, conn, FRAME);
+            uplink.begin_offer(turn, conn, FRAME);
             uplink.was_last_offer_of_store = true;
             turn.send(conn, Exchange::Offer(self.store.context().clone()));
         }
@@ -180,6 +180,11 @@ impl Replication {
                     self.invite_offers(turn.now);
                 }
             }
+            Exchange::NoSnapshot(round) => {
+                if self.transfers.is_fetching(conn, *round) {
+                    self.end_fetch(turn.now);
+                }
+            }
         }
         Ok(())
     }
@@ -187,6 +192,15 @@ impl Replication {
     /// Announces the context soon, so that neighbours repeat the offers that were declined.
     pub(super) fn invite_offers(&mut self, now: Time) {
         self.timers.set_if_unset(ReplicaTimer::Announce, now + ANNOUNCE_DELAY);
+    }
+
+    /// Declines a snapshot. The neighbour asks again after the next offer, which is not delayed as fruitless.
+    pub(super) fn decline_snapshot(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, round: u64) {
+        turn.send(conn, Exchange::NoSnapshot(round));
+        if let Some(feed) = self.feeds.links.get_mut(&conn) {
+            (feed.accepted_with, feed.next_offer) = (None, turn.now + ANNOUNCE_DELAY);
+        }
+        self.invite_offers(turn.now);
     }
 
     fn accepts(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
@@ -228,11 +242,14 @@ impl Replication {
     }
 
     /// Gives up a source that has fallen silent.
-    pub(super) fn check_source(&mut self, now: Time) {
+    pub(super) fn check_source(&mut self, turn: &mut PeerTurn<'_>) {
+        let now = turn.now;
         match self.feeds.source.map(Source::end) {
             Some(end) if now < end => self.timers.set(ReplicaTimer::SourceSilent, end),
             _ => {
-                self.feeds.source = None;
+                if self.feeds.source.take().is_some() {
+                    turn.timed_out("offered writes");
+                }
                 self.invite_offers(now);
             }
         }

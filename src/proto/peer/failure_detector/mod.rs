@@ -17,6 +17,7 @@
 //! A peer never suspects a member only because another peer does. And only the suspect itself can
 //! end a suspicion, over a connection that was opened to its own address.
 
+pub(super) mod inquiries;
 mod probes;
 
 use std::net::IpAddr;
@@ -88,6 +89,9 @@ struct Suspicion {
     incarnation: Incarnation,
     /// Whether the probe failed outright, as with a refused connection, rather than timing out.
     hard: bool,
+    /// Whether more than silence speaks for the death: a refusal, or the end of the link with the only
+    /// other member. Its address may vanish with it, as that of a container does.
+    has_ended: bool,
     /// Whether this peer probed only because of a notice.
     asked: bool,
     witnesses: SortedSet<Addr>,
@@ -106,6 +110,7 @@ impl Suspicion {
         Self {
             incarnation,
             hard,
+            has_ended: hard,
             asked,
             witnesses,
             reported: None,
@@ -223,7 +228,7 @@ impl FailureDetector {
             return;
         }
         let reason = "silent for the suspect timeout";
-        let finding = Finding { hard: false, asked: false, own: true, reason };
+        let finding = Finding { hard: false, is_link_lost: false, asked: false, own: true, reason };
         if self.suspect(cx, MemberId { peer, incarnation: neighbour.incarnation }, finding) {
             self.send_notices(cx, peer);
         }
@@ -363,8 +368,9 @@ impl FailureDetector {
         MemberId { peer, incarnation }: MemberId,
         finding: Finding,
     ) -> bool {
-        let Finding { hard, asked, own, reason } = finding;
+        let Finding { hard, is_link_lost, asked, own, reason } = finding;
         if let Some(suspicion) = self.suspicions.get_mut(&peer) {
+            suspicion.has_ended |= hard;
             if suspicion.asked && own {
                 // This peer now has its own reason for the suspicion, so follow up sooner.
                 suspicion.asked = false;
@@ -407,7 +413,8 @@ impl FailureDetector {
             self.probes.start(cx, MemberId { peer, incarnation: present }, Reason::Drawn);
             return false;
         }
-        let suspicion = Suspicion::new(present, hard, asked);
+        let has_ended = hard || is_link_lost && cx.members.size() <= 2;
+        let suspicion = Suspicion { has_ended, ..Suspicion::new(present, hard, asked) };
         let pause = if is_followed_by_others(cx, &suspicion) {
             cx.jitter(FOLLOW_UP_FOR_OTHERS)
         } else {
@@ -615,7 +622,7 @@ impl FailureDetector {
     }
 
     /// Returns the witnesses of a suspicion, or None if one is still needed. One witness is enough.
-    /// The list may be empty if no other peer could act as a witness.
+    /// The list may be empty if no other peer could act as a witness, unless this peer may be cut off.
     fn enough_witnesses(
         &self,
         cx: &Context,
@@ -628,7 +635,8 @@ impl FailureDetector {
             let members = cx.members.members().map(|(other, _)| other);
             members.chain(cx.neighbours.keys()).any(|other| self.could_witness(cx, other, peer))
         };
-        if witnesses.is_empty() && others() { None } else { Some(witnesses) }
+        (!witnesses.is_empty() || !others() && may_be_sole_witness(cx, peer, suspicion))
+            .then_some(witnesses)
     }
 
     /// Follows up a suspicion that is neither confirmed nor refuted: probes the suspect again, and
@@ -674,11 +682,11 @@ impl FailureDetector {
     ) {
         match message {
             Detection::SuspectNotice { peer, incarnation } => {
-                self.notice_received(
-                    cx,
-                    Remote { conn, addr: from },
-                    MemberId { peer, incarnation },
-                );
+                let is_valid = from != peer && cx.has_peer(&from);
+                if is_valid && self.notice_lines.allows(cx.now(), NOTICE_LINES_A_MINUTE) {
+                    cx.turn().log(Event::SuspectNotice { peer, from });
+                }
+                self.check_report(cx, Remote { conn, addr: from }, MemberId { peer, incarnation });
                 return;
             }
             Detection::Witness { peer, incarnation } => {
@@ -715,19 +723,15 @@ impl FailureDetector {
         }
     }
 
-    /// Handles a suspect notice: probes the suspect, or answers at once if this peer has the result
-    /// already.
-    pub fn notice_received(
+    /// Handles a suspect notice or the record of a death: probes the suspect, or answers at once if this
+    /// peer has the result already.
+    pub fn check_report(
         &mut self,
         cx: &mut Context,
         Remote { conn, addr: from }: Remote,
         MemberId { peer, incarnation }: MemberId,
     ) {
         let is_valid = from != peer && cx.has_peer(&from);
-        if is_valid && self.notice_lines.allows(cx.now(), NOTICE_LINES_A_MINUTE) {
-            let is_near = peer == cx.me() || !cx.is_large();
-            cx.turn().log(Event::SuspectNotice { peer, from }.aside_unless(is_near));
-        }
         if peer == cx.me() {
             let by = is_valid.then_some(from);
             cx.report(PeerEvent::Accused { conn, by, incarnation });
@@ -897,6 +901,15 @@ impl FailureDetector {
 /// In a small network, and without seeds, every peer pursues each suspicion.
 fn is_followed_by_others(cx: &Context, suspicion: &Suspicion) -> bool {
     suspicion.asked && cx.is_large() && cx.authority() != Authority::Peers
+}
+
+/// Whether this peer's own finding is enough when it has lost everybody. Seeds would check it. Without
+/// them silence is no evidence, because it is what a peer observes that is cut off. An open link is silent
+/// too. A named peer that has never been seen is in nobody's list as a running member.
+fn may_be_sole_witness(cx: &Context, peer: &Addr, suspicion: &Suspicion) -> bool {
+    cx.authority() != Authority::Peers
+        || suspicion.has_ended && cx.neighbours.is_empty()
+        || !cx.has_seen(peer)
 }
 
 /// Whether a leave that was announced at this time may still wait for a quorum of seeds.

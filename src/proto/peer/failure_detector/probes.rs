@@ -56,6 +56,8 @@ pub(super) enum Reason {
 pub(super) struct Finding {
     /// Whether the probe failed outright, as with a refused connection, rather than timing out.
     pub hard: bool,
+    /// Whether the probe followed the loss of a link.
+    pub is_link_lost: bool,
     /// Whether this peer probed only because another peer sent a notice.
     pub asked: bool,
     /// Whether this peer had its own reason to probe, other than a notice or an existing suspicion.
@@ -91,7 +93,7 @@ impl Probe {
         // Otherwise every death would wake the whole network.
         let asked = self.reasons.iter().all(|reason| matches!(reason, Reason::Notice { .. }));
         let is_own = |reason: &Reason| !matches!(reason, Reason::Notice { .. } | Reason::Suspected);
-        Finding { hard, asked, own: self.reasons.iter().any(is_own), reason }
+        Finding { hard, is_link_lost: lost, asked, own: self.reasons.iter().any(is_own), reason }
     }
 
     /// Whether a lost link, a suspicion or a suspect notice already suggested that this probe would

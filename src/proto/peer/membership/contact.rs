@@ -9,7 +9,7 @@ use super::seed_client::SeedClient;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
-use crate::proto::peer::context::Context;
+use crate::proto::peer::context::{Authority, Context};
 use crate::proto::peer::event::PeerEvent;
 
 /// Silence of all neighbours, in ping intervals, after which the seeds are pinged instead.
@@ -26,6 +26,8 @@ pub enum Silent {
     Everything,
     /// The seeds answer, and have other members.
     Members,
+    /// There are no seeds, and there were other members.
+    Alone,
 }
 
 impl Silent {
@@ -38,6 +40,7 @@ impl Silent {
             Self::Members => {
                 "only the seeds answer, so no message arrives; do the members reach each other's ports?"
             }
+            Self::Alone => "alone: no member answers, so the list of members may be outdated",
         }
     }
 }
@@ -80,12 +83,14 @@ impl Contact {
     /// Checks the silences, and reports if no neighbour sends anything.
     pub fn check(&mut self, cx: &mut Context, seeds: &SeedClient) {
         let (now, detection) = (cx.now(), &cx.config.detection);
-        if !cx.config.network.has_seeds()
-            || !seeds.registration.is_member(cx)
-            || cx.own.is_leaving()
-        {
-            return self.reset(now);
-        }
+        let has_others =
+            || cx.members.members().any(|(peer, _)| *peer != cx.me() && cx.has_seen(peer));
+        let everything = match cx.authority() {
+            _ if cx.own.is_leaving() => return self.reset(now),
+            Authority::Seeds if seeds.registration.is_member(cx) => Silent::Everything,
+            Authority::Peers if cx.own.is_registered() && has_others() => Silent::Alone,
+            _ => return self.reset(now),
+        };
         let (quiet, timeout) =
             (detection.ping_interval.mul_f64(QUIET_INTERVALS), detection.suspect_timeout);
         let is_alone = cx.neighbours.values().all(|neighbour| neighbour.heard + quiet <= now);
@@ -93,7 +98,7 @@ impl Contact {
             self.linked = now;
         }
         let limits = [
-            (self.heard + timeout, Silent::Everything),
+            (self.heard + timeout, everything),
             (self.linked + timeout + detection.probe_timeout * VOTE_PROBES, Silent::Members),
         ];
         self.silent = limits.iter().find(|(at, _)| *at <= now).map(|(_, silent)| *silent);
@@ -119,6 +124,12 @@ fn warn(cx: &mut Context, silent: Silent) {
              CONFIG, and send this process SIGHUP",
         ),
         Silent::Members => ("cut off from the members", silent.words()),
+        Silent::Alone => {
+            let advice = "no member answers, so this peer keeps its last list; check its network, \
+                          or remove members that are gone with DELETE /view";
+            let members = ("members", cx.members.size().to_string());
+            return cx.warn_once("alone", vec![members, ("advice", advice.to_owned())]);
+        }
     };
     let seeds = Addr::join(cx.config.network.seeds());
     cx.warn_once(what, vec![("seeds", seeds), ("advice", advice.to_owned())]);

@@ -46,6 +46,11 @@ impl HostNames {
         self.found.iter().map(|(name, found)| found.unwrap_or(*name))
     }
 
+    /// Whether this is one of the host names, or the address that one has led to.
+    pub fn contains(&self, address: &Addr) -> bool {
+        self.found.contains_key(address) || self.addresses().any(|found| found == *address)
+    }
+
     /// The host names that have not led to a current member.
     pub fn missing(&self, members: &Registry) -> Vec<Addr> {
         let is_there = |found: &Option<Addr>| found.is_some_and(|at| members.alive(&at).is_some());

@@ -25,6 +25,8 @@ enum Defence {
 #[derive(Debug, Default)]
 pub struct Lifecycle {
     started: Time,
+    /// Whether the leave has ended, and this peer stops once its messages are handed over.
+    pub is_leave_over: bool,
     last_refutation: Option<Time>,
     /// The last member that suspected this peer, and when.
     last_accuser: Option<(Addr, Time)>,

@@ -5,8 +5,8 @@
 //! the rules that use this state.
 
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::proto::membership::registry::Registry;
+use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
+use crate::proto::membership::registry::{Registry, Status};
 use crate::proto::message::lineage::{Founding, Introduction};
 
 /// Maximum number of foundings of one network. Each hello has all of them. The oldest half is kept,
@@ -15,6 +15,8 @@ const MAX_FOUNDINGS: usize = 16;
 /// Maximum number of named addresses that are remembered after their first contact. Host names can
 /// lead to ever new addresses.
 const MAX_MET: usize = 4_096;
+/// Maximum number of members, present and former, that are remembered over a restart.
+const MAX_REMEMBERED: usize = 1_024;
 
 /// The foundings of this peer's network, and the addresses that its operator has named.
 #[derive(Debug, Default)]
@@ -25,6 +27,8 @@ pub struct Lineage {
     invited: SortedMap<Addr, Incarnation>,
     /// Named addresses that have been members, each with the incarnation at the first contact.
     met: SortedMap<Addr, Incarnation>,
+    /// The addresses that this peer knew before its restart, until it has started.
+    remembered: Vec<Addr>,
 }
 
 impl Lineage {
@@ -66,13 +70,20 @@ impl Lineage {
         self.met.remove(peer);
     }
 
-    pub(super) fn is_invited(&self, peer: &Addr) -> bool {
+    pub fn is_invited(&self, peer: &Addr) -> bool {
         self.invited.contains_key(peer)
     }
 
-    /// The incarnation of a named address at its first contact. None if there was none.
-    pub(super) fn met_in(&self, peer: &Addr) -> Option<Incarnation> {
-        self.met.get(peer).copied()
+    /// Ends an invitation, because the process at the address is the member that was known there.
+    pub(super) fn end_invitation(&mut self, peer: Addr, incarnation: Incarnation) {
+        if self.invited.remove(&peer).is_some() {
+            self.met.insert(peer, incarnation);
+        }
+    }
+
+    /// Takes the addresses that this peer knew before its restart.
+    pub(super) fn take_remembered(&mut self) -> Vec<Addr> {
+        std::mem::take(&mut self.remembered)
     }
 
     /// Ends the invitations of the addresses that are or were members by now.
@@ -97,40 +108,56 @@ impl Lineage {
         gone.into_iter().for_each(|(peer, incarnation)| self.invite(peer, incarnation));
     }
 
-    /// The state that outlasts a restart with data, as lines of text.
-    pub fn to_text(&self) -> String {
+    /// The state that outlasts a restart with data, as lines of text. It has the present members, and
+    /// as many of the latest former ones as fit.
+    pub fn to_text(&self, members: &Registry) -> String {
+        let ranks = members.iter().map(|(peer, it)| (it.status == Status::Alive, it.at, *peer));
+        let mut ranks: Vec<_> = ranks.collect();
+        sort(&mut ranks);
+        let known = ranks.into_iter().rev().take(MAX_REMEMBERED).map(|(_, _, peer)| peer);
+        let known: SortedSet<Addr> = known.collect();
         let foundings = self.foundings().map(|it| format!("founded {} {}\n", it.by, it.at));
         let met = self.met.iter().map(|(peer, incarnation)| format!("met {peer} {incarnation}\n"));
-        foundings.chain(met).collect()
+        foundings.chain(met).chain(known.iter().map(|peer| format!("knew {peer}\n"))).collect()
     }
 
-    /// Reads the result of [`to_text`](Self::to_text). Damaged lines are skipped.
-    pub fn from_text(text: &str) -> Self {
+    /// Reads the result of [`to_text`](Self::to_text). The error names the first damaged line.
+    pub fn from_text(text: &str) -> Result<Self, String> {
         let mut lineage = Self::default();
-        let entries = text.lines().filter_map(|line| {
-            let (kind, rest) = line.split_once(' ')?;
-            let (peer, number) = rest.split_once(' ')?;
-            Some((kind, peer.parse().ok()?, number.parse().ok()?))
-        });
-        for (kind, peer, number) in entries {
-            if kind == "founded" {
-                lineage.add(Founding { at: number, by: peer });
-            } else if kind == "met" {
-                lineage.met.insert(peer, number);
+        let lines = (1..).zip(text.split_inclusive('\n'));
+        for (number, line) in lines.filter(|(_, line)| !line.trim().is_empty()) {
+            lineage.read_line(line).ok_or_else(|| format!("line {number} is not understood"))?;
+            // A part of a number or of a port looks valid, and would spread to the other members.
+            if !line.ends_with('\n') {
+                return Err(format!("line {number} has no end"));
             }
         }
         // A peer that has stopped before its first founding was in no network with its contacts.
         if lineage.foundings.is_empty() {
             lineage.met.clear();
         }
-        lineage
+        Ok(lineage)
+    }
+
+    fn read_line(&mut self, line: &str) -> Option<()> {
+        let mut words = line.split_whitespace();
+        let (kind, peer) = (words.next()?, words.next()?.parse().ok()?);
+        let mut number = || words.next()?.parse().ok();
+        match kind {
+            "founded" => _ = self.add(Founding { at: number()?, by: peer }),
+            "met" => _ = self.met.insert(peer, number()?),
+            "knew" => self.remembered.push(peer),
+            // A later release may know more about an address.
+            _ => return kind.bytes().all(|byte| byte.is_ascii_lowercase()).then_some(()),
+        }
+        Some(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::membership::registry::{Record, Status};
+    use crate::proto::membership::registry::Record;
 
     fn addr(port: u16) -> Addr {
         ([127, 0, 0, 1], port).into()
@@ -159,7 +186,7 @@ mod tests {
         lineage.renew_invitations(&members);
         lineage.end_invitations(&members);
         assert!(lineage.is_invited(&addr(1)) && !lineage.is_invited(&addr(2)));
-        assert_eq!(Lineage::from_text(&lineage.to_text()).met_in(&addr(2)), None);
+        assert!(Lineage::from_text(&lineage.to_text(&members)).unwrap().met.is_empty());
         members.merge(addr(1), Record::plain(8, Status::Alive, 2, []));
         lineage.end_invitations(&members);
         assert!(!lineage.is_invited(&addr(1)));
@@ -174,8 +201,16 @@ mod tests {
             members.merge(addr(port), Record::plain(incarnation, Status::Dead, 1, []));
         }
         lineage.end_invitations(&members);
-        let mut restarted = Lineage::from_text(&format!("met x\n{}founded", lineage.to_text()));
-        assert_eq!(restarted.to_text(), "founded 127.0.0.1:9 5\nmet 127.0.0.1:1 7\n");
+        let text = lineage.to_text(&members);
+        let mut restarted = Lineage::from_text(&format!("later 127.0.0.1:3 x\n{text}")).unwrap();
+        assert_eq!(
+            restarted.to_text(&Registry::new()),
+            "founded 127.0.0.1:9 5\nmet 127.0.0.1:1 7\n"
+        );
+        assert_eq!(restarted.take_remembered(), [addr(1), addr(2)]);
+        let damaged = Lineage::from_text(&format!("{text}founded 127.0.0.1:9")).unwrap_err();
+        assert_eq!(damaged, "line 5 is not understood");
+        assert_eq!(Lineage::from_text("founded 127.0.0.1:9 17").unwrap_err(), "line 1 has no end");
         [1, 2].into_iter().for_each(|port| restarted.name(addr(port)));
         assert!(
             !restarted.introduction(addr(1), false).joins

@@ -18,7 +18,7 @@ use rand::RngExt;
 use super::catch_up::{CatchUp, Progress, Surroundings};
 use super::host_names::HostNames;
 use super::search;
-use super::strangers::{self, Contacts, Strangers};
+use super::strangers::{self, Strangers};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
@@ -44,8 +44,6 @@ use crate::proto::peer::overlay::Overlay;
 /// Maximum number of records in a network without seeds, those of past members included. Each peer
 /// keeps all of them.
 const MAX_RECORDS: usize = 4_096;
-/// Maximum number of removed contacts that are remembered. One is enough to show another network.
-const MAX_REMOVED: usize = 16;
 /// Maximum number of changes logged individually. A larger batch, such as the list received on
 /// joining, gets one summary line.
 const MAX_LINES: usize = 16;
@@ -95,8 +93,6 @@ pub struct Seedless {
     /// Peers from the settings, and peers that an operator has admitted here. Each is dialled while
     /// it is not a member.
     contacts: SortedSet<Addr>,
-    /// The first contacts that an operator has removed here.
-    removed_contacts: SortedSet<Addr>,
     names: HostNames,
     strangers: Strangers,
     catch_up: CatchUp,
@@ -119,7 +115,7 @@ impl Seedless {
     }
 
     pub fn wake_at(&self) -> Option<Time> {
-        self.timers.next()
+        self.timers.next().into_iter().chain(self.strangers.warn_at()).min()
     }
 
     /// Handles the timer that is due first.
@@ -128,7 +124,7 @@ impl Seedless {
             Some((_, Timer::First)) => cx.report(PeerEvent::WaitForPeersEnded),
             Some((_, Timer::FindNames)) => self.find_names(cx),
             Some((_, Timer::Search)) => self.search(cx),
-            None => {}
+            None => self.strangers.warn(cx, is_named(&self.contacts, &self.names)),
         }
     }
 
@@ -168,7 +164,7 @@ impl Seedless {
         }
     }
 
-    /// Starts with the peers in the settings, and with the neighbours from before a restart.
+    /// Starts with the peers in the settings, and with those that this peer knew before a restart.
     pub fn start(&mut self, cx: &mut Context, store: &StoreState, contacts: Vec<Addr>) {
         cx.own.gain_registration();
         let me = cx.me();
@@ -188,23 +184,29 @@ impl Seedless {
         self.contacts.extend(contacts);
         self.names.begin(cx.now() + cx.config.detection.suspect_timeout, names);
         self.find_names(cx);
-        self.schedule_search(cx);
-        for peer in
-            std::mem::take(&mut self.earlier_neighbours).into_iter().filter(|peer| *peer != me)
-        {
-            cx.call(peer);
+        let neighbours = std::mem::take(&mut self.earlier_neighbours);
+        for peer in cx.lineage.take_remembered().iter().chain(&neighbours) {
+            if cx.members.get(peer).is_none() && peer.is_for_peers() {
+                let record = record_now(cx, 0, Status::Dead);
+                cx.members.edit().merge(*peer, record);
+            }
         }
+        neighbours.into_iter().filter(|peer| *peer != me).for_each(|peer| cx.call(peer));
+        self.schedule_search(cx);
         cx.report(PeerEvent::MembersChanged);
     }
 
     // Lists of members.
 
     /// Sends this peer's list over a new link, if it opened the link or has not caught up yet.
-    pub fn greet(&self, cx: &mut Context, conn: Conn, opened_here: bool) {
-        if opened_here || !self.catch_up.is_done() {
+    /// Returns whether it has sent them, so that an answer is due.
+    pub fn greet(&self, cx: &mut Context, conn: Conn, opened_here: bool) -> bool {
+        let greets = opened_here || !self.catch_up.is_done();
+        if greets {
             let list = with_foundings(cx, Members::Handshake(all_records(cx)));
             cx.turn().send(conn, list);
         }
+        greets
     }
 
     fn peers_message(&self, store: &StoreState, records: Vec<(Addr, Record)>) -> Members {
@@ -309,12 +311,18 @@ impl Seedless {
                 cx.turn().over_limit(Limit::Records, Some(from));
                 continue;
             }
-            if record.incarnation == 0 {
+            if record.incarnation == 0 && record.status == Status::Alive {
                 cx.report(PeerEvent::Expected(peer));
             }
             if peer == cx.me() {
                 cx.report(PeerEvent::OwnRecord(record));
                 continue;
+            }
+            let is_earlier = |known: &&Record| (1..record.incarnation).contains(&known.incarnation);
+            if let Some(earlier) = cx.members.get(&peer).filter(is_earlier).filter(|_| peer == from)
+            {
+                let ended = earlier.ended_before(cx.wall(), cx.config.detection.suspect_timeout);
+                cx.turn().send(conn, Envelope::EarlierRun { ended });
             }
             let alive = cx.members.alive(&peer);
             let alive = alive.filter(|known| known.incarnation <= record.incarnation);
@@ -487,11 +495,13 @@ impl Seedless {
     }
 
     /// Announces this peer's own leave. The record carries the incarnation, so a delayed copy
-    /// cannot remove this peer after a restart.
+    /// cannot remove this peer after a restart. A neighbour that has linked a moment ago needs the
+    /// foundings to recognise this peer at its return.
     pub fn announce_leave(cx: &mut Context, links: Vec<Conn>) {
         let record = record_now(cx, cx.own.incarnation(), Status::Left);
         let me = cx.me();
-        cx.turn().send_many(links, Members::Changed(vec![(me, record)]));
+        let message = with_foundings(cx, Members::Changed(vec![(me, record)]));
+        cx.turn().send_many(links, message);
     }
 
     // Other networks.
@@ -502,22 +512,28 @@ impl Seedless {
             return None;
         }
         self.mark_probed();
-        strangers::origin(cx, store, self.named(cx.now()))
+        let is_waiting = self.catch_up.awaits_contacts(cx.now(), self.names.are_tried(cx.now()));
+        let named = self.contacts.iter().copied().chain(self.names.addresses());
+        strangers::origin(cx, store, named, is_waiting)
     }
 
     /// Handles a refusal. Returns the error that the dial ends with.
     pub fn dial_failed(&mut self, cx: &mut Context, dial: Dial, failure: OpenFailure) -> OpenError {
-        let contacts = self.named(cx.now());
-        self.strangers.dial_failed(cx, &contacts, dial, failure)
+        self.strangers.dial_failed(cx, is_named(&self.contacts, &self.names), dial, failure)
     }
 
-    fn named(&self, now: Time) -> Contacts {
-        Contacts {
-            named: self.contacts.iter().copied().chain(self.names.addresses()).collect(),
-            are_awaited: self.catch_up.awaits_contacts(now, self.names.are_tried(now)),
-            removed: self.removed_contacts.iter().copied().collect(),
-            was_empty: self.catch_up.was_empty(),
+    /// Notes that a peer has accepted a connection.
+    pub fn reached(&mut self, cx: &mut Context, &Welcome { from, incarnation, .. }: &Welcome) {
+        self.strangers.forget(&from);
+        if cx.members.alive(&from).is_some_and(|record| record.incarnation == incarnation) {
+            cx.lineage.end_invitation(from, incarnation);
         }
+    }
+
+    /// Number of contacts at which another network answers.
+    pub fn contacts_apart(&self, cx: &Context) -> usize {
+        let is_named = is_named(&self.contacts, &self.names);
+        self.strangers.apart(cx).filter(|peer| is_named(peer)).count()
     }
 
     // Finding peers.
@@ -560,7 +576,7 @@ impl Seedless {
         }
     }
 
-    /// Dials one of the past members, or of the contacts that were never seen.
+    /// Dials one of the dead members or absent contacts, and one of the members that have left.
     pub fn call_lost(&mut self, cx: &mut Context) {
         self.drop_long_gone(cx.now(), cx.members.edit());
         let members = &cx.members;
@@ -575,20 +591,13 @@ impl Seedless {
             })
         };
         let contacts = self.contacts.iter().filter(is_absent).copied();
-        let lost: Vec<Addr> =
-            dead.chain(contacts).filter(|peer| !cx.neighbours.contains_key(peer)).collect();
-        let index = cx.rng.random_range(0..lost.len().max(1));
-        let Some(peer) = lost.get(index).copied() else { return };
-        match cx.members.get(&peer) {
-            // It left or was removed. A probe shows whether it has come back.
-            Some(record) if record.status == Status::Left => {
-                cx.report(PeerEvent::PastMemberDrawn(MemberId {
-                    peer,
-                    incarnation: record.incarnation,
-                }));
-            }
-            _ => cx.call(peer),
-        }
+        let left = members.iter().filter(|(peer, record)| {
+            record.status == Status::Left && **peer != cx.me() && !self.contacts.contains(peer)
+        });
+        let left = left.map(|(peer, _)| *peer).collect();
+        let lost = dead.chain(contacts).filter(|peer| !cx.neighbours.contains_key(peer)).collect();
+        call_one(cx, lost);
+        call_one(cx, left);
     }
 
     /// Drops the records of members that have been gone for very long. Their age counts from the
@@ -733,7 +742,12 @@ impl Seedless {
             self.come_back(cx);
             return OperatorReply::Admitted;
         }
-        if cx.members.alive(&peer).is_some() {
+        if let Some(known) = cx.members.alive(&peer) {
+            // A peer of another network may have taken the address, and the member be dead unnoticed.
+            if peer != cx.me() {
+                cx.lineage.invite(peer, known.incarnation);
+                cx.dial(peer, Purpose::Probe, Dial::Search(peer));
+            }
             return OperatorReply::AlreadyMember;
         }
         let known = cx.members.get(&peer).map(|record| record.incarnation);
@@ -754,10 +768,7 @@ impl Seedless {
     pub fn remove(&mut self, cx: &mut Context, peer: Addr) -> OperatorReply {
         let Some(known) = cx.members.alive(&peer) else { return OperatorReply::NoMember };
         let record = record_now(cx, known.incarnation, Status::Left);
-        let was_named = self.contacts.remove(&peer) || self.names.addresses().any(|at| at == peer);
-        if was_named && self.removed_contacts.len() < MAX_REMOVED {
-            self.removed_contacts.insert(peer);
-        }
+        self.contacts.remove(&peer);
         self.names.removed(&peer);
         cx.lineage.forget(&peer);
         cx.members.edit().merge(peer, record.clone());
@@ -841,6 +852,25 @@ impl Seedless {
         let links = cx.links();
         cx.turn().send_many(links, message);
     }
+}
+
+/// Dials one of these peers that are no members.
+fn call_one(cx: &mut Context, lost: Vec<Addr>) {
+    let index = cx.rng.random_range(0..lost.len().max(1));
+    let Some(&peer) = lost.get(index) else { return };
+    match cx.members.get(&peer) {
+        // It left or was removed. A probe shows whether it has come back.
+        Some(record) if record.status == Status::Left => {
+            let member = MemberId { peer, incarnation: record.incarnation };
+            cx.report(PeerEvent::PastMemberDrawn(member));
+        }
+        _ => cx.call(peer),
+    }
+}
+
+/// Tells whether an address is one of a peer's contacts.
+fn is_named(contacts: &SortedSet<Addr>, names: &HostNames) -> impl Fn(&Addr) -> bool {
+    |address| contacts.contains(address) || names.contains(address)
 }
 
 /// A record stamped with the current wall-clock time.

@@ -4,9 +4,11 @@
 //! refuses it, unless an operator has named one of the two at the other. For the caller that refusal
 //! means that its member no longer runs there.
 //!
-//! A member that has restarted without its data has lost the foundings too. So the refusal has the
-//! peer's origin, from which the caller recognises such a member. It then dials again and joins it
-//! (docs/design/failure-detection.md).
+//! Members that have restarted without their data have lost the foundings too. So the refusal has the
+//! addresses that the peer knows. If its network is the younger one, and knows no address that the
+//! caller's does not, the caller dials again and joins it (docs/design/without-seeds.md).
+
+use std::time::Duration;
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::replica_name::Replica;
@@ -26,26 +28,28 @@ use crate::proto::peer::context::Context;
 /// Maximum number of links in one minute that are dialled because of a refusal. A process that
 /// refuses those as well would otherwise be dialled in a tight loop.
 const REDIALS_A_MINUTE: u32 = 240;
-/// Maximum number of contacts in an origin. More would not fit the opening frame.
-const MAX_CONTACTS: usize = 32;
+/// Maximum number of addresses in an origin. More would not fit the opening frame.
+const MAX_KNOWN: usize = 32;
+/// Time after the first refusal in which another member may still join the two networks.
+const WARN_AFTER: Duration = Duration::from_secs(2);
+/// Interval of the warnings about an address that this peer names.
+const WARN_AGAIN: Duration = Duration::from_secs(60);
 
-/// The part of the settings that ties this peer to a network.
-pub(super) struct Contacts {
-    /// The other peers that this peer names. A host name stands for itself until it is found.
-    pub named: Vec<Addr>,
-    /// Whether this peer has just started, and the answer of one of them is due.
-    pub are_awaited: bool,
-    /// Contacts that an operator has removed. They still show to which network this peer belongs.
-    pub removed: Vec<Addr>,
-    /// Whether the store was empty at the start.
-    pub was_empty: bool,
+/// An address at which another network has answered.
+#[derive(Clone, Copy, Debug)]
+struct Apart {
+    /// The incarnation of the last member there. A later one shows that the address is this network's again.
+    last_run: Option<Incarnation>,
+    founding: Option<Founding>,
+    /// Whether the process there has another `--network`, or seeds.
+    has_other_settings: bool,
+    warn_at: Option<Time>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Strangers {
     redials: RateLimit,
-    /// Addresses at which another network has answered, each with the incarnation of its last member.
-    taken: SortedMap<Addr, Incarnation>,
+    apart: SortedMap<Addr, Apart>,
     /// Whether the last records had a founding of another network.
     has_joined: bool,
     /// The replicas that had written before the last join, and until when they are compared with the
@@ -54,41 +58,38 @@ pub(super) struct Strangers {
 }
 
 impl Strangers {
-    /// Handles a failed dial, and takes in a former member that has lost its data. Returns the error
+    /// Handles a failed dial, and takes in former members that have lost their data. Returns the error
     /// that the dial ends with: `Garbage` if the member that this peer knows does not run there any more.
     pub fn dial_failed(
         &mut self,
         cx: &mut Context,
-        contacts: &Contacts,
+        is_named: impl Fn(&Addr) -> bool,
         dial: Dial,
         failure: OpenFailure,
     ) -> OpenError {
         let (peer, _) = dial.to();
+        self.apart.retain(|address, apart| apart.last_run == last_run(cx, address));
         let origin = match failure {
             OpenFailure::Stranger(origin) if !peer.is_of_name() => origin,
-            failure => {
-                let error = failure.into_error();
-                // No running member changes the name of its network, or gets seeds.
-                let is_replaced = matches!(&error, OpenError::Refused(refusal) if matches!(refusal.reason, Refused::Network | Refused::SeedList))
-                    && matches!(dial, Dial::Probe(_) | Dial::Back(_))
-                    && cx.members.alive(&peer).is_some_and(|record| record.incarnation > 0);
-                return if is_replaced { OpenError::Garbage } else { error };
-            }
+            failure => return self.failed_otherwise(cx, dial, failure.into_error()),
         };
-        let last_run = |address: &Addr| cx.members.get(address).map(|record| record.incarnation);
-        self.taken.retain(|address, last| last_run(address) == Some(*last));
+        let (founding, known) = match &origin {
+            Origin::Undecided => return OpenError::Garbage,
+            Origin::Blank { known } => (None, known),
+            Origin::Founded { founding, known } => (Some(*founding), known),
+        };
         let is_ours = |address: &Addr| {
-            let is_known = last_run(address).is_some() || contacts.named.contains(address);
-            is_known && !self.taken.contains_key(address)
+            let is_taken = self.apart.get(address).is_some_and(|it| it.founding != founding);
+            (last_run(cx, address).is_some() || is_named(address))
+                && (!is_taken || *address == peer)
         };
-        if !is_former_member(cx, is_ours, peer, &origin) {
-            // A network that was founded at an address of this one may be a part of it that has lost its data.
-            if matches!(&origin, Origin::Founded { founding, .. } if !is_ours(&founding.by)) {
-                self.taken.extend(last_run(&peer).map(|last| (peer, last)));
-            }
-            if origin != Origin::Undecided {
-                warn_of_stranger(cx, peer);
-            }
+        let is_younger = founding.is_none_or(|theirs| {
+            // An earlier release does not list its members, so only a peer that names it may judge.
+            let is_listed = known.contains(&peer) || is_named(&peer);
+            cx.lineage.foundings().next() < Some(theirs) && is_ours(&theirs.by) && is_listed
+        });
+        if !(is_younger && known.iter().all(is_ours) || cx.lineage.is_invited(&peer)) {
+            self.keep_apart(cx, peer, founding, false);
         } else if cx.own.is_registered()
             && !cx.own.is_leaving()
             && self.redials.allows(cx.now(), REDIALS_A_MINUTE)
@@ -96,6 +97,68 @@ impl Strangers {
             cx.call_to_join(peer);
         }
         OpenError::Garbage
+    }
+
+    fn failed_otherwise(&mut self, cx: &Context, dial: Dial, error: OpenError) -> OpenError {
+        let (peer, _) = dial.to();
+        match &error {
+            OpenError::Unreachable => self.forget(&peer),
+            OpenError::Refused(it) if matches!(it.reason, Refused::Network | Refused::SeedList) => {
+                self.keep_apart(cx, peer, None, true);
+                // No running member changes the name of its network, or gets seeds.
+                let was_member = cx.members.alive(&peer).is_some_and(|it| it.incarnation > 0);
+                if was_member && matches!(dial, Dial::Probe(_) | Dial::Back(_)) {
+                    return OpenError::Garbage;
+                }
+            }
+            _ => {}
+        }
+        error
+    }
+
+    fn keep_apart(
+        &mut self,
+        cx: &Context,
+        peer: Addr,
+        founding: Option<Founding>,
+        has_other_settings: bool,
+    ) {
+        let warn_at = self.apart.get(&peer).map_or(Some(cx.now() + WARN_AFTER), |it| it.warn_at);
+        let last_run = last_run(cx, &peer);
+        self.apart.insert(peer, Apart { last_run, founding, has_other_settings, warn_at });
+    }
+
+    /// Notes that no other network is at this address.
+    pub fn forget(&mut self, peer: &Addr) {
+        self.apart.remove(peer);
+    }
+
+    /// The addresses at which another network has answered last.
+    pub fn apart(&self, cx: &Context) -> impl Iterator<Item = &Addr> {
+        let apart = self.apart.iter().filter(|(peer, it)| it.last_run == last_run(cx, peer));
+        apart.map(|(peer, _)| peer)
+    }
+
+    pub fn warn_at(&self) -> Option<Time> {
+        self.apart.values().filter_map(|apart| apart.warn_at).min()
+    }
+
+    /// Warns once of each address that another network has taken, and again and again of a named one.
+    pub fn warn(&mut self, cx: &mut Context, is_named: impl Fn(&Addr) -> bool) {
+        let now = cx.now();
+        self.apart.retain(|address, apart| apart.last_run == last_run(cx, address));
+        let is_due = |apart: &Apart| apart.warn_at.is_some_and(|at| at <= now);
+        for (peer, apart) in self.apart.iter_mut().filter(|(_, apart)| is_due(apart)) {
+            apart.warn_at = is_named(peer).then(|| now + WARN_AGAIN);
+            let advice = if apart.has_other_settings {
+                "the process there has another --network, or seeds; correct the address or the settings"
+            } else {
+                "the networks stay apart; PUT /view with this address joins them, stores included; \
+                 give separate networks their own --network"
+            };
+            let keys = vec![("peer", peer.to_string()), ("advice", advice.to_owned())];
+            cx.turn().note(Severity::Warn, "address taken by another network", keys);
+        }
     }
 
     /// Adopts the foundings that a neighbour has sent, and forwards the new ones.
@@ -175,23 +238,26 @@ pub(super) fn is_stranger(cx: &Context, hello: &Greeting) -> bool {
 
 /// The origin with which this peer refuses a stranger. None if this peer is alone and empty, so that
 /// any network may take it in.
-pub(super) fn origin(cx: &Context, store: &StoreState, contacts: Contacts) -> Option<Origin> {
+/// `named` are its contacts, and `is_waiting` is set while their first answers are due.
+pub(super) fn origin(
+    cx: &Context,
+    store: &StoreState,
+    named: impl Iterator<Item = Addr>,
+    is_waiting: bool,
+) -> Option<Origin> {
     let me = cx.me();
     let has_past = !store.context().is_empty()
         || cx.lineage.foundings().any(|founding| founding.by != me)
         || cx.members.iter().any(|(peer, record)| *peer != me && record.incarnation > 0);
-    let Contacts { named, are_awaited, removed, was_empty } = contacts;
-    let contacts: Vec<Addr> = named.into_iter().chain(removed).take(MAX_CONTACTS).collect();
+    let members = cx.members.members().chain(cx.members.iter()).map(|(peer, _)| *peer);
+    let mut listed = SortedSet::new();
+    let all = [me].into_iter().chain(named).chain(members);
+    let known: Vec<Addr> = all.filter(|peer| listed.insert(*peer)).take(MAX_KNOWN).collect();
     match cx.lineage.foundings().next().filter(|_| has_past) {
-        // A newcomer may have been faster than the old network, which must still recognise this peer.
-        Some(_) if was_empty && contacts.is_empty() => {
-            let founding = Founding { at: cx.wall().millis(), by: me };
-            Some(Origin::Founded { founding, contacts })
-        }
-        Some(founding) => Some(Origin::Founded { founding, contacts }),
-        None if contacts.is_empty() => None,
-        None if are_awaited => Some(Origin::Undecided),
-        None => Some(Origin::Blank { contacts }),
+        Some(founding) => Some(Origin::Founded { founding, known }),
+        None if known == [me] => None,
+        None if is_waiting => Some(Origin::Undecided),
+        None => Some(Origin::Blank { known }),
     }
 }
 
@@ -204,36 +270,7 @@ pub fn log_refusal(cx: &mut Context, from: Addr, origin: &Origin) {
     }
 }
 
-/// Whether the peer with this origin is a member of this network that has lost its data. All its
-/// contacts must be addresses of this network. If it has data or members again, this peer must
-/// name it as well, and its network must be a new start at an address of this one.
-fn is_former_member(
-    cx: &Context,
-    is_ours: impl Fn(&Addr) -> bool,
-    peer: Addr,
-    origin: &Origin,
-) -> bool {
-    match origin {
-        Origin::Undecided => false,
-        Origin::Blank { contacts } => contacts.iter().all(is_ours),
-        Origin::Founded { founding, contacts } => {
-            let Some(met) = cx.lineage.met_in(&peer) else { return false };
-            let last_run = cx.members.get(&peer).map_or(met, |it| it.incarnation.max(met));
-            let is_new_start = founding.by != peer || founding.at > last_run;
-            is_new_start && is_ours(&founding.by) && contacts.iter().all(is_ours)
-        }
-    }
-}
-
-fn warn_of_stranger(cx: &mut Context, peer: Addr) {
-    const EVENT: &str = "address taken by another network";
-    // Another member has named this address, and is about to join it.
-    let is_expected = cx.members.get(&peer).is_some_and(|record| record.incarnation == 0)
-        && cx.lineage.met_in(&peer).is_none();
-    if !is_expected && cx.is_new_line(EVENT, peer, "") {
-        let advice = "the networks stay apart; PUT /view with this address joins them, stores \
-                      included; give separate networks their own --network";
-        let keys = vec![("peer", peer.to_string()), ("advice", advice.to_owned())];
-        cx.turn().note(Severity::Warn, EVENT, keys);
-    }
+/// The incarnation of the last member at an address. None if this peer has known none there.
+fn last_run(cx: &Context, address: &Addr) -> Option<Incarnation> {
+    cx.members.get(address).map(|record| record.incarnation)
 }

@@ -114,20 +114,24 @@ fn a_replica_accepts_the_writes_of_one_neighbour_at_a_time() {
 }
 
 #[test]
-fn a_peer_that_leaves_warns_of_more_messages_than_it_can_hand_over() {
-    for (count, warnings) in [(1, 0), (10, 1)] {
+fn a_peer_that_leaves_sends_its_messages_and_warns_unless_it_gets_a_receipt() {
+    for (has_receipt, warnings) in [(true, 0), (false, 1)] {
         let mut stage = Stage::new(4, 0);
-        stage.link_with_signals(1);
-        for token in 0..count {
+        let conn = stage.link_with_signals(1);
+        for token in 0..10 {
             stage.give(Input::Command(
                 PeerCommand::Publish { token, payload: vec![0; LARGE].into() }.into(),
             ));
         }
         stage.give(Input::Command(PeerCommand::Leave.into()));
-        let sent = stage.sent(|it| matches!(it, Message::Broadcast(Broadcast::Gossip(_))));
+        assert_eq!(stage.sent(|it| matches!(it, Message::Broadcast(Broadcast::Gossip(_)))), 10);
+        if has_receipt {
+            stage.hear(conn, Signal::Receipt(u64::MAX, Default::default()));
+        }
+        stage.pass(Duration::from_secs(2));
         let warned =
             stage.events(|it| matches!(it, Event::Note { what: "gossip may be lost", .. }));
-        assert_eq!((sent as u64, warned), (count, warnings));
+        assert_eq!(warned, warnings);
     }
 }
 

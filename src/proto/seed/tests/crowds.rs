@@ -1,6 +1,7 @@
 //! Tests of a seed among crowds of strangers, and of callers that repeat their requests.
 
 use super::*;
+use crate::proto::message::inquiry::{Inquiry, Sighting};
 
 /// An address where no process listens.
 fn nobody(number: u16) -> Addr {
@@ -184,7 +185,7 @@ fn a_full_registry_rejects_joins_with_a_reason_and_keeps_its_members() {
 }
 
 #[test]
-fn a_silent_member_is_proposed_dead_only_if_its_probe_fails() {
+fn a_silent_member_is_proposed_dead_only_if_its_probe_fails_and_that_of_a_member() {
     let mut stage = Stage::new(1);
     for number in 0..4 {
         asks_to_register(&mut stage, peer_addr(number), 1, 9);
@@ -218,6 +219,23 @@ fn a_silent_member_is_proposed_dead_only_if_its_probe_fails() {
                         Input::Opened { conn, welcome }
                     }
                 });
+            }
+        }
+        // The member that is present cannot reach the second one either.
+        for effect in std::mem::take(&mut stage.effects) {
+            match effect {
+                Effect::SendMany {
+                    conns,
+                    message: Envelope::Inquiry(Inquiry::Question { peer, .. }),
+                } => {
+                    assert_eq!((peer, stage.status(2)), (peer_addr(2), Some(Status::Alive)));
+                    let message =
+                        Envelope::from(Inquiry::Answer { peer, sighting: Sighting::Gone });
+                    for conn in conns {
+                        stage.give(Input::Received { conn, message: message.clone() });
+                    }
+                }
+                other => stage.effects.push(other),
             }
         }
         assert!(stage.dialled(peer_addr(0)).is_none(), "who asks for news is there");

@@ -211,6 +211,25 @@ fn a_list_change_with_encrypted_links_needs_a_quorum_of_configs() {
 }
 
 #[test]
+fn a_seed_that_cannot_check_the_lists_that_it_has_missed_follows_its_new_config() {
+    let mut cluster = three(true);
+    cluster.kill(2);
+    cluster.start_with(3, network(&[0, 1, 2, 3]), 5);
+    for (written, seeds) in [(5, &[0, 1, 2, 3][..]), (u64::MAX, &[1, 2, 3])] {
+        [0, 1, 3].into_iter().for_each(|id| cluster.configure(id, seeds, written));
+        cluster.pass(3 * SECOND);
+    }
+    // It reaches a quorum of its old list, but one of the signers is gone.
+    cluster.kill(0);
+    cluster.start(2);
+    cluster.pass(3 * SECOND);
+    assert_eq!((in_force(&cluster, 1).0, in_force(&cluster, 2).0), (3, 1));
+    cluster.configure(2, &[1, 2, 3], u64::MAX);
+    cluster.pass(5 * SECOND);
+    assert_eq!(in_force(&cluster, 2), (3, vec![1, 2, 3]));
+}
+
+#[test]
 fn open_changes_are_decided_under_the_new_list() {
     let mut cluster = three(false);
     cluster.kill(1);

@@ -22,6 +22,7 @@ fn a_snapshot_is_fetched_only_from_a_neighbour_that_got_our_context() {
     assert!(stage.hear(part(1, 0, nothing, false)), "all of it is here");
     stage.hear(offer());
     assert_eq!(stage.sent(asks), 1, "one offer for each time that it was told");
+    stage.pass(Duration::from_secs(1));
     stage.is_offered();
     stage.pass(Duration::from_secs(30));
     stage.hear(offer());
@@ -173,14 +174,19 @@ fn a_slow_snapshot_fetcher_does_not_block_other_fetchers() {
     }
     let (mut transfers, seen) = (SnapshotTransfers::default(), Some(VersionVector::new()));
     let later = |seconds| NOW + Duration::from_secs(seconds);
+    let mut serve = |now, conn, seen| {
+        transfers
+            .request_part(&store, now, conn, 1, seen)
+            .then(|| transfers.continue_part(&store, now, conn))
+    };
     for conn in [1, 3] {
-        assert!(transfers.serve(&store, NOW, (conn, 1), seen.clone()).is_some());
+        assert!(serve(NOW, conn, seen.clone()).is_some());
     }
     for seconds in [9, 18, 27, 36] {
-        let third = transfers.serve(&store, later(seconds), (5, 1), seen.clone());
+        let third = serve(later(seconds), 5, seen.clone());
         assert_eq!(third.is_some(), seconds > 30, "after {seconds} s");
         for conn in [1, 3] {
-            transfers.serve(&store, later(seconds), (conn, 1), None);
+            serve(later(seconds), conn, None);
         }
     }
 }

@@ -92,6 +92,7 @@ impl SeedClient {
             self.attempt(cx, Registration::wake);
         } else if due == self.requests.wake_at() {
             if let Some((id, seed)) = self.requests.wake(cx) {
+                cx.turn().timed_out("answer of a seed");
                 self.hang_up(cx, seed);
                 self.request_failed(cx, id);
             }
@@ -318,7 +319,8 @@ impl SeedClient {
             SeedRequest::Leave => (Severity::Warn, "leave denied"),
             SeedRequest::Refresh(_) => (Severity::Debug, "refresh denied"),
         };
-        if matches!(request, SeedRequest::Register(_)) {
+        // A member that registers again stays one, whatever the answer.
+        if matches!(request, SeedRequest::Register(_)) && !self.registration.is_member(cx) {
             self.requests.connections.set_refusal(&seed, Some(reason.clone()));
         }
         cx.log_reason(severity, what, "seed", seed, reason);

@@ -1,0 +1,97 @@
+//! The small text files beside the database: how they are read, replaced, and reported as damaged.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use super::{StorageError, UNFINISHED};
+use crate::os;
+
+/// Maximum bytes of a file: room for ten thousand addresses with their identities.
+const MAX_BYTES: usize = 1 << 20;
+
+/// A text file in a data directory that is always written whole.
+#[derive(Clone, Debug)]
+pub(super) struct SmallFile {
+    dir: PathBuf,
+    name: &'static str,
+}
+
+impl SmallFile {
+    pub fn new(dir: &Path, name: &'static str) -> Self {
+        Self { dir: dir.to_owned(), name }
+    }
+
+    /// Reads the file with `parse`, whose error describes the damage. None if there is no file.
+    pub fn read<T>(
+        &self,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, StorageError> {
+        let (file, mut bytes) = (self.dir.join(self.name), Vec::new());
+        let read =
+            File::open(&file).and_then(|it| it.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes));
+        let parsed = match read {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(StorageError::Disk { file, source }),
+            Ok(length) if length > MAX_BYTES => Err("it is too long".to_owned()),
+            Ok(_) => str::from_utf8(&bytes).map_err(|_| "it is no text".to_owned()).and_then(parse),
+        };
+        parsed.map(Some).map_err(|what| StorageError::Damaged { file, what })
+    }
+
+    /// Reads one item from each line. An incomplete last line is left out: earlier releases did not
+    /// write these files atomically.
+    pub fn read_lines<T>(
+        &self,
+        expected: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Vec<T>, StorageError> {
+        let items = self.read(|text| {
+            let mut items = Vec::new();
+            for (number, line) in (1..).zip(text.split_inclusive('\n')) {
+                match parse(line.trim()) {
+                    Some(item) => items.push(item),
+                    None if line.trim().is_empty() || !line.ends_with('\n') => {}
+                    None => return Err(format!("line {number} is not {expected}")),
+                }
+            }
+            Ok(items)
+        });
+        Ok(items?.unwrap_or_default())
+    }
+
+    /// Replaces the content. After a crash or a power cut the file has the old or the new content,
+    /// and the new one once this has returned.
+    pub fn replace(&self, text: &str) -> io::Result<()> {
+        let unfinished = self.dir.join(format!("{}{UNFINISHED}", self.name));
+        let mut file = File::create(&unfinished)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        drop(file);
+        fs::rename(&unfinished, self.dir.join(self.name))?;
+        os::sync_dir(&self.dir)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_torn_last_line_is_left_out_and_other_damage_is_an_error_that_names_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = SmallFile::new(dir.path(), "numbers");
+        let read = || file.read_lines("a number", |line| line.parse::<i8>().ok());
+        assert!(read().unwrap().is_empty());
+        file.replace("1\n\n2\r\n-").unwrap();
+        assert_eq!(read().unwrap(), [1, 2]);
+        let long = vec![b'\n'; MAX_BYTES + 1];
+        for (bytes, what) in
+            [(&b"1\n-\n2\n"[..], "line 2"), (b"\xff\n", "no text"), (&long, "too long")]
+        {
+            fs::write(dir.path().join("numbers"), bytes).unwrap();
+            let error = read().unwrap_err().to_string();
+            assert!(error.contains("numbers is damaged") && error.contains(what), "{error}");
+        }
+    }
+}
