@@ -16,17 +16,17 @@ use std::time::Duration;
 use clap::CommandFactory;
 use tokio::net::TcpListener;
 
-use self::exit_reason::{ExitReason, finish, parse, parse_node, told, warn};
+use self::exit_reason::{ExitReason, finish, parse, parse_node, told, warn, watch_panics};
 use self::signals::{SignalRequest, Signals};
 use self::startup::{Starting, Startup, bind};
 use crate::client::Client;
 use crate::config::advertise::Advertise;
-use crate::config::fleet_args::{AttachSyntax, FleetArgs};
+use crate::config::fleet_args::{AttachSyntax, ConsoleArgs, FleetArgs};
 use crate::config::{
-    AttachArgs, Common, LockArgs, LogLevel, PeerArgs, PeerOptions, SeedOptions, Token, may_list,
-    read_token, unknown_variables,
+    AttachArgs, Common, LockArgs, LogLevel, NodeOptions, PeerArgs, PeerOptions, SeedOptions, Token,
+    may_list, read_token, unknown_variables,
 };
-use crate::console::{self, Command, Commands, Console, Failure, Style};
+use crate::console::{self, AnyCommand, Command, Commands, Console, Failure, Style};
 use crate::http::{self, Gate, Origins};
 use crate::logging::{self, LogHandle, Screen};
 use crate::net::secure::{NetworkKey, NetworkKeys};
@@ -44,11 +44,14 @@ mod feed;
 mod handlers;
 mod job;
 mod lock;
+mod one_command;
 mod own_address;
 mod own_seed;
 mod service_status;
 mod signals;
 mod startup;
+mod state_handlers;
+mod supervisor;
 mod terminal;
 
 /// Number of threads that run the node. While one runs the machine, the other serves the sockets.
@@ -76,6 +79,7 @@ pub fn peer_main() -> ExitCode {
 /// Runs the program `seed` with these arguments, the first of which is the program's name. It can
 /// run only once in a process, because the process has one log.
 pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    watch_panics();
     warn_of_variables("seed");
     finish(
         "seed",
@@ -88,7 +92,7 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
                     return print_identity(&args.common);
                 }
                 let keys = args.common.keys().map_err(ExitReason::usage)?;
-                let gate = gate(&args.common)?;
+                let gate = gate(&args.common, &options.node)?;
                 run(&args.common, Screen::Stdout, |signals, log| {
                     seed(&options, config, keys, gate, signals, log)
                 })
@@ -100,8 +104,12 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Runs the program `peer` with these arguments, the first of which is the program's name. It can
 /// run only once in a process, because the process has one log.
 pub fn peer_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    warn_of_variables("peer");
     let mut args: Vec<OsString> = args.into_iter().collect();
+    watch_panics();
+    if args.get(1).is_some_and(|first| first == job::GUARD_FLAG) {
+        return finish("peer", job::guard(&args[2..]));
+    }
+    warn_of_variables("peer");
     if wants(&args, "maelstrom") {
         return finish("peer", maelstrom_node(args));
     }
@@ -131,7 +139,7 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
         parse_node(args.drain(..), |it: &mut PeerOptions| (&mut it.args.common, &mut it.node))?;
     let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
     let keys = args.common.keys().map_err(ExitReason::usage)?;
-    let gate = gate(&args.common)?;
+    let gate = gate(&args.common, &options.node)?;
     let (commands, screen) = console::prepare(args.console);
     run(&args.common, screen, |signals, log| {
         peer(&options, config, keys, gate, commands, signals, log)
@@ -139,10 +147,11 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
 }
 
 /// Reads the HTTP token and builds the access rules. Called before the node starts.
-fn gate(common: &Common) -> Result<Gate, ExitReason> {
+fn gate(common: &Common, node: &NodeOptions) -> Result<Gate, ExitReason> {
     let token = common.http_token().map_err(ExitReason::usage)?;
     let listen = common.http.unwrap_or(common.listen());
     let gate = Gate::new(token.as_ref().map(Token::text), listen.ip());
+    let gate = gate.named(&node.http_allow_host);
     Ok(gate.open_to(Origins::new(common.http_allow_origin.iter().cloned())))
 }
 
@@ -247,7 +256,7 @@ fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure
 
 /// Runs the one command of `peer --attach`, or starts its prompt (docs/reference/console.md). This
 /// starts no part of a node, so a single command takes a few milliseconds.
-fn attached(args: &AttachArgs) -> Result<(), Failure> {
+fn attached(ConsoleArgs { args, wait }: &ConsoleArgs) -> Result<(), Failure> {
     let command = match Command::of_words(&args.command).map_err(Failure::mistake)? {
         Command::Get(key) if args.versions => Command::Versions(key),
         _ if args.versions => {
@@ -261,7 +270,12 @@ fn attached(args: &AttachArgs) -> Result<(), Failure> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build().map_err(running)?;
     if command != Command::Nothing {
-        return runtime.block_on(console::run_one(&mut client, &command, style));
+        return runtime.block_on(one_command::run(
+            client,
+            &AnyCommand::Basic(command),
+            style,
+            *wait,
+        ));
     }
     // Check `/health` first, so that an unreachable process is reported before the prompt appears.
     let health = runtime.block_on(client.ask("GET", "/health", &serde_json::Value::Null));

@@ -9,10 +9,12 @@ name: rumormill
 
 x-node: &node
   image: rumormill:0.1.0
-  restart: on-failure
+  restart: unless-stopped
   environment:
     RUMORMILL_ADVERTISE: auto
     RUMORMILL_HTTP: 0.0.0.0:8000
+    # Without this list, a page could point a name of its own at the published port.
+    RUMORMILL_HTTP_ALLOW_HOST: seed1,seed2,seed3,peer
     RUMORMILL_INSECURE: "true"
   configs:
     - { source: seeds, target: /config.txt }

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, Parser};
@@ -59,9 +60,23 @@ fn in_one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
+static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
+
+/// Notes each panic, also one that ends only a task or a thread, so that the exit code is not 0 after it.
+pub(super) fn watch_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        HAS_PANICKED.store(true, Ordering::Relaxed);
+        print(panic);
+    }));
+}
+
 /// Prints the reason, if there is one, and returns the exit code.
 pub(super) fn finish(program: &str, outcome: Result<(), ExitReason>) -> ExitCode {
     let (code, text) = match outcome {
+        Ok(()) if HAS_PANICKED.load(Ordering::Relaxed) => {
+            (1, "there was an internal error; please report the panic that is printed above".into())
+        }
         Ok(()) => return ExitCode::SUCCESS,
         Err(ExitReason::Help(help)) => {
             let _ = help.print(); // to stdout, which may be closed

@@ -13,6 +13,13 @@ use crate::console::fleet::failure_of;
 /// Pause before a request to a peer that is not running or not ready is repeated.
 pub(super) const RETRY: Duration = Duration::from_millis(100);
 
+/// The type of the event without data that begins each connection.
+pub(super) const CONNECTED: &str = "connected";
+
+pub(super) fn text_of<'a>(event: &'a Value, field: &str) -> &'a str {
+    event[field].as_str().unwrap_or_default()
+}
+
 /// Passes on an error that waiting will not end.
 pub(super) fn fail_if_lasting(error: &ClientError) -> Result<(), ExitReason> {
     match error.status() {
@@ -35,12 +42,12 @@ impl Feed {
         Self { client, path, notice, events: None, last_id: None }
     }
 
-    /// Waits for the next event with data. Returns its type and its data.
+    /// Waits for the next event with data, or a new connection. Returns its type and its data.
     pub async fn next(&mut self) -> Result<(String, Value), ExitReason> {
         loop {
             let Some(events) = &mut self.events else {
                 self.events = Some(self.connect().await?);
-                continue;
+                return Ok((CONNECTED.to_owned(), Value::Null));
             };
             let Ok(Some(event)) = events.next().await else {
                 self.events = None;

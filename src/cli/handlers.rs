@@ -7,43 +7,45 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use super::exit_reason::{ExitReason, warn};
-use super::feed::{Feed, RETRY, fail_if_lasting};
-use super::job::{self, Job};
+use super::feed::{Feed, text_of};
+use super::job::{self, Event, Job};
+use super::one_command;
+use super::state_handlers::{self, Subject};
 use crate::client::{Client, encoded};
-use crate::config::fleet_args::{Filter, FleetArgs, Program, ShellCommand, Trigger};
-use crate::console::fleet::parameters_of;
-use crate::console::{self, AnyCommand, Style};
-use crate::os::{Signal, SignalListener};
+use crate::config::fleet_args::{FleetArgs, Program, ShellCommand, Trigger};
+use crate::console::{AnyCommand, Style};
+use crate::os::{Signal, SignalListener, collect_children};
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE, MAX_PAYLOAD};
 use crate::task::Tasks;
 
-/// Maximum number of commands that answer queries at the same time. Further queries are refused.
+/// Maximum number of commands that answer queries at the same time. Further queries wait.
 const MAX_ANSWERING: usize = 32;
 
 /// Runs the command in the arguments.
-pub(super) fn run(args: &FleetArgs, mut client: Client) -> Result<(), ExitReason> {
+pub(super) fn run(args: &FleetArgs, client: Client) -> Result<(), ExitReason> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        match &args.command {
-            ShellCommand::On(Trigger::Members { filter, program }) => {
-                until_stopped(program, on_members(client, filter, program)).await
-            }
+        let (subject, run) = match &args.command {
+            ShellCommand::On(Trigger::Members { filter, run }) => (Subject::Members(filter), run),
+            ShellCommand::On(Trigger::Key { key, run }) => (Subject::Key(key), run),
             ShellCommand::On(Trigger::Topic { topic, program }) => {
-                until_stopped(program, on_topic(client, topic, program)).await
+                return until_stopped(program, on_topic(client, topic, program)).await;
             }
             ShellCommand::Answer { query, program } => {
-                until_stopped(program, answer(client, query, program)).await
+                return until_stopped(program, answer(client, query, program)).await;
             }
             ShellCommand::Once(command) => {
                 let style = if args.json { Style::Json } else { Style::People };
-                let command = AnyCommand::Fleet(command.clone());
-                console::run_any(&mut client, &command, style).await.map_err(ExitReason::of_failure)
+                let (wait, command) = (command.wait(), AnyCommand::Fleet(command.clone()));
+                let done = one_command::run(client, &command, style, wait).await;
+                return done.map_err(ExitReason::of_failure);
             }
-        }
+        };
+        until_stopped(&run.program, state_handlers::follow(client, &subject, run)).await
     })
 }
 
@@ -55,59 +57,18 @@ async fn until_stopped(
     job::check(program)?;
     let (mut interrupt, mut terminate) =
         (SignalListener::new(Signal::Interrupt)?, SignalListener::new(Signal::Terminate)?);
+    // As process 1 of a container, a handler gets the orphans of its commands.
+    let mut children = SignalListener::new(Signal::ChildEnded)?;
+    let collect = async {
+        while children.recv().await.is_some() {
+            collect_children();
+        }
+    };
     tokio::select! {
         ended = handler => ended,
+        () = collect => Ok(()),
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
-    }
-}
-
-fn text_of<'a>(event: &'a Value, field: &str) -> &'a str {
-    event[field].as_str().unwrap_or_default()
-}
-
-/// Runs the command with the present members after each change. The stream is read meanwhile, and only
-/// its last event is kept.
-async fn on_members(
-    mut client: Client,
-    filter: &Filter,
-    program: &Program,
-) -> Result<(), ExitReason> {
-    let path = |watch: bool| format!("/members?watch={watch}{}", parameters_of(filter));
-    let mut feed = Feed::new(client.clone(), path(true), "following the members".to_owned());
-    let (last_change, mut changes) = watch::channel(Value::Null);
-    let follow = async {
-        loop {
-            match feed.next().await? {
-                (kind, _) if kind == "missed" => {}
-                (kind, _) if kind == "list" => {
-                    drop(last_change.send_replace(json!({ "change": kind })))
-                }
-                (_, change) => drop(last_change.send_replace(change)),
-            }
-        }
-    };
-    let run = async {
-        while changes.changed().await.is_ok() {
-            let change = changes.borrow_and_update().clone();
-            match client.ask("GET", &path(false), &Value::Null).await {
-                Ok(list) => {
-                    let details = [("MEMBER", text_of(&change, "address"))];
-                    let event = (text_of(&change, "change"), &details[..]);
-                    job::run(program, event, format!("{list}\n").as_bytes()).await;
-                }
-                Err(error) => {
-                    fail_if_lasting(&error)?;
-                    changes.mark_changed();
-                    sleep(RETRY).await;
-                }
-            }
-        }
-        Ok(())
-    };
-    tokio::select! {
-        ended = follow => ended,
-        ended = run => ended,
     }
 }
 
@@ -145,11 +106,11 @@ async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), 
             warn(
                 "peer",
                 &format!(
-                    "missed {count} messages, of any topic: the command or the peer was too slow"
+                    "missed {count} messages, of any topic: the peer was down, or it or the command was too slow"
                 ),
             );
         }
-        if kind == "missed" || !handled.insert(text_of(&message, "id")) {
+        if !kind.is_empty() || !handled.insert(text_of(&message, "id")) {
             continue;
         }
         let binary = message["base64"].as_str().and_then(|text| BASE64_STANDARD.decode(text).ok());
@@ -157,7 +118,11 @@ async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), 
         let details =
             [("TOPIC", "topic"), ("ID", "id"), ("ORIGIN", "origin"), ("PUBLISHED", "published")];
         let details = details.map(|(variable, field)| (variable, text_of(&message, field)));
-        job::run(program, ("message", &details), payload).await;
+        if let Err(error) =
+            job::run(program, &Event { kind: "message", details: &details }, payload).await
+        {
+            warn("peer", &error.to_string());
+        }
     }
 }
 
@@ -165,33 +130,31 @@ async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), 
 async fn answer(client: Client, name: &str, program: &Program) -> Result<(), ExitReason> {
     let path = format!("/queries/{}", encoded(name));
     let mut feed = Feed::new(client.clone(), path, format!("answering the query {name}"));
-    let mut running = Tasks::new();
+    let (mut running, places) = (Tasks::new(), Arc::new(Semaphore::new(MAX_ANSWERING)));
     loop {
         let (kind, query) = feed.next().await?;
         if !kind.is_empty() {
             continue;
         }
         running.forget_ended();
-        let details = [("QUERY", name), ("ORIGIN", text_of(&query, "from"))];
-        if running.len() < MAX_ANSWERING {
-            let job = Job::start(program, ("query", &details), true);
-            running.spawn(answer_one(client.clone(), query, job));
-        } else {
-            let busy =
-                std::io::Error::other(format!("its program runs {MAX_ANSWERING} commands already"));
-            answer_one(client.clone(), query, Err(busy)).await;
-        }
+        let (program, name, places) = (program.clone(), name.to_owned(), Arc::clone(&places));
+        running.spawn(answer_one(client.clone(), query, move |query| async move {
+            let _place = places.acquire().await;
+            let details = [("QUERY", name.as_str()), ("ORIGIN", text_of(&query, "from"))];
+            let job = Job::start(&program, &Event { kind: "query", details: &details }, true)?;
+            job.finish(text_of(&query, "payload").as_bytes(), MAX_PAYLOAD).await
+        }));
     }
 }
 
-async fn answer_one(mut client: Client, query: Value, job: std::io::Result<Job>) {
+async fn answer_one<F>(mut client: Client, query: Value, run: impl FnOnce(Value) -> F)
+where
+    F: Future<Output = std::io::Result<Vec<u8>>>,
+{
     let left = Duration::from_millis(query["left_ms"].as_u64().unwrap_or_default());
-    let finished = async { job?.finish(text_of(&query, "payload").as_bytes(), MAX_PAYLOAD).await };
-    let mut body = match timeout(left, finished).await {
-        Ok(Ok((status, output))) if status.success() => {
-            json!({ "answer": String::from_utf8_lossy(&output) })
-        }
-        Ok(Ok((status, _))) => json!({ "error": format!("the command has failed: {status}") }),
+    let path = format!("/answers/{}", encoded(text_of(&query, "id")));
+    let mut body = match timeout(left, run(query)).await {
+        Ok(Ok(output)) => json!({ "answer": String::from_utf8_lossy(&output) }),
         Ok(Err(error)) => json!({ "error": error.to_string() }),
         Err(_) => return warn("peer", "the command was killed, because the query's time is over"),
     };
@@ -201,7 +164,6 @@ async fn answer_one(mut client: Client, query: Value, job: std::io::Result<Job>)
     if let Some(error) = body["error"].as_str() {
         warn("peer", &format!("no answer: {error}"));
     }
-    let path = format!("/answers/{}", encoded(text_of(&query, "id")));
     if let Err(error) = client.ask("PUT", &path, &body).await {
         warn("peer", &format!("an answer was not sent: {error}"));
     }

@@ -1,58 +1,77 @@
-//! One run of an operator's command. The event's data arrives on stdin and in variables, and no shell
-//! reads it.
+//! One run of a handler's or an answerer's command, under a guard of its own (`supervisor`). The event's
+//! data arrives on stdin and in variables, and no shell reads it.
 
-use std::io::{self, ErrorKind};
-use std::process::{ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::ffi::OsString;
+use std::io;
+use std::process::Stdio;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, Command};
+use tokio::process::{ChildStdin, ChildStdout};
+use tokio::time::{sleep, timeout};
 
-use super::exit_reason::{ExitReason, warn};
+use super::exit_reason::ExitReason;
+use super::supervisor::{CHECK, Guard, RARE_CHECK, Rules, exit_with, guard_command};
 use crate::config::fleet_args::{EVENT_VARIABLE, Program};
-use crate::os::{ProcessGroup, Signal, is_runnable};
+use crate::os::{Descendants, Signal, SignalListener, has_terminal, is_runnable, start_guard};
 
+/// The first argument of a job's guard. Its parent, its grace in seconds and the command follow.
+pub(super) const GUARD_FLAG: &str = "--guard-job";
 /// Time between SIGTERM and SIGKILL for the command of a handler that is stopped.
 const GRACE: Duration = Duration::from_secs(10);
-/// Interval of the checks whether it has ended.
-const CHECK: Duration = Duration::from_millis(10);
+/// Time in which a stop still reaches the background processes of a command that has ended. Ctrl-C may
+/// end the command before its guard learns of it.
+const LINGER: Duration = Duration::from_millis(100);
+/// Time for reading the rest of the output, if a background process keeps the pipe open.
+const LAST_OUTPUT: Duration = Duration::from_millis(50);
+
+/// The kind of an event, and its details: the ends of the variables' names, and their values.
+pub(super) struct Event<'a> {
+    pub kind: &'a str,
+    pub details: &'a [(&'a str, &'a str)],
+}
 
 /// A running command. If it is dropped, the command and its children are ended.
 pub(super) struct Job {
-    child: Child,
-    group: Option<ProcessGroup>,
+    guard: Descendants,
     captures: bool,
 }
 
 impl Job {
-    /// Starts the command. `details` are the ends of the variables' names, and their values. The output
-    /// of a job that `captures` it is of no use once the job is dropped, so that job is killed.
-    pub fn start(
-        program: &Program,
-        (event, details): (&str, &[(&str, &str)]),
-        captures: bool,
-    ) -> io::Result<Self> {
-        let (name, arguments) = program.words.split_first().ok_or(ErrorKind::NotFound)?;
-        let mut command = Command::new(name);
-        command.args(arguments).env(EVENT_VARIABLE, event).stdin(Stdio::piped());
-        command
-            .envs(details.iter().map(|(name, value)| (format!("{EVENT_VARIABLE}_{name}"), value)));
+    /// Starts the command. The output of a job that `captures` it is of no use once the job is dropped, so
+    /// that job is killed.
+    pub fn start(program: &Program, event: &Event<'_>, captures: bool) -> io::Result<Self> {
+        let (mut command, grace) = (guard_command()?, if captures { 0 } else { GRACE.as_secs() });
+        command.args([GUARD_FLAG, &std::process::id().to_string(), &grace.to_string()]);
+        command.args(&program.words).env(EVENT_VARIABLE, event.kind).stdin(Stdio::piped());
+        for (name, value) in event.details {
+            command.env(format!("{EVENT_VARIABLE}_{name}"), value);
+        }
         if captures {
             command.stdout(Stdio::piped());
         }
-        let (child, group) = ProcessGroup::spawn(&mut command).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot run {}: {error}", name.display()))
+        let guard = start_guard(&mut command, false).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot start the command: {error}"))
         })?;
-        Ok(Self { child, group: Some(group), captures })
+        Ok(Self { guard, captures })
     }
 
-    /// Writes `input` to the command, and waits for its end. Returns its status and its captured output.
+    /// Writes `input` to the command, and waits for its end. Returns its captured output.
     ///
     /// # Errors
     ///
-    /// If the output is longer than `limit` bytes.
-    pub async fn finish(mut self, input: &[u8], limit: usize) -> io::Result<(ExitStatus, Vec<u8>)> {
-        let (stdin, stdout) = (self.child.stdin.take(), self.child.stdout.take());
+    /// If the command fails, or its output is longer than `limit` bytes.
+    pub async fn finish(mut self, input: &[u8], limit: usize) -> io::Result<Vec<u8>> {
+        let stdin = self.guard.stdin.take().map(ChildStdin::from_std).transpose()?;
+        let stdout = self.guard.stdout.take().map(ChildStdout::from_std).transpose()?;
+        let (mut stdout, mut output) = (stdout.map(|it| it.take(limit as u64 + 1)), Vec::new());
+        let mut read = async |output: &mut Vec<u8>| {
+            if let Some(stdout) = &mut stdout {
+                while stdout.read_buf(output).await? > 0 {}
+            }
+            let too_long = || io::Error::other(format!("its output is longer than {limit} bytes"));
+            if output.len() > limit { Err(too_long()) } else { Ok(()) }
+        };
         let write = async {
             if let Some(mut stdin) = stdin {
                 // A command need not read its input.
@@ -60,52 +79,70 @@ impl Job {
             }
             std::future::pending().await
         };
-        let wait = async {
-            let mut output = Vec::new();
-            if let Some(stdout) = stdout
-                && stdout.take(limit as u64 + 1).read_to_end(&mut output).await? > limit
-            {
-                return Err(io::Error::other(format!("its output is longer than {limit} bytes")));
-            }
-            let status = self.child.wait().await?;
-            // Processes that the command has left in the background go on.
-            self.group = None;
-            Ok((status, output))
-        };
-        tokio::select! {
-            ended = wait => ended,
+        let code = tokio::select! {
+            code = self.ended() => code?,
+            Err(error) = read(&mut output) => return Err(error),
             never = write => never,
+        };
+        timeout(LAST_OUTPUT, read(&mut output)).await.unwrap_or(Ok(()))?;
+        match code {
+            0 => Ok(output),
+            _ => Err(io::Error::other(format!("the command has failed (exit status: {code})"))),
+        }
+    }
+
+    async fn ended(&mut self) -> io::Result<u8> {
+        let mut children = SignalListener::new(Signal::ChildEnded)?;
+        loop {
+            self.guard.reap();
+            if let Some(code) = self.guard.code {
+                return Ok(code);
+            }
+            tokio::select! {
+                _ = children.recv() => {}
+                () = sleep(RARE_CHECK) => {}
+            }
         }
     }
 }
 
 impl Drop for Job {
     fn drop(&mut self) {
-        let Some(group) = &mut self.group else { return };
-        if !self.captures {
-            // A handler's job is dropped only as the process ends, so the wait blocks nothing. Without it,
-            // the next handler's first run could overlap this one.
-            group.signal(Signal::Terminate);
-            let start = Instant::now();
-            while start.elapsed() < GRACE {
-                let _ = self.child.try_wait();
-                if group.is_empty() {
-                    return;
-                }
-                std::thread::sleep(CHECK);
-            }
+        self.guard.reap();
+        if self.guard.code.is_none() {
+            self.guard.signal_child(Signal::Terminate);
         }
-        group.signal(Signal::Kill);
+        // A handler's job is dropped only as the process ends, so the wait blocks nothing. Without it,
+        // the next handler's first run could overlap this one.
+        while !self.captures && self.guard.code.is_none() {
+            std::thread::sleep(CHECK);
+            self.guard.reap();
+        }
     }
 }
 
-/// Runs a handler's command to its end. A failure is a line on stderr, and the handler goes on.
-pub(super) async fn run(program: &Program, event: (&str, &[(&str, &str)]), input: &[u8]) {
-    match async { Job::start(program, event, false)?.finish(input, 0).await }.await {
-        Ok((status, _)) if status.success() => {}
-        Ok((status, _)) => warn("peer", &format!("the command has failed ({status})")),
-        Err(error) => warn("peer", &error.to_string()),
-    }
+/// Runs a handler's command to its end. The error says why it has failed.
+pub(super) async fn run(program: &Program, event: &Event<'_>, input: &[u8]) -> io::Result<()> {
+    Job::start(program, event, false)?.finish(input, 0).await.map(drop)
+}
+
+/// Runs the guard of a job. `args` follow [`GUARD_FLAG`].
+pub(super) fn guard(args: &[OsString]) -> Result<(), ExitReason> {
+    let number = |index: usize| args.get(index)?.to_str()?.parse::<i32>().ok();
+    let (Some(parent), Some(grace), Some(words)) = (number(0), number(1), args.get(2..)) else {
+        return Err(ExitReason::usage(format!(
+            "{GUARD_FLAG} is only for handlers; see peer --help"
+        )));
+    };
+    let rules = Rules {
+        grace: Duration::from_secs(grace.unsigned_abs().into()),
+        passes_signals: false,
+        // In a group of its own, a script's `kill 0` does not end the handler.
+        shares_group: has_terminal(),
+        linger: LINGER,
+        ends_leftovers: false,
+    };
+    exit_with(async { Ok(Guard::new(parent)?.run(words, &[], &rules, &mut ()).await.code) })
 }
 
 /// Refuses a program that does not exist, before the first event would show it.

@@ -182,6 +182,12 @@ impl Client {
         self.seen = Value::Null;
     }
 
+    /// The causal metadata of the last answers.
+    #[cfg(feature = "programs")]
+    pub(crate) fn metadata(&self) -> &Value {
+        &self.seen
+    }
+
     /// Reads a key. `None` if there is no such key.
     ///
     /// # Errors

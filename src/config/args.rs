@@ -595,7 +595,7 @@ peer <IP> <PORT> <CONFIG> [OPTIONS]
        peer <IP> <PORT> --peers IP:PORT,... [OPTIONS]
        peer --attach <HTTP-ADDR> [COMMAND ...]
        peer --attach <HTTP-ADDR> lock <NAME> [OPTIONS] -- <COMMAND>...
-       peer --attach <HTTP-ADDR> on members|on topic <NAME>|answer <NAME> -- <COMMAND>...
+       peer --attach <HTTP-ADDR> on members|on key <KEY>|on topic <NAME>|answer <NAME> -- <COMMAND>...
        peer --maelstrom [OPTIONS]
        peer --generate-key";
 
@@ -628,7 +628,7 @@ Examples:
   peer --attach 127.0.0.1:8000
   peer --attach 127.0.0.1:8000 put colour '\"blue\"'
   peer --attach 127.0.0.1:8000 get colour --json
-  peer --attach 127.0.0.1:8000 publish --topic deploy v2
+  peer --attach 127.0.0.1:8000 publish --topic purge /index.html
   peer --attach 127.0.0.1:8000 publish -- --this begins like an option
   peer --attach 127.0.0.1:8000 lock backup -- ./backup.sh     see lock --help
   peer --attach 127.0.0.1:8000 on members -- ./reload.sh      see on, answer, query and tag with --help";

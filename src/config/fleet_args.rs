@@ -10,6 +10,8 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use super::args::AttachArgs;
 use super::lock_args::LockArgs;
 use super::values;
+use crate::proto::kv::request::{StoreError, check_new_key};
+use crate::proto::kv::store::MAX_KEY;
 
 /// The variable that has the kind of event for a command. Those with the details begin with it.
 pub(crate) const EVENT_VARIABLE: &str = "RUMORMILL_EVENT";
@@ -64,12 +66,25 @@ pub(crate) enum Trigger {
     /// At the start, and when a member joins, leaves, dies or changes its tags
     ///
     /// The answer of GET /members arrives on stdin. RUMORMILL_EVENT has the kind of the last change, and
-    /// RUMORMILL_EVENT_MEMBER its member. Changes during a run lead to one more run.
+    /// RUMORMILL_EVENT_MEMBER its member. Changes during a run lead to one more run, and a failed run is
+    /// repeated.
     Members {
         #[command(flatten)]
         filter: Filter,
         #[command(flatten)]
-        program: Program,
+        run: StateRun,
+    },
+    /// At the start, and when the value of a key changes
+    ///
+    /// The value arrives on stdin without a final newline, a JSON string as plain text; read it with $(cat).
+    /// RUMORMILL_EVENT is value, or absent if there is no such key. Changes during a run lead to one more
+    /// run, and a failed run is repeated.
+    Key {
+        /// The key
+        #[arg(value_name = "KEY", value_parser = key)]
+        key: String,
+        #[command(flatten)]
+        run: StateRun,
     },
     /// For each message with this topic that is published from now on
     ///
@@ -81,6 +96,32 @@ pub(crate) enum Trigger {
         #[command(flatten)]
         program: Program,
     },
+}
+
+/// The command of a handler that follows a state.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct StateRun {
+    /// Run only once nothing has changed for this time, but after ten such times at the latest
+    #[arg(long, value_name = "DUR", value_parser = values::wait)]
+    pub quiet_period: Option<Duration>,
+    #[command(flatten)]
+    pub program: Program,
+}
+
+fn key(text: &str) -> Result<String, StoreError> {
+    check_new_key(text, MAX_KEY).map(|()| text.to_owned())
+}
+
+// The arguments of the console, and those that `AttachArgs` cannot gain. A doc comment would replace the
+// first line of the help.
+#[derive(Parser, Clone, Debug)]
+#[command(name = "peer")]
+pub(crate) struct ConsoleArgs {
+    #[command(flatten)]
+    pub args: AttachArgs,
+    /// With put, delete and publish: fail unless another peer has it within this time
+    #[arg(long, value_name = "DUR", requires = "command", value_parser = values::duration)]
+    pub wait: Option<Duration>,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -114,7 +155,7 @@ pub(crate) enum FleetCommand {
         #[arg(long, value_name = "DUR", default_value = "5s", value_parser = values::duration)]
         timeout: Duration,
     },
-    /// Prints the tags of the peer, or changes them; changes outlast a restart
+    /// Prints the tags of the peer, or changes them; changes without --ttl outlast a restart
     #[command(alias = "tags")]
     Tag {
         #[command(subcommand)]
@@ -128,6 +169,9 @@ pub(crate) enum FleetCommand {
         /// The text
         #[arg(value_name = "TEXT", required = true, allow_negative_numbers = true)]
         text: Vec<String>,
+        /// Fail unless another peer has the message within this time
+        #[arg(long, value_name = "DUR", value_parser = values::duration)]
+        wait: Option<Duration>,
     },
     /// Prints the fingerprints of the network keys that the node has
     Fingerprints,
@@ -139,6 +183,9 @@ pub(crate) enum TagChange {
     Set {
         #[arg(value_name = "NAME=VALUE", required = true, value_parser = values::tag)]
         tags: Vec<(String, String)>,
+        /// Remove them after this time, unless they are set again; they do not outlast a restart
+        #[arg(long, value_name = "DUR", value_parser = values::duration)]
+        ttl: Option<Duration>,
     },
     /// Removes these tags
     Unset {
@@ -151,6 +198,11 @@ pub(crate) enum TagChange {
 pub(crate) const FLEET_WORDS: [&str; 4] = ["fingerprints", "query", "tag", "tags"];
 
 impl FleetCommand {
+    /// The value of `--wait`.
+    pub fn wait(&self) -> Option<Duration> {
+        if let Self::Publish { wait, .. } = self { *wait } else { None }
+    }
+
     /// Parses the words of a line at a prompt.
     pub fn of_words(words: Vec<String>) -> Result<Self, String> {
         #[derive(Parser)]

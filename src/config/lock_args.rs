@@ -14,7 +14,8 @@ pub(crate) const CLAIM_TOKEN: &str = "RUMORMILL_CLAIM_TOKEN";
 const AFTER_HELP: &str = "\
 COMMAND gets the fencing token in RUMORMILL_CLAIM_TOKEN. If the name is lost, COMMAND and its children get
 SIGTERM and then SIGKILL, before another member gets the name.
-Exit codes: that of COMMAND; 1 if the name was not granted or was lost, 2 for a mistake.
+Exit codes: that of COMMAND; 1 if the name was not granted or was lost, 2 for a mistake;
+that of --conflict-exit-code if another claim holds it.
 
 Examples:
   peer --attach 127.0.0.1:8000 lock migration --wait 10m -- ./migrate.sh
@@ -51,6 +52,10 @@ pub(crate) struct LockArgs {
     /// Keep the name for this time from the grant, also if COMMAND ends earlier
     #[arg(long, value_name = "DUR", default_value = "0s", value_parser = values::wait)]
     pub at_least: Duration,
+
+    /// Exit code if another claim holds the name; with 0 nothing is printed
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub conflict_exit_code: u8,
 
     /// The program and its arguments; no shell reads them
     #[arg(last = true, required = true, value_name = "COMMAND")]

@@ -23,6 +23,10 @@ pub struct NodeOptions {
     /// The value of `--advertise`, or else the IP that is listened on. The released field holds only an IP.
     #[arg(skip = Advertise::from(std::net::IpAddr::from([0; 4])))]
     pub(crate) advertise: Advertise,
+
+    /// Host names under which the HTTP API is reached; without a token, other names are then refused
+    #[arg(long, env = "RUMORMILL_HTTP_ALLOW_HOST", value_name = "NAME,...", value_delimiter = ',')]
+    pub(crate) http_allow_host: Vec<String>,
 }
 
 #[derive(Parser, Clone, Debug)]

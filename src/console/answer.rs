@@ -18,6 +18,9 @@ const AGAIN: Duration = Duration::from_millis(500);
 const STARTING: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(50);
 
+/// Characters of the longest cell to which others are aligned. A longer one shifts only its own row.
+const MAX_COLUMN: usize = 200;
+
 /// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
@@ -139,11 +142,7 @@ async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>
             let path = format!("/claims/{}", encoded(name));
             Output::said("released", client.ask("DELETE", &path, &Value::Null).await?)
         }
-        Command::Claims => {
-            let claims = get(client, "/claims").await?["claims"].take();
-            let text = table(all(&claims), &["name", "holder", "token"]);
-            Output::data(claims, text)
-        }
+        Command::Claims => claims(get(client, "/claims").await?),
         Command::Sync => {
             let synced = client.ask("POST", "/sync", &Value::Null).await?;
             Output::said(format!("synced peers={}", synced["peers"]), synced)
@@ -177,7 +176,13 @@ pub fn published(answer: Value) -> Output {
 }
 
 fn ready(state: Value) -> Output {
-    Output::said(state["reason"].as_str().unwrap_or_default(), state.clone())
+    Output::said(plain(&state["reason"]), state)
+}
+
+fn claims(mut answer: Value) -> Output {
+    let claims = answer["claims"].take();
+    let text = table(all(&claims), &["name", "holder", "token"]);
+    Output::data(claims, text)
 }
 
 fn no_key() -> ClientError {
@@ -295,6 +300,10 @@ impl Output {
         Self { is_text_on_screen: true, ..Self::data(data, text) }
     }
 
+    pub(super) fn into_data(self) -> Value {
+        self.data
+    }
+
     /// Formats the answer. `None` if there is nothing to print.
     pub fn shown(&self, style: Style) -> Option<String> {
         let line = |value: &Value| printable(&value.to_string());
@@ -343,7 +352,7 @@ fn aligned(lines: &[Vec<String>]) -> String {
     let columns = lines.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = lines.iter().filter_map(|line| line.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+        cells.map(|cell| cell.chars().count()).filter(|it| *it <= MAX_COLUMN).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let line = |cells: &Vec<String>| {
@@ -456,6 +465,8 @@ pub fn all(list: &Value) -> &[Value] {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -483,6 +494,45 @@ b:2      alive   yes        7";
         assert_eq!(answer.shown(Style::People).unwrap(), expected);
         let piped: Value = serde_json::from_str(&answer.shown(Style::Lines).unwrap()).unwrap();
         assert_eq!(piped[1]["neighbour"], true);
+    }
+
+    /// Texts of the greatest legal lengths, with characters that terminals and formats treat specially.
+    fn odd_text() -> impl Strategy<Value = String> {
+        let part = "[\\PC\u{0}-\u{1f}\u{7f}-\u{9f}\u{202e}\u{301}{}%\"\\\\ ]{0,8}";
+        let times = prop_oneof![8 => 0..3_usize, 1 => Just(70_000)];
+        (part, times).prop_map(|(part, times)| part.repeat(times))
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(12))]
+        #[test]
+        fn every_answer_shows_any_text_without_control_characters(odd in odd_text(), field in 0..4_usize) {
+            let groups = [
+                &["message", "key", "name", "node_id", "reason"][..],
+                &["value", "topic", "event", "identity", "answer"],
+                &["address", "origin", "holder", "seed", "member"],
+                &["status", "proposer", "siblings", "fingerprint", "id"],
+            ];
+            let row = |text: &str| {
+                let mut row: Value = groups[field].iter().map(|name| (*name, text)).collect();
+                row["tags"] = json!({ "name": text, text: text });
+                row
+            };
+            let rows = json!([row(&odd), row("short")]);
+            let mut whole = row(&odd);
+            for list in ["messages", "members", "seeds", "nodes", "history", "votes", "claims"] {
+                whole[list] = rows.clone();
+            }
+            let of_whole = [messages, members, member, seeds, topology, ready, published, claims, event, change];
+            let outputs = of_whole.map(|show| show(whole.clone())).into_iter();
+            let outputs = outputs.chain([values, versions].map(|show| show(rows.clone())));
+            for output in outputs.chain([keys(json!([odd]))]).chain(super::super::fleet::all_outputs(&rows)) {
+                for style in [Style::People, Style::Json] {
+                    let shown = output.shown(style).unwrap_or_default();
+                    prop_assert!(!shown.contains(|c: char| c.is_control() && c != '\n'));
+                }
+            }
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ getpeer IP:PORT KEY   the versions that that peer has
 getpeer IP:PORT       ask that peer for its keys
 peers, members        the members, which of them are neighbours, and when the gone went
 publish TEXT          gossip a text to everybody; publish --topic NAME TEXT gives it a topic
-tag                   the tags of this peer; tag set NAME=VALUE... and tag unset NAME... change them
+tag                   the tags of this peer; tag set NAME=VALUE... [--ttl DUR] and tag unset NAME... change them
 query NAME [TEXT]     ask all members; --tag NAME=VALUE selects them, --timeout DUR limits the wait
 messages [N]          the messages held, the newest last; with N the last N
 claim NAME            hold a name that no other member holds at the same time

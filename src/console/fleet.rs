@@ -1,5 +1,7 @@
 //! Runs the commands for tags, queries, topics and keys, and formats their answers.
 
+use std::time::Duration;
+
 use serde_json::{Map, Value, json};
 
 use super::answer::{Failure, Output, all, plain, published, table};
@@ -8,6 +10,10 @@ use crate::client::{Client, ClientError, encoded};
 use crate::config::fleet_args::{FLEET_WORDS, Filter, FleetCommand, TagChange};
 use crate::json::printable;
 use crate::proto::base::sorted::SortedMap;
+
+const NO_TEXT: &str = "a TEXT is missing: publish --topic NAME TEXT";
+/// Time beyond the timeout of a query in which the peer has to answer.
+const LATE_ANSWER: Duration = Duration::from_secs(2);
 
 /// Parses a line at a prompt. None if it is another kind of command.
 pub fn parse(line: &str) -> Option<Result<FleetCommand, String>> {
@@ -18,19 +24,31 @@ pub fn parse(line: &str) -> Option<Result<FleetCommand, String>> {
             _ => return None,
         };
         if text.is_empty() {
-            return Some(Err("a TEXT is missing: publish --topic NAME TEXT".to_owned()));
+            return Some(Err(NO_TEXT.to_owned()));
         }
-        return Some(Ok(FleetCommand::Publish { topic, text: vec![text.to_owned()] }));
+        return Some(Ok(FleetCommand::Publish { topic, text: vec![text.to_owned()], wait: None }));
     }
     FLEET_WORDS.contains(&name.as_str()).then(|| {
         let (mut words, mut rest) = (vec![name], rest);
         while !rest.is_empty() {
-            let (next, after) = word(rest)?;
+            let (next, after) = word_or_tag(rest)?;
             words.push(next);
             rest = after;
         }
         FleetCommand::of_words(words)
     })
+}
+
+/// Splits off a word. The value of a `NAME=VALUE` may be quoted by itself.
+fn word_or_tag(text: &str) -> Result<(String, &str), String> {
+    match text.split_once('=') {
+        Some((name, rest))
+            if rest.starts_with('"') && !name.contains(|c: char| c == '"' || c.is_whitespace()) =>
+        {
+            word(rest).map(|(value, rest)| (format!("{name}={value}"), rest))
+        }
+        _ => word(text),
+    }
 }
 
 /// The query parameters that select members, each with a leading `&`.
@@ -50,6 +68,9 @@ pub async fn execute(
     command: &FleetCommand,
     show: &mut (dyn FnMut(Output) -> bool + Send),
 ) -> Result<(), Failure> {
+    if matches!(command, FleetCommand::Publish { text, .. } if text.concat().trim().is_empty()) {
+        return Err(Failure::mistake(NO_TEXT));
+    }
     let answer = request(client, command).await.map_err(|error| failure_of(&error))?;
     let (output, failure) = match command {
         FleetCommand::Query { .. } => (answers(&answer), unanswered(&answer)),
@@ -84,19 +105,25 @@ async fn request(client: &mut Client, command: &FleetCommand) -> Result<Value, C
             let (query, millis) = (encoded(query), timeout.as_millis());
             let path = format!("/queries/{query}?timeout={millis}ms{}", parameters_of(filter));
             let body = json!({ "payload": text.join(" ") });
-            return client.waiting_for(*timeout).ask("POST", &path, &body).await;
+            let mut client = client.waiting_for(*timeout);
+            let answer =
+                tokio::time::timeout(*timeout + LATE_ANSWER, client.ask("POST", &path, &body));
+            let silent = "the peer has not answered in time; is it stopped or overloaded?";
+            return answer.await.unwrap_or_else(|_| Err(ClientError::Nonsense(silent.to_owned())));
         }
         FleetCommand::Tag { change: None } => ("GET", "/tags", Value::Null),
-        FleetCommand::Tag { change: Some(TagChange::Set { tags }) } => {
+        FleetCommand::Tag { change: Some(TagChange::Set { tags, ttl }) } => {
             let patch = tags.iter().map(|(name, value)| (name.clone(), json!(value)));
-            ("PATCH", "/tags", patch.collect::<Map<_, _>>().into())
+            let ttl = ttl.map(|ttl| format!("?ttl={}ms", ttl.as_millis())).unwrap_or_default();
+            let patch = patch.collect::<Map<_, _>>().into();
+            return client.ask("PATCH", &format!("/tags{ttl}"), &patch).await;
         }
         FleetCommand::Tag { change: Some(TagChange::Unset { names }) } => {
             let patch = names.iter().map(|name| (name.clone(), Value::Null));
             ("PATCH", "/tags", patch.collect::<Map<_, _>>().into())
         }
-        FleetCommand::Publish { topic, text } => {
-            ("POST", "/gossip", json!({ "topic": topic, "payload": text.join(" ") }))
+        FleetCommand::Publish { topic, text, .. } => {
+            ("POST", "/gossip", json!({ "topic": topic, "payload": text.join(" ").trim() }))
         }
         FleetCommand::Fingerprints => ("GET", "/fingerprints", Value::Null),
     };
@@ -149,6 +176,12 @@ fn unanswered(results: &Value) -> Option<String> {
     Some(format!("no answer from {}", groups.collect::<Vec<_>>().join("; ")))
 }
 
+/// The answers of all commands, with these rows in place of their lists.
+#[cfg(test)]
+pub(super) fn all_outputs(rows: &Value) -> [Output; 3] {
+    [tags(&rows[0]["tags"]), fingerprints(rows), answers(&json!({ "answers": rows }))]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -157,8 +190,9 @@ mod tests {
     fn a_line_keeps_the_text_after_a_topic_and_leaves_other_commands_alone() {
         let (topic, text) = ("a b".to_owned(), vec![r#"{"x":  "y"}"#.to_owned()]);
         let line = r#"publish --topic "a b" {"x":  "y"}"#;
-        assert_eq!(parse(line), Some(Ok(FleetCommand::Publish { topic, text })));
+        assert_eq!(parse(line), Some(Ok(FleetCommand::Publish { topic, text, wait: None })));
         assert_eq!((parse("publish --topical"), parse("members"), parse("")), (None, None, None));
+        assert_eq!(parse(r#"tag set a="b c" d=e"#), parse(r#"tag set "a=b c" d=e"#));
         let error = parse("tag set role").unwrap().unwrap_err();
         assert!(error.contains("NAME=VALUE") && !error.contains('\n'), "{error}");
     }

@@ -15,6 +15,7 @@ pub(crate) mod fleet;
 mod prompt;
 
 use std::io::{self, BufRead, IsTerminal, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -156,9 +157,12 @@ impl Console {
         Ok(Self { ended, modes, foreground })
     }
 
-    /// Waits for `quit` or the end of the input.
+    /// Waits for `quit` or the end of the input. A console that has panicked leaves its peer running.
     pub async fn ended(&mut self) {
-        let _ = (&mut self.ended).await;
+        if (&mut self.ended).await.is_err() {
+            self.modes.iter().for_each(os::restore_terminal);
+            std::future::pending().await
+        }
     }
 }
 
@@ -239,25 +243,33 @@ impl AnyCommand {
 ///
 /// If the command fails.
 pub async fn run_one(client: &mut Client, command: &Command, style: Style) -> Result<(), Failure> {
-    run_any(client, &AnyCommand::Basic(command.clone()), style).await
+    run_any(client, &AnyCommand::Basic(command.clone()), style).await.map(drop)
 }
 
+/// As [`run_one`]. Returns the data of the last answer.
 pub(crate) async fn run_any(
     client: &mut Client,
     command: &AnyCommand,
     style: Style,
-) -> Result<(), Failure> {
+) -> Result<serde_json::Value, Failure> {
+    let (mut data, mut written) = (serde_json::Value::Null, Ok(()));
     let mut show = |answer: answer::Output| {
-        // Stop when the reader has closed the pipe, as `head` does.
-        answer.shown(style).is_none_or(|shown| writeln!(io::stdout(), "{shown}").is_ok())
+        let shown = answer.shown(style);
+        data = answer.into_data();
+        written = shown.map_or(Ok(()), |shown| writeln!(io::stdout(), "{shown}"));
+        written.is_ok()
     };
     let done = command.execute(client, &mut show);
-    if !command.is_stream() {
-        return done.await;
-    }
     tokio::select! {
-        done = done => done,
-        _ = tokio::signal::ctrl_c() => Ok(()),
+        done = done => done?,
+        _ = tokio::signal::ctrl_c(), if command.is_stream() => {}
+    }
+    match written {
+        // A reader may close the pipe early, as `head` does.
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Failure { text: format!("cannot write the answer: {error}"), is_mistake: false })
+        }
+        _ => Ok(data),
     }
 }
 
@@ -305,7 +317,13 @@ impl CommandLoop {
         let done = match AnyCommand::parse(line) {
             Ok(AnyCommand::Basic(Command::Quit)) => return Ok(false),
             Ok(AnyCommand::Basic(Command::Nothing)) => return Ok(true),
-            Ok(command) => self.execute(&command)?,
+            Ok(command) => match catch_unwind(AssertUnwindSafe(|| self.execute(&command))) {
+                Ok(done) => done?,
+                Err(_) => Err(Failure {
+                    text: "internal error in this command".to_owned(),
+                    is_mistake: false,
+                }),
+            },
             Err(mistake) => Err(Failure::mistake(mistake)),
         };
         let mut stdout = io::stdout();

@@ -63,3 +63,8 @@ pub fn compare(headers: &HeaderMap, one: &str, other: &str) -> Ordering {
 pub fn names(headers: &HeaderMap, kind: &str) -> bool {
     matches!(wish(headers, kind), Wish::Accepted { precision: 2, .. })
 }
+
+/// Whether a client accepts this media type, by its name or by a wildcard.
+pub fn admits(headers: &HeaderMap, kind: &str) -> bool {
+    matches!(wish(headers, kind), Wish::Accepted { .. })
+}

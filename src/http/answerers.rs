@@ -8,17 +8,22 @@ use axum::http::StatusCode;
 use axum::response::sse::Event;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::answer::{ApiError, Served, bad, ok, without_mark};
 use super::client_reader::{ClientReader, closed};
-use super::event_stream::{EventSender, Followers};
+use super::event_stream::{Followers, SLOW};
 use crate::node::{PeerHandle, Request, Requests, Stopped, random_seed};
 use crate::proto::base::sorted::SortedMap;
 use crate::task;
 
 /// Maximum number of queries that wait for the answers of this peer's programs.
 const MAX_OPEN_QUERIES: usize = 1_024;
+/// Maximum bytes of the queries that their programs have not read yet.
+const MAX_UNREAD_BYTES: usize = 64 << 20;
+
+/// A query for a program's stream, with its share of `MAX_UNREAD_BYTES`.
+type Queued = (String, OwnedSemaphorePermit);
 
 /// A query between two peers. It is sent as JSON.
 #[derive(Serialize, Deserialize)]
@@ -55,7 +60,7 @@ async fn reply(request: Request, answer: &Answer) -> bool {
 struct Programs {
     /// The name of the query and the stream of each program, by its number. The newest one of a name
     /// gets the queries, so that a restarted program need not wait until its old stream is found dead.
-    streams: SortedMap<u64, (String, EventSender)>,
+    streams: SortedMap<u64, (String, mpsc::Sender<Queued>)>,
     last_number: u64,
     /// The queries without an answer, by their id, each with the number of its program.
     open: SortedMap<String, (u64, Request)>,
@@ -63,7 +68,7 @@ struct Programs {
 
 impl Programs {
     /// Sends a query to its program. Returns the program's number, or why no program gets it.
-    fn offer(&mut self, id: &str, request: &Request) -> Result<u64, String> {
+    fn offer(&mut self, id: &str, request: &Request, room: &Arc<Semaphore>) -> Result<u64, String> {
         let Query { query, payload } =
             serde_json::from_slice(&request.payload).map_err(|_| "the query is malformed")?;
         let newest = self.streams.iter().rev().find(|(_, (name, _))| *name == query);
@@ -71,8 +76,11 @@ impl Programs {
         self.open.retain(|_, (_, request)| !request.time_left().is_zero());
         let left = u64::try_from(request.time_left().as_millis()).unwrap_or(u64::MAX);
         let data = json!({ "id": id, "from": request.from, "payload": payload, "left_ms": left });
+        let data = data.to_string();
+        let room =
+            Arc::clone(room).try_acquire_many_owned(data.len().try_into().unwrap_or(u32::MAX));
         let is_sent = self.open.len() < MAX_OPEN_QUERIES
-            && stream.try_send(Ok(Event::default().data(data.to_string()))).is_ok();
+            && room.is_ok_and(|room| stream.try_send((data, room)).is_ok());
         if is_sent { Ok(*number) } else { Err("too many queries wait for its program".to_owned()) }
     }
 }
@@ -109,22 +117,32 @@ impl Answerers {
             let mut programs = self.lock();
             programs.last_number += 1;
             let number = programs.last_number;
-            programs.streams.insert(number, (query, client));
+            let (queue, mut queued) = mpsc::channel(MAX_OPEN_QUERIES);
+            programs.streams.insert(number, (query, queue));
             let registration = Registration(self.clone(), number);
             async move {
                 let _registration = registration;
-                closed(reader.as_ref()).await;
-                Ok(())
+                let send = async {
+                    while let Some((data, _room)) = queued.recv().await {
+                        client.send_timeout(Ok(Event::default().data(data)), SLOW).await?;
+                    }
+                    Ok(())
+                };
+                tokio::select! {
+                    ended = send => ended,
+                    () = closed(reader.as_ref()) => Ok(()),
+                }
             }
         })
     }
 
     async fn dispatch(self, mut requests: Requests) {
+        let room = Arc::new(Semaphore::new(MAX_UNREAD_BYTES));
         while let Some(mut request) = requests.next().await {
             let id = format!("{:016x}", random_seed());
             let refused = {
                 let mut programs = self.lock();
-                let offered = programs.offer(&id, &request);
+                let offered = programs.offer(&id, &request, &room);
                 request.payload = Bytes::new();
                 match offered {
                     Ok(number) => {

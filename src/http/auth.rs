@@ -34,6 +34,8 @@ pub struct Gate {
     token: Option<[u8; 32]>,
     /// Whether `Host` has to be an IP address or `localhost`.
     local_names: bool,
+    /// The other names that it may be then.
+    names: Vec<String>,
     origins: Origins,
 }
 
@@ -44,7 +46,7 @@ impl Gate {
     pub fn new(token: Option<&str>, listen: IpAddr) -> Self {
         let token = token.map(|token| Sha256::digest(token).into());
         let local_names = token.is_none() && listen.to_canonical().is_loopback();
-        Self { local_names, token, origins: Origins::default() }
+        Self { local_names, names: Vec::new(), token, origins: Origins::default() }
     }
 
     /// Allows cross-origin requests from these origins.
@@ -54,9 +56,15 @@ impl Gate {
         self
     }
 
+    /// Checks `Host` at any address, and allows these names too. Without names nothing changes.
+    #[cfg(feature = "programs")]
+    pub(crate) fn named(self, names: &[String]) -> Self {
+        Self { local_names: self.local_names || !names.is_empty(), names: names.to_vec(), ..self }
+    }
+
     fn check(&self, request: &Request) -> Result<(), ApiError> {
         if self.local_names {
-            check_name(request.headers())?;
+            check_name(request.headers(), &self.names)?;
         }
         let site = check_site(request);
         let is_allowed = self.origins.allow(request.headers()).is_some();

@@ -40,15 +40,11 @@ impl CheckedRoutes {
         Arc::new(Self { routes: TowerToHyperService::new(routes), gate, over_limit })
     }
 
-    pub async fn answer(
-        self: Arc<Self>,
-        request: Request<Incoming>,
-    ) -> Result<Response, Infallible> {
-        let request = request.map(Body::new);
-        Ok(match &self.gate {
+    pub async fn answer(self: Arc<Self>, request: Request) -> Response {
+        match &self.gate {
             Some(gate) => guarded(gate, request, |request| self.route(request)).await,
             None => self.route(request).await,
-        })
+        }
     }
 
     async fn route(&self, request: Request) -> Response {
@@ -69,7 +65,10 @@ pub fn within(
     move || {
         let (client, server) = tokio::io::duplex(PIPE);
         let api = Arc::clone(&api);
-        let routes = service_fn(move |request| Arc::clone(&api).answer(request));
+        let routes = service_fn(move |request: Request<Incoming>| {
+            let answer = Arc::clone(&api).answer(request.map(Body::new));
+            async { Ok::<_, Infallible>(answer.await) }
+        });
         let connection = http1::Builder::new().serve_connection(TokioIo::new(server), routes);
         // The task ends when the client drops its side.
         task::spawn_on(&runtime, async { _ = connection.await });

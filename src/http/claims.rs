@@ -11,7 +11,7 @@ use axum::middleware::from_fn;
 use axum::response::sse::Event;
 use axum::{Extension, Router};
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::answer::{ApiError, Served, as_documented, bad, flag_of, ok, parameters_of, path_of};
 use super::client_reader::{ClientReader, closed};
@@ -37,6 +37,10 @@ type Parameters = SortedMap<String, String>;
 
 /// Returns the routes of claims.
 pub fn routes(followers: Followers) -> Router<PeerHandle> {
+    let claim = {
+        let followers = followers.clone();
+        move |State(peer), client, uri, name| claim(peer, followers, client, uri, name)
+    };
     let holder = move |State(peer), uri, name| holder(peer, followers, uri, name);
     Router::new()
         .route("/claims", get(claims))
@@ -116,7 +120,8 @@ fn named(kind: &str, data: &Value) -> Event {
 
 /// Claims a name on behalf of the client, or renews its time to live.
 async fn claim(
-    State(peer): State<PeerHandle>,
+    peer: PeerHandle,
+    followers: Followers,
     client: Option<Extension<ClientReader>>,
     uri: Uri,
     name: Name,
@@ -127,7 +132,8 @@ async fn claim(
     if ttl.is_some_and(|ttl| !(LEASES.0..=LEASES.1).contains(&ttl)) {
         return Err(bad("a ttl lasts half a second to ten minutes; renew it for longer work"));
     }
-    let (term, usual_lease) = match (parameters.remove("hold").as_deref(), ttl, token) {
+    let hold_until = parameters.remove("hold");
+    let (term, usual_lease) = match (hold_until.as_deref(), ttl, token) {
         (None, Some(ttl), Some(token)) => {
             peer.renew(name, token, ttl).await?;
             return Ok(ok(&json!({ "token": token })));
@@ -137,13 +143,15 @@ async fn claim(
         (None, None, Some(_)) => {
             return Err(bad("token renews a grant, and needs a ttl such as 10s"));
         }
-        (Some("connection"), None, None) => (ClaimTerm::Client, DEFAULT_LEASE),
-        (Some("connection"), ..) => {
-            return Err(bad("hold=connection needs no renewal; leave out ttl and token"));
+        (Some("connection" | "lease"), None, None) => (ClaimTerm::Client, DEFAULT_LEASE),
+        (Some(hold @ ("connection" | "lease")), ..) => {
+            return Err(bad(format!("hold={hold} needs no renewal; leave out ttl and token")));
         }
-        (Some(_), ..) => return Err(bad("hold can only be connection")),
+        (Some(_), ..) => return Err(bad("hold can only be connection or lease")),
     };
     let (wait, lease) = (wait.unwrap_or_default(), lease.unwrap_or(usual_lease));
+    let slot =
+        (term == ClaimTerm::Client || !wait.is_zero()).then(|| followers.enter()).transpose()?;
     let client = client.map(|Extension(client)| client);
     let hung_up = async {
         if wait.is_zero() {
@@ -161,7 +169,14 @@ async fn claim(
         return Ok(ok(&json!({ "token": claim.keep() })));
     }
     let (events, answer) = open_stream();
-    task::spawn(hold(claim, events, client));
+    task::spawn(async move {
+        let promised = hold(&claim, events, client).await;
+        drop(slot);
+        // A proxy closes its connections too, while the client behind it is still at work.
+        if hold_until.as_deref() == Some("lease") {
+            sleep_until(promised).await;
+        }
+    });
     Ok(answer)
 }
 
@@ -169,7 +184,9 @@ async fn claim(
 ///
 /// If the claim or the stream ends in another way, the client may still be at work. So the name is
 /// released only when the client closes the connection, or the time that it was promised is over.
-async fn hold(claim: Claim, events: EventSender, client: Option<ClientReader>) {
+/// Returns the end of that time.
+async fn hold(claim: &Claim, events: EventSender, client: Option<ClientReader>) -> Instant {
+    let mut promised = Instant::now();
     let (token, mut validity) = (claim.token(), claim.validity());
     let clock = validity.borrow().clock();
     let granted = clock.now();
@@ -178,6 +195,7 @@ async fn hold(claim: Claim, events: EventSender, client: Option<ClientReader>) {
         loop {
             let held = clock.now().since(granted);
             let left = validity.borrow_and_update().left();
+            promised = Instant::now() + left;
             // After a pause of this process, a renewal may be noticed when its time is over.
             kind = if left.is_zero() { "lost" } else { kind };
             let data =
@@ -199,6 +217,7 @@ async fn hold(claim: Claim, events: EventSender, client: Option<ClientReader>) {
         () = closed(client.as_ref()) => {}
         () = follow => {}
     }
+    promised
 }
 
 /// Releases a name that this peer holds. With `token` it releases only that grant.

@@ -22,15 +22,20 @@ fn forbidden(what: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::FORBIDDEN, what)
 }
 
-/// Guards against DNS rebinding: `Host` must be an IP address or `localhost`. A request without
+/// Guards against DNS rebinding: `Host` must be an IP address, `localhost` or one of `names`. A request without
 /// `Host` does not come from a browser, so it is allowed.
-pub fn check_name(headers: &HeaderMap) -> Result<(), ApiError> {
+pub fn check_name(headers: &HeaderMap, names: &[String]) -> Result<(), ApiError> {
     let is_local = |host: &HeaderValue| {
         let host = host.to_str().ok().and_then(|text| text.parse::<Authority>().ok());
         host.is_some_and(|host| {
             let name = host.host();
             let bare = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-            name.eq_ignore_ascii_case("localhost") || bare.unwrap_or(name).parse::<IpAddr>().is_ok()
+            names
+                .iter()
+                .map(String::as_str)
+                .chain(["localhost"])
+                .any(|it| name.eq_ignore_ascii_case(it))
+                || bare.unwrap_or(name).parse::<IpAddr>().is_ok()
         })
     };
     if headers.get_all(header::HOST).iter().all(is_local) {
@@ -38,12 +43,12 @@ pub fn check_name(headers: &HeaderMap) -> Result<(), ApiError> {
     }
     Err(forbidden(
         "the header Host has to be an IP address or localhost, since this listens on a loopback \
-         address and asks for no token",
+         address and asks for no token, or has --http-allow-host; that option allows other names",
     ))
 }
 
-/// Refuses requests that a browser sends for pages of other sites. Following a link from elsewhere
-/// is allowed, because the page with the link cannot read the answer.
+/// Refuses requests that a browser sends for pages of other sites. Following a link to the dashboard
+/// is allowed. A link to anything else is not, because a GET can take over a query or hold a stream.
 pub fn check_site(request: &Request) -> Result<(), ApiError> {
     let headers = request.headers();
     if let Some(origin) = headers.get(header::ORIGIN)
@@ -56,7 +61,21 @@ pub fn check_site(request: &Request) -> Result<(), ApiError> {
     let says = |name: &HeaderName, words: &[&str]| {
         headers.get(name).is_some_and(|value| words.iter().any(|word| value == word))
     };
+    // Over plain HTTP to another machine, a browser does not say for which site it asks.
+    let is_unexplained = is_of_a_browser(headers)
+        && [FETCH_SITE, header::ORIGIN].iter().all(|name| !headers.contains_key(name))
+        && !headers
+            .get(header::AUTHORIZATION)
+            .is_some_and(|it| it.as_bytes().starts_with(b"Bearer"));
+    let takes_a_query =
+        *request.method() == Method::GET && request.uri().path().starts_with("/queries/");
+    if takes_a_query && (is_unexplained || says(&FETCH_MODE, &["navigate"])) {
+        return Err(forbidden(
+            "this is no page: opening it would take the queries from their program",
+        ));
+    }
     let follows_a_link = *request.method() == Method::GET
+        && request.uri().path() == "/"
         && says(&FETCH_MODE, &["navigate"])
         // Refuse frames, to prevent clickjacking. Browsers send `Sec-Fetch-Dest: document` only for
         // top-level pages.
@@ -84,9 +103,11 @@ fn is_own(origin: &HeaderValue, host: Option<&HeaderValue>) -> bool {
 /// `User-Agent`, and newer ones name the origin of the page. Pages can remove neither.
 fn may_be_of_a_page(headers: &HeaderMap) -> bool {
     let names = [header::ORIGIN, header::REFERER, FETCH_SITE, FETCH_MODE, FETCH_DEST];
-    let agent = headers.get(header::USER_AGENT).map(HeaderValue::as_bytes);
-    agent.is_some_and(|agent| agent.starts_with(b"Mozilla/"))
-        || names.iter().any(|name| headers.contains_key(name))
+    is_of_a_browser(headers) || names.iter().any(|name| headers.contains_key(name))
+}
+
+fn is_of_a_browser(headers: &HeaderMap) -> bool {
+    headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
 }
 
 /// Refuses a body from a browser that is not declared as JSON. Browsers send forms and plain text
@@ -98,7 +119,10 @@ pub fn check_kind(request: &Request) -> Result<(), ApiError> {
     let is_json = |kind: &HeaderValue| {
         let kind = kind.to_str().unwrap_or_default();
         let kind = kind.split(';').next().unwrap_or_default();
-        ["application/json"].iter().chain(lines).any(|json| kind.trim().eq_ignore_ascii_case(json))
+        ["application/json", "application/merge-patch+json"]
+            .iter()
+            .chain(lines)
+            .any(|json| kind.trim().eq_ignore_ascii_case(json))
     };
     if body.is_end_stream()
         || headers.get_all(header::CONTENT_TYPE).iter().all(is_json)

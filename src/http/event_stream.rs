@@ -14,7 +14,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::error::SendTimeoutError;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::answer::{ApiError, OverLimit, Served, as_documented, bad, parameters_of};
@@ -30,15 +30,15 @@ use crate::task;
 const WAITING: usize = 16;
 /// How long a client's queue may stay full before it is disconnected. The client can then resume.
 pub const SLOW: Duration = Duration::from_secs(10);
-/// Maximum number of open streams of all kinds. They stay open indefinitely, so
-/// without a limit they could use up all HTTP connections.
-const MAX_FOLLOWERS: usize = 128;
-/// Interval of keep-alive comments, which stop proxies from closing an idle stream. A disconnected
-/// client's slot is freed at the second comment. Until that write fails, the connection might only
-/// be half-closed.
+/// Maximum number of long requests: streams, queries, and claims that wait. Behind a proxy all clients have
+/// one address, so this stays well below the connections of one address.
+const MAX_LONG_REQUESTS: usize = 384;
+const OVER_LIMIT: &str = "too many follow the log or the store already; streams, queries and waiting claims share one limit, so end one of them";
+/// Interval of keep-alive comments, which stop proxies from closing an idle stream. They also show
+/// that a client has vanished.
 const COMMENT: Duration = Duration::from_secs(5);
 /// nginx buffers an answer unless it has this header.
-const UNBUFFERED: [(HeaderName, HeaderValue); 1] =
+pub const UNBUFFERED: [(HeaderName, HeaderValue); 1] =
     [(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"))];
 
 /// The sending end of a stream.
@@ -54,11 +54,20 @@ pub fn open_stream() -> (EventSender, Response) {
     (sender, (UNBUFFERED, stream).into_response())
 }
 
-/// Limits the number of open event streams at one node.
+/// Limits the number of long requests at one node.
 #[derive(Clone)]
 pub struct Followers {
     slots: Arc<Semaphore>,
     over_limit: OverLimit,
+}
+
+/// Whether a request was refused for the limit of long requests.
+pub fn is_over_limit(response: &Response) -> bool {
+    response
+        .extensions()
+        .get::<ApiError>()
+        .and_then(|it| it.field("error"))
+        .is_some_and(|it| it == OVER_LIMIT)
 }
 
 /// Parses the `Last-Event-ID` of a resuming client. A malformed id becomes `u64::MAX`, which
@@ -93,7 +102,15 @@ pub fn numbered(number: u64, data: &Value) -> Event {
 
 impl Followers {
     pub fn new(over_limit: OverLimit) -> Self {
-        Self { slots: Arc::new(Semaphore::new(MAX_FOLLOWERS)), over_limit }
+        Self { slots: Arc::new(Semaphore::new(MAX_LONG_REQUESTS)), over_limit }
+    }
+
+    /// Counts a long request until the result is dropped.
+    pub fn enter(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
+            (self.over_limit)(Limit::Followers);
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, OVER_LIMIT)
+        })
     }
 
     /// Answers with a stream of the follower's events, which `tell` formats. `first` is sent before
@@ -113,12 +130,7 @@ impl Followers {
     where
         F: Future<Output = Ended> + Send + 'static,
     {
-        let over_limit = Arc::clone(&self.over_limit);
-        let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
-            over_limit(Limit::Followers);
-            let what = "too many follow the log or the store already, or another stream; close one";
-            return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what));
-        };
+        let (slot, over_limit) = (self.enter()?, Arc::clone(&self.over_limit));
         let (client, answer) = open_stream();
         let sending = send(client.clone());
         task::spawn(async move {

@@ -17,6 +17,7 @@ use super::tags::TagFilter;
 use crate::json;
 use crate::node::{Missed, News, PeerHandle, Stopped};
 use crate::proto::membership::registry::Status;
+use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
 use crate::views::{self, MemberView};
 
@@ -106,13 +107,25 @@ fn target(member: &MemberView, port: Option<&str>) -> Option<Value> {
         Some(tag) => member.tags.get(tag)?.parse().ok().filter(|port| *port > 0)?,
         None => member.address.port(),
     };
-    let label = |name: &str| name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-    let labels = member
-        .tags
-        .iter()
-        .map(|(name, value)| (LABEL_PREFIX.to_owned() + &label(name), json!(value)));
     let target = SocketAddr::new(member.address.ip(), port);
-    Some(json!({ "targets": [target], "labels": labels.collect::<Map<_, _>>() }))
+    Some(json!({ "targets": [target], "labels": labels(&member.tags) }))
+}
+
+/// A label for each tag. Of several tags with the same label the last one keeps it, and the others are numbered.
+fn labels(tags: &TagMap) -> Map<String, Value> {
+    let label = |name: &str| {
+        LABEL_PREFIX.to_owned() + &name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+    };
+    let mut labels = Map::new();
+    let displaced = tags
+        .iter()
+        .filter_map(|(name, value)| Some((label(name), labels.insert(label(name), json!(value))?)));
+    for (label, value) in displaced.collect::<Vec<_>>() {
+        let free =
+            (2..).map(|number| format!("{label}_{number}")).find(|it| !labels.contains_key(it));
+        labels.extend(free.map(|free| (free, value)));
+    }
+    labels
 }
 
 /// Answers with the list and then with each change. A client that has missed changes gets the list again.

@@ -51,6 +51,7 @@ mod export;
 mod gossip;
 mod import;
 mod keys;
+mod lasting_streams;
 mod member_feed;
 mod members;
 mod metadata;

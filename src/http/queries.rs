@@ -10,11 +10,11 @@ use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::{Extension, Router};
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::answer::{ApiError, Served, as_documented, bad, body_of, ok, parameters_of, path_of};
 use super::answerers::{Answer, Answerers, Query, not_served};
-use super::client_reader::ClientReader;
+use super::client_reader::{ClientReader, closed};
 use super::event_stream::Followers;
 use super::members::{Selection, require_members};
 use super::routing::{get, post, put};
@@ -45,6 +45,21 @@ pub fn routes(followers: Followers) -> Router<PeerHandle> {
     let answer = {
         let answerers = answerers.clone();
         async move |id: Name, body: Bytes| answerers.answer(&path_of(id)?, &body).await
+    };
+    let ask = {
+        let followers = followers.clone();
+        async move |peer, reader: Option<Extension<ClientReader>>, name, uri, body| {
+            let _slot = followers.enter()?;
+            // A client such as `nc -N` closes its sending side at once, and still reads the answer.
+            let hung_up = async {
+                closed(reader.as_deref()).await;
+                sleep(DEFAULT_TIMEOUT + Duration::from_secs(1)).await;
+            };
+            tokio::select! {
+                answer = ask(peer, name, uri, body) => answer,
+                () = hung_up => Err(bad("the query was cancelled; keep both sides of the connection open until the answer")),
+            }
+        }
     };
     let serve = async move |State(peer): State<PeerHandle>,
                             name: Name,

@@ -1,15 +1,18 @@
 //! Accepts HTTP connections, and serves each one until it ends, times out, or the node stops.
 
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -19,6 +22,7 @@ use super::checked_routes::CheckedRoutes;
 use super::client_reader::ClientReader;
 use super::client_stream::ClientStream;
 use super::connection_limits::{ConnectionLimits, ConnectionSlot, CountedBody};
+use super::lasting_streams::{self, MAX_WAITING_STREAMS};
 use super::stages::CurrentRoutes;
 use crate::proto::base::limits::Limit;
 use crate::task;
@@ -91,6 +95,7 @@ pub(crate) async fn serve_stages(
     stop: impl Future<Output = ()>,
 ) {
     let limits = ConnectionLimits::default();
+    let room = Arc::new(Semaphore::new(MAX_WAITING_STREAMS));
     let stopping = CancellationToken::new();
     let connections = TaskTracker::new();
     let accept = async {
@@ -102,7 +107,7 @@ pub(crate) async fn serve_stages(
                 (api.now().over_limit)(Limit::HttpConnections);
                 continue;
             };
-            let serving = serve_one(stream, slot, api.clone(), stopping.clone());
+            let serving = serve_one(stream, slot, api.clone(), Arc::clone(&room), stopping.clone());
             task::spawn(connections.track_future(serving));
         }
     };
@@ -119,6 +124,7 @@ async fn serve_one(
     stream: TcpStream,
     slot: ConnectionSlot,
     api: CurrentRoutes,
+    room: Arc<Semaphore>,
     stopping: CancellationToken,
 ) {
     let _ = stream.set_nodelay(true);
@@ -128,12 +134,10 @@ async fn serve_one(
     let request_slot = slot.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(reader.clone());
-        let (active, api) = (request_slot.request(), api.clone());
-        async move {
-            let routes = api.for_path(request.uri().path()).await;
-            let answer = routes.answer(request).await;
-            answer.map(|answer| answer.map(|body| CountedBody::new(body, active)))
-        }
+        let active = request_slot.request();
+        let answer =
+            lasting_streams::answer(api.clone(), Arc::clone(&room), request.map(Body::new));
+        async { Ok::<_, Infallible>(answer.await.map(|body| CountedBody::new(body, active))) }
     });
     let mut server = http1::Builder::new();
     server

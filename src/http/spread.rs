@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use serde_json::{Value, json};
 
-use super::answer::{ApiError, Served, bad, ok, path_of};
+use super::answer::{ApiError, Served, bad, ok, parameters_of, path_of};
 use crate::clock::wall_clock;
 use crate::node::PeerHandle;
 use crate::proto::base::address::Addr;
@@ -83,7 +83,10 @@ async fn ask_all(peer: &PeerHandle, members: Vec<Addr>, id: MessageId) -> Vec<(A
 pub async fn answer(
     State(peer): State<PeerHandle>,
     id: Result<Path<String>, PathRejection>,
+    uri: Uri,
 ) -> Served {
+    let only = parameters_of(&uri)?.remove("member").map(|member| member.parse::<Addr>());
+    let only = only.transpose().map_err(|_| bad("member is IP:PORT"))?;
     let id = hex::parse(&path_of(id)?).and_then(|bytes| bytes.try_into().ok());
     let Some(id) = id.map(MessageId) else { return Err(bad("an id is 64 hexadecimal digits")) };
     let (message, members) = peer
@@ -96,7 +99,11 @@ pub async fn answer(
         return Err(ApiError::new(StatusCode::NOT_FOUND, "no such message"));
     };
     let of = members.len();
-    let asked: Vec<Addr> = members.into_iter().take(MAX_ASKED).collect();
+    let asked: Vec<Addr> = members
+        .into_iter()
+        .filter(|it| only.is_none_or(|only| only == *it))
+        .take(MAX_ASKED)
+        .collect();
     let told = ask_all(&peer, asked, id).await;
     let (mut arrivals, mut missing, mut silent) = (Vec::new(), Vec::new(), Vec::new());
     for (member, told) in told {

@@ -1,6 +1,7 @@
 //! The routes of this peer's own tags, and the query parameter that selects members by theirs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -9,13 +10,18 @@ use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
 use serde_json::{Map, Value, json};
 
-use super::answer::{ApiError, Served, TAG, as_documented, bad, ok, pairs_of, without_mark};
+use super::answer::{
+    ApiError, Served, TAG, as_documented, bad, ok, pairs_of, parameters_of, without_mark,
+};
 use super::routing::{get, patch, put};
 use crate::json;
 use crate::node::PeerHandle;
-use crate::node::tag_keeper::TagError;
+use crate::node::tag_keeper::{TagEdit, TagError};
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::membership::tags::TagMap;
+use crate::proto::membership::tags::{TagMap, check_name};
+
+/// Longest time to live of a tag.
+const MAX_TAG_TTL: Duration = Duration::from_secs(30 * 86_400);
 
 /// The tags that a member must all have.
 #[derive(Clone, Debug)]
@@ -57,12 +63,12 @@ async fn show(State(peer): State<PeerHandle>) -> Served {
 async fn replace(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
     let new: TagMap = serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
-    check_names(new.keys())?;
-    edit(&peer, |tags| *tags = new).await
+    new.iter().try_for_each(|(name, value)| check(name, Some(value)))?;
+    edit(&peer, TagEdit::Replace(new)).await
 }
 
 /// Applies a JSON merge patch (RFC 7396): a text sets a tag, and null removes it.
-async fn merge(State(peer): State<PeerHandle>, body: Bytes) -> Served {
+async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served {
     let wrong = || {
         bad(
             "the body has to be an object of texts and nulls, such as {\"role\": \"web\", \"old\": null}",
@@ -74,28 +80,24 @@ async fn merge(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     for (name, value) in fields {
         patch.insert(name.into(), serde_json::from_value(value).map_err(|_| wrong())?);
     }
-    check_names(patch.keys())?;
-    let apply = |tags: &mut TagMap| {
-        for (name, value) in patch {
-            match value {
-                Some(value) => tags.insert(name, value),
-                None => tags.remove(&name),
-            };
-        }
-    };
-    edit(&peer, apply).await
+    patch.iter().try_for_each(|(name, value)| check(name, value.as_deref()))?;
+    let ttl = parameters_of(&uri)?.remove("ttl").map(|text| {
+        let ttl = json::parse_duration(&text).ok().filter(|it| !it.is_zero() && *it <= MAX_TAG_TTL);
+        ttl.ok_or_else(|| bad("ttl is a time of up to 30 days, such as 10s"))
+    });
+    edit(&peer, TagEdit::Patch { patch, ttl: ttl.transpose()? }).await
 }
 
-fn check_names<'a>(mut names: impl Iterator<Item = &'a Arc<str>>) -> Result<(), ApiError> {
-    match names.find(|name| name.is_empty() || name.contains('=')) {
-        Some(name) => {
-            Err(bad(format!("the tag name {name:?} is empty or has a =; choose another one")))
-        }
-        None => Ok(()),
+/// A tag with control characters can still be removed, because earlier releases have stored such tags.
+fn check(name: &str, value: Option<&str>) -> Result<(), ApiError> {
+    check_name(name).map_err(bad)?;
+    match value.is_some_and(|value| [name, value].concat().contains(char::is_control)) {
+        true => Err(bad(format!("the tag {name:?} has a control character; leave it out"))),
+        false => Ok(()),
     }
 }
 
-async fn edit(peer: &PeerHandle, edit: impl FnOnce(&mut TagMap) + Send + 'static) -> Served {
+async fn edit(peer: &PeerHandle, edit: TagEdit) -> Served {
     let tags = peer.edit_tags(edit).await.map_err(|error| match error {
         TagError::Invalid(_) => bad(error.to_string()),
         TagError::Disk(_) => ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string()),

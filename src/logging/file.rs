@@ -67,10 +67,12 @@ impl LineWriter for File {
         let (Some(written), Ok(here)) = (last_written(self, bytes), self.metadata()) else {
             return false;
         };
+        let again = open_again(self, path);
         if here.len() == written.end {
-            return self.set_len(written.start).is_ok();
+            // Windows does not shorten a file through a handle for appending.
+            return again.as_ref().unwrap_or(self).set_len(written.start).is_ok();
         }
-        open_again(self, path).is_some_and(|again| blank(&again, written.end, bytes).is_ok())
+        again.is_some_and(|again| blank(&again, written.end, bytes).is_ok())
     }
 
     /// Before a write, this check would race with the writes of other processes. After it, the

@@ -116,7 +116,7 @@ impl Peer {
         #[cfg(feature = "http")]
         let _ = peer.handle.inbox.try_send(super::inbox::Inbound::Ask(Box::new(
             |waiting: &mut super::waiters::PeerWaiters| {
-                let keeper = super::tag_keeper::TagKeeper { file: Some(tags) };
+                let keeper = super::tag_keeper::TagKeeper::of(tags);
                 waiting.tag_keeper = Arc::new(keeper.into());
                 None
             },

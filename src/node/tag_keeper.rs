@@ -1,21 +1,36 @@
 //! An operator's changes of this peer's tags: one at a time, and on disk before other members get them.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
 
 use super::handle::{Handle, Stopped};
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::config::{InvalidConfig, check_tags};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
-use crate::task;
+use crate::task::{self, AbortOnDrop, Task};
 
-/// The file of the tags, if the peer has a data directory.
+/// When each tag with a time to live ends.
+type Ends = SortedMap<Arc<str>, Instant>;
+
 #[derive(Default)]
 pub struct TagKeeper {
+    /// The file of the tags, if the peer has a data directory.
     #[cfg(feature = "durable")]
-    pub file: Option<crate::storage::TagsFile>,
+    file: Option<crate::storage::TagsFile>,
+    ends: Ends,
+    /// The task that waits for the first of those ends.
+    expiry: Option<AbortOnDrop>,
 }
 
 impl TagKeeper {
+    #[cfg(feature = "durable")]
+    pub fn of(file: crate::storage::TagsFile) -> Self {
+        Self { file: Some(file), ..Self::default() }
+    }
+
     #[cfg(feature = "durable")]
     async fn store(&mut self, tags: &TagMap) -> std::io::Result<()> {
         if let Some((file, tags)) = self.file.clone().zip(Some(tags.clone())) {
@@ -44,24 +59,69 @@ pub enum TagError {
     Stopped(#[from] Stopped),
 }
 
+/// A change of the tags.
+pub enum TagEdit {
+    Replace(TagMap),
+    /// Sets each tag with a value, for `ttl` if there is one, and removes the others.
+    Patch {
+        patch: SortedMap<Arc<str>, Option<Arc<str>>>,
+        ttl: Option<Duration>,
+    },
+}
+
+impl TagEdit {
+    fn apply(self, tags: &mut TagMap, ends: &mut Ends) {
+        let now = Instant::now();
+        tags.retain(|name, _| ends.get(name).is_none_or(|end| now < *end));
+        ends.retain(|name, _| tags.contains_key(name));
+        match self {
+            Self::Replace(new) => (*tags, *ends) = (new, Ends::new()),
+            Self::Patch { patch, ttl } => {
+                for (name, value) in patch {
+                    tags.remove(&name);
+                    ends.remove(&name);
+                    ends.extend(
+                        ttl.filter(|_| value.is_some()).map(|ttl| (name.clone(), now + ttl)),
+                    );
+                    tags.extend(value.map(|value| (name, value)));
+                }
+            }
+        }
+    }
+}
+
 impl Handle<PeerMachine> {
-    /// Changes the tags of this peer, also for its next start. Returns the new tags.
-    pub(crate) async fn edit_tags(
-        &self,
-        edit: impl FnOnce(&mut TagMap) + Send + 'static,
-    ) -> Result<TagMap, TagError> {
+    /// Changes the tags of this peer, also for its next start unless they have a time to live. Returns the
+    /// new tags.
+    pub(crate) async fn edit_tags(&self, edit: TagEdit) -> Result<TagMap, TagError> {
+        self.spawn_edit(edit).await.map_err(|_| Stopped)?
+    }
+
+    /// A caller that gives up must not leave the tags on disk and unpublished, so this is a task.
+    fn spawn_edit(&self, edit: TagEdit) -> Task<Result<TagMap, TagError>> {
         let peer = self.clone();
-        // A caller that gives up must not leave the tags on disk and unpublished.
-        let change = task::spawn(async move {
+        task::spawn(async move {
             let keeper = peer.with_waiters(|waiting| Arc::clone(&waiting.tag_keeper)).await?;
             let mut keeper = keeper.lock().await;
-            let mut tags = peer.tags_of(peer.address()).await?;
-            edit(&mut tags);
+            let (mut tags, mut ends) = (peer.tags_of(peer.address()).await?, keeper.ends.clone());
+            let is_expiry = matches!(&edit, TagEdit::Patch { patch, .. } if patch.is_empty());
+            edit.apply(&mut tags, &mut ends);
             check_tags(&tags)?;
-            keeper.store(&tags).await?;
+            if !is_expiry {
+                let mut lasting = tags.clone();
+                lasting.retain(|name, _| !ends.contains_key(name));
+                keeper.store(&lasting).await?;
+            }
             peer.set_tags(tags.clone()).await.map_err(|_| Stopped)?;
+            keeper.expiry = ends.values().min().copied().map(|end| {
+                let expire = async move {
+                    sleep_until(end).await;
+                    drop(peer.spawn_edit(TagEdit::Patch { patch: SortedMap::new(), ttl: None }));
+                };
+                task::spawn(expire).abort_on_drop()
+            });
+            keeper.ends = ends;
             Ok(tags)
-        });
-        change.await.map_err(|_| Stopped)?
+        })
     }
 }

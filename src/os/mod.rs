@@ -33,7 +33,10 @@ pub use system::runtime::{allow_files, enable_colours, file_of, stopwatch};
 #[cfg(feature = "programs")]
 pub use {
     signal::Signal,
-    system::process::{GuardedParent, ProcessGroup, is_runnable, start_guard},
+    system::process::{
+        Descendants, GuardedParent, Interrupts, SIGNALS_CHILD_END, collect_children, has_terminal,
+        is_runnable, own_program, start_guard,
+    },
     system::service::{notify, watchdog_period},
     system::terminal::{
         SignalListener, TerminalModes, block_editor_signals, controlling_streams, is_at_terminal,

@@ -5,6 +5,8 @@
 pub enum Signal {
     /// SIGINT, or Ctrl-C.
     Interrupt,
+    /// Ctrl-C, which the terminal has sent to a whole process group. A guard gets it as SIGUSR2.
+    TerminalInterrupt,
     /// SIGTERM. On Windows it is Ctrl-Break, a closed console or a shutdown.
     Terminate,
     /// SIGHUP.

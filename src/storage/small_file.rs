@@ -10,6 +10,9 @@ use crate::os;
 /// Maximum bytes of a file: room for ten thousand addresses with their identities.
 const MAX_BYTES: usize = 1 << 20;
 
+/// Some editors begin a file with this.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
 /// A text file in a data directory that is always written whole.
 #[derive(Clone, Debug)]
 pub(super) struct SmallFile {
@@ -34,7 +37,9 @@ impl SmallFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(StorageError::Disk { file, source }),
             Ok(length) if length > MAX_BYTES => Err("it is too long".to_owned()),
-            Ok(_) => str::from_utf8(&bytes).map_err(|_| "it is no text".to_owned()).and_then(parse),
+            Ok(_) => str::from_utf8(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes))
+                .map_err(|_| "it is no text".to_owned())
+                .and_then(parse),
         };
         parsed.map(Some).map_err(|what| StorageError::Damaged { file, what })
     }

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::StorageError;
 use super::small_file::SmallFile;
-use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
+use crate::proto::machine::config::check_tags;
+use crate::proto::membership::tags::{MAX_TAGS, TagMap, check_name, size_of};
 
 /// Name of the file.
 const FILE: &str = "tags.json";
@@ -23,6 +24,15 @@ struct KeptTags {
 }
 
 impl KeptTags {
+    /// An operator may have edited the file, so its tags are checked as those of a request.
+    fn parse(text: &str) -> Result<Self, String> {
+        let kept: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        let mut own = kept.tags.keys().filter(|name| !kept.settings.contains_key(*name));
+        own.try_for_each(|name| check_name(name))?;
+        check_tags(&kept.tags).map_err(|error| error.to_string())?;
+        Ok(kept)
+    }
+
     fn with_settings(&self, settings: TagMap) -> Self {
         let mut tags = self.tags.clone();
         for name in settings.keys().chain(self.settings.keys()) {
@@ -48,8 +58,7 @@ impl TagsFile {
     /// settings. A damaged file is an error, because a drained peer would otherwise serve again.
     pub fn open(dir: &Path, settings: TagMap) -> Result<Self, StorageError> {
         let file = SmallFile::new(dir, FILE);
-        let kept =
-            file.read(|text| serde_json::from_str(text).map_err(|error| error.to_string()))?;
+        let kept = file.read(KeptTags::parse)?;
         let kept =
             kept.unwrap_or_else(|| KeptTags { tags: settings.clone(), settings: settings.clone() });
         let opened = Self { file, kept: kept.with_settings(settings) };
@@ -96,6 +105,19 @@ mod tests {
         assert_eq!(*start("role=web state=up v=1").tags(), tags("state=drained v=1 rack=7"));
         assert_eq!(*start("role=db state=up").tags(), tags("role=db state=drained rack=7"));
         assert_eq!(*start("role=web state=up").tags(), tags("role=web state=drained rack=7"));
+    }
+
+    #[test]
+    fn an_edited_file_may_have_a_byte_order_mark_and_its_tags_are_checked() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |name: &str| {
+            let text =
+                format!("\u{feff}{{\"settings\": {{}}, \"tags\": {{\"{name}\": \"1\"}}}}\r\n");
+            std::fs::write(dir.path().join(FILE), text).unwrap();
+            TagsFile::open(dir.path(), TagMap::new()).map(|file| file.tags().clone())
+        };
+        assert_eq!(open("a").unwrap(), tags("a=1"));
+        assert!(["", "a=b", &"a".repeat(MAX_TAGS)].into_iter().all(|name| open(name).is_err()));
     }
 
     #[test]

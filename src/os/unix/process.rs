@@ -3,17 +3,22 @@
 use std::io;
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{ChildStdin, ChildStdout, Command};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
-use nix::sys::signal::{SigSet, Signal as UnixSignal, kill, killpg};
+use nix::sys::signal::{SigSet, Signal as UnixSignal, kill, raise};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::{AccessFlags, Pid, access, getpgid, getpgrp, getppid, tcgetpgrp};
+use nix::unistd::{AccessFlags, Pid, access, getpgid, getppid};
+use tokio::sync::mpsc;
 
 use super::terminal::number_of;
 use crate::os::signal::Signal;
+
+/// Whether a signal reports that a child has ended.
+pub const SIGNALS_CHILD_END: bool = true;
 
 /// Least number of the descriptor by which a command inherits a connection. Scripts redirect lower
 /// ones, which would close it.
@@ -24,43 +29,92 @@ pub fn is_runnable(file: &Path) -> bool {
     file.is_file() && access(file, AccessFlags::X_OK).is_ok()
 }
 
-/// The processes of one command. They go on if this is dropped.
-pub struct ProcessGroup(Pid);
+/// The file of this program. An upgrade may have replaced it since the start.
+pub fn own_program() -> io::Result<PathBuf> {
+    Ok(Some(std::env::current_exe()?)
+        .filter(|file| file.exists())
+        .unwrap_or("/proc/self/exe".into()))
+}
 
-impl ProcessGroup {
-    /// Starts a command in a group of its own.
-    pub fn spawn(
-        command: &mut tokio::process::Command,
-    ) -> io::Result<(tokio::process::Child, Self)> {
-        let child = command.process_group(0).spawn()?;
-        let id = child.id().ok_or(io::ErrorKind::NotFound)?;
-        Ok((child, Self(Pid::from_raw(id.cast_signed()))))
+/// Whether this process has a controlling terminal, whatever its streams are.
+pub fn has_terminal() -> bool {
+    std::fs::File::open("/dev/tty").is_ok()
+}
+
+/// Receives SIGINT without a handler, so that this process can still end by it.
+pub struct Interrupts(mpsc::UnboundedReceiver<Signal>);
+
+impl Interrupts {
+    /// Must be called before other threads are started. A guard inherits the blocked signals, so none
+    /// ends it before it has its handlers.
+    pub fn new() -> io::Result<Self> {
+        interrupts().thread_block()?;
+        let (sender, received) = mpsc::unbounded_channel();
+        let receive = move || while next_interrupt().is_ok_and(|it| sender.send(it).is_ok()) {};
+        std::thread::Builder::new().name("interrupts".to_owned()).spawn(receive)?;
+        Ok(Self(received))
     }
 
-    pub fn signal(&mut self, signal: Signal) {
-        let _ = killpg(self.0, number_of(signal));
+    /// Waits for `Interrupt` or `TerminalInterrupt`. Cancel safe.
+    pub async fn recv(&mut self) -> Option<Signal> {
+        self.0.recv().await
     }
 
-    /// Whether all processes have ended, and their parents have waited for them.
-    pub fn is_empty(&self) -> bool {
-        killpg(self.0, None).is_err()
+    /// Ends this process by SIGINT, because a shell leaves its loop only then. Returns if the signal is ignored.
+    pub fn end_process(&self) {
+        let _ = SigSet::from(UnixSignal::SIGINT).thread_unblock();
+        let _ = raise(UnixSignal::SIGINT);
     }
 }
 
-/// Starts the guard of a locked command. A signal to this process group, such as that of `timeout`, does
-/// not reach it.
-pub fn start_guard(command: &mut Command) -> io::Result<Descendants> {
-    let guard = Descendants::spawn(command.process_group(0))?;
-    Ok(Descendants { is_guard: true, ..guard })
+fn interrupts() -> SigSet {
+    UnixSignal::SIGINT | number_of(Signal::TerminalInterrupt)
+}
+
+#[cfg(target_os = "linux")]
+fn next_interrupt() -> nix::Result<Signal> {
+    use nix::sys::signalfd::{SfdFlags, SignalFd};
+    let source = SignalFd::with_flags(&UnixSignal::SIGINT.into(), SfdFlags::SFD_CLOEXEC)?;
+    loop {
+        match source.read_signal() {
+            Ok(Some(it)) if it.ssi_code == nix::libc::SI_KERNEL => {
+                return Ok(Signal::TerminalInterrupt);
+            }
+            Err(Errno::EINTR) => {}
+            read => return read.map(|_| Signal::Interrupt),
+        }
+    }
+}
+
+/// Other systems do not show the sender. In the foreground of a terminal it is taken to be the terminal.
+#[cfg(not(target_os = "linux"))]
+fn next_interrupt() -> nix::Result<Signal> {
+    use nix::unistd::{getpgrp, tcgetpgrp};
+    SigSet::from(UnixSignal::SIGINT).wait()?;
+    let is_in_front =
+        std::fs::File::open("/dev/tty").is_ok_and(|it| tcgetpgrp(&it) == Ok(getpgrp()));
+    Ok(if is_in_front { Signal::TerminalInterrupt } else { Signal::Interrupt })
+}
+
+/// Starts a guard. A signal to this process group, such as that of `timeout`, does not reach it. If this
+/// process `adopts`, it gets the processes that a killed guard leaves behind.
+pub fn start_guard(command: &mut Command, adopts: bool) -> io::Result<Descendants> {
+    // A shell may have left children to this process, as for `> >(gzip)`.
+    let foreign = if adopts { below(&[]) } else { Vec::new() };
+    let mut guard = Descendants::spawn(command.process_group(0), adopts, true)?;
+    guard.foreign = foreign;
+    Ok(guard)
 }
 
 /// The process that has started this guard.
 pub struct GuardedParent(Pid);
 
 impl GuardedParent {
+    /// The guard must have installed its handlers of signals.
     pub fn new(id: i32) -> io::Result<Self> {
         // The guard is in the background of a terminal, which may stop it for printing an error.
         SigSet::from(UnixSignal::SIGTTOU).thread_block()?;
+        interrupts().thread_unblock()?;
         Ok(Self(Pid::from_raw(id)))
     }
 
@@ -75,82 +129,159 @@ impl GuardedParent {
         Ok(())
     }
 
-    /// Starts a command in the parent's process group, where it can use the terminal.
-    pub fn spawn(&self, command: &mut Command) -> io::Result<Descendants> {
-        command.process_group(getpgid(Some(self.0))?.as_raw());
+    /// Starts a command: in the parent's process group if it `shares` that, and otherwise in its own.
+    pub fn spawn(&self, command: &mut Command, shares: bool) -> io::Result<Descendants> {
+        let shared = shares.then(|| getpgid(Some(self.0))).transpose()?;
+        let spawn = |command: &mut Command| {
+            Descendants::spawn(command.process_group(shared.map_or(0, Pid::as_raw)), true, false)
+        };
         SigSet::from(UnixSignal::SIGTTOU).thread_unblock()?;
-        let spawned = Descendants::spawn(command);
+        let spawned = match spawn(command) {
+            // A shell runs a script without `#!` itself, as `execvp` would.
+            Err(error) if error.raw_os_error() == Some(Errno::ENOEXEC as i32) => {
+                let mut shell = Command::new("/bin/sh");
+                shell.args(["-c", r#"exec "$0" "$@""#]).arg(command.get_program());
+                shell.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+                spawn(shell.args(command.get_args()))
+            }
+            spawned => spawned,
+        };
         SigSet::from(UnixSignal::SIGTTOU).thread_block()?;
-        spawned
-    }
-
-    /// Whether the terminal sends its Ctrl-C to that command too.
-    pub fn shares_interrupts(&self) -> bool {
-        getpgid(Some(self.0))
-            .is_ok_and(|group| tcgetpgrp(io::stdin()) == Ok(group) && group != getpgrp())
+        let mut spawned = spawned?;
+        spawned.shared_group = shared;
+        Ok(spawned)
     }
 }
 
-/// A child, and the processes below it. On Linux this process adopts their orphans, so none escapes by
-/// a double fork or a new session. macOS shows only the direct child.
+/// A child that this process has started, until its `Descendants` is dropped.
+struct Started {
+    pid: Pid,
+    /// Whether it is continued after a stop. A stopped guard could not end its command in time.
+    is_guard: bool,
+    end: Option<WaitStatus>,
+}
+
+fn started() -> MutexGuard<'static, Vec<Started>> {
+    static STARTED: Mutex<Vec<Started>> = Mutex::new(Vec::new());
+    STARTED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Collects all children that have ended, also adopted ones. Returns whether any is left.
+pub fn collect_children() -> bool {
+    let mut started = started();
+    loop {
+        let status = match waitpid(None, Some(WaitPidFlag::WNOHANG | WaitPidFlag::WUNTRACED)) {
+            Err(Errno::ECHILD) => return false,
+            Ok(WaitStatus::StillAlive) | Err(_) => return true,
+            Ok(status) => status,
+        };
+        let child = started.iter_mut().find(|it| it.end.is_none() && Some(it.pid) == status.pid());
+        match (child, status) {
+            (Some(child), WaitStatus::Exited(..) | WaitStatus::Signaled(..)) => {
+                child.end = Some(status)
+            }
+            (Some(Started { pid, is_guard: true, .. }), _) => _ = kill(*pid, UnixSignal::SIGCONT),
+            _ => {}
+        }
+    }
+}
+
+/// A child, and the processes below it. On Linux this process can adopt their orphans, so none escapes by
+/// a double fork or a new session. macOS shows only the direct child, and its process group.
 pub struct Descendants {
     child: Pid,
     /// The child's exit code, as a shell reports it. None while it runs.
     pub code: Option<u8>,
-    /// Whether the child is continued after a stop. A stopped guard could not end its command in time.
+    /// Whether a signal has ended the child.
+    pub was_killed: bool,
+    pub stdin: Option<ChildStdin>,
+    pub stdout: Option<ChildStdout>,
     is_guard: bool,
+    /// The group of the guard's parent, if the child has begun in it.
+    shared_group: Option<Pid>,
+    /// The processes that were below this one before the child.
+    foreign: Vec<Pid>,
 }
 
 impl Descendants {
-    fn spawn(command: &mut Command) -> io::Result<Self> {
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+    fn spawn(command: &mut Command, adopts: bool, is_guard: bool) -> io::Result<Self> {
         #[cfg(target_os = "linux")]
-        nix::sys::prctl::set_child_subreaper(true)?;
-        let child = Pid::from_raw(command.spawn()?.id().cast_signed());
-        Ok(Self { child, code: None, is_guard: false })
+        nix::sys::prctl::set_child_subreaper(adopts)?;
+        let mut started = started();
+        let mut spawned = command.spawn()?;
+        let (child, stdin, stdout) = (
+            Pid::from_raw(spawned.id().cast_signed()),
+            spawned.stdin.take(),
+            spawned.stdout.take(),
+        );
+        started.push(Started { pid: child, is_guard, end: None });
+        let (code, was_killed, shared_group, foreign) = Default::default();
+        Ok(Self { child, code, was_killed, stdin, stdout, is_guard, shared_group, foreign })
     }
 
-    /// Collects the processes that have ended. Returns whether any is left.
+    /// Collects the processes that have ended. Returns whether this process has any child left.
     pub fn reap(&mut self) -> bool {
-        loop {
-            let (pid, code) =
-                match waitpid(None, Some(WaitPidFlag::WNOHANG | WaitPidFlag::WUNTRACED)) {
-                    Ok(WaitStatus::Exited(pid, code)) => (pid, code),
-                    Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, 128 + signal as i32),
-                    Ok(WaitStatus::Stopped(pid, _)) => {
-                        if self.is_guard && pid == self.child {
-                            let _ = kill(pid, UnixSignal::SIGCONT);
-                        }
-                        continue;
-                    }
-                    Err(Errno::ECHILD) => return false,
-                    _ => return true,
-                };
-            if pid == self.child {
-                self.code = Some(u8::try_from(code).unwrap_or(u8::MAX));
+        let is_any_left = collect_children();
+        let code = match started().iter().find(|it| it.pid == self.child).and_then(|it| it.end) {
+            Some(WaitStatus::Exited(_, code)) => code,
+            Some(WaitStatus::Signaled(_, signal, _)) => {
+                self.was_killed = true;
+                128 + signal as i32
             }
-        }
+            _ => return is_any_left,
+        };
+        self.code = Some(u8::try_from(code).unwrap_or(u8::MAX));
+        is_any_left
     }
 
-    /// Sends a signal to the child, if it still runs.
-    pub fn signal_child(&mut self, signal: Signal) {
+    /// Sends a signal to the child, if it still runs. A command gets Ctrl-C only if the terminal has not
+    /// sent it one.
+    pub fn signal_child(&mut self, mut signal: Signal) {
+        if signal == Signal::TerminalInterrupt && !self.is_guard {
+            if getpgid(Some(self.child)).ok() == self.shared_group {
+                return;
+            }
+            signal = Signal::Interrupt;
+        }
         if self.code.is_none() {
             let _ = kill(self.child, number_of(signal));
         }
     }
 
-    /// Sends a signal to each process, parents first.
-    pub fn signal_all(&mut self, signal: Signal) {
-        self.signal_child(signal);
-        let (mut parents, all) = (vec![Pid::this()], processes());
-        while let Some(parent) = parents.pop() {
-            for &(pid, _) in all.iter().filter(|(_, of)| *of == parent) {
-                if pid != self.child || self.code.is_some() {
-                    let _ = kill(pid, number_of(signal));
-                }
-                parents.push(pid);
+    /// Sends a signal to each process, parents first. Returns whether there was any.
+    pub fn signal_all(&mut self, signal: Signal) -> bool {
+        let mut all = below(&self.foreign);
+        if all.is_empty() && self.code.is_none() {
+            let is_leader = getpgid(Some(self.child)) == Ok(self.child);
+            all.push(if is_leader { Pid::from_raw(-self.child.as_raw()) } else { self.child });
+        }
+        for pid in &all {
+            let _ = kill(*pid, number_of(signal));
+            // A stopped process acts on no request to end.
+            if signal == Signal::Terminate {
+                let _ = kill(*pid, UnixSignal::SIGCONT);
             }
         }
+        !all.is_empty()
     }
+}
+
+impl Drop for Descendants {
+    fn drop(&mut self) {
+        started().retain(|it| it.pid != self.child);
+    }
+}
+
+/// The processes below this one, parents first, without those in and below `except`.
+fn below(except: &[Pid]) -> Vec<Pid> {
+    let (mut found, all, mut next) = (vec![Pid::this()], processes(), 0);
+    while let Some(&parent) = found.get(next) {
+        let children = all.iter().filter(|(pid, of)| *of == parent && !except.contains(pid));
+        found.extend(children.map(|(pid, _)| *pid));
+        next += 1;
+    }
+    found.split_off(1)
 }
 
 /// Each process of the machine with its parent. Empty without Linux's `/proc`.
@@ -163,5 +294,9 @@ fn processes() -> Vec<(Pid, Pid)> {
         let parent = stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?;
         Some((Pid::from_raw(pid), Pid::from_raw(parent)))
     };
+    // In a new namespace of processes, `/proc` may still have the numbers of the outer one.
+    if std::fs::read_link("/proc/self").ok() != Some(std::process::id().to_string().into()) {
+        return Vec::new();
+    }
     std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(with_parent).collect()
 }

@@ -1,14 +1,27 @@
 //! The service manager that has started this process, which is systemd.
 
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
-
-use sd_notify::NotifyState;
 
 /// Sends lines such as `READY=1` in one message. Does nothing without `NOTIFY_SOCKET`.
 pub fn notify(lines: &[&str]) {
-    let states: Vec<_> = lines.iter().map(|line| NotifyState::Custom(line)).collect();
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let message = lines.join("\n") + "\n";
+    let send = || UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address_of(&socket)?);
     // If this fails, the node continues all the same.
-    let _ = sd_notify::notify(&states);
+    let _ = send();
+}
+
+/// A name that begins with `@` is in Linux's abstract namespace, which the crate `sd-notify` does not know.
+fn address_of(socket: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(socket)
 }
 
 /// The time without `WATCHDOG=1` after which the manager kills this process.

@@ -14,6 +14,7 @@ use crate::os::signal::Signal;
 pub(super) fn number_of(signal: Signal) -> UnixSignal {
     match signal {
         Signal::Interrupt => UnixSignal::SIGINT,
+        Signal::TerminalInterrupt => UnixSignal::SIGUSR2,
         Signal::Terminate => UnixSignal::SIGTERM,
         Signal::Hangup => UnixSignal::SIGHUP,
         Signal::Reopen => UnixSignal::SIGUSR1,

@@ -6,12 +6,16 @@
 use std::io;
 use std::net::TcpStream;
 use std::os::windows::io::{AsRawHandle, RawHandle};
-use std::path::Path;
-use std::process::{Child, Command};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, ChildStdout, Command};
 
 use win32job::{ExtendedLimitInfo, Job};
 
+use super::terminal::SignalListener;
 use crate::os::signal::Signal;
+
+/// Whether a signal reports that a child has ended.
+pub const SIGNALS_CHILD_END: bool = false;
 
 pub fn is_runnable(file: &Path) -> bool {
     let mut program = file.as_os_str().to_owned();
@@ -20,32 +24,23 @@ pub fn is_runnable(file: &Path) -> bool {
 }
 
 /// The job of a command. None once it is closed.
-pub struct ProcessGroup(Option<Job>);
+struct ProcessGroup(Option<Job>);
 
 impl ProcessGroup {
-    pub fn spawn(
-        command: &mut tokio::process::Command,
-    ) -> io::Result<(tokio::process::Child, Self)> {
-        let mut child = command.spawn()?;
-        let group = child.raw_handle().ok_or(io::ErrorKind::NotFound.into()).and_then(Self::of);
-        let group = group.inspect_err(|_| drop(child.start_kill()))?;
-        Ok((child, group))
-    }
-
     fn of(process: RawHandle) -> io::Result<Self> {
         let job = Job::create_with_limit_info(ExtendedLimitInfo::new().limit_kill_on_job_close())?;
         job.assign_process(process as isize)?;
         Ok(Self(Some(job)))
     }
 
-    pub fn signal(&mut self, signal: Signal) {
+    fn signal(&mut self, signal: Signal) {
         // The console has sent its Ctrl-C to all of its processes.
         if signal != Signal::Interrupt {
             self.0 = None;
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.0.as_ref().is_none_or(|job| job.query_process_id_list().is_ok_and(|it| it.is_empty()))
     }
 }
@@ -58,7 +53,36 @@ impl Drop for ProcessGroup {
     }
 }
 
-pub fn start_guard(command: &mut Command) -> io::Result<Descendants> {
+pub fn own_program() -> io::Result<PathBuf> {
+    std::env::current_exe()
+}
+
+/// All processes of a console may use it.
+pub fn has_terminal() -> bool {
+    false
+}
+
+/// Windows keeps no ended process for its parent.
+pub fn collect_children() -> bool {
+    false
+}
+
+pub struct Interrupts(SignalListener);
+
+impl Interrupts {
+    pub fn new() -> io::Result<Self> {
+        SignalListener::new(Signal::Interrupt).map(Self)
+    }
+
+    pub async fn recv(&mut self) -> Option<Signal> {
+        self.0.recv().await.map(|()| Signal::Interrupt)
+    }
+
+    /// The exit code is enough.
+    pub fn end_process(&self) {}
+}
+
+pub fn start_guard(command: &mut Command, _: bool) -> io::Result<Descendants> {
     Descendants::spawn(command)
 }
 
@@ -79,12 +103,8 @@ impl GuardedParent {
         Ok(())
     }
 
-    pub fn spawn(&self, command: &mut Command) -> io::Result<Descendants> {
+    pub fn spawn(&self, command: &mut Command, _: bool) -> io::Result<Descendants> {
         Descendants::spawn(command)
-    }
-
-    pub fn shares_interrupts(&self) -> bool {
-        true
     }
 }
 
@@ -92,13 +112,17 @@ pub struct Descendants {
     child: Child,
     group: ProcessGroup,
     pub code: Option<u8>,
+    pub was_killed: bool,
+    pub stdin: Option<ChildStdin>,
+    pub stdout: Option<ChildStdout>,
 }
 
 impl Descendants {
     fn spawn(command: &mut Command) -> io::Result<Self> {
         let mut child = command.spawn()?;
         let group = ProcessGroup::of(child.as_raw_handle()).inspect_err(|_| drop(child.kill()))?;
-        Ok(Self { child, group, code: None })
+        let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
+        Ok(Self { child, group, code: None, was_killed: false, stdin, stdout })
     }
 
     pub fn reap(&mut self) -> bool {
@@ -114,7 +138,8 @@ impl Descendants {
         self.group.signal(signal);
     }
 
-    pub fn signal_all(&mut self, signal: Signal) {
+    pub fn signal_all(&mut self, signal: Signal) -> bool {
         self.group.signal(signal);
+        !self.group.is_empty()
     }
 }

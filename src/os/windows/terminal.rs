@@ -22,7 +22,11 @@ impl SignalListener {
                 windows::ctrl_close()?,
                 windows::ctrl_shutdown()?,
             ),
-            Signal::Hangup | Signal::Reopen | Signal::ChildEnded | Signal::Kill => Self::Never,
+            Signal::TerminalInterrupt
+            | Signal::Hangup
+            | Signal::Reopen
+            | Signal::ChildEnded
+            | Signal::Kill => Self::Never,
         })
     }
 

@@ -13,3 +13,12 @@ pub type TagMap = BTreeMap<Arc<str>, Arc<str>>;
 pub fn size_of(tags: &TagMap) -> usize {
     tags.iter().map(|(name, value)| name.len() + value.len()).sum()
 }
+
+/// Refuses a name that no `NAME=VALUE` could select.
+#[cfg(any(feature = "http", feature = "durable"))]
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
+    match name.is_empty() || name.contains('=') {
+        true => Err(format!("the tag name {name:?} is empty or has a =; choose another one")),
+        false => Ok(()),
+    }
+}

@@ -13,7 +13,7 @@ use crate::support::process::PEER;
 use crate::support::wait::{TIMEOUT, until};
 
 pub struct Fleet {
-    _seed: Running,
+    pub seed: Running,
     pub sandbox: Sandbox,
 }
 
@@ -26,7 +26,7 @@ pub struct Member {
 impl Fleet {
     pub fn new() -> Self {
         let sandbox = Sandbox::new();
-        Self { _seed: sandbox.start_seed(""), sandbox }
+        Self { seed: sandbox.start_seed(""), sandbox }
     }
 
     pub fn start(&self, options: &str) -> Member {

@@ -1,8 +1,11 @@
 //! A fleet that is run from the shell: streams, handlers, queries, tags and the recipes.
 
+mod commands;
 mod handlers;
 mod harness;
+mod long_requests;
 mod queries;
 mod recipes;
+mod states;
 mod streams;
 mod tags;

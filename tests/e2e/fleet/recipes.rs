@@ -1,4 +1,4 @@
-//! Runs the blocks of docs/recipes.md as they are printed, on two hosts with namespaces of their own.
+//! Runs the blocks of docs/recipes.md as they are printed, on hosts with namespaces of their own.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -8,8 +8,11 @@ use std::process::{Child, Command, Stdio};
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
+use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::namespaces::Namespaces;
 use crate::support::process::PEER;
 use crate::support::require::require;
@@ -30,33 +33,39 @@ fn blocks(heading: &str) -> Vec<String> {
     blocks
 }
 
-/// A load balancer with a seed, and a web server. Each runs a peer.
+/// A load balancer with a seed, and web servers. Each runs a peer.
 struct Hosts {
-    running: Vec<Child>,
+    /// The processes, each with the script that has started it.
+    running: Vec<(usize, String, Child)>,
     spaces: Namespaces,
     dir: tempfile::TempDir,
 }
 
 impl Hosts {
     fn new() -> Self {
-        let (spaces, dir) = (Namespaces::make(2).unwrap(), tempfile::tempdir().unwrap());
+        Self::with(2)
+    }
+
+    fn with(count: u8) -> Self {
+        let (spaces, dir) = (Namespaces::make(count).unwrap(), tempfile::tempdir().unwrap());
         let mut hosts = Self { running: Vec::new(), spaces, dir };
         fs::create_dir_all(hosts.dir.path().join("etc/conf.d")).unwrap();
-        let [balancer, web] = [BALANCER, WEB].map(Namespaces::host);
+        let balancer = Namespaces::host(BALANCER);
         hosts.write("config.txt", &format!("{balancer}:5000"));
-        let options = "config.txt --insecure --http 127.0.0.1:8000";
         hosts.start(BALANCER, &format!("seed {balancer} 5000 config.txt --insecure"));
-        hosts.start(BALANCER, &format!("peer {balancer} 6000 {options}"));
-        let tags = "--tag role=web --tag state=up --tag metrics=9100 --tag name=web1";
-        hosts.start(WEB, &format!("peer {web} 6000 {options} {tags}"));
-        for host in [BALANCER, WEB] {
-            hosts.until(
-                host,
-                "curl -sf 127.0.0.1:8000/ready && curl -s 127.0.0.1:8000/members",
-                "web1",
-            );
+        (0..count.into()).for_each(|host| hosts.start_peer(host));
+        for host in 0..count.into() {
+            let script = "curl -sf 127.0.0.1:8000/ready && curl -s 127.0.0.1:8000/members";
+            hosts.until(host, script, "web1");
         }
         hosts
+    }
+
+    fn start_peer(&mut self, host: usize) {
+        let options = "config.txt --insecure --http 127.0.0.1:8000 --suspect-timeout 1s";
+        let tags = format!("--tag role=web --tag state=up --tag metrics=9100 --tag name=web{host}");
+        let tags = if host == BALANCER { "" } else { &tags };
+        self.start(host, &format!("peer {} 6000 {options} {tags}", Namespaces::host(host)));
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -70,7 +79,8 @@ impl Hosts {
         let programs = Path::new(PEER).parent().unwrap().display();
         let setup = "[ ! -d /etc/nginx ] || mount --bind etc /etc/nginx";
         let mut command = self.spaces.command(host, "sh");
-        command.args(["-c", &format!("PATH={programs}:$PATH; {setup}\n{script}")]);
+        command
+            .args(["-c", &format!("export HOST={host} PATH={programs}:$PATH; {setup}\n{script}")]);
         command.current_dir(self.dir.path()).stdin(Stdio::null()).stderr(Stdio::null());
         command
     }
@@ -79,7 +89,30 @@ impl Hosts {
         let script = format!("exec 2>> errors-{host}\n{script}");
         let child =
             self.shell(host, &script).stdout(Stdio::null()).process_group(0).spawn().unwrap();
-        self.running.push(child);
+        self.running.push((host, script, child));
+    }
+
+    /// Kills the processes whose host and script match.
+    fn kill(&mut self, matches: impl Fn(usize, &str) -> bool) {
+        for (_, _, mut child) in
+            self.running.extract_if(.., |(host, script, _)| matches(*host, script))
+        {
+            let _ = killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL);
+            let _ = child.wait();
+        }
+    }
+
+    /// Writes `deploy.sh`: its printed beginning, and these lines.
+    fn write_deploy(&self, rest: &str) {
+        self.write("deploy.sh", &(blocks("A deploy").remove(1) + rest));
+    }
+
+    fn serve_balancer(&mut self) {
+        self.write("etc/conf.d/web.conf", "upstream web { server 127.0.0.1:9 down; }");
+        let proxy = "include /etc/nginx/conf.d/*.conf; server { listen 80; location / { proxy_pass http://web; } }";
+        self.nginx(BALANCER, "etc/nginx.conf", proxy);
+        self.until(BALANCER, "curl -s 127.0.0.1", "502");
+        self.start(BALANCER, &blocks("nginx upstreams")[0]);
     }
 
     /// Runs a script to its end. Returns its output if it succeeds.
@@ -113,10 +146,7 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for child in &mut self.running {
-            let _ = killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL);
-            let _ = child.wait();
-        }
+        self.kill(|_, _| true);
     }
 }
 
@@ -125,11 +155,7 @@ fn nginx_follows_the_web_servers_and_their_health() {
     require!(Namespaces, Program("nginx"), Program("jq"), Program("curl"));
     let (mut hosts, recipe) = (Hosts::new(), blocks("nginx upstreams"));
     hosts.serve_web();
-    hosts.write("etc/conf.d/web.conf", "upstream web { server 127.0.0.1:9 down; }");
-    let proxy = "include /etc/nginx/conf.d/*.conf; server { listen 80; location / { proxy_pass http://web; } }";
-    hosts.nginx(BALANCER, "etc/nginx.conf", proxy);
-    hosts.until(BALANCER, "curl -s 127.0.0.1", "502");
-    hosts.start(BALANCER, &recipe[0]);
+    hosts.serve_balancer();
     hosts.until(BALANCER, "curl -s 127.0.0.1", "web 1");
     hosts.run(WEB, &recipe[1]).unwrap();
     hosts.until(BALANCER, "curl -s 127.0.0.1", "502");
@@ -141,16 +167,17 @@ fn nginx_follows_the_web_servers_and_their_health() {
 }
 
 #[test]
-fn a_deploy_a_query_and_a_cron_job_run_where_they_should() {
+fn a_rolling_deploy_a_query_and_a_cron_job_run_where_they_should() {
     require!(Namespaces, Program("curl"));
     let mut hosts = Hosts::new();
     let (deploy, query) = (blocks("A deploy"), blocks("A query"));
-    hosts.write("deploy.sh", "#!/bin/sh\ncat >> deployed");
-    hosts.start(WEB, &deploy[0]);
+    hosts.write_deploy("echo $version begins >> deployed; sleep 0.2; echo ends >> deployed");
+    for host in [BALANCER, WEB] {
+        hosts.start(host, &blocks("One machine at a time")[0]);
+    }
     hosts.start(WEB, &query[0]);
-    hosts.until(WEB, "cat errors-1", "following");
-    hosts.run(BALANCER, &deploy[1]).unwrap();
-    assert_eq!(hosts.until(WEB, "cat deployed", "v"), "v1.4.2");
+    hosts.run(BALANCER, &deploy[2]).unwrap();
+    hosts.until(WEB, "cat deployed", &"v1.4.2 begins\nends\n".repeat(2));
 
     let answer = hosts.until(BALANCER, &query[1], "web1: ");
     assert!(answer.split_once(": ").unwrap().1.trim().parse::<f64>().is_ok(), "{answer}");
@@ -159,7 +186,7 @@ fn a_deploy_a_query_and_a_cron_job_run_where_they_should() {
     let job = blocks("Cron")[0].strip_prefix("0 3 * * * ").unwrap().to_owned();
     assert_eq!(
         [BALANCER, WEB].map(|host| hosts.run(host, &job)),
-        [Some("done\n".to_owned()), None]
+        [Some("done\n".to_owned()), Some(String::new())]
     );
 }
 
@@ -181,4 +208,123 @@ fn prometheus_discovers_and_scrapes_the_web_servers() {
     };
     assert_eq!(target["labels"]["instance"], format!("{}:9100", Namespaces::host(WEB)));
     assert_eq!(target["labels"]["name"], "web1");
+}
+
+const MACHINES: usize = 5;
+
+/// Five machines that run the recipes for nginx and for deploys.
+struct Site {
+    hosts: Hosts,
+    is_up: [bool; MACHINES],
+    is_drained: [bool; MACHINES],
+}
+
+impl Site {
+    fn new() -> Self {
+        let mut hosts = Hosts::with(MACHINES.try_into().unwrap());
+        hosts.write_deploy("[ ! -e fails-$HOST ]; echo $version > deployed-$HOST");
+        hosts.serve_balancer();
+        for host in 0..MACHINES {
+            hosts.start(host, &blocks("A deploy")[0]);
+        }
+        for host in WEB..MACHINES {
+            let server = format!("server {{ listen 8080; return 200 '{host}\\n'; }}");
+            hosts.nginx(host, &format!("web-{host}.conf"), &server);
+        }
+        Self { hosts, is_up: [true; MACHINES], is_drained: [false; MACHINES] }
+    }
+
+    /// Kills a machine's peer and handler, or starts them. Its web server stays, so a wrong upstream shows.
+    fn switch(&mut self, host: usize) {
+        self.is_up[host] ^= true;
+        if self.is_up[host] {
+            self.hosts.start_peer(host);
+            self.hosts.start(host, &blocks("A deploy")[0]);
+        } else {
+            self.hosts.kill(|at, script| at == host && script.contains("peer "));
+        }
+    }
+
+    fn cut(&self, host: usize, apart: bool) {
+        let others = (0..MACHINES).filter(|other| *other != host);
+        others.for_each(|other| self.hosts.spaces.cut(host, other, apart));
+    }
+
+    fn drain(&mut self, host: usize) {
+        self.is_drained[host] ^= true;
+        let line = blocks("nginx upstreams").remove(1);
+        let line = if self.is_drained[host] { line } else { line.replace("drained", "up") };
+        self.hosts.until(host, &line, "state=");
+    }
+
+    /// Causes some faults, deploys from one or two machines at the same moment, and ends the faults.
+    fn round(&mut self, rng: &mut SmallRng, round: u64) {
+        let mut web = || rng.random_range(WEB..MACHINES);
+        let [switched, drained, failing, cut, second] = [web(), web(), web(), web(), web()];
+        self.hosts.run(BALANCER, "rm -f put-*").unwrap();
+        if rng.random_bool(0.5) {
+            self.hosts.write(&format!("fails-{failing}"), "");
+            self.hosts.write("etc/conf.d/broken.conf", "nonsense");
+        }
+        if self.is_up[drained] && rng.random_bool(0.3) {
+            self.drain(drained);
+        }
+        for _ in 0..rng.random_range(0..3) {
+            self.switch(switched);
+            if !self.is_up[switched] && rng.random_bool(0.3) {
+                self.hosts
+                    .run(switched, "rm -rf data/peer-10.77.0.$((HOST + 1))-* deployed-$HOST")
+                    .unwrap();
+                self.is_drained[switched] = false;
+            }
+        }
+        let cut = rng.random_bool(0.3).then_some(cut).inspect(|host| self.cut(*host, true));
+        let second = cut.unwrap_or(second);
+        let deployers = [BALANCER, second].into_iter().filter(|host| self.is_up[*host]);
+        let deployers: Vec<usize> = deployers.take(rng.random_range(1..=3)).collect();
+        for &host in &deployers {
+            let put = blocks("A deploy")[2].replace("v1.4.2", &format!("v{round}.{host}"));
+            self.hosts.start(host, &format!("{} & sleep 0.3; touch put-{host}; wait", put.trim()));
+        }
+        deployers.iter().for_each(|host| _ = self.hosts.until(*host, "ls", &format!("put-{host}")));
+        if let Some(host) = cut {
+            // Some cuts outlast the suspect timeout.
+            std::thread::sleep(std::time::Duration::from_secs(rng.random_range(0..2) * 2));
+            self.cut(host, false);
+        }
+        self.hosts.run(BALANCER, "rm -f fails-* etc/conf.d/broken.conf").unwrap();
+    }
+
+    /// Waits until all machines have one version of this round, and nginx uses the servers that are up.
+    fn settle(&self, round: u64) {
+        let up = || (0..MACHINES).filter(|host| self.is_up[*host]);
+        let files: Vec<String> = up().map(|host| format!("deployed-{host}")).collect();
+        let versions = format!("cat {} | uniq | tr '\\n' ,", files.join(" "));
+        let is_one = |text: &String| {
+            text.starts_with(&format!("v{round}.")) && text.matches(',').count() == 1
+        };
+        let serving = up().filter(|host| *host != BALANCER && !self.is_drained[*host]);
+        let serving: Vec<String> = serving.map(|host| format!("{host}\n")).collect();
+        let upstreams = "curl -s '127.0.0.1/[1-8]' | grep -x . | sort -u";
+        until(
+            &format!("round {round} ends with one version, and the upstreams {serving:?}"),
+            || {
+                self.hosts
+                    .run(BALANCER, &format!("ls {} > /dev/null && {versions}", files.join(" ")))
+                    .filter(is_one)?;
+                self.hosts.run(BALANCER, upstreams).filter(|used| *used == serving.concat())
+            },
+        );
+    }
+}
+
+#[test]
+fn five_machines_end_each_round_of_faults_with_one_version_and_the_right_upstreams() {
+    require!(Namespaces, Program("nginx"), Program("jq"), Program("curl"));
+    let mut rng = SmallRng::seed_from_u64(from_env("RUMORMILL_SIM_SEED").unwrap_or(1));
+    let mut site = Site::new();
+    for round in 0..quick_or_deep(4, 20) {
+        site.round(&mut rng, round);
+        site.settle(round);
+    }
 }

@@ -42,10 +42,12 @@ fn tags_that_cannot_be_stored_are_refused() {
 fn a_dead_member_keeps_its_tags_and_is_no_target() {
     let fleet = Fleet::new();
     let peer = fleet.start("--tag metrics=none");
-    let web = fleet.start("--tag role=web --tag metrics=9100 --tag data-centre=a");
+    let web =
+        fleet.start("--tag role=web --tag metrics=9100 --tag data-centre=a --tag data.centre=b");
     peer.until_listed("tag=role=web", 1);
     let labels = json!({
-        "__meta_rumormill_role": "web", "__meta_rumormill_metrics": "9100", "__meta_rumormill_data_centre": "a",
+        "__meta_rumormill_role": "web", "__meta_rumormill_metrics": "9100", "__meta_rumormill_data_centre": "b",
+        "__meta_rumormill_data_centre_2": "a",
     });
     let targets = || peer.get("/members?format=prometheus&port=metrics");
     assert_eq!(targets(), json!([{ "targets": ["127.0.0.1:9100"], "labels": labels }]));

@@ -183,7 +183,7 @@ fn cross_site_requests_are_refused_except_navigation() {
     let elsewhere = ["Host: localhost", "Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate"];
     let ask = |method: &str, dest: &[&str]| {
         let headers = [&elsewhere[..], dest].concat();
-        status(raw_with(&peer, (method, "/seeds"), &headers, b""))
+        status(raw_with(&peer, (method, "/"), &headers, b""))
     };
     assert_eq!(ask("GET", &["Sec-Fetch-Dest: document"]), 200);
     assert_eq!(ask("GET", &[]), 200);

@@ -220,6 +220,21 @@ fn a_service_pings_the_watchdog_and_reports_a_lost_quorum() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_socket_for_notes_may_have_an_abstract_name() {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+    let sandbox = Sandbox::new();
+    let name = format!("rumormill-{}", sandbox.seed);
+    let notes = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+    notes.set_read_timeout(Some(crate::support::wait::TIMEOUT)).unwrap();
+    let mut command = sandbox.sh(&sandbox.seed_line("--ephemeral"));
+    let _seed = Running(command.env("NOTIFY_SOCKET", format!("@{name}")).spawn().unwrap());
+    assert!(notes.recv(&mut [0; 1_000]).unwrap() > 0);
+}
+
+#[test]
 fn a_service_reports_its_status_and_readiness_to_systemd() {
     let sandbox = Sandbox::new();
     let note = notes(&sandbox);

@@ -1,0 +1,115 @@
+//! One command of `peer --attach`. After a write or a message it says whether another peer has that.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use super::exit_reason::warn;
+use crate::client::{Client, ClientError};
+use crate::config::fleet_args::FleetCommand;
+use crate::console::fleet::failure_of;
+use crate::console::{self, AnyCommand, Command, Failure, Style};
+use crate::task::Tasks;
+
+/// Pause between two rounds of questions to the neighbours.
+const PAUSE: Duration = Duration::from_millis(50);
+/// Longest time for a round. The neighbours are then listed again, because a silent one may be replaced.
+const ROUND: Duration = Duration::from_secs(2);
+/// Maximum number of neighbours that are asked in one round.
+const MAX_ASKED: usize = 16;
+
+/// What a command has left at its peer.
+#[derive(Clone)]
+enum Left {
+    /// The client's metadata after the write.
+    Write(Value),
+    /// The id of the message.
+    Message(String),
+}
+
+/// Runs the command and prints its answer. With `wait` it fails unless another peer has the result in time.
+pub(super) async fn run(
+    mut client: Client,
+    command: &AnyCommand,
+    style: Style,
+    wait: Option<Duration>,
+) -> Result<(), Failure> {
+    let is_write = matches!(command, AnyCommand::Basic(Command::Put(..) | Command::Delete(_)));
+    let is_message = matches!(
+        command,
+        AnyCommand::Basic(Command::Publish(_)) | AnyCommand::Fleet(FleetCommand::Publish { .. })
+    );
+    if wait.is_some() && !is_write && !is_message {
+        return Err(Failure::mistake("--wait goes only with put, delete, publish and lock"));
+    }
+    let answer = console::run_any(&mut client, command, style).await?;
+    let left = match answer["id"].as_str() {
+        Some(id) if is_message => Left::Message(id.to_owned()),
+        _ if is_write => Left::Write(client.metadata().clone()),
+        _ => return Ok(()),
+    };
+    let Some(wait) = wait else {
+        if timeout(ROUND, neighbours(&mut client)).await.is_ok_and(|all| all.is_empty()) {
+            warn(
+                "peer",
+                "no other peer has it yet, because this peer has no neighbour; --wait DUR waits for one",
+            );
+        }
+        return Ok(());
+    };
+    let confirmed = async {
+        while !timeout(ROUND, is_elsewhere(&mut client, &left)).await.unwrap_or(Ok(false))? {
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    };
+    timeout(wait, confirmed).await.unwrap_or_else(|_| {
+        let text = format!(
+            "no other peer has it after {wait:?}; it is not taken back, and spreads once this peer reaches others"
+        );
+        Err(Failure { text, is_mistake: false })
+    })
+}
+
+/// Empty also if the peer does not know its members yet.
+async fn neighbours(client: &mut Client) -> Vec<String> {
+    let mut list =
+        client.ask("GET", "/members?former=false", &Value::Null).await.unwrap_or_default();
+    let all = list.get_mut("neighbours").map(Value::take).unwrap_or_default();
+    serde_json::from_value(all).unwrap_or_default()
+}
+
+/// Whether a neighbour says that it has the write or the message.
+async fn is_elsewhere(client: &mut Client, left: &Left) -> Result<bool, Failure> {
+    let mut asking = Tasks::new();
+    for neighbour in neighbours(client).await.into_iter().take(MAX_ASKED) {
+        asking.spawn(has(client.clone(), neighbour, left.clone()));
+    }
+    while let Some(Ok(answer)) = asking.join_next().await {
+        match answer {
+            Ok(true) => return Ok(true),
+            Err(error) if error.status() == Some(400) => return Err(failure_of(&error)),
+            _ => {}
+        }
+    }
+    Ok(false)
+}
+
+async fn has(mut client: Client, neighbour: String, left: Left) -> Result<bool, ClientError> {
+    let neighbour = crate::client::encoded(&neighbour);
+    match left {
+        Left::Message(id) => {
+            let path = format!("/gossip/{id}/spread?member={neighbour}");
+            Ok(client.ask("GET", &path, &Value::Null).await?["arrivals"].get(0).is_some())
+        }
+        Left::Write(seen) => {
+            let answer = client.ask("GET", &format!("/view/{neighbour}"), &Value::Null).await?;
+            // A name may end with the mark of a single write or of a minimum.
+            let theirs =
+                |name: &str| answer["causal-metadata"][name.split(['#', '^']).next()?].as_u64();
+            let mut writes = seen.as_object().into_iter().flatten();
+            Ok(writes.all(|(name, count)| theirs(name) >= count.as_u64()))
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! How the commands of `lock`, handlers and `answer` run and end, beside `flock` and `timeout`.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::process::ExitStatusExt;
+use std::process::Stdio;
+use std::sync::mpsc;
+
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use nix::pty::openpty;
+
+use super::harness::{Fleet, Member};
+use crate::operator::sandbox::Running;
+use crate::support::process::PEER;
+use crate::support::require::require;
+use crate::support::wait::until;
+
+/// Counts each SIGINT in the file `log`, until there is a file `go`.
+const COUNTS_INTERRUPTS: &str = "sh -c 'trap \"echo int >> log\" INT; echo runs > log; until [ -e go ]; do sleep 0.01; done; rm go'";
+
+fn lock(peer: &Member) -> String {
+    format!("{PEER} --attach {} lock job --wait 20s --", peer.addr)
+}
+
+/// Runs a line of bash at a terminal of its own. Returns the keyboard too.
+fn at_terminal(fleet: &Fleet, line: &str) -> (Running, File) {
+    let pty = openpty(None, None).unwrap();
+    fcntl(&pty.master, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).unwrap();
+    let mut command = fleet.sandbox.sh("exec env --default-signal setsid -c bash -c \"$LINE\"");
+    (Running(command.env("LINE", line).stdin(pty.slave).spawn().unwrap()), pty.master.into())
+}
+
+/// Waits for a pid in this file. Returns a check of whether that process still runs.
+fn process_in(fleet: &Fleet, file: &str) -> impl Fn() -> bool + use<> {
+    let stat = format!("/proc/{}/stat", fleet.until_file(file, |text| text.ends_with('\n')).trim());
+    fs::remove_file(fleet.sandbox.path(file)).unwrap();
+    move || fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+#[test]
+fn scripts_behave_under_lock_as_under_flock_and_timeout() {
+    require!(Program("flock"), Program("bash"), Program("gzip"));
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let script = "rm -f done; $RUN seq 100000 > >(sleep 0.1; gzip > out.gz; touch done)
+        timeout 10 sh -c 'until [ -e done ]; do sleep 0.01; done'; zcat out.gz | tail -n 1
+        echo 'echo plain $1' > plain; chmod +x plain; $RUN ./plain word
+        echo input | $RUN cat; $RUN sh -c 'exit 7'; echo $?
+        $RUN yes | head -n 1; $RUN sh -c 'echo third >&3' 3>&1";
+    for run in ["flock file", "timeout 60", &lock(&peer)] {
+        let mut command = fleet.sandbox.sh("exec bash -c \"$SCRIPT\"");
+        let output =
+            command.envs([("SCRIPT", script), ("RUN", run)]).stdout(Stdio::piped()).output();
+        let printed = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert_eq!(printed, "100000\nplain word\ninput\n7\ny\nthird\n", "{run}");
+    }
+}
+
+#[test]
+fn ctrl_c_ends_a_loop_and_each_interrupt_reaches_the_command_once() {
+    require!(Program("flock"), Program("bash"), Program("setsid"));
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    for run in ["flock file", &lock(&peer)] {
+        let line = format!("for i in 1 2; do {run} sh -c 'echo $$ > pid; exec sleep 60'; done");
+        let (mut shell, mut keyboard) = at_terminal(&fleet, &line);
+        assert!(process_in(&fleet, "pid")());
+        keyboard.write_all(b"\x03").unwrap();
+        assert_eq!(until(run, || shell.0.try_wait().unwrap()).signal(), Some(2), "{run}");
+    }
+    for (input, is_key) in [("", true), ("< /dev/null", true), ("", false)] {
+        let line = format!("exec {} {COUNTS_INTERRUPTS} {input}", lock(&peer));
+        let (mut running, mut keyboard) = at_terminal(&fleet, &line);
+        fleet.until_file("log", |text| text == "runs\n");
+        if is_key {
+            keyboard.write_all(b"\x03").unwrap()
+        } else {
+            running.signal(&["INT"])
+        }
+        fleet.until_file("log", |text| text.contains("int"));
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        fs::write(fleet.sandbox.path("go"), "").unwrap();
+        assert_eq!(running.end().0, Some(0));
+        assert_eq!(fleet.until_file("log", |_| true), "runs\nint\n", "{input} {is_key}");
+    }
+}
+
+#[test]
+fn the_command_of_a_handler_reads_the_terminal_and_ends_with_it() {
+    require!(Program("bash"), Program("setsid"));
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let script = "trap \"\" HUP; head -n 1 /dev/tty > typed; echo $$ > pid; exec sleep 60";
+    let line = format!("exec {PEER} --attach {} on members -- sh -c '{script}'", peer.addr);
+    let (_handler, mut keyboard) = at_terminal(&fleet, &line);
+    keyboard.write_all(b"yes\n").unwrap();
+    let runs = process_in(&fleet, "pid");
+    assert_eq!(fleet.until_file("typed", |_| true), "yes\n");
+    drop(keyboard);
+    until("the command has ended", || (!runs()).then_some(()));
+}
+
+#[test]
+fn a_stopped_or_killed_handler_ends_a_step_under_timeout() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    fs::write(fleet.sandbox.path("step"), "echo $$ > pid; exec sleep 60").unwrap();
+    for signal in ["TERM", "KILL"] {
+        let handler =
+            fleet.handler(&peer, signal, "on members -- sh -c 'timeout 60 sh step; true'");
+        let runs = process_in(&fleet, "pid");
+        handler.signal(&[signal]);
+        until(signal, || (!runs()).then_some(()));
+    }
+}
+
+#[test]
+fn a_handler_that_is_process_1_collects_orphans() {
+    require!(Mounts);
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    // The first run leaves a process behind, and fails. Later ones succeed once that is collected.
+    let script = "[ -e pid ] || { sleep 0.3 & echo $! > pid; exit 1; }; [ ! -e /proc/$(cat pid) ] && echo > gone";
+    let handler = format!("{PEER} --attach {} on members -- sh -c '{script}'", peer.addr);
+    let line = format!("exec unshare --pid --mount-proc --kill-child {handler}");
+    let _handler = Running(fleet.sandbox.sh(&line).spawn().unwrap());
+    fleet.until_file("gone", |_| true);
+}
+
+#[test]
+fn a_background_process_does_not_delay_an_answer() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let _answer = fleet.handler(&peer, "log", "answer run -- sh");
+    let (code, answer, _) =
+        fleet.attach(&peer, "query run 'tail -f c & echo $! > pid; echo up' --timeout 20s");
+    let pid = fleet.until_file("pid", |_| true);
+    fleet.sandbox.sh(&format!("kill {pid}")).status().unwrap();
+    assert!(code == 0 && answer.contains(": up\n"), "{answer}");
+}
+
+#[test]
+fn the_end_of_a_proxy_frees_the_name_only_after_the_command() {
+    let fleet = Fleet::new();
+    let (peer, proxy) = (fleet.start(""), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (to, via, (opened, sockets)) = (peer.addr, proxy.local_addr().unwrap(), mpsc::channel());
+    std::thread::spawn(move || {
+        for near in proxy.incoming().map(Result::unwrap) {
+            let far = TcpStream::connect(to).unwrap();
+            for ends in [[&near, &far], [&far, &near]] {
+                let [mut from, mut to] = ends.map(|end| end.try_clone().unwrap());
+                opened.send(from.try_clone().unwrap()).unwrap();
+                std::thread::spawn(move || io::copy(&mut from, &mut to));
+            }
+        }
+    });
+    let script = "trap \"\" TERM; echo $$ > pid; exec sleep 60";
+    let line =
+        format!("exec {PEER} --attach {via} lock job --wait 20s --lease 2s -- sh -c '{script}'");
+    let mut first = Running(fleet.sandbox.sh(&line).spawn().unwrap());
+    let runs = process_in(&fleet, "pid");
+    sockets.try_iter().for_each(|socket| _ = socket.shutdown(Shutdown::Both));
+    assert_eq!(peer.ask("PUT /claims/job?wait=20s", &serde_json::Value::Null).0, 200);
+    assert!(!runs());
+    assert_eq!(first.end().0, Some(1));
+}
