@@ -19,7 +19,7 @@ tests:
         alertname: RumormillMissedMessages
         exp_alerts:
           - exp_labels: { severity: warning, instance: p }
-            exp_annotations: { summary: "peer p was too slow for some messages" }
+            exp_annotations: { summary: "peer p was too slow or too long away for some messages" }
       - eval_time: 2m
         alertname: RumormillNoQuorum
         exp_alerts: []
