@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::exit_reason::ExitReason;
 use super::supervisor::{CHECK, Guard, RARE_CHECK, Rules, exit_with, guard_command};
 use crate::config::fleet_args::{EVENT_VARIABLE, Program};
-use crate::os::{Descendants, Signal, SignalListener, has_terminal, is_runnable, start_guard};
+use crate::os::{Descendants, Signal, SignalListener, is_runnable, start_guard};
 
 /// The first argument of a job's guard. Its parent, its grace in seconds and the command follow.
 pub(super) const GUARD_FLAG: &str = "--guard-job";
@@ -137,8 +137,6 @@ pub(super) fn guard(args: &[OsString]) -> Result<(), ExitReason> {
     let rules = Rules {
         grace: Duration::from_secs(grace.unsigned_abs().into()),
         passes_signals: false,
-        // In a group of its own, a script's `kill 0` does not end the handler.
-        shares_group: has_terminal(),
         linger: LINGER,
         ends_leftovers: false,
     };

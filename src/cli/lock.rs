@@ -93,13 +93,7 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
         code = guard.cancelled() => return Ok(code),
     };
     guard.parent.pass_on(&socket)?;
-    let rules = Rules {
-        grace: GRACE,
-        passes_signals: true,
-        shares_group: true,
-        linger: LINGER,
-        ends_leftovers: true,
-    };
+    let rules = Rules { grace: GRACE, passes_signals: true, linger: LINGER, ends_leftovers: true };
     let variables = [(CLAIM_TOKEN, grant.token.to_string())];
     let End { code, was_revoked } = guard.run(&args.command, &variables, &rules, &mut grant).await;
     // A time to live keeps the name without this process, but only for as long as a lease.

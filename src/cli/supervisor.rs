@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::exit_reason::{ExitReason, warn};
 use crate::clock::Clock;
-use crate::os::{GuardedParent, SIGNALS_CHILD_END, Signal, SignalListener};
+use crate::os::{GuardedParent, SIGNALS_CHILD_END, Signal, SignalListener, has_terminal};
 
 /// Interval at which a guard checks its deadlines and its parent. A timer would not count the time
 /// for which the machine sleeps.
@@ -33,8 +33,6 @@ pub(super) struct Rules {
     pub grace: Duration,
     /// Whether a signal is passed on to the command. Otherwise it ends all processes.
     pub passes_signals: bool,
-    /// Whether the command joins the parent's process group, where it can use the terminal.
-    pub shares_group: bool,
     /// Time in which the processes that the command leaves behind may end by themselves.
     pub linger: Duration,
     /// Whether they are ended after that time. Otherwise they go on.
@@ -130,7 +128,9 @@ impl Guard {
         };
         let mut command = Command::new(program);
         command.args(arguments).envs(variables.iter().cloned());
-        let mut running = match self.parent.spawn(&mut command, rules.shares_group) {
+        // Only a terminal needs the command in the parent's process group. Elsewhere the end of the command
+        // could orphan that group, and the system would send it SIGHUP if one of its processes is stopped.
+        let mut running = match self.parent.spawn(&mut command, has_terminal()) {
             Ok(running) => running,
             Err(error) => {
                 warn("peer", &format!("cannot run {}: {error}", program.display()));

@@ -40,20 +40,21 @@ fn process_in(fleet: &Fleet, file: &str) -> impl Fn() -> bool + use<> {
 
 #[test]
 fn scripts_behave_under_lock_as_under_flock_and_timeout() {
-    require!(Program("flock"), Program("bash"), Program("gzip"));
+    require!(Program("flock"), Program("bash"), Program("gzip"), Program("setsid"));
     let fleet = Fleet::new();
     let peer = fleet.start("");
     let script = "rm -f done; $RUN seq 100000 > >(sleep 0.1; gzip > out.gz; touch done)
         timeout 10 sh -c 'until [ -e done ]; do sleep 0.01; done'; zcat out.gz | tail -n 1
         echo 'echo plain $1' > plain; chmod +x plain; $RUN ./plain word
         echo input | $RUN cat; $RUN sh -c 'exit 7'; echo $?
+        sleep 60 & kill -STOP $!; $RUN sleep 0.05; sleep 0.05; kill -9 $!; wait $!; echo $?
         $RUN yes | head -n 1; $RUN sh -c 'echo third >&3' 3>&1";
     for run in ["flock file", "timeout 60", &lock(&peer)] {
-        let mut command = fleet.sandbox.sh("exec bash -c \"$SCRIPT\"");
+        let mut command = fleet.sandbox.sh("exec setsid bash -c \"$SCRIPT\"");
         let output =
             command.envs([("SCRIPT", script), ("RUN", run)]).stdout(Stdio::piped()).output();
         let printed = String::from_utf8(output.unwrap().stdout).unwrap();
-        assert_eq!(printed, "100000\nplain word\ninput\n7\ny\nthird\n", "{run}");
+        assert_eq!(printed, "100000\nplain word\ninput\n7\n137\ny\nthird\n", "{run}");
     }
 }
 
