@@ -25,9 +25,13 @@ fn waiters_leave_room_for_the_health_check_and_the_renewal() {
     let peer = fleet.start("");
     let token = &peer.ask("PUT /claims/job?ttl=1m&wait=10s", &json!(null)).1["token"];
     let wait = |_| open(peer.addr, "PUT /claims/job?wait=1m&hold=connection", "*/*");
-    let waiters: Vec<_> = (0..520).map(wait).collect();
+    let mut waiters: Vec<_> = (0..520).map(wait).collect();
     let one_more = || peer.ask("POST /queries/any", &json!(null)).0;
-    until("a long request is refused", || (one_more() == 503).then_some(()));
+    until("a long request is refused", || {
+        // The last query may have had a place while the other waiters were refused.
+        waiters.push(wait(0));
+        (one_more() == 503).then_some(())
+    });
     assert_eq!(
         send(peer.addr, "GET /health", &["Host: localhost"], b"", TIMEOUT).unwrap().status,
         200
