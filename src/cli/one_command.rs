@@ -19,7 +19,7 @@ const ROUND: Duration = Duration::from_secs(2);
 /// Maximum number of neighbours that are asked in one round.
 const MAX_ASKED: usize = 16;
 
-/// What a command has left at its peer.
+/// The write or the message that another peer has to confirm.
 #[derive(Clone)]
 enum Left {
     /// The client's metadata after the write.

@@ -39,7 +39,7 @@ pub(super) struct Rules {
     pub ends_leftovers: bool,
 }
 
-/// What a command needs in order to go on.
+/// A condition for a command to go on, such as a lock.
 pub(super) trait Permit {
     /// The signal that all processes have to get now, if the permit runs out.
     fn check(&mut self) -> Option<Signal> {

@@ -1,5 +1,4 @@
-//! What happens to a stream of events beyond its route: it waits out a 503, and it ends soon after its
-//! client has gone.
+//! A stream of events waits out a 503 of its route. It ends soon after its client has gone.
 //!
 //! A browser's `EventSource` connects again after a lost stream, but gives up for good at a 503. So a
 //! request that accepts only events gets an open stream at once, and its route is tried until it serves.
