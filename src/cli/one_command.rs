@@ -50,7 +50,7 @@ pub(super) async fn run(
         _ => return Ok(()),
     };
     let Some(wait) = wait else {
-        if timeout(ROUND, neighbours(&mut client)).await.is_ok_and(|all| all.is_empty()) {
+        if timeout(ROUND, neighbours(&mut client)).await == Ok(Some(Vec::new())) {
             warn(
                 "peer",
                 "no other peer has it yet, because this peer has no neighbour; --wait DUR waits for one",
@@ -72,18 +72,17 @@ pub(super) async fn run(
     })
 }
 
-/// Empty also if the peer does not know its members yet.
-async fn neighbours(client: &mut Client) -> Vec<String> {
-    let mut list =
-        client.ask("GET", "/members?former=false", &Value::Null).await.unwrap_or_default();
-    let all = list.get_mut("neighbours").map(Value::take).unwrap_or_default();
-    serde_json::from_value(all).unwrap_or_default()
+/// None if the peer does not answer. A peer has links before it knows its members.
+async fn neighbours(client: &mut Client) -> Option<Vec<String>> {
+    let answer = client.ask("GET", "/links", &Value::Null).await.ok()?;
+    let links = answer["links"].as_array()?.iter();
+    links.map(|link| link["address"].as_str().map(str::to_owned)).collect()
 }
 
 /// Whether a neighbour says that it has the write or the message.
 async fn is_elsewhere(client: &mut Client, left: &Left) -> Result<bool, Failure> {
     let mut asking = Tasks::new();
-    for neighbour in neighbours(client).await.into_iter().take(MAX_ASKED) {
+    for neighbour in neighbours(client).await.into_iter().flatten().take(MAX_ASKED) {
         asking.spawn(has(client.clone(), neighbour, left.clone()));
     }
     while let Some(Ok(answer)) = asking.join_next().await {
