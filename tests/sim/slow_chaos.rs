@@ -256,6 +256,12 @@ fn run(number: u64) -> (Tally, Vec<String>) {
     (world.tally, broken)
 }
 
+/// In this run a slow peer requests a message that all its announcers have dropped.
+#[test]
+fn a_request_for_a_dropped_message_does_not_hold_back_the_report_of_a_gap() {
+    assert_eq!(run(2_952).1, Vec::<String>::new());
+}
+
 #[test]
 fn networks_with_limited_links_lose_no_accepted_message() {
     let numbers = numbers(QUICK_RUNS, DEEP_RUNS);

@@ -54,6 +54,7 @@ impl Plumtree {
             Signal::Fetching(tag, number) => self.on_fetching(turn.now, conn, tag, number),
             Signal::Evicted(evicted) => {
                 let tag = tag(&evicted.origin, evicted.life);
+                self.remove_announcer(turn.now, conn, tag, evicted.floor);
                 if let Some(at) = self.missed.note_evicted(turn.now, &self.list, tag, evicted)? {
                     self.timers.set_if_unset(PlumtreeTimer::Missed(tag), at);
                 }
@@ -99,6 +100,7 @@ impl Plumtree {
             return Err(Breach);
         }
         let (now, positions) = (turn.now, self.positions_of(tag, runs));
+        self.remove_announcer(now, conn, *tag, offer.floor);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         positions.into_iter().for_each(|position| link.known.set(position));
         if !link.is_fetching(now) {

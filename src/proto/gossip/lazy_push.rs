@@ -16,6 +16,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::signal::Signal;
 use crate::proto::message::{Breach, Broadcast, Runs, Tag};
 
 /// Number of round trips for which a peer waits for an announced message before it requests it. The
@@ -123,6 +124,21 @@ impl Plumtree {
             && !announcers.contains(&conn)
         {
             announcers.push(conn);
+        }
+    }
+
+    /// Records that a neighbour has dropped the messages of an origin below `floor`. Those that were
+    /// requested from it are requested from their next announcers at once.
+    pub(super) fn remove_announcer(&mut self, now: Time, conn: Conn, tag: Tag, floor: u64) {
+        let dropped = self.missing.range((tag, 0)..(tag, floor)).map(|(name, _)| *name);
+        for name in dropped.collect::<Vec<_>>() {
+            let Some(missing) = self.missing.get_mut(&name) else { continue };
+            let Some(at) = missing.announcers.iter().position(|it| *it == conn) else { continue };
+            missing.announcers.remove(at);
+            missing.requests -= usize::from(at < missing.requests);
+            if missing.source.is_some_and(|(source, _)| source == conn) {
+                self.timers.set(PlumtreeTimer::Request(name.0, name.1), now);
+            }
         }
     }
 
@@ -272,6 +288,12 @@ impl Plumtree {
                 turn.over_limit_times(Limit::Gone, peer, self.count_dropped_own(runs));
             }
             let Some(index) = self.list.by_tag(tag) else { continue };
+            if runs.first().is_some_and(|(first, _)| *first < self.list.floor_of(index))
+                && self.uplink.has(conn)
+                && let Some(evicted) = self.list.evicted_of(turn.now, index)
+            {
+                turn.send(conn, Signal::Evicted(evicted));
+            }
             for (first, many) in runs {
                 let room = MAX_SCANNED - positions.len();
                 positions.extend(self.list.positions_in(index, *first, *many).take(room));

@@ -367,10 +367,18 @@ impl MessageList {
 
     /// The messages that were dropped for lack of room, and would not be too old yet.
     pub(super) fn evicted(&self, now: Time) -> impl Iterator<Item = Evicted> {
-        self.origins.iter().filter_map(move |(index, origin)| {
-            let groups = Some(origin.evictions.groups(now)).filter(|groups| !groups.is_empty())?;
-            let floor = self.floor_of(index);
-            Some(Evicted { origin: origin.addr, life: origin.life, floor, groups })
+        self.origins.iter().filter_map(move |(index, _)| self.evicted_of(now, index))
+    }
+
+    /// Those of the origin with this index.
+    pub(super) fn evicted_of(&self, now: Time, index: usize) -> Option<Evicted> {
+        let origin = self.origin(index)?;
+        let groups = Some(origin.evictions.groups(now)).filter(|groups| !groups.is_empty())?;
+        Some(Evicted {
+            origin: origin.addr,
+            life: origin.life,
+            floor: self.floor_of(index),
+            groups,
         })
     }
 

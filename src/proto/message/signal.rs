@@ -26,7 +26,8 @@ pub enum Signal {
     Answer(Answer),
     /// The sender has requested this message from another neighbour, and needs no offer of it.
     Fetching(Tag, u64),
-    /// Sent at the start of a link, for each origin whose messages the sender had no room for.
+    /// Sent at the start of a link, for each origin whose messages the sender had no room for. It is also
+    /// the answer to a request for such a message.
     Evicted(Evicted),
 }
 
