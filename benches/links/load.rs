@@ -8,8 +8,12 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::ledger::{Inbox, payload};
-use super::scenarios::{COPIES, DELIVERED, Load, OTHERS_COPIES, P99, SLOW_TIME, Scenario, TIME};
-use super::spaces::{Space, Traffic, traffic};
+use super::router::Router;
+use super::scenarios::{
+    CLAIM_TIME, COPIES, CROSSINGS, DELIVERED, DIRECT_TIMES, GRANTED, Load, OTHERS_COPIES,
+    OWN_REGION, P99, READY, SLOW_TIME, Scenario, TIME,
+};
+use super::spaces::{ROUTER, Space, Traffic, traffic};
 
 /// Interval at which a run checks for progress.
 pub const POLL: Duration = Duration::from_millis(20);
@@ -17,6 +21,8 @@ pub const POLL: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_millis(5);
 /// Time for an overlay to settle, before the warm-up and after it.
 const SETTLING: Duration = Duration::from_secs(1);
+/// The same over distance, for libraries that learn who is near.
+const SETTLING_APART: Duration = Duration::from_secs(4);
 /// Interval of the warm-up, in which each peer publishes one short message, so that trees form.
 const WARM_UP_PACE: Duration = Duration::from_millis(50);
 /// Time without a delivery after which the missing messages of a burst or a stream count as lost.
@@ -67,6 +73,11 @@ pub trait Node: Send + Sync + 'static {
     fn write(&self, _payload: Vec<u8>) -> impl Future<Output = ()> + Send {
         async { panic!("this library has no store") }
     }
+
+    /// Claims a name without waiting for another holder. Returns whether it was granted.
+    fn claim(&self, _name: String) -> impl Future<Output = bool> + Send {
+        async { panic!("this library has no locks") }
+    }
 }
 
 pub fn is_debugging() -> bool {
@@ -101,6 +112,10 @@ pub async fn run<L: Library>(library: L, scenario: Scenario, publisher: usize) -
     let nodes = run.prepare(&library).await;
 
     library.reset_counts().await;
+    if scenario.load == Load::Claims {
+        return [run.claims(&library).await, library.counts().await].concat();
+    }
+    let crossed_before = ROUTER.get().map_or(0, Router::crossed);
     let (before, cpu_before, start) = (traffic(&run.spaces), cpu_time(), Instant::now());
     let mut newcomer = None;
     let load = async {
@@ -129,6 +144,11 @@ pub async fn run<L: Library>(library: L, scenario: Scenario, publisher: usize) -
     let mut figures = run.deliveries(start, accepted_after);
     figures.extend(run.copies(start, &used.collect::<Vec<_>>()));
     figures.extend(library.counts().await);
+    if let Some(router) = ROUTER.get() {
+        let crossed = (router.crossed() - crossed_before) as f64;
+        figures.push((CROSSINGS, crossed / (scenario.count * scenario.bytes) as f64));
+        figures.extend(run.times_over_distance(router, start).await);
+    }
     figures.push(("processor time, % of one core", 100.0 * cpu_share));
     figures
 }
@@ -164,12 +184,13 @@ impl Run {
     /// Starts the peers one after another, warms them up, and limits their links.
     async fn prepare<L: Library>(&self, library: &Arc<L>) -> Vec<Arc<L::Node>> {
         let Scenario { peers, load, count, bytes, .. } = self.scenario;
+        let settling = if ROUTER.get().is_some() { SETTLING_APART } else { SETTLING };
         // The stores that a new replica fetches from are filled before the links are limited.
         if load != Load::Join {
             self.limit_links().await;
         }
         let mut nodes = Vec::new();
-        for peer in 0..peers - usize::from(load == Load::Join) {
+        for peer in 0..peers - usize::from(matches!(load, Load::Join | Load::Claims)) {
             let node = self.start(library, peer).await;
             until(async || node.has_joined().await).await;
             nodes.push(node);
@@ -177,7 +198,7 @@ impl Run {
         for node in &nodes {
             until(async || node.is_linked().await).await;
         }
-        sleep(SETTLING).await;
+        sleep(settling).await;
         for (peer, node) in nodes.iter().enumerate() {
             node.publish(payload(count + peer, 128)).await;
             sleep(WARM_UP_PACE).await;
@@ -192,12 +213,12 @@ impl Run {
             self.until_idle().await;
             self.limit_links().await;
         }
-        sleep(SETTLING).await;
+        sleep(settling).await;
         nodes
     }
 
     async fn limit_links(&self) {
-        for (peer, space) in self.spaces.iter().enumerate() {
+        for (peer, space) in self.spaces.iter().enumerate().filter(|_| ROUTER.get().is_none()) {
             let slow = self.scenario.slow.filter(|slow| slow.peer == peer);
             space.limit(slow.map_or(self.scenario.mbit, |slow| slow.mbit)).await;
         }
@@ -289,7 +310,9 @@ impl Run {
             }
             let seconds = self.last_delivery(start, &receivers);
             figures.push(("last delivery, s", seconds));
-            figures.push((TIME, seconds / scenario.link_time(scenario.mbit)));
+            if scenario.distance.is_none() {
+                figures.push((TIME, seconds / scenario.link_time(scenario.mbit)));
+            }
         }
         if let Some(slow) = scenario.slow {
             figures.push(("slow member: delivered, %", share(&[slow.peer])));
@@ -299,6 +322,41 @@ impl Run {
             }
         }
         figures
+    }
+
+    /// Compares the deliveries with a direct transfer, which it makes now.
+    async fn times_over_distance(&self, router: &Router, start: Instant) -> Figures {
+        let path = |from: &Space, to: &Space| router.path(from.number, to.number);
+        let pairs =
+            self.spaces.iter().flat_map(|from| self.spaces.iter().map(move |to| (from, to)));
+        let (from, to) = pairs.max_by_key(|(from, to)| path(from, to).delay).unwrap();
+        let direct = from.transfer_time(to, self.scenario.count * self.scenario.bytes).await;
+        let (receivers, publisher) = (self.receivers(), &self.spaces[self.publisher]);
+        let own = receivers.iter().filter(|it| !path(publisher, &self.spaces[**it]).leaves_region);
+        vec![
+            ("direct time, s", direct.as_secs_f64()),
+            (DIRECT_TIMES, self.last_delivery(start, &receivers) / direct.as_secs_f64()),
+            (OWN_REGION, 1e3 * median(own.map(|peer| self.last_delivery(start, &[*peer])))),
+        ]
+    }
+
+    /// Starts the newest peer, and lets it claim free names.
+    async fn claims<L: Library>(&self, library: &Arc<L>) -> Figures {
+        let (newest, start) = (self.scenario.peers - 1, Instant::now());
+        let node = self.start(library, newest).await;
+        if timeout(LOAD_LIMIT, until(async || node.has_joined().await)).await.is_err() {
+            return vec![(READY, f64::INFINITY)];
+        }
+        let (ready, mut times) = (start.elapsed().as_secs_f64(), Vec::new());
+        let round_trip = 2 * ROUTER.get().unwrap().path(1, self.spaces[newest].number).delay;
+        for number in 0..self.scenario.count {
+            let start = Instant::now();
+            if node.claim(number.to_string()).await {
+                times.push(start.elapsed().div_duration_f64(round_trip));
+            }
+        }
+        let granted = 100.0 * times.len() as f64 / self.scenario.count as f64;
+        vec![(READY, ready), (GRANTED, granted), (CLAIM_TIME, median(times.into_iter()))]
     }
 
     /// The figures of the interface counters.
@@ -326,6 +384,12 @@ impl Run {
             ("most sent by one peer, copies of the load", copies(sent.max().unwrap(), count)),
         ]
     }
+}
+
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
 /// The processor time of this process.

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rumormill::logging::Sink;
 use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::claims::{ClaimRequest, DEFAULT_LEASE};
 use rumormill::proto::message::Role;
 use rumormill::proto::peer::PeerMachine;
 use rumormill::{
@@ -195,7 +197,8 @@ impl Node for Peer {
     }
 
     async fn is_linked(&self) -> bool {
-        self.status().await.unwrap().neighbours.len() >= 3
+        let status = self.status().await.unwrap();
+        status.neighbours.len() >= (status.members.len() - 1).min(3)
     }
 
     async fn publish(&self, payload: Vec<u8>) -> bool {
@@ -204,6 +207,12 @@ impl Node for Peer {
             Err(PublishError::Busy) => false,
             Err(error) => panic!("{error}"),
         }
+    }
+
+    async fn claim(&self, name: String) -> bool {
+        let request =
+            ClaimRequest { name: name.into(), lease: DEFAULT_LEASE, wait: Duration::ZERO };
+        self.claim_with(request).await.inspect_err(|error| eprintln!("{error}")).is_ok()
     }
 
     async fn write(&self, payload: Vec<u8>) {

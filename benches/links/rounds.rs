@@ -4,8 +4,9 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use super::load::Figures;
-use super::scenarios::Scenario;
-use super::spaces::{self, BUCKET};
+use super::router::Router;
+use super::scenarios::{Distance, Scenario};
+use super::spaces::{self, BUCKET, ROUTER};
 
 /// The default number of rounds: one for each publisher.
 const ROUNDS: usize = 3;
@@ -36,9 +37,13 @@ pub fn main(
         ["run", contestant, scenario, round, links] => {
             let contestant = contestants.iter().find(|one| one.name == *contestant).unwrap();
             let mut scenario = *scenarios.iter().find(|one| one.name == *scenario).unwrap();
-            let publisher = scenario.publisher(round.parse().unwrap());
+            let round = round.parse().unwrap();
+            let publisher = scenario.publisher(round);
             scenario.slow = scenario.slow.filter(|_| *links != "equal");
             spaces::make_bridge().unwrap();
+            if scenario.distance.is_some() {
+                ROUTER.get_or_init(|| Router::new(move |from, to| scenario.path(round, from, to)));
+            }
             for (name, value) in (contestant.run)(scenario, publisher) {
                 println!("{name}\t{value}");
             }
@@ -85,9 +90,16 @@ pub fn block_on(run: impl Future<Output = Figures>) -> Figures {
 }
 
 fn title(scenario: &Scenario) -> String {
-    let Scenario { name, title, peers, mbit, slow, .. } = scenario;
+    let Scenario { name, title, peers, mbit, slow, distance, .. } = scenario;
     let slow = slow.map(|slow| format!(", but peer {} at {}", slow.peer, slow.mbit));
-    format!("{name}: {title}; {peers} peers at {mbit} Mbit/s{}", slow.unwrap_or_default())
+    let links = match distance {
+        None => format!("at {mbit} Mbit/s{}", slow.unwrap_or_default()),
+        Some(Distance::Regions) => "in three regions".to_owned(),
+        Some(Distance::OnePeer(round_trip, loss)) => {
+            format!("of which one has a round trip of {round_trip:?} and {} % loss", loss * 100.0)
+        }
+    };
+    format!("{name}: {title}; {peers} peers {links}")
 }
 
 /// Runs a scenario with the contestants in turns, and prints its table. Returns false if a run

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::router::Path;
+
 // The names of the figures that have goals.
 pub const DELIVERED: &str = "delivered, % of accepted";
 pub const TIME: &str = "last delivery, link times";
@@ -12,6 +14,16 @@ pub const SLOW_TIME: &str = "slow member: last delivery, its link times";
 pub const SUSPICIONS: &str = "suspicions";
 pub const CLOCK_WARNINGS: &str = "clock warnings";
 pub const QUEUE_FULL: &str = "links closed for a full queue";
+pub const DIRECT_TIMES: &str = "last delivery, direct times";
+pub const OWN_REGION: &str = "publisher's region, median, ms";
+pub const CROSSINGS: &str = "copies between regions";
+pub const READY: &str = "ready after, s";
+pub const GRANTED: &str = "claims granted, %";
+pub const CLAIM_TIME: &str = "a free name, median, round trips";
+
+/// Microseconds one way within and between three regions.
+const REGIONS: [[u64; 3]; 3] =
+    [[500, 40_000, 75_000], [40_000, 500, 110_000], [75_000, 110_000, 500]];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Load {
@@ -23,6 +35,17 @@ pub enum Load {
     Writes,
     /// The newest peer starts when the others have all payloads in their stores.
     Join,
+    /// The newest peer starts after the others, and claims one free name after another.
+    Claims,
+}
+
+/// How far apart the nodes are.
+#[derive(Clone, Copy)]
+pub enum Distance {
+    /// The nodes are spread over [`REGIONS`] in turn.
+    Regions,
+    /// The newest peer has this round trip to all others, and loses this share of packets each way.
+    OnePeer(Duration, f64),
 }
 
 /// A member with a slower link than the others. It never publishes.
@@ -43,6 +66,8 @@ pub struct Scenario {
     /// The rate of a peer's link in each direction, in Mbit/s.
     pub mbit: f64,
     pub slow: Option<Slow>,
+    /// With a distance, no rate is limited.
+    pub distance: Option<Distance>,
     pub load: Load,
     /// The number of payloads.
     pub count: usize,
@@ -60,6 +85,23 @@ impl Scenario {
         peer + usize::from(self.slow.is_some_and(|slow| slow.peer == peer))
     }
 
+    /// The way between two hosts, by the last bytes of their addresses. The oldest peer is in another
+    /// region in each round, and so is the publisher.
+    pub fn path(&self, round: usize, from: u8, to: u8) -> Path {
+        let [from, to] = [from, to].map(|host| usize::from(host) - 1);
+        match self.distance {
+            Some(Distance::Regions) => {
+                let [from, to] = [from, to].map(|host| (host + 2 * round) % REGIONS.len());
+                let delay = Duration::from_micros(REGIONS[from][to]);
+                Path { delay, loss: 0.0, leaves_region: from != to }
+            }
+            Some(Distance::OnePeer(round_trip, loss)) if [from, to].contains(&(self.peers - 1)) => {
+                Path { delay: round_trip / 2, loss, leaves_region: true }
+            }
+            _ => Path { delay: Duration::ZERO, loss: 0.0, leaves_region: false },
+        }
+    }
+
     /// The seconds that all payloads take on a link with this rate.
     pub fn link_time(&self, mbit: f64) -> f64 {
         (self.count * self.bytes * 8) as f64 / (mbit * 1e6)
@@ -72,6 +114,7 @@ const FLOOD: Scenario = Scenario {
     peers: 10,
     mbit: 50.0,
     slow: None,
+    distance: None,
     load: Load::Burst,
     count: 200,
     bytes: 250_000,
@@ -95,10 +138,11 @@ const STREAM: Scenario = Scenario {
     peers: 20,
     mbit: 10.0,
     slow: None,
+    distance: None,
     load: Load::Stream(Duration::from_micros(51_200)),
     count: 156,
     bytes: 16_000,
-    goals: &[(P99, "300"), (COPIES, "1.2")],
+    goals: &[(P99, "150"), (COPIES, "1.2")],
 };
 
 /// It lasts longer than the suspect timeout, so that suspicions can arise.
@@ -122,17 +166,62 @@ const WRITES: Scenario = Scenario {
     peers: 20,
     mbit: 40.0,
     slow: None,
+    distance: None,
     load: Load::Writes,
     count: 80,
     bytes: 100_000,
     goals: &[(TIME, "6"), (COPIES, "1.3"), (QUEUE_FULL, "0")],
 };
 
-/// The first three need nothing but messages, so `benches/rivals` runs them as well.
-pub const SCENARIOS: [Scenario; 10] = [
+const REGIONS_LARGE: Scenario = Scenario {
+    name: "regions-large",
+    peers: 21,
+    distance: Some(Distance::Regions),
+    goals: &[(DIRECT_TIMES, "1.5"), (CROSSINGS, "5")],
+    ..LARGE
+};
+
+const FREE_NAME: Scenario = Scenario {
+    name: "free-name",
+    title: "30 claims of free names",
+    peers: 4,
+    distance: Some(Distance::OnePeer(Duration::from_millis(100), 0.0)),
+    load: Load::Claims,
+    count: 30,
+    goals: &[(CLAIM_TIME, "2"), (GRANTED, "100")],
+    ..FLOOD
+};
+
+/// Number of the first scenarios, which need nothing but messages. `benches/rivals` runs them as well.
+#[allow(dead_code, reason = "only benches/rivals uses it")]
+pub const FOR_RIVALS: usize = 7;
+
+pub const SCENARIOS: [Scenario; 18] = [
     FLOOD,
     LARGE,
     STREAM,
+    Scenario {
+        name: "regions-flood",
+        title: "2,000 messages of 16 kB, as fast as they are accepted",
+        peers: 9,
+        count: 2_000,
+        bytes: 16_000,
+        ..REGIONS_LARGE
+    },
+    Scenario {
+        name: "regions-small",
+        title: "one message of 128 bytes",
+        bytes: 128,
+        goals: &[(DIRECT_TIMES, "1.5"), (OWN_REGION, "10")],
+        ..REGIONS_LARGE
+    },
+    Scenario {
+        name: "regions-medium",
+        title: "one message of 16 kB",
+        bytes: 16_000,
+        ..REGIONS_LARGE
+    },
+    REGIONS_LARGE,
     Scenario {
         name: "slow-member",
         slow: Some(Slow { peer: 15, mbit: 1.0, is_awaited: true }),
@@ -169,5 +258,29 @@ pub const SCENARIOS: [Scenario; 10] = [
         slow: Some(Slow { peer: 7, mbit: 1.0, is_awaited: false }),
         goals: &[(DELIVERED, "100"), (TIME, "as without")],
         ..FLOOD
+    },
+    Scenario {
+        name: "regions-writes",
+        title: "200 writes of 100 kB",
+        peers: 9,
+        distance: Some(Distance::Regions),
+        count: 200,
+        goals: &[(DIRECT_TIMES, "2"), (CROSSINGS, "5")],
+        ..WRITES
+    },
+    FREE_NAME,
+    Scenario {
+        name: "lossy-peer",
+        distance: Some(Distance::OnePeer(Duration::from_millis(300), 0.02)),
+        goals: &[(GRANTED, "100")],
+        ..FREE_NAME
+    },
+    Scenario {
+        name: "far-peer",
+        title: "3 claims of free names",
+        distance: Some(Distance::OnePeer(Duration::from_millis(1_500), 0.0)),
+        count: 3,
+        goals: &[(READY, "40"), (SUSPICIONS, "0")],
+        ..FREE_NAME
     },
 ];

@@ -1,15 +1,25 @@
-//! Network namespaces on a bridge, each with one thread and a link whose rate can be limited.
+//! Network namespaces with one thread each: on a bridge whose links can be limited, or at a router with delay.
 //!
 //! The namespaces have no names. The kernel removes them when the process ends, however it ends.
 
 use std::fs;
 use std::io::{self, Write};
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, unshare};
+use tappers::{Interface, Tun};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
+use super::router::Router;
 use crate::host::Host;
+
+/// The router of this process. Without one, namespaces are on the bridge.
+pub static ROUTER: OnceLock<Router> = OnceLock::new();
 
 /// The token bucket of each direction of a link, without its rate.
 pub const BUCKET: &str = "burst 16k latency 50ms";
@@ -55,29 +65,36 @@ pub struct Traffic {
 pub struct Space {
     pub host: Host,
     pub ip: IpAddr,
+    pub number: u8,
     /// The bridge's end of the link.
     device: String,
+    /// The file with the interface counters of the namespace.
+    counters: PathBuf,
 }
 
 impl Space {
     /// Makes a namespace with an unlimited link. `number` is the last byte of its address.
     pub async fn new(number: u8) -> Self {
         let (ip, device) = (IpAddr::from([10, 77, 0, number]), format!("v{number}"));
-        let commands = format!(
-            "link add eth0 type veth peer name {device} netns {}
-             addr add {ip}/24 dev eth0
-             link set eth0 up
-             link set lo up",
-            std::process::id()
-        );
+        let veth =
+            format!("link add eth0 type veth peer name {device} netns {}", std::process::id());
         let host = Host::alone();
         let enter = async move {
             unshare(CloneFlags::CLONE_NEWNET)?;
-            batch("ip", &commands)
+            if let Some(router) = ROUTER.get() {
+                router.attach(number, Tun::new_named(Interface::new("eth0")?)?);
+                batch("ip", "link set eth0 txqueuelen 20000")?;
+            } else {
+                batch("ip", &veth)?;
+            }
+            batch("ip", &format!("addr add {ip}/24 dev eth0\nlink set eth0 up\nlink set lo up"))?;
+            fs::read_link("/proc/thread-self")
         };
-        host.run(enter).await.unwrap();
-        batch("ip", &format!("link set {device} master bridge up")).unwrap();
-        Self { host, ip, device }
+        let counters = Path::new("/proc").join(host.run(enter).await.unwrap()).join("net/dev");
+        if ROUTER.get().is_none() {
+            batch("ip", &format!("link set {device} master bridge up")).unwrap();
+        }
+        Self { host, ip, number, device, counters }
     }
 
     /// Limits both directions of the link to this rate in Mbit/s.
@@ -85,17 +102,27 @@ impl Space {
         limit(&self.device, mbit).unwrap();
         self.host.run(async move { limit("eth0", mbit) }).await.unwrap();
     }
+
+    /// The time that this many bytes take to another namespace, over a TCP connection that is open.
+    pub async fn transfer_time(&self, to: &Self, bytes: usize) -> Duration {
+        let listener = to.host.run(TcpListener::bind((to.ip, 0))).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut sender = self.host.run(TcpStream::connect(address)).await.unwrap();
+        let (mut receiver, _) = listener.accept().await.unwrap();
+        sender.set_nodelay(true).unwrap();
+        let (sent, mut received, start) = (vec![0; bytes], vec![0; bytes], Instant::now());
+        tokio::try_join!(sender.write_all(&sent), receiver.read_exact(&mut received)).unwrap();
+        start.elapsed()
+    }
 }
 
 /// The interface counters of these namespaces.
 pub fn traffic(spaces: &[Space]) -> Vec<Traffic> {
-    let devices = fs::read_to_string("/proc/thread-self/net/dev").unwrap();
     let of = |space: &Space| {
-        let name = format!("{}:", space.device);
-        let line = devices.lines().find_map(|line| line.trim().strip_prefix(&name)).unwrap();
+        let devices = fs::read_to_string(&space.counters).unwrap();
+        let line = devices.lines().find_map(|line| line.trim().strip_prefix("eth0:")).unwrap();
         let column = |place| line.split_whitespace().nth(place).unwrap().parse().unwrap();
-        // The bridge's end receives what the node sends.
-        Traffic { sent: column(0), received: column(8) }
+        Traffic { received: column(0), sent: column(8) }
     };
     spaces.iter().map(of).collect()
 }

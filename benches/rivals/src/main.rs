@@ -10,7 +10,7 @@
 //! A message that has not reached every node after 5 s no longer counts as in flight. So a library
 //! that loses messages has fewer deliveries a second, and its run does not fail.
 //!
-//! `-- links [ROUNDS] [SCENARIO...]` runs the first three scenarios of `benches/links` with
+//! `-- links [ROUNDS] [SCENARIO...]` runs the scenarios of `benches/links` for messages with
 //! rumormill, iroh-gossip and gossipsub. That takes root, `ip` and `tc`.
 
 mod chitchat;
@@ -25,6 +25,7 @@ mod links {
     pub mod load;
     pub mod ours;
     pub mod rounds;
+    pub mod router;
     pub mod scenarios;
     pub mod spaces;
 }
@@ -48,7 +49,7 @@ const ROUNDS: usize = 3;
 const USAGE: &str =
     "usage: cargo run --release --manifest-path benches/rivals/Cargo.toml [-- [ROUNDS] [NAME...]]
        NAME is a contestant or a scenario; without any of a kind all of them run. --list shows them.
-       With `-- links [ROUNDS] [SCENARIO...]` the links are limited.";
+       With `-- links [ROUNDS] [SCENARIO...]` the links are limited or long.";
 
 /// Maximum bytes of a rival's message over limited links. It equals the longest payload of
 /// rumormill. The rivals' defaults would refuse the payloads.
@@ -92,7 +93,7 @@ fn main() -> ExitCode {
         ["run", contestant, scenario] => run(contestant, scenario),
         ["links", ..] => {
             let contestants = [links::ours::CONTESTANT, iroh::LIMITED, gossipsub::LIMITED];
-            let scenarios = &links::scenarios::SCENARIOS[..3];
+            let scenarios = &links::scenarios::SCENARIOS[..links::scenarios::FOR_RIVALS];
             return links::rounds::main(&["links"], &args[1..], &contestants, scenarios);
         }
         ["--list"] => {
