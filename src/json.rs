@@ -55,7 +55,6 @@ pub fn seeds(view: &SeedsView) -> Value {
 
 /// Formats a link of a peer, with the number of queued bytes.
 pub fn link(link: &LinkView, waiting: usize) -> Value {
-    let round_trip = link.flow.round_trip.map(|time| time.as_micros().min(u64::MAX.into()) as u64);
     json!({
         "address": link.address,
         "opened_here": link.picked,
@@ -63,9 +62,14 @@ pub fn link(link: &LinkView, waiting: usize) -> Value {
         "pushes": link.flow.pushes,
         "parent": link.flow.parent,
         "congested": link.flow.congested,
-        "round_trip_us": round_trip,
+        "round_trip_us": round_trip(link),
         "waiting_bytes": waiting,
     })
+}
+
+/// The round trip of a link in microseconds, once it is measured.
+pub(crate) fn round_trip(link: &LinkView) -> Option<u64> {
+    link.flow.round_trip.map(|time| time.as_micros().min(u64::MAX.into()) as u64)
 }
 
 pub fn message(message: &MessageView) -> Value {

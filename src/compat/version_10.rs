@@ -56,8 +56,8 @@ pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
         Envelope::Base(message) => return Some(Cow::Borrowed(message)),
         Envelope::Flow(signal) => write_signal(signal)?.into(),
         Envelope::Exchange(step) => write_exchange(step).into(),
-        Envelope::ToVoter { list, message } => write_to_voter(message.clone(), *list).into(),
-        Envelope::ToClaimant(message) => write_to_claimant(message.clone()).into(),
+        Envelope::ToVoter { list, message } => write_to_voter(message.clone(), *list)?.into(),
+        Envelope::ToClaimant(message) => write_to_claimant(message.clone())?.into(),
         Envelope::Members { message, foundings } => {
             write_members(message.clone(), foundings).into()
         }
@@ -143,7 +143,7 @@ fn write_signal(signal: &Signal) -> Option<Broadcast> {
             [head, words_of(wanted), words_of(declined)].concat()
         }
         Signal::Fetching(tag, number) => vec![FETCHING, word(tag), number],
-        Signal::Evicted(_) => return None,
+        Signal::Evicted(_) | Signal::Stream(_) => return None,
     };
     Some(Broadcast::Have(words.into_iter().map(|word| (word.to_be_bytes(), Runs::new())).collect()))
 }
@@ -273,7 +273,7 @@ fn read_line_state(vote: ClaimVote) -> LineState {
     }
 }
 
-fn write_to_voter(message: ToVoter, list: u64) -> Claims {
+fn write_to_voter(message: ToVoter, list: u64) -> Option<Claims> {
     let question = |name, sent, holds, waits| Claims::Request {
         name,
         token: NO_TOKEN,
@@ -283,7 +283,7 @@ fn write_to_voter(message: ToVoter, list: u64) -> Claims {
         waits,
         holds,
     };
-    match message {
+    Some(match message {
         ToVoter::Read { name, number, watches } => question(name, number << 1, true, watches),
         ToVoter::Wait { name, ticket, stands } => question(name, ticket << 1 | 1, false, stands),
         ToVoter::List { number } => Claims::List { request: number },
@@ -292,12 +292,13 @@ fn write_to_voter(message: ToVoter, list: u64) -> Claims {
             Claims::Request { name, token, lease, list, sent, waits, holds }
         }
         ToVoter::Release { name, token, held } => Claims::Release { name, token: token.0, held },
-    }
+        ToVoter::Try(_) => return None,
+    })
 }
 
-fn write_to_claimant(message: ToClaimant) -> Claims {
+fn write_to_claimant(message: ToClaimant) -> Option<Claims> {
     let answer = |name, sent, vote| Claims::Answer { name, token: NO_TOKEN, sent, vote };
-    match message {
+    Some(match message {
         ToClaimant::Report(Report { number, free, last_ticket, votes }) => {
             let row = |ReportedVote { claim, is_renewed }| {
                 let NamedClaim { name, token, holder, lease } = claim;
@@ -328,7 +329,8 @@ fn write_to_claimant(message: ToClaimant) -> Claims {
         ToClaimant::Free { name, place } => Claims::Free { name, place },
         ToClaimant::NoRival { name, number } => answer(name, number << 1, ClaimVote::Low(1)),
         ToClaimant::Unready { name, number } => answer(name, number << 1, ClaimVote::Unready),
-    }
+        ToClaimant::NotFree { .. } => return None,
+    })
 }
 
 // Direct requests. The bits of a number above `CALL_NUMBERS` are the time limit, and a query is a

@@ -187,7 +187,7 @@ pub struct Common {
     )]
     pub http_allow_origin: Vec<Origin>,
 
-    /// Time limit for a liveness probe
+    /// Time limit for a liveness probe. The default grows with the round trip of a long link, and any other value is fixed
     #[arg(long, env = "RUMORMILL_PROBE_TIMEOUT", value_name = "DUR", default_value = "1s", allow_hyphen_values = true, value_parser = values::duration)]
     pub probe_timeout: Duration,
 }

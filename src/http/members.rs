@@ -92,7 +92,12 @@ async fn members(
     if is_for_prometheus {
         return Ok(ok(&members.iter().filter_map(|it| target(it, port.as_deref())).collect()));
     }
-    Ok(ok(&list(&members)))
+    let mut list = list(&members);
+    let links = peer.look(views::links).await?;
+    let listed = links.iter().filter(|link| members.iter().any(|it| it.address == link.address));
+    let round_trips = listed.map(|link| (link.address.to_string(), json!(json::round_trip(link))));
+    list["round_trips_us"] = Value::Object(round_trips.collect());
+    Ok(ok(&list))
 }
 
 fn list(members: &[MemberView]) -> Value {

@@ -67,6 +67,9 @@ kinds! {
     "EarlierRun" Envelope::EarlierRun { .. },
     "Flow::Evicted" Envelope::Flow(Signal::Evicted(_)),
     "Exchange::NoSnapshot" Envelope::Exchange(Exchange::NoSnapshot(_)),
+    "Flow::Stream" Envelope::Flow(Signal::Stream(_)),
+    "ToVoter::Try" Envelope::ToVoter { message: ToVoter::Try(_), .. },
+    "ToClaimant::NotFree" Envelope::ToClaimant(ToClaimant::NotFree { .. }),
 }
 
 fn founding() -> Founding {
@@ -91,10 +94,14 @@ fn of_flow() -> Vec<Envelope> {
     ]
 }
 
+fn vote_request() -> VoteRequest {
+    let (token, lease, sent) = (FencingToken(8), Duration::from_secs(5), Time::from_micros(300));
+    VoteRequest { name: "job".into(), token, lease, sent, holds: true, waits: false }
+}
+
 fn of_claims() -> Vec<Envelope> {
     let name = || Arc::from("job");
     let (token, by, sent) = (FencingToken(8), addr(6001), Time::from_micros(300));
-    let (lease, holds, waits) = (Duration::from_secs(5), true, false);
     let to_voter = |list, message| Envelope::ToVoter { list, message };
     let vote = |is_renewed| {
         let claim = NamedClaim { name: name(), token: 8, holder: Some(by), lease: 4_000 };
@@ -107,10 +114,7 @@ fn of_claims() -> Vec<Envelope> {
         to_voter(2, ToVoter::Read { name: name(), number: 4, watches: true }),
         to_voter(0, ToVoter::List { number: 4 }),
         to_voter(2, ToVoter::Wait { name: name(), ticket: 7, stands: true }),
-        to_voter(
-            2,
-            ToVoter::Request(VoteRequest { name: name(), token, lease, sent, holds, waits }),
-        ),
+        to_voter(2, ToVoter::Request(vote_request())),
         to_voter(0, ToVoter::Release { name: name(), token, held: true }),
         report(None, vec![vote(true), vote(false)]).into(),
         report(Some(name()), Vec::new()).into(),
@@ -153,6 +157,9 @@ pub fn examples() -> Vec<Envelope> {
         })
         .into(),
         Exchange::NoSnapshot(4).into(),
+        Signal::Stream(true).into(),
+        Envelope::ToVoter { list: 2, message: ToVoter::Try(vote_request()) },
+        ToClaimant::NotFree { name: "job".into(), token: FencingToken(8) }.into(),
     ];
     [of_flow(), of_claims(), others].concat()
 }

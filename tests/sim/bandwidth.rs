@@ -41,6 +41,8 @@ pub const FULL_QUEUES: &str = "full queues";
 pub const FULL_QUEUES_OF_READERS: &str = "full queues of reading neighbours";
 /// The tally's name for gossip payloads and values of the store that have crossed a link.
 pub const PAYLOAD_COPIES: &str = "payload copies";
+/// The tally's name for those of [`PAYLOAD_COPIES`] that have left a region.
+pub const CROSSINGS: &str = "copies between regions";
 
 /// The rates of a node's link to the network, in bytes a second.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -395,6 +397,15 @@ impl World {
         match outcome {
             Outcome::Sent(message) => {
                 self.tally.add(PAYLOAD_COPIES, payloads(&message) as u64);
+                let (sender, receiver) = self.nodes_of(side);
+                if self
+                    .conditions
+                    .regions
+                    .as_ref()
+                    .is_some_and(|it| it.of[sender] != it.of[receiver])
+                {
+                    self.tally.add(CROSSINGS, payloads(&message) as u64);
+                }
                 self.propagate(link, 1 - from, message);
             }
             Outcome::Lost(message) => {

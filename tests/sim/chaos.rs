@@ -432,6 +432,12 @@ fn check_runs(rule: Rule, quick: u64, deep: u64) {
     assert!(!must_cover || missing.is_empty(), "never happened in {runs} runs: {missing:?}");
 }
 
+/// In this run a seed hangs between its failed probe and the end of its wait for a ping.
+#[test]
+fn a_seed_that_has_paused_probes_again_before_it_votes() {
+    assert!(run_checked(265, Rule::Seeds, Flaw::None, false).violations.is_empty());
+}
+
 #[test]
 fn one_number_replays_one_run() {
     let runs = quick_or_deep(2, 10);

@@ -439,13 +439,10 @@ fn a_lookup_never_names_a_candidate_that_has_the_vote_of_one_seed() {
     holds_unless(ClaimFlaw::ListsCandidates, |flaw| {
         let (mut world, seeds, peers) = calm_network(0, 2);
         world.plant(flaw);
-        wait(&mut world, peers[0], MINUTE);
-        // The candidate is cut off from two seeds just after its turn.
+        // The candidate is cut off from two seeds just before its try.
         world.trace.in_words();
-        while !world.trace.words().contains("lease: 60s") {
-            world.run_for(Duration::from_micros(100));
-        }
         world.cut_between(1 << peers[0], 1 << seeds[1] | 1 << seeds[2]);
+        wait(&mut world, peers[0], MINUTE);
         world.run_for(Duration::from_millis(100));
         world.crash(peers[0]);
         assert_eq!(world.nodes[seeds[0]].seed().unwrap().claim_counts().0, 1);

@@ -31,6 +31,22 @@ pub fn one_way(from: NodeId, to: NodeId) -> Duration {
     Duration::from_micros(ROUND_TRIPS[from % 10][to % 10] * 500)
 }
 
+/// Up to three regions. Handshakes between their nodes take as many round trips as real ones.
+#[derive(Clone, Debug)]
+pub struct Regions {
+    /// The region of each node.
+    pub of: Vec<usize>,
+    pub one_way: [[Duration; 3]; 3],
+    /// Probability that a message between two regions has to be sent again, which delays the later ones too.
+    pub loss: f64,
+}
+
+impl Regions {
+    pub fn one_way(&self, from: NodeId, to: NodeId) -> Duration {
+        self.one_way[self.of[from]][self.of[to]]
+    }
+}
+
 /// Median times until every peer had a message, over the real overlay and over ideal paths.
 #[derive(Clone, Copy)]
 pub struct Latencies {

@@ -6,7 +6,8 @@
 //!
 //! - [`world`] holds time, the nodes and the queue of events; [`wire`] is its network.
 //! - [`bandwidth`] limits the links of nodes. [`slow_links`] tests the promises over such links, with
-//!   the clients of [`workload`]. [`slow_chaos`] does so in random networks with faults.
+//!   the clients of [`workload`]. [`slow_chaos`] does so in random networks with faults. [`regions`] has the
+//!   promises over distance.
 //! - [`check`] checks the invariants of docs/design/invariants.md at every step; [`settle`] checks a
 //!   network that had time to heal.
 //! - [`watch`] records what `tools/simulate.rs` shows. [`large`] is a network that grows.
@@ -75,6 +76,8 @@ mod partial;
 mod planted;
 mod programs;
 mod queue;
+#[cfg(test)]
+mod regions;
 #[cfg(test)]
 mod restarts;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Random networks with limited links, large payloads and some faults. Afterwards each member has
+//! Random networks with limited links, regions, large payloads and some faults. Afterwards each member has
 //! every accepted message. One that was much slower than the rest, or had a fault of its own, may report
 //! a gap instead.
 
@@ -13,6 +13,7 @@ use rumormill::proto::gossip::MAX_PAYLOAD;
 
 use super::bandwidth::{FULL_QUEUES_OF_READERS, Rates};
 use super::chaos::{for_all, must_cover, numbers, panic_message};
+use super::distance::Regions;
 use super::node::NodeId;
 use super::settle::unsettled_except;
 use super::tally::Tally;
@@ -36,7 +37,8 @@ const LARGEST_VALUE: usize = 300_000;
 const SETTLES_WITHIN: Duration = Duration::from_secs(90);
 
 /// Kinds of events that must occur at least once in all runs together.
-const COVERED: [&str; 10] = [
+const COVERED: [&str; 11] = [
+    "runs in regions",
     "floods",
     "slow peers",
     "runs without seeds",
@@ -65,11 +67,23 @@ struct Run {
     undo: Vec<Undo>,
 }
 
+/// Spreads nodes over three regions that are 10 to 150 ms apart one way.
+fn draw_regions(rng: &mut SmallRng, nodes: usize) -> Regions {
+    let [a, b, c] = [(); 3].map(|()| Duration::from_millis(rng.random_range(10..=150)));
+    let one_way = [[Duration::ZERO, a, b], [a, Duration::ZERO, c], [b, c, Duration::ZERO]];
+    let of = (0..nodes).map(|_| rng.random_range(0..3)).collect();
+    Regions { of, one_way, loss: *[0.0, 0.002, 0.02].choose(rng).unwrap() }
+}
+
 impl Run {
     fn new(number: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(number ^ 0x736c_6f77);
         let seeds = if rng.random_bool(0.6) { 3 } else { 0 };
-        let mut load = Workload::new(number, seeds, rng.random_range(4..=10));
+        let peers = rng.random_range(4..=10);
+        let regions =
+            (number % 5 % 2 == 1).then(|| draw_regions(&mut rng, usize::from(seeds) + peers));
+        let mut load = Workload::apart(number, seeds, peers, regions);
+        load.world.tally.add("runs in regions", u64::from(load.world.conditions.regions.is_some()));
         load.world.tally.add("runs without seeds", u64::from(seeds == 0));
         let latency = *[2, 2, 10, 40].choose(&mut rng).unwrap();
         load.world.conditions.latency.1 = Duration::from_millis(latency);

@@ -31,7 +31,7 @@ const FLOOD_PAYLOAD: usize = 250_000;
 
 /// The greatest value that a figure may have.
 #[derive(Clone, Copy)]
-enum Goal {
+pub enum Goal {
     /// In the median of the numbers.
     Median(f64),
     /// With each number.
@@ -40,13 +40,13 @@ enum Goal {
     None,
 }
 
-type Figure = (&'static str, f64, Goal);
+pub type Figure = (&'static str, f64, Goal);
 
-const ZERO: Goal = Goal::Always(0.0);
+pub const ZERO: Goal = Goal::Always(0.0);
 
 /// Runs a scenario with each number, prints its figures, and asserts their goals and the invariants. The
 /// quick suite makes a third of the runs.
-fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Figure>) + Sync) {
+pub fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Figure>) + Sync) {
     let runs = for_all(numbers(runs.div_ceil(3), runs), |number| {
         let (load, mut figures) = scenario(number);
         load.write_trace(&format!("{}-{number}", name.replace([' ', '/'], "-")));
@@ -92,12 +92,12 @@ fn peers_except(load: &Workload, except: NodeId) -> Vec<NodeId> {
 }
 
 /// Runs until all requests are accepted and these peers have every message.
-fn deliver(load: &mut Workload, peers: &[NodeId]) -> Option<Duration> {
+pub fn deliver(load: &mut Workload, peers: &[NodeId]) -> Option<Duration> {
     load.run_until(NEVER, |load| load.unaccepted() == 0 && load.undelivered(peers) == 0)
 }
 
 /// Runs until all requests are accepted and every replica has `keys` keys.
-fn replicate(load: &mut Workload, keys: usize) -> Option<Duration> {
+pub fn replicate(load: &mut Workload, keys: usize) -> Option<Duration> {
     load.run_until(NEVER, |load| {
         let mut peers = load.peers.iter().filter_map(|id| load.world.nodes[*id].peer());
         load.unaccepted() == 0 && peers.all(|peer| peer.replica().store().keys().len() == keys)
@@ -105,7 +105,7 @@ fn replicate(load: &mut Workload, keys: usize) -> Option<Duration> {
 }
 
 /// A time as a multiple of a unit. It is infinite for an event that never happened.
-fn ratio(time: Option<Duration>, unit: Duration) -> f64 {
+pub fn ratio(time: Option<Duration>, unit: Duration) -> f64 {
     time.map_or(f64::INFINITY, |time| time.div_duration_f64(unit))
 }
 
@@ -117,7 +117,7 @@ fn tallied(load: &Workload, what: &'static str, goal: Goal) -> Figure {
     (what, load.world.tally.get(what) as f64, goal)
 }
 
-fn suspicions(load: &Workload) -> Figure {
+pub fn suspicions(load: &Workload) -> Figure {
     ("suspicions", load.logged("suspected") as f64, ZERO)
 }
 
@@ -150,7 +150,7 @@ fn flood(load: &mut Workload, publisher: NodeId, messages: u32) {
 }
 
 /// Runs until every peer has every message, and returns the figures of that.
-fn deliver_to_all(mut load: Workload) -> (Workload, Vec<Figure>) {
+pub fn deliver_to_all(mut load: Workload) -> (Workload, Vec<Figure>) {
     let peers = load.peers.clone();
     let took = deliver(&mut load, &peers);
     let mut figures = losses(&load, &peers);

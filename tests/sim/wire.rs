@@ -11,10 +11,10 @@ use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::interface::{Input, OpenFailure};
 use rumormill::proto::machine::{Conn, OpenError};
-use rumormill::proto::message::{Answer, Envelope, Greeting, Refusal, Refused, Response};
+use rumormill::proto::message::{Answer, Envelope, Greeting, Purpose, Refusal, Refused, Response};
 
 use super::check::Side;
-use super::distance::one_way;
+use super::distance::{Regions, one_way};
 use super::node::{Kind, NodeId, State};
 use super::world::{Action, World};
 
@@ -27,6 +27,7 @@ pub struct Conditions {
     pub latency: (Duration, Duration),
     /// True if the nodes are all over the world, so that [`one_way`] is added to each latency.
     pub far_apart: bool,
+    pub regions: Option<Regions>,
     pub disk: (Duration, Duration),
     /// Probability that a message is lost.
     pub loss: f64,
@@ -58,6 +59,7 @@ impl Default for Conditions {
         Self {
             latency: (Duration::from_micros(200), Duration::from_millis(2)),
             far_apart: false,
+            regions: None,
             disk: (Duration::from_micros(100), Duration::from_millis(2)),
             loss: 0.0,
             is_orderly: false,
@@ -157,7 +159,9 @@ impl World {
         let (floor, last) = ([never; 2], [never; 2]);
         let (ends, held) = ([caller, callee], Default::default());
         self.links.push(Link { ends, to, floor, last, disorderly: false, held });
-        self.schedule(self.now + within, Action::GiveUp { link });
+        // A probe for a near member has a shorter limit, which far members have to miss.
+        let is_for_near = matches!(&self.nodes[id].kind, Kind::Peer(config) if within < config.detection.probe_timeout);
+        self.schedule(self.now + within, Action::GiveUp { link, is_for_near });
         let target = self.places.get(&to).copied();
         if target.is_some_and(|target| self.conditions.is_cut(id, target))
             || (self.conditions.undialling >> (id % 64)) & 1 == 1
@@ -166,7 +170,10 @@ impl World {
             self.tally.one("lost frames");
             return;
         }
-        let at = self.now + self.travels(id, target.unwrap_or(id));
+        // TCP takes a round trip before the hello, and so do the keys of a link.
+        let before = if self.keyed && hello.purpose != Purpose::Probe { 4 } else { 2 };
+        let trips = if self.conditions.regions.is_some() { before + 1 } else { 1 };
+        let at = (0..trips).fold(self.now, |at, _| at + self.travels(id, target.unwrap_or(id)));
         self.schedule(at, Action::Knock { link, hello });
     }
 
@@ -256,9 +263,13 @@ impl World {
         }
     }
 
-    pub(super) fn give_up(&mut self, link: usize) {
+    pub(super) fn give_up(&mut self, link: usize, is_for_near: bool) {
         if self.links[link].ends[0].phase == Phase::Calling {
-            self.tally.one("dials timed out");
+            self.tally.one(if is_for_near {
+                "members that are not near"
+            } else {
+                "dials timed out"
+            });
             self.dial_failed(link, OpenError::TimedOut.into());
             self.tell_other_end(link, 0);
         }
@@ -513,7 +524,11 @@ impl World {
     /// The latency of a message from one node to another.
     fn travels(&mut self, from: NodeId, to: NodeId) -> Duration {
         let distance = if self.conditions.far_apart { one_way(from, to) } else { Duration::ZERO };
-        distance + self.between(self.conditions.latency)
+        let regions = self.conditions.regions.as_ref();
+        let (apart, loss) = regions.map(|it| (it.one_way(from, to), it.loss)).unwrap_or_default();
+        let is_resent = !apart.is_zero() && self.chance(loss);
+        let resent = if is_resent { RESENT + 2 * apart } else { Duration::ZERO };
+        distance + apart + resent + self.between(self.conditions.latency)
     }
 
     fn crosses(&mut self, link: usize) -> Duration {

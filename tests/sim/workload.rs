@@ -19,6 +19,7 @@ use rumormill::proto::peer::PeerMachine;
 use super::bandwidth::Rates;
 use super::chaos::peer_addr;
 use super::check::Checks;
+use super::distance::Regions;
 use super::node::{Kind, NodeId, seed_addr};
 use super::world::World;
 use crate::support::depth::from_env;
@@ -81,7 +82,14 @@ pub struct Workload {
 impl Workload {
     /// A settled network whose links have no limit yet. The first peer is the oldest.
     pub fn new(number: u64, seeds: u8, peers: usize) -> Self {
+        Self::apart(number, seeds, peers, None)
+    }
+
+    /// As [`Workload::new`], perhaps in several regions. The seeds are the first nodes.
+    pub fn apart(number: u64, seeds: u8, peers: usize, regions: Option<Regions>) -> Self {
         let mut world = World::new(number);
+        let settling = Duration::from_secs(if regions.is_some() { 15 } else { 5 });
+        world.conditions.regions = regions;
         (world.keyed, world.conditions.is_orderly) = (seeds > 0 && number % 2 == 1, true);
         let network = Network::new("simulated", (0..seeds).map(seed_addr));
         let mut checks = Checks::new(network.quorum());
@@ -99,7 +107,7 @@ impl Workload {
             load.add_peer();
             load.world.run_for(Duration::from_millis(20));
         }
-        load.world.run_for(Duration::from_secs(5));
+        load.world.run_for(settling);
         load.world.replies = Some(Vec::new());
         load.world.watch = Some(Box::default());
         if from_env("RUMORMILL_SIM_SEED").is_some() && from_env("RUMORMILL_SIM_RUNS").is_none() {

@@ -50,7 +50,7 @@ pub enum Action {
     /// A reset reaches the caller, because no process listens there.
     Unreachable { link: usize },
     /// The caller's timeout has passed.
-    GiveUp { link: usize },
+    GiveUp { link: usize, is_for_near: bool },
     /// A message reaches an end of a link.
     Frame { link: usize, end: usize, message: Envelope },
     /// A part of a message reaches an end of a link.
@@ -206,7 +206,7 @@ impl World {
             Action::Knock { link, hello } => self.knock(link, hello),
             Action::Answered { link, answer } => self.answered(link, answer),
             Action::Unreachable { link } => self.unreachable(link),
-            Action::GiveUp { link } => self.give_up(link),
+            Action::GiveUp { link, is_for_near } => self.give_up(link, is_for_near),
             Action::Frame { link, end, message } => self.arrive(link, end, message),
             Action::Part { link, end } => self.part_arrives(link, end),
             Action::Transmit => self.transmit(),

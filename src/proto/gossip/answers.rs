@@ -41,6 +41,7 @@ impl Plumtree {
         self.uplink.add(conn);
         match signal {
             Signal::Hello => {}
+            Signal::Stream(is_wanted) => self.uplink.set_stream(conn, is_wanted),
             Signal::Mark { total, served } => {
                 self.end_fetches(turn.now, conn, served);
                 turn.send(conn, Signal::Receipt(total, self.intake(turn.now)));
@@ -70,9 +71,9 @@ impl Plumtree {
         }
     }
 
-    /// Whether requested messages are on their way.
-    pub(crate) fn is_fetching(&self, now: Time) -> bool {
-        self.links.values().any(|link| link.is_fetching(now))
+    /// Whether offered or streamed payloads are on their way.
+    pub(crate) fn is_receiving(&self, now: Time) -> bool {
+        self.links.values().any(|link| link.is_receiving(now))
     }
 
     fn intake(&self, now: Time) -> Intake {
@@ -84,7 +85,10 @@ impl Plumtree {
         let since = firsts.filter_map(|link| Some(link.inflow.fetches.front()?.since)).min();
         let Some(link) = self.links.get_mut(&conn) else { return };
         while let Some(fetch) = link.inflow.end_fetch(now, served) {
-            self.downlink.add(now, since.unwrap_or(now).min(fetch.since), fetch.bytes);
+            // The time of a fetch from another region shows the distance, and not the downlink.
+            if !self.uplink.is_far(conn) {
+                self.downlink.add(now, since.unwrap_or(now).min(fetch.since), fetch.bytes);
+            }
         }
         self.downlink.get().into_iter().for_each(|rate| self.uplink.set_own_rate(rate));
     }
@@ -117,7 +121,9 @@ impl Plumtree {
         let all = usize::try_from(offer.bytes).unwrap_or(usize::MAX).min(2 * MAX_PAYLOAD);
         let (count, offered) = (wanted.len(), wanted.len() + declined.len());
         let fetch = Fetch { serial, since: now, count, bytes: all * count / offered.max(1) };
-        if wanted.first().is_some_and(|first| !self.can_fetch(conn, (*tag, *first), fetch)) {
+        if self.leaves_to_tree(now, conn, *tag, &wanted)
+            || wanted.first().is_some_and(|first| !self.can_fetch(conn, (*tag, *first), fetch))
+        {
             wanted.clear();
         }
         wanted.retain(|number| self.record_fetch(turn, conn, (*tag, *number), serial));

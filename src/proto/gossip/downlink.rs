@@ -5,7 +5,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::message::Tag;
 
 /// Silence of a link after which its fetches are given up, in addition to half the time for which they
 /// have made progress. TCP pauses for a while after it has lost several packets.
@@ -37,6 +39,10 @@ pub(super) struct Inflow {
     pub arriving: Time,
     /// Bytes a second of the last fetch.
     last_rate: Option<u64>,
+    /// Whether this peer has requested a stream.
+    pub is_stream: bool,
+    /// For each origin whose offers are left to the tree: the last number that is awaited, and since when.
+    pub awaited: SortedMap<Tag, (u64, Time)>,
 }
 
 impl Inflow {
@@ -53,6 +59,11 @@ impl Inflow {
     /// Whether this link was so much slower than another one that its sender must be the limit.
     pub fn is_much_slower_than(&self, other: &Self) -> bool {
         self.last_rate.zip(other.last_rate).is_some_and(|(own, other)| own < other / SLOW_SOURCE)
+    }
+
+    /// Whether large payloads of a stream have arrived lately, so that further ones may be on their way.
+    pub fn is_streaming(&self, now: Time, round_trip: Duration) -> bool {
+        self.is_stream && now < self.arriving + FETCH_SILENCE + round_trip
     }
 
     /// Whether the fetches are under way. `last_message` is when a whole message last arrived.

@@ -18,6 +18,7 @@
 mod answers;
 mod anti_entropy;
 pub(crate) mod authenticity;
+pub(crate) mod crossing;
 mod downlink;
 mod hand_over;
 pub mod index;
@@ -34,6 +35,7 @@ pub mod plumtree;
 pub mod reconcile;
 pub mod runs;
 pub(crate) mod uplink;
+mod window;
 
 use std::time::Duration;
 

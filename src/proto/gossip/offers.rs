@@ -15,7 +15,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
-use crate::proto::message::signal::{Answer, Signal};
+use crate::proto::message::signal::{Answer, Offer, Signal};
 use crate::proto::message::{Breach, Runs, Tag};
 
 /// Time after which this peer no longer waits for a neighbour that puts off every offer, in addition to
@@ -31,6 +31,7 @@ const FIRST_COMPARISON: Duration = Duration::from_secs(2);
 impl Plumtree {
     /// Makes the offers for which the uplink has room.
     pub(crate) fn make_offers(&mut self, turn: &mut PeerTurn<'_>) {
+        self.feed_streams(turn);
         while !self.creditors.is_empty() {
             let pause = |conn: &Conn| Some((*conn, self.links.get(conn)?.owed.next_offer_at()));
             let next = self.uplink.next_offer(turn.now, self.creditors.iter().filter_map(pause));
@@ -43,10 +44,7 @@ impl Plumtree {
             };
             let Some(link) = self.links.get_mut(&conn) else { return };
             if let Some((offer, bytes)) = link.owed.next_offer(&self.list, &link.known, pipe) {
-                self.uplink.begin_offer(turn, conn, bytes);
-                self.uplink.was_last_offer_of_store = false;
-                self.counters.announced += offer.runs.iter().map(|(_, many)| many).sum::<u64>();
-                turn.send(conn, Signal::Offer(offer));
+                self.send_offer(turn, conn, offer, bytes);
                 continue;
             }
             self.creditors.remove(&conn);
@@ -54,6 +52,20 @@ impl Plumtree {
                 self.next_round(turn, conn, false);
             }
         }
+    }
+
+    /// Sends an offer for which this many bytes are expected to follow.
+    pub(super) fn send_offer(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        offer: Offer,
+        bytes: usize,
+    ) {
+        self.uplink.begin_offer(turn, conn, bytes);
+        self.uplink.was_last_offer_of_store = false;
+        self.counters.announced += offer.runs.iter().map(|(_, many)| many).sum::<u64>();
+        turn.send(conn, Signal::Offer(offer));
     }
 
     /// Owes messages, unless the other side is known to have them.

@@ -194,6 +194,13 @@ impl Owed {
         None
     }
 
+    /// Notes that messages of an origin were sent without an offer.
+    pub fn mark_moved(&mut self, tag: &Tag) {
+        if let Some(range) = self.origins.get_mut(tag) {
+            range.has_moved = true;
+        }
+    }
+
     fn next_origin(&self) -> Option<(Tag, OwedRange)> {
         let after = self.origins.range((Bound::Excluded(self.last_origin), Bound::Unbounded));
         after.chain(&self.origins).next().map(|(tag, range)| (*tag, *range))

@@ -23,7 +23,7 @@ impl Plumtree {
         let Some(link) = self.links.get(&conn) else { return };
         let round_trip = link.round_trip.unwrap_or_default();
         // The answer may wait behind a large message.
-        let answered = if link.is_fetching(turn.now) { turn.now } else { link.answered };
+        let answered = if link.is_receiving(turn.now) { turn.now } else { link.answered };
         let next = match self.tree.watch.check(turn.now, answered, round_trip) {
             WatchStep::Wait(next) => next,
             WatchStep::Ping(next) => {
@@ -58,7 +58,7 @@ impl Plumtree {
         let [Some(parent), Some(other)] = conns.map(|conn| self.links.get(&conn)) else { return };
         let is_prompt =
             other.answered_ping >= pinged && other.answered < pinged + now.since(pinged) / 2;
-        let is_slow = parent.answered_ping < pinged && !parent.is_fetching(now);
+        let is_slow = parent.answered_ping < pinged && !parent.is_receiving(now);
         if is_prompt && is_slow && self.tree.parent == Some(conns[0]) {
             self.tree.hanging = Some((conns[0], SLOW_PARENT_AVOIDED));
         }

@@ -190,6 +190,11 @@ impl Link {
         self.inflow.is_fetching(now, self.edge.last_push, self.round_trip.unwrap_or_default())
     }
 
+    /// Whether offered or streamed payloads are on their way over this link.
+    pub fn is_receiving(&self, now: Time) -> bool {
+        self.is_fetching(now) || self.inflow.is_streaming(now, self.round_trip.unwrap_or_default())
+    }
+
     /// Whether a message was not pushed, and the other side may still lack it.
     fn has_not_fetched(&self, position: u64) -> bool {
         let is_withheld = self.backpressure.withheld.get(position) && !self.known.get(position);
@@ -480,18 +485,20 @@ impl Plumtree {
         if let Some(until) = grafted.min() {
             self.timers.set(PlumtreeTimer::EndGraft, until);
         }
+        self.update_streams(turn);
     }
 
     /// Records whether messages are pushed over a link (`eager`) or only announced, as the other
     /// side has requested.
-    pub(crate) fn set_eager(&mut self, now: Time, conn: Conn, eager: bool) {
+    pub(crate) fn set_eager(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, eager: bool) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.edge.eager = eager;
             if eager {
                 // A graft suggests that the other side has lost its parent and missed messages.
                 // Send the queued announcements now.
-                self.announce_now(now);
+                self.announce_now(turn.now);
             }
+            self.update_streams(turn);
         }
     }
 
@@ -732,6 +739,9 @@ impl Plumtree {
     ) -> Result<(), Breach> {
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         link.edge.last_push = turn.now;
+        if link.inflow.is_stream && gossip.payload.len() >= LARGE {
+            link.inflow.arriving = turn.now;
+        }
         let from = Remote { conn, addr: link.peer };
         if self.watches_parent
             && gossip.payload.len() < LARGE

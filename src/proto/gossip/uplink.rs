@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::window::{MAX_PIPE, Window};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -24,11 +25,6 @@ const GOSSIP_BYTES: usize = 40;
 pub(crate) const LARGE: usize = 8 << 10;
 /// Bytes of offered payloads under way below which another offer is made. They fill a local link.
 const WINDOW: u64 = 32 << 10;
-/// Bytes a second that a distant link is expected to carry. One round trip at this rate is added to its
-/// windows, so that distance alone limits nothing.
-const PIPE_RATE: u64 = 12_500_000;
-/// Maximum bytes that are added to the windows of a distant link. An offer has to fit one answer.
-const MAX_PIPE: u64 = 1 << 20;
 /// Bytes under way on one link above which nothing more is pushed over it.
 const PUSH_WINDOW: u64 = 256 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
@@ -87,8 +83,11 @@ struct Outflow {
     last_offer: Time,
     /// The time since which the neighbour has accepted every offer.
     accepts_since: Option<Time>,
-    /// The shortest round trip so far.
-    round_trip: Option<Duration>,
+    window: Window,
+    /// Whether the neighbour is in another region than this peer's nearest one.
+    is_far: bool,
+    /// Whether the neighbour wants large payloads without offers (`crossing`).
+    is_stream: bool,
     /// The last report of the neighbour, and its time.
     intake: (Intake, Time),
     is_congested: bool,
@@ -96,12 +95,17 @@ struct Outflow {
 
 impl Outflow {
     fn round_trips(&self) -> Duration {
-        self.round_trip.unwrap_or_default().saturating_mul(ROUND_TRIPS)
+        self.window.round_trip().saturating_mul(ROUND_TRIPS)
     }
 
     fn pipe(&self) -> u64 {
-        let micros = self.round_trip.unwrap_or_default().as_micros();
-        u64::try_from(micros * u128::from(PIPE_RATE) / 1_000_000).unwrap_or(MAX_PIPE).min(MAX_PIPE)
+        self.window.pipe()
+    }
+
+    /// The bytes by which an offer may be longer. One that the tree makes needless has to keep up with
+    /// the tree, although its own link carries nothing.
+    fn offer_room(&self) -> u64 {
+        if self.is_far && !self.is_stream { MAX_PIPE } else { self.pipe() }
     }
 
     fn under_way(&self) -> u64 {
@@ -119,17 +123,21 @@ impl Outflow {
         since.is_some_and(|since| now.since(since) > MAX_DELAY + self.round_trips())
     }
 
+    fn has_room(&self) -> bool {
+        !self.is_congested && self.under_way() < WINDOW + self.pipe()
+    }
+
     /// The time from which an offer may be made. None while the link is in use.
     fn ready_at(&self) -> Option<Time> {
-        let is_free = !self.is_congested && self.under_way() < WINDOW + self.pipe();
         let timeout = self.offer.map(|_| self.last_offer + OFFER_TIMEOUT + self.round_trips());
-        is_free.then(|| timeout.unwrap_or_default())
+        self.has_room().then(|| timeout.unwrap_or_default())
     }
 
     /// The bytes that this link takes of the window, and until when. A transfer that lasts longer than
     /// at `rate` is limited by its receiver, and leaves the uplink to others.
     fn load(&self, now: Time, rate: u64) -> Option<(u64, Time)> {
-        let offer = self.offer.map(|(bytes, at)| (bytes, at + OFFER_HOLD));
+        // Most offers to another region are put off.
+        let offer = self.offer.filter(|_| !self.is_far).map(|(bytes, at)| (bytes, at + OFFER_HOLD));
         let transfer = self.marks.iter().find(|mark| mark.was_offered).map(|mark| {
             let expected = duration_of(self.under_way(), rate).mul_f64(1.5);
             (self.under_way(), mark.at.max(self.last_receipt) + expected + OFFER_HOLD)
@@ -153,8 +161,13 @@ impl Outflow {
         }
     }
 
+    /// Bytes a second at which the neighbour takes payloads. It measures only those that it has fetched.
     fn rate(&self, now: Time) -> Option<u64> {
-        let (Intake { rate, .. }, at) = self.intake;
+        let (rate, at) = if self.is_stream {
+            self.window.full_rate?
+        } else {
+            (self.intake.0.rate, self.intake.1)
+        };
         (rate > 0 && now.since(at) < RATE_LIFETIME).then_some(rate)
     }
 }
@@ -254,7 +267,7 @@ impl Uplink {
 
     pub fn add_round_trip(&mut self, conn: Conn, sample: Duration) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.round_trip = Some(link.round_trip.map_or(sample, |least| least.min(sample)));
+            link.window.add_round_trip(sample);
         }
     }
 
@@ -267,6 +280,52 @@ impl Uplink {
         if let Some(link) = self.links.get_mut(&conn) {
             link.is_congested = is_congested;
         }
+    }
+
+    /// Sets the links that lead to other regions.
+    pub fn set_far(&mut self, far: &[Conn]) {
+        self.links.iter_mut().for_each(|(conn, link)| link.is_far = far.contains(conn));
+    }
+
+    pub fn is_far(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.is_far)
+    }
+
+    pub fn longest_round_trip(&self) -> Duration {
+        self.links.values().map(|link| link.window.round_trip()).max().unwrap_or_default()
+    }
+
+    pub fn set_stream(&mut self, conn: Conn, is_stream: bool) {
+        if let Some(link) = self.links.get_mut(&conn) {
+            link.is_stream = is_stream;
+        }
+    }
+
+    pub fn is_stream(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.is_stream)
+    }
+
+    /// Whether a link has room for payloads that were not offered. They wait for the answer to an open offer,
+    /// which may request the same ones.
+    pub fn can_stream(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.has_room() && link.offer.is_none())
+    }
+
+    /// Whether a link is so long that its window has room for this many bytes more.
+    pub fn has_room_for(&self, conn: Conn, bytes: usize) -> bool {
+        let fits = |link: &Outflow| link.sent - link.confirmed + bytes as u64 <= link.pipe();
+        self.links.get(&conn).is_some_and(|link| !link.is_congested && fits(link))
+    }
+
+    /// Whether the neighbour has to choose the messages that it takes.
+    pub fn needs_offers(&self, conn: Conn) -> bool {
+        self.links.get(&conn).is_some_and(|link| link.intake.0.is_backlogged)
+    }
+
+    /// Counts a part of a stream, and sends its mark.
+    pub fn end_part(&mut self, turn: &mut PeerTurn<'_>, payloads: &mut Payloads) {
+        self.count(turn.now, payloads);
+        self.send_marks(turn);
     }
 
     pub fn set_own_rate(&mut self, rate: u64) {
@@ -314,6 +373,9 @@ impl Uplink {
             let Some(link) = self.links.get_mut(&conn) else { continue };
             let was_offered = std::mem::take(&mut link.has_served);
             if link.sent > link.marked {
+                if link.marks.is_empty() {
+                    link.window.begin(turn.now, link.confirmed);
+                }
                 link.marks.push_back(Mark { total: link.sent, at: turn.now, was_offered });
             } else if !was_offered {
                 continue;
@@ -355,6 +417,7 @@ impl Uplink {
             link.announcements_left = if was_late { 0 } else { MARKED_ANNOUNCEMENTS };
             (link.confirmed, link.last_receipt) = (mark.total, now);
             link.marks.pop_front();
+            link.window.confirm(now, link.confirmed, was_late);
         }
     }
 
@@ -409,6 +472,8 @@ impl Uplink {
         rates.sort_unstable();
         let rate = rates.get(rates.len() / 2).copied().unwrap_or(ASSUMED_RATE);
         let is_slow = |link: &Outflow| {
+            // No link to another region is as fast as a local one.
+            let rate = if link.is_far { rate.min(ASSUMED_RATE) } else { rate };
             let transfer = duration_of(link.under_way(), rate).saturating_mul(SLOW_FACTOR);
             let limit = SILENCE + link.round_trips() + transfer;
             link.rate(now).is_some_and(|own| own < rate / u64::from(SLOW_FACTOR))
@@ -447,7 +512,9 @@ impl Uplink {
         }
         ready.retain(|(conn, _)| load < WINDOW || pace.is_slow(*conn));
         match ready.into_iter().min_by_key(|(_, link)| link.rank(now)) {
-            Some((conn, link)) => NextOffer::Now(conn, usize::try_from(link.pipe()).unwrap_or(0)),
+            Some((conn, link)) => {
+                NextOffer::Now(conn, usize::try_from(link.offer_room()).unwrap_or(0))
+            }
             None => NextOffer::Wait(later),
         }
     }

@@ -96,6 +96,13 @@ impl DurableQueue {
         })
     }
 
+    /// Whether any message for this link waits for the disk.
+    pub fn has_messages_for(&self, link: Conn) -> bool {
+        self.deferred
+            .iter()
+            .any(|(_, it)| matches!(it, DeferredAction::Send(conns, _) if *conns == [link]))
+    }
+
     /// Whether the disk has room for changes of this many bytes that a client requests.
     pub fn has_room_for_client(&self, bytes: usize) -> bool {
         self.room.is_none_or(|room| (self.unwritten.1 + bytes) as u64 <= room.for_clients)

@@ -179,15 +179,17 @@ pub(super) struct SnapshotTransfers {
     serving: SortedMap<Conn, SnapshotServe>,
     /// Time at which the last snapshot was begun over each link.
     begun: SortedMap<Conn, Time>,
+    /// The round of the last snapshot that was sent whole over each link. Requests for its parts may follow.
+    finished: SortedMap<Conn, u64>,
     /// The data of ended transfers and merges.
     pub garbage: Garbage,
 }
 
 impl Default for SnapshotTransfers {
     fn default() -> Self {
-        let (serving, begun) = (SortedMap::new(), SortedMap::new());
+        let (serving, begun, finished) = Default::default();
         let garbage = Garbage::default();
-        Self { fetching: None, limit: MAX_FETCHED, rounds: 0, serving, begun, garbage }
+        Self { fetching: None, limit: MAX_FETCHED, rounds: 0, serving, begun, finished, garbage }
     }
 }
 
@@ -196,6 +198,7 @@ impl SnapshotTransfers {
     pub fn link_down(&mut self, conn: Conn) -> bool {
         self.end_serving(|of, _| of == conn);
         self.begun.remove(&conn);
+        self.finished.remove(&conn);
         let fetched = self.fetching.as_ref().is_some_and(|fetching| fetching.from == conn);
         if fetched {
             self.give_up();
@@ -254,8 +257,17 @@ impl SnapshotTransfers {
         conn: Conn,
     ) -> Option<StoreSync> {
         let part = self.serving.get_mut(&conn)?.continue_part(store, now)?;
-        self.end_serving(|of, serving| of == conn && serving.is_over());
+        if let Some(serving) = self.serving.get(&conn).filter(|serving| serving.is_over()) {
+            self.finished.insert(conn, serving.round);
+            self.end_serving(|of, _| of == conn);
+        }
         Some(part)
+    }
+
+    /// Begins the next part without a request over each link that `has_room`. Returns whether there is one.
+    pub fn request_ahead(&mut self, has_room: impl Fn(Conn) -> bool) -> bool {
+        let links = self.serving.iter_mut().filter(|(conn, _)| has_room(**conn));
+        links.map(|(_, serving)| serving.requested.get_or_insert_default()).count() > 0
     }
 
     /// Whether a new snapshot may be served over this link. Timed-out transfers do not count
@@ -338,7 +350,7 @@ impl SnapshotTransfers {
             self.begun.insert(conn, now);
         }
         let serving = self.serving.get_mut(&conn).filter(|serving| serving.round == round);
-        let Some(serving) = serving else { return false };
+        let Some(serving) = serving else { return self.finished.get(&conn) == Some(&round) };
         serving.asked = now;
         serving.requested.get_or_insert_default();
         true

@@ -607,6 +607,13 @@ impl StoreState {
         (lacking.len() <= MIN_SNAPSHOT_WRITES.max(2 * self.keys().len())).then_some(lacking)
     }
 
+    /// Number of writes in a context that this replica lacks.
+    pub(crate) fn count_missing(&self, context: &VersionVector) -> u64 {
+        let missing =
+            context.iter().map(|(replica, count)| count.saturating_sub(self.count(replica)));
+        missing.fold(0, u64::saturating_add)
+    }
+
     /// The latest logged writes that are not in a context, up to this many bytes, in an order in
     /// which they can be applied.
     pub(super) fn latest_beyond(&self, context: &VersionVector, bytes: usize) -> Vec<Arc<Write>> {

@@ -146,9 +146,8 @@ fn check_address(me: Addr) -> Result<(), InvalidConfig> {
     }
 }
 
-/// Default timeout of a probe. A round trip around the world takes 300 ms. A process that needs
-/// more than three such round trips to answer is of no use to its neighbours.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Default timeout of a probe on a local network. `time_limits` adds the round trips of a longer link.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Default silence after which a neighbour is suspected. It covers three pings, so one lost ping
 /// and one late ping do not cause a suspicion.

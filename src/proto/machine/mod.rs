@@ -16,6 +16,7 @@ pub mod interface;
 pub(crate) mod log_dedup;
 pub mod network;
 pub mod operator;
+pub(super) mod time_limits;
 pub(super) mod turn;
 
 use std::fmt;

@@ -150,6 +150,8 @@ pub enum ToVoter {
         token: FencingToken,
         held: bool,
     },
+    /// A `Request` without a turn. The seed votes only if the name is free and no other peer waits for it.
+    Try(VoteRequest),
 }
 
 impl ToVoter {
@@ -159,7 +161,8 @@ impl ToVoter {
         match self {
             Self::Read { name, .. } => is_name(name),
             Self::Wait { name, ticket, .. } => is_name(name) && *ticket <= MAX_TICKET,
-            Self::Request(VoteRequest { name, token, lease, .. }) => {
+            Self::Request(VoteRequest { name, token, lease, .. })
+            | Self::Try(VoteRequest { name, token, lease, .. }) => {
                 is_name(name)
                     && (LEASES.0..=LEASES.1).contains(lease)
                     && (1..u64::MAX - 1).contains(&token.0)
@@ -262,5 +265,10 @@ pub enum ToClaimant {
     Unready {
         name: Arc<str>,
         number: u64,
+    },
+    /// Answers a `Try` on which the seed does not vote.
+    NotFree {
+        name: Arc<str>,
+        token: FencingToken,
     },
 }

@@ -29,6 +29,8 @@ pub enum Signal {
     /// Sent at the start of a link, for each origin whose messages the sender had no room for. It is also
     /// the answer to a request for such a message.
     Evicted(Evicted),
+    /// Whether the sender wants large messages and writes over this link without offers.
+    Stream(bool),
 }
 
 /// The messages of one origin that the sender has dropped before their time.

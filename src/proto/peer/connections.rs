@@ -95,6 +95,8 @@ pub(super) enum Dial {
     Back(Addr),
     /// A probe that a seed has requested over the connection `seed`.
     Inquiry { peer: Addr, seed: Conn },
+    /// A probe that only a near member answers in time.
+    Near(Addr),
 }
 
 impl Dial {
@@ -110,6 +112,7 @@ impl Dial {
             | Dial::Calls(to)
             | Dial::Search(to)
             | Dial::Back(to)
+            | Dial::Near(to)
             | Dial::Inquiry { peer: to, .. }
             | Dial::Name(to) => (to, Role::Peer),
         }

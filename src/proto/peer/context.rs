@@ -18,6 +18,7 @@ use super::membership::member_list::{MemberCensus, MemberList};
 use super::membership::own_state::{OwnState, Settings};
 use super::overlay::neighbours::Neighbours;
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::machine::Conn;
@@ -27,6 +28,7 @@ use crate::proto::machine::config::{Membership, Overlay, PeerConfig};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::Effect;
 use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
+use crate::proto::machine::time_limits::TimeLimits;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::membership::registry::{MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Registry, Status};
 use crate::proto::message::{Greeting, Purpose, Role};
@@ -63,6 +65,7 @@ pub(super) struct Context {
     pub lineage: Lineage,
     pub neighbours: Neighbours,
     pub connections: Connections,
+    pub limits: TimeLimits,
     pub rng: SmallRng,
     /// The time of the present turn.
     now: Time,
@@ -83,6 +86,7 @@ pub(super) struct Context {
 impl Context {
     pub fn new(config: PeerConfig, rng: SmallRng) -> Self {
         Self {
+            limits: TimeLimits::new(config.detection.probe_timeout),
             config: Settings::new(config),
             own: OwnState::default(),
             members: MemberList::default(),
@@ -198,9 +202,40 @@ impl Context {
         self.config.network.quorum()
     }
 
-    /// Opens a connection. Returns its number.
+    /// The allowance for the round trips to a quorum of seeds.
+    pub fn quorum_allowance(&self) -> Duration {
+        let seeds = self.config.network.seeds().iter();
+        let mut all: Vec<Duration> = seeds.map(|seed| self.limits.allowance(seed)).collect();
+        sort(&mut all);
+        all.get(self.quorum().saturating_sub(1)).copied().unwrap_or_default()
+    }
+
+    /// The time in which a process that runs answers a probe.
+    pub fn probe_time(&self, to: &Addr) -> Duration {
+        self.config.detection.probe_timeout + self.limits.allowance(to)
+    }
+
+    /// Opens a connection, with a time limit that follows the link. Returns its number.
     pub fn dial(&mut self, to: Addr, purpose: Purpose, dial: Dial) -> Conn {
-        self.dial_within(to, purpose, dial, self.config.detection.probe_timeout)
+        self.dial_for_at_least(to, purpose, dial, Duration::ZERO)
+    }
+
+    /// As [`dial`](Self::dial), with a lower bound for the time limit.
+    pub fn dial_for_at_least(
+        &mut self,
+        to: Addr,
+        purpose: Purpose,
+        dial: Dial,
+        least: Duration,
+    ) -> Conn {
+        let hello = self.hello(to, purpose, false);
+        self.open_measured(to, hello, dial, least)
+    }
+
+    fn open_measured(&mut self, to: Addr, hello: Greeting, dial: Dial, least: Duration) -> Conn {
+        let conn = self.open(to, hello, dial, self.limits.of_dial(self.now, &to).max(least));
+        self.limits.begin_dial(self.now, conn, to);
+        conn
     }
 
     /// Opens a connection, which has to be answered within the given time.
@@ -243,7 +278,7 @@ impl Context {
         let dial = Dial::Link(peer);
         if !self.neighbours.contains_key(&peer) && !self.connections.is_dialling(dial) {
             let hello = self.hello(peer, Purpose::Link, joins);
-            self.open(peer, hello, dial, self.config.detection.probe_timeout);
+            self.open_measured(peer, hello, dial, Duration::ZERO);
         }
     }
 

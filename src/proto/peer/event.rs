@@ -30,6 +30,8 @@ pub(super) enum PeerEvent {
     NotLinked(Addr),
     /// The path to the root of the gossip tree through an older neighbour has changed.
     PathChanged,
+    /// The round trip to a neighbour has become known, or shorter.
+    DistanceChanged,
     /// The gossip parent has stopped sending.
     NeighbourStalled,
     /// No neighbour has sent anything for longer than a ping interval.

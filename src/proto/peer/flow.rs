@@ -40,6 +40,7 @@ impl PeerMachine {
         if !had_signals && self.gossip.uplink.has(conn) {
             self.replica.offer_to(turn, conn);
         }
+        self.replica.set_stream(conn, self.gossip.uplink.is_stream(conn));
         result
     }
 
@@ -54,8 +55,8 @@ impl PeerMachine {
             Broadcast::Gossip(gossip) => return self.gossip_received(conn, gossip),
             Broadcast::Have(have) => return self.gossip.on_have(&mut cx.turn(), conn, have),
             Broadcast::Want(want) => return self.gossip.on_want(&mut cx.turn(), conn, &want),
-            Broadcast::Prune => self.gossip.set_eager(cx.now(), conn, false),
-            Broadcast::Graft => self.gossip.set_eager(cx.now(), conn, true),
+            Broadcast::Prune => self.gossip.set_eager(&mut cx.turn(), conn, false),
+            Broadcast::Graft => self.gossip.set_eager(&mut cx.turn(), conn, true),
             Broadcast::Distance(micros) => {
                 self.tree.distance_announced(cx, Remote { conn, addr: peer }, micros)
             }
@@ -108,6 +109,9 @@ impl PeerMachine {
         if let ReplicaMessage::Exchange(Exchange::Decline(_)) = message {
             self.gossip.uplink.end_offer(conn);
         }
+        if let ReplicaMessage::Exchange(Exchange::Offer(_)) = message {
+            self.replica.set_patience(conn, self.gossip.patience(conn));
+        }
         let paths = self.paths();
         let result = self.replica.on_message(&mut self.cx.turn(), conn, message, &paths);
         self.check_caught_up();
@@ -124,6 +128,7 @@ impl PeerMachine {
         if is_leaving {
             return;
         }
+        self.replica.feed_streams(turn, &mut plumtree.uplink);
         // Gossip and the store take turns, so that neither keeps the uplink to itself.
         let was_store = plumtree.uplink.was_last_offer_of_store;
         if was_store {

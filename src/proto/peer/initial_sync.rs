@@ -41,6 +41,8 @@ pub(super) struct InitialSync {
     targets: SortedMap<Addr, VersionVector>,
     /// When the wait for the first answer started.
     since: Time,
+    /// Time that is added to that wait for the distance to the replicas.
+    allowance: Duration,
     /// Number of missing writes, and when it last became smaller.
     missing: (u64, Time),
     complete: bool,
@@ -135,6 +137,9 @@ impl InitialSync {
         if knows_others && has_seeds {
             self.ask_oldest_members(cx);
         }
+        // Each question needs a handshake first.
+        let farthest = self.asked.keys().map(|peer| cx.limits.allowance(peer)).max();
+        self.allowance = 2 * farthest.unwrap_or_default();
         let has_all = self.track_progress(cx.now(), store);
         // The seeds have accepted this peer, and are about to send the members.
         let is_list_due = has_seeds && cx.own.is_registered() && !knows_others;
@@ -166,9 +171,7 @@ impl InitialSync {
 
     /// Number of writes that other replicas have listed so far, and that the store lacks.
     fn count_missing(&self, store: &StoreState) -> u64 {
-        let named = self.targets.values().flat_map(VersionVector::iter);
-        let missing = named.map(|(replica, count)| count.saturating_sub(store.count(replica)));
-        missing.fold(0, u64::saturating_add)
+        self.targets.values().map(|it| store.count_missing(it)).fold(0, u64::saturating_add)
     }
 
     /// Notes when the number of missing writes last fell. Returns whether none is missing.
@@ -184,7 +187,7 @@ impl InitialSync {
     fn next_check(&self, now: Time, heard: Time, knows_others: bool) -> Option<Time> {
         let end = match self.missing {
             (1.., progress) => progress.max(heard) + FETCH_TIMEOUT,
-            _ if knows_others => self.since + ANSWER_TIMEOUT,
+            _ if knows_others => self.since + ANSWER_TIMEOUT + self.allowance,
             _ => self.since + FETCH_TIMEOUT,
         };
         let next_questions = self.asked.values().map(|at| *at + NEXT_AFTER).filter(|at| *at > now);

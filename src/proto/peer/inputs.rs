@@ -170,6 +170,8 @@ impl PeerMachine {
 
     /// Handles the result of a dial.
     fn dial_ended(&mut self, conn: Conn, result: Result<Welcome, OpenFailure>) {
+        let error = result.clone().err().map(OpenFailure::into_error);
+        self.cx.limits.end_dial(self.cx.now(), conn, error.as_ref());
         let Some(dial) = self.cx.connections.end_dial(conn) else {
             if result.is_ok() {
                 self.cx.turn().close(conn);
@@ -196,7 +198,12 @@ impl PeerMachine {
         };
         let is_probe = matches!(
             dial,
-            Dial::Probe(_) | Dial::Name(_) | Dial::Search(_) | Dial::Back(_) | Dial::Inquiry { .. }
+            Dial::Probe(_)
+                | Dial::Name(_)
+                | Dial::Search(_)
+                | Dial::Back(_)
+                | Dial::Inquiry { .. }
+                | Dial::Near(_)
         );
         if is_probe && result.is_ok() {
             self.cx.turn().close(conn);
@@ -210,6 +217,7 @@ impl PeerMachine {
                 }
             }
             Dial::Link(peer) => self.overlay.dial_ended(cx, Remote { conn, addr: peer }, result),
+            Dial::Near(peer) => self.overlay.near_probe_ended(cx, &self.detector, peer, &result),
             Dial::Probe(_) => self.detector.probe_ended(cx, conn, result),
             Dial::Notice { to, suspect } => {
                 self.detector.notice_dial_ended(cx, conn, to, suspect, result);
@@ -266,7 +274,12 @@ impl PeerMachine {
                 Ok(())
             }
             // The ping followed a correction of this peer's clock, or a silence of the seed.
-            (Session::Seed(_), Base(Message::Pong(_))) => Ok(()),
+            (Session::Seed(seed), Base(Message::Pong(number))) => {
+                if let Some(sample) = self.pings.round_trip(cx, number) {
+                    cx.limits.add_round_trip(cx.now(), seed, sample);
+                }
+                Ok(())
+            }
             (
                 Session::NoticeSent { to: from, .. } | Session::NoticeReceived { from, .. },
                 Base(Message::Detection(message)),
@@ -280,7 +293,7 @@ impl PeerMachine {
             // A guest makes no offers, so it would send messages that are on their way. The close declines
             // its comparison.
             (Session::Sync { .. }, Base(Message::AntiEntropy(AntiEntropy::Digest { .. })))
-                if self.gossip.is_fetching(cx.now()) =>
+                if self.gossip.is_receiving(cx.now()) =>
             {
                 cx.turn().close(conn);
                 return self.connection_lost(conn, false);
@@ -362,6 +375,9 @@ impl PeerMachine {
                 if let Some(sample) = self.pings.round_trip(cx, number) {
                     self.gossip.round_trip(cx.now(), conn, sample);
                     self.tree.add_round_trip(cx, link, sample);
+                    cx.limits.add_round_trip(cx.now(), peer, sample);
+                    self.overlay.add_round_trip(cx, peer, sample);
+                    self.pings.round_trip_measured(cx, link);
                 }
             }
             Base(

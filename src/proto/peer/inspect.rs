@@ -126,7 +126,7 @@ impl Inspector {
         let conn = cx.dial(to, Purpose::Ask, Dial::Question { to, command });
         let (keys, versions) = (Vec::new(), Vec::new());
         self.open.insert(command, Question { conn, to, topic, keys, versions });
-        self.deadlines.set(command, cx.now() + ANSWER_TIMEOUT);
+        self.deadlines.set(command, cx.now() + ANSWER_TIMEOUT + cx.limits.allowance(&to));
         true
     }
 

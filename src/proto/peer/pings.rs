@@ -11,7 +11,7 @@ use super::context::{Context, seniority};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
-use crate::proto::machine::Conn;
+use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Message;
 
 /// In a large network a peer pings all its neighbours once in this many rounds, to measure round
@@ -67,6 +67,14 @@ impl Pings {
         if cx.now().since(*last) >= PING_WHILE_ARRIVING {
             *last = cx.now();
             ping(cx, vec![conn]);
+        }
+    }
+
+    /// Pings a neighbour again at once while its distance is not known.
+    pub fn round_trip_measured(&self, cx: &mut Context, link: Remote) {
+        let is_unknown = cx.neighbours.get(&link.addr).is_some_and(|it| it.round_trip().is_none());
+        if is_unknown && cx.is_scale_free() {
+            ping(cx, vec![link.conn]);
         }
     }
 

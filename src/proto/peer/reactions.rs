@@ -52,7 +52,7 @@ impl PeerMachine {
             PeerEvent::LinkAttemptEnded => self.fill_links(),
             PeerEvent::NotLinked(peer) => self.detector.not_linked(cx, peer),
             PeerEvent::PathChanged => self.choose_parent(),
-            PeerEvent::NeighbourStalled => {
+            PeerEvent::NeighbourStalled | PeerEvent::DistanceChanged => {
                 self.choose_parent();
                 self.fill_links();
             }
@@ -248,6 +248,8 @@ impl PeerMachine {
     }
 
     fn choose_parent(&mut self) {
+        let far = if self.cx.is_scale_free() { self.cx.neighbours.far_links() } else { Vec::new() };
+        self.gossip.uplink.set_far(&far);
         self.tree.choose_parent(&mut self.cx, &mut self.gossip);
     }
 

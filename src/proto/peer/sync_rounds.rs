@@ -80,7 +80,8 @@ impl SyncRounds {
         let share = if cx.is_large() { RANDOM_PARTNER.1 } else { RANDOM_PARTNER.0 };
         let calls = links.is_empty() || (is_useful && cx.rng.random_bool(share));
         // A random member makes no offers, so it would send messages that are on their way.
-        let has_called = calls && !gossip.is_fetching(cx.now()) && call_random_member(cx, detector);
+        let has_called =
+            calls && !gossip.is_receiving(cx.now()) && call_random_member(cx, detector);
         if has_called {
             wanted = wanted.saturating_sub(1);
         }

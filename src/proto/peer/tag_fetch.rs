@@ -102,12 +102,12 @@ impl TagFetch {
     /// Checks whether the tags have arrived. Call it once the members are known. Returns the links
     /// over which the next part of a long table has to be requested.
     pub fn check(&mut self, cx: &Context, own_sum: u64) -> Vec<Conn> {
-        let (now, me) = (cx.now(), cx.me());
+        let (now, me, timeout) = (cx.now(), cx.me(), TAGS_TIMEOUT + cx.limits.least_allowance());
         self.awaited.retain(|conn, _| cx.connections.is_link(*conn));
         let mut unfinished = Vec::new();
         for neighbour in cx.neighbours.values() {
             let Some(link) = self.awaited.get_mut(&neighbour.conn) else { continue };
-            let is_over = now >= link.since + TAGS_TIMEOUT;
+            let is_over = now >= link.since + timeout;
             let has_answered = link.sum.is_some() || neighbour.heard > link.since;
             if is_over && std::mem::take(&mut link.may_have_more) {
                 link.since = now;
@@ -120,12 +120,12 @@ impl TagFetch {
         let is_alone =
             cx.members.members().all(|(peer, record)| *peer == me || record.incarnation == 0);
         let is_waiting = !self.awaited.is_empty() || cx.connections.dialled_links() > 0;
-        let end = self.first_answer.map(|first| first + TAGS_TIMEOUT);
+        let end = self.first_answer.map(|first| first + timeout);
         if is_alone || end.is_some_and(|end| !is_waiting || now >= end) {
             self.complete();
             return Vec::new();
         }
-        let deadlines = self.awaited.values().map(|link| link.since + TAGS_TIMEOUT).chain(end);
+        let deadlines = self.awaited.values().map(|link| link.since + timeout).chain(end);
         if let Some(next) = deadlines.filter(|at| *at > now).min() {
             self.next_check.set(next);
         }

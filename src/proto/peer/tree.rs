@@ -3,7 +3,8 @@
 //! Each peer announces its latency to the root to its younger neighbours, which are those that
 //! joined later. Its parent is the older neighbour with the shortest path. These are distance
 //! vectors, as in RIP (RFC 2453, section 3.4). On a local network the path with the fewest links
-//! wins. Around the world it is the one that crosses the fewest oceans.
+//! wins. Around the world it is the one that crosses the fewest oceans. A neighbour in another region
+//! is no candidate while an older one is nearer, so that a message enters a region once.
 //!
 //! A parent is always older than its child. So parents never form a cycle, even if announced
 //! distances are wrong or late. All paths end at the oldest member, the root, and a newcomer
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use super::context::{Context, older, seniority};
 use super::event::PeerEvent;
+use super::overlay::neighbours::is_far;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, backoff};
@@ -94,6 +96,15 @@ impl Tree {
             }
             Shape::ScaleFree => {
                 let all = cx.neighbours.iter().filter(|(_, neighbour)| !neighbour.is_hanging);
+                let mine = seniority(&cx.members, &cx.me());
+                let older = all.clone().filter(|(peer, _)| seniority(&cx.members, peer) < mine);
+                let nearest = older.filter_map(|(_, neighbour)| neighbour.round_trip()).min();
+                let all = all.filter(|(_, neighbour)| {
+                    neighbour
+                        .round_trip()
+                        .zip(nearest)
+                        .is_none_or(|(own, least)| !is_far(own, least))
+                });
                 let unknown = RootDistance::default();
                 let path = |conn| self.paths.get(&conn).unwrap_or(&unknown);
                 let all =

@@ -1,5 +1,7 @@
 //! The [`SeedContext`], with which every part of a seed sends, persists and logs.
 
+use std::time::Duration;
+
 use super::electorate::Electorate;
 use super::event::SeedEvent;
 use super::pending_writes::{PendingWrite, PendingWrites};
@@ -83,11 +85,22 @@ impl SeedContext<'_> {
         self.send(seed, Council::Records { records, wanted: Vec::new(), done: None });
     }
 
+    /// The time in which a peer that runs answers a probe.
+    pub fn probe_time(&self, peer: &Addr) -> Duration {
+        self.electorate.probe_timeout() + self.connections.limits.measured_allowance(peer)
+    }
+
+    /// The allowance for the round trips to the farthest seed.
+    pub fn seeds_allowance(&self) -> Duration {
+        let seeds = self.electorate.seeds().iter();
+        seeds.map(|seed| self.connections.limits.measured_allowance(seed)).max().unwrap_or_default()
+    }
+
     /// Opens a connection that only shows whether a peer answers.
     pub fn probe(&mut self, peer: Addr) -> Conn {
         let conn = self.connections.next_conn();
-        let hello = self.electorate.hello(Purpose::Probe);
-        self.turn.open(conn, peer, hello.into(), self.electorate.probe_timeout());
+        let (hello, within) = (self.electorate.hello(Purpose::Probe), self.probe_time(&peer));
+        self.turn.open(conn, peer, hello.into(), within);
         conn
     }
 

@@ -134,7 +134,7 @@ impl Inquiries {
                 continue;
             }
             cx.turn.send_many(case.asked.clone(), Inquiry::Question { peer, within });
-            self.timers.set(peer, now + within * ROUND_PROBES);
+            self.timers.set(peer, now + cx.probe_time(&peer) * ROUND_PROBES + cx.seeds_allowance());
             self.rounds += 1;
         }
     }

@@ -297,6 +297,11 @@ impl Judge {
     ) {
         if let Some((key, error)) = self.failed_probes.remove(&peer) {
             self.ping_deadlines.cancel(&peer);
+            let pinged = self.open.get(&key).and_then(|vote| vote.pinged);
+            if pinged.is_some_and(|at| cx.turn.now.since(at) > 2 * cx.probe_time(&peer)) {
+                // This seed has paused, and its probe says nothing about the present.
+                return self.probe(cx, key);
+            }
             self.conclude(cx, deaths, key, &Err(error));
             cx.events.push(SeedEvent::VoteProbeEnded);
         }
@@ -365,7 +370,7 @@ impl Judge {
         let mut outcome = objection.map_or_else(|| judge_answer(cx.registry, change, result), Err);
         if let (Ok(_), Some(pinged), Err(error)) = (&outcome, vote.pinged, result) {
             let conns = cx.connections.of_member(cx.registry, key.1);
-            let deadline = pinged + cx.electorate.probe_timeout();
+            let deadline = pinged + cx.probe_time(&key.1);
             if conns.iter().any(|(_, last_message)| pinged < *last_message) {
                 outcome = Err(Objection::AnswersPings);
             } else if !conns.is_empty()

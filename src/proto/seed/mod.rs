@@ -162,7 +162,7 @@ impl SeedMachine {
             links: ReportedLinks::default(),
         };
         Self {
-            connections: SeedConnections::new(others, rng_seed),
+            connections: SeedConnections::new(others, electorate.probe_timeout(), rng_seed),
             registry: SeedRegistry::default(),
             writes: PendingWrites::default(),
             log: IgnoredInEq::default(),
@@ -578,7 +578,9 @@ impl SeedParts {
                         self.deaths.answered(cx, conn, session.peer, peer, sighting);
                         Ok(())
                     }
-                    Base(Message::Pong(_)) => {
+                    Base(Message::Pong(number)) => {
+                        let sample = cx.turn.wall().since(Time::from_micros(number));
+                        cx.connections.limits.add_round_trip(cx.turn.now, session.peer, sample);
                         self.judge.connection_changed(cx, &self.deaths, session.peer);
                         Ok(())
                     }

@@ -35,6 +35,7 @@ pub(super) fn judge_answer(
             && owner.is_none_or(|record| record.can_be(welcome.identity))
     });
     match change.kind {
+        ChangeKind::Join if *result == Err(OpenError::TimedOut) => Err(Objection::Late),
         ChangeKind::Join => judge_join(change, answer),
         ChangeKind::Leave if change.is_move() => judge_death(answer, result)
             .map(|seen| format!("it has come back at another address; {seen}")),
@@ -121,6 +122,8 @@ pub(super) enum Objection {
     SourceFull(IpAddr, usize),
 
     // The answer to the probe.
+    /// The probe of a peer that joins has timed out.
+    Late,
     /// The probe was refused for a version, network or seed list mismatch, which proves nothing.
     RefusedProbe(Refused),
     /// This seed could not open a connection.
@@ -196,6 +199,11 @@ impl fmt::Display for Objection {
             Objection::Unreachable => {
                 "no answer at that address: its port has to be open to the seeds, and --advertise \
                  has to name an address that they reach"
+            }
+            Objection::Late => {
+                "no answer at that address in time: the peer may be far away or busy, and the next \
+                 attempt allows for its round trip; if that fails too, check --advertise, firewalls \
+                 and the seeds' --probe-timeout"
             }
             Objection::NoAnswer => "no answer at that address",
             Objection::SlowAnswer => "no answer at that address while others waited",

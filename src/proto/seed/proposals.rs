@@ -27,7 +27,7 @@ use crate::proto::machine::event::Event;
 use crate::proto::membership::change::{CastVote, Change, ChangeKind, Decision};
 use crate::proto::membership::registry::{Facts, Record};
 use crate::proto::membership::seed_list::SeedList;
-use crate::proto::message::{Council, ToPeer};
+use crate::proto::message::{Council, Message, ToPeer};
 
 /// Maximum number of open ballots; further requests are denied. The limit is doubled for deaths, so
 /// that a flood of join requests cannot block them.
@@ -154,8 +154,8 @@ impl Proposals {
         Some(closed)
     }
 
-    fn deadline(cx: &SeedContext<'_>, kind: ChangeKind) -> Time {
-        let probe = cx.electorate.probe_timeout();
+    fn deadline(cx: &SeedContext<'_>, &Change { kind, peer, .. }: &Change) -> Time {
+        let probe = cx.probe_time(&peer);
         let timeout = if cx.connections.reachable() < cx.quorum() {
             NO_QUORUM_TIMEOUT
         } else if kind == ChangeKind::Dead {
@@ -163,7 +163,7 @@ impl Proposals {
         } else {
             VOTE_MARGIN + probe
         };
-        cx.turn.now + timeout
+        cx.turn.now + timeout + cx.seeds_allowance()
     }
 
     // From the request to the votes.
@@ -191,7 +191,7 @@ impl Proposals {
         log_proposal(cx, &change);
         let mut ballot = Ballot::new(change.clone());
         ballot.requests.extend(request);
-        let ballot = self.open(Self::deadline(cx, change.kind), ballot);
+        let ballot = self.open(Self::deadline(cx, &change), ballot);
         // All seeds get the proposal at once. One after another would take too long: a single dead
         // seed could outlast the peer's timeout.
         let list = cx.electorate.network().told_number();
@@ -251,7 +251,10 @@ impl Proposals {
             VoteEffect::Accepted(record) => {
                 let (peer, me) = (ballot.change.peer, cx.electorate.me());
                 let decision = Some(Box::new(ballot.decision(cx.turn.wall(), me, true)));
-                let deadline = cx.turn.now + cx.electorate.probe_timeout() + VOTE_MARGIN;
+                let deadline = cx.turn.now
+                    + cx.electorate.probe_timeout()
+                    + VOTE_MARGIN
+                    + cx.seeds_allowance();
                 self.deadlines.set(number, deadline);
                 let ballot = Some(BallotId { proposer: me, ballot: number });
                 cx.persist(vec![PendingWrite::Record { peer, record, ballot, decision }]);
@@ -293,6 +296,8 @@ impl Proposals {
         for RequestId { conn, request } in &ballot.requests {
             let (conn, request, known) = (*conn, *request, ballot.known);
             let votes = u32::try_from(votes).unwrap_or(u32::MAX);
+            // The peer may be too far away for the probe. The answer gives the next one more time.
+            cx.turn.send(conn, Message::Ping(cx.turn.wall().micros()));
             cx.turn.send(conn, ToPeer::Denied { request, votes, reason: reason.clone(), known });
         }
         if ballot.missed_update {
@@ -396,7 +401,7 @@ impl Proposals {
         let decision = Box::new(ballot.decision(cx.turn.wall(), me, true));
         let durable = SortedSet::from([me]);
         ballot.stage = Stage::Committing { record: record.clone(), durable };
-        let ballot = self.open(Self::deadline(cx, ballot.change.kind), ballot);
+        let ballot = self.open(Self::deadline(cx, &ballot.change), ballot);
         cx.broadcast(Council::Commit { ballot, peer: *peer, record, decision });
     }
 

@@ -22,6 +22,7 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::time_limits::TimeLimits;
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::machine::{Conn, OpenError, OpenResult};
 use crate::proto::membership::change::BootstrapStage;
@@ -184,16 +185,19 @@ pub(super) struct SeedConnections {
     /// Source of jitter for the redial backoff.
     random: IgnoredInEq<SmallRng>,
     timers: Timers<ConnectionTimer>,
+    /// The round trips to the other seeds, and to the peers that were pinged.
+    pub limits: IgnoredInEq<TimeLimits>,
 }
 
 impl SeedConnections {
     /// Starts without a connection to any of the other seeds.
-    pub fn new(seeds: impl Iterator<Item = Addr>, rng_seed: u64) -> Self {
+    pub fn new(seeds: impl Iterator<Item = Addr>, probe_timeout: Duration, rng_seed: u64) -> Self {
         let seed = |seed| (seed, OtherSeed { is_seed: true, ..OtherSeed::default() });
         Self {
             open: SortedMap::new(),
             of_peers: SortedSet::new(),
             last_conn: 0,
+            limits: IgnoredInEq(TimeLimits::new(probe_timeout)),
             list_sent: SortedMap::new(),
             seeds: seeds.map(seed).collect(),
             is_listed: true,
@@ -415,7 +419,8 @@ impl SeedConnections {
         if seed.dialling.is_none() && seed.conn.is_none() {
             seed.dialling = Some(conn);
             let hello = electorate.hello(Purpose::Council);
-            turn.open(conn, addr, hello.into(), electorate.probe_timeout());
+            turn.open(conn, addr, hello.into(), self.limits.of_dial(turn.now, &addr));
+            self.limits.begin_dial(turn.now, conn, addr);
         }
     }
 
@@ -434,6 +439,7 @@ impl SeedConnections {
         conn: Conn,
         result: OpenResult,
     ) -> DialResult {
+        self.limits.end_dial(turn.now, conn, result.as_ref().err());
         let found = self.seeds.iter_mut().find(|(_, seed)| seed.dialling == Some(conn));
         let Some((addr, seed)) = found else {
             if result.is_ok() {
@@ -702,7 +708,7 @@ mod tests {
     }
 
     fn connections() -> SeedConnections {
-        SeedConnections::new([seed()].into_iter(), 1)
+        SeedConnections::new([seed()].into_iter(), Duration::from_secs(1), 1)
     }
 
     #[test]

@@ -190,7 +190,7 @@ fn a_message_confirmed_by_a_comparison_is_not_reported_as_lost() {
 #[test]
 fn a_long_message_is_announced_only_after_its_push_is_overdue() {
     let mut stage = TestPeer::new();
-    stage.plumtree.set_eager(START, FAST, false);
+    stage.act(|plumtree, turn| plumtree.set_eager(turn, FAST, false));
     stage.publish(1 << 20);
     stage.publish(100);
     let announced = |stage: &mut TestPeer| -> Vec<(u64, u64)> {
@@ -222,7 +222,11 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
             let mut plumtree = Plumtree::new(&config);
             plumtree.link_up(start, 1, addr(9), false);
             plumtree.link_up(start, 3, addr(1 - number), false);
-            plumtree.set_eager(START, 3, false);
+            plumtree.set_eager(
+                &mut PeerTurn { now: start, ahead: 0, effects: &mut Vec::new() },
+                3,
+                false,
+            );
             (plumtree, SmallRng::seed_from_u64(number.into()))
         })
         .collect();

@@ -4,16 +4,20 @@
 //! offered when the uplink has room. A replica accepts one offer at a time, and gets a frame of the writes
 //! beyond its context. So no write is on its way to it twice (docs/design/slow-links.md).
 //!
+//! A link that carries a stream gets all writes in order, without offers (`gossip::crossing`).
+//!
 //! A neighbour of an earlier release knows no offers. It gets all pushes, and a repair for its context.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{
     ANNOUNCE_DELAY, Conn, FETCH_TIMEOUT, FRAME, Paths, PeerTurn, ReplicaTimer, Replication,
-    StoreSync, Time, VersionVector, Write,
+    StoreSync, Time, VersionVector, Write, expiry,
 };
 use crate::proto::base::sorted::{SortedMap, SortedSet};
+use crate::proto::gossip::crossing::STREAM_BYTES;
 use crate::proto::gossip::uplink::{LARGE, NextOffer, Uplink};
 use crate::proto::kv::durability::DeferredAction;
 use crate::proto::message::Breach;
@@ -28,6 +32,37 @@ const FRUITLESS_PAUSE: Duration = Duration::from_secs(1);
 const SOURCE_SILENCE: Duration = Duration::from_secs(1);
 /// Maximum time for which one source excludes the others. It allows for the largest write at 70 kbit/s.
 const MAX_SOURCE_TIME: Duration = Duration::from_secs(120);
+/// Maximum bytes of writes that wait for one stream. Most share their memory with the store. A neighbour that
+/// is further behind gets offers again.
+const MAX_STREAM_QUEUE: usize = 64 << 20;
+
+/// The writes that wait for room in a stream.
+#[derive(Debug, Default)]
+struct StreamQueue {
+    writes: VecDeque<Arc<Write>>,
+    bytes: usize,
+    /// The batch that has to be on disk before they are sent.
+    batch: u64,
+}
+
+impl StreamQueue {
+    fn extend(&mut self, writes: &[Arc<Write>]) {
+        self.bytes += writes.iter().map(|write| write.size()).sum::<usize>();
+        self.writes.extend(writes.iter().cloned());
+    }
+
+    /// Takes the writes of the next part.
+    fn take_part(&mut self) -> Vec<Arc<Write>> {
+        let (mut part, end) = (Vec::new(), self.bytes.saturating_sub(STREAM_BYTES));
+        while self.bytes > end
+            && let Some(write) = self.writes.pop_front()
+        {
+            self.bytes -= write.size();
+            part.push(write);
+        }
+        part
+    }
+}
 
 /// A neighbour that understands offers.
 #[derive(Debug, Default)]
@@ -41,6 +76,33 @@ struct Feed {
     accepted_with: Option<u64>,
     /// The context of its last offer, if that was declined because pushes were arriving.
     expected: Option<VersionVector>,
+    /// Set while the neighbour wants a stream.
+    stream: Option<StreamQueue>,
+    /// How long its offers are declined in favour of the tree.
+    patience: Option<Duration>,
+    awaited: Option<Awaited>,
+}
+
+/// The writes of an offer that was declined in favour of the tree.
+#[derive(Debug)]
+struct Awaited {
+    context: VersionVector,
+    /// Number of those that are missing, and when it last became smaller.
+    missing: (u64, Time),
+}
+
+impl Feed {
+    fn has_queue(&self) -> bool {
+        self.stream.as_ref().is_some_and(|queue| !queue.writes.is_empty())
+    }
+
+    /// Drops the writes that wait for the stream. Returns whether there were any.
+    fn drop_queue(&mut self) -> bool {
+        let had_queue = self.has_queue();
+        self.is_behind |= had_queue;
+        self.stream.iter_mut().for_each(|queue| *queue = StreamQueue::default());
+        had_queue
+    }
 }
 
 /// The neighbour from which this replica fetches writes.
@@ -63,6 +125,8 @@ pub(super) struct Feeds {
     links: SortedMap<Conn, Feed>,
     /// The links that need an offer.
     creditors: SortedSet<Conn>,
+    /// The links with writes that wait for their stream.
+    streams: SortedSet<Conn>,
     source: Option<Source>,
     /// Time at which a pushed write was last applied.
     last_push: Time,
@@ -80,6 +144,7 @@ impl Feeds {
     pub fn link_down(&mut self, conn: Conn) -> bool {
         self.links.remove(&conn);
         self.creditors.remove(&conn);
+        self.streams.remove(&conn);
         self.source.take_if(|source| source.conn == conn).is_some()
     }
 }
@@ -93,6 +158,22 @@ impl Replication {
         }
     }
 
+    /// Notes whether a neighbour wants a stream.
+    pub(crate) fn set_stream(&mut self, conn: Conn, is_wanted: bool) {
+        let Some(feed) = self.feeds.links.get_mut(&conn) else { return };
+        if is_wanted {
+            feed.stream.get_or_insert_default();
+        } else if feed.stream.is_some() {
+            self.feeds.creditors.extend(feed.drop_queue().then_some(conn));
+            feed.stream = None;
+        }
+    }
+
+    /// Sets how long the offers of a neighbour are declined in favour of the tree.
+    pub(crate) fn set_patience(&mut self, conn: Conn, patience: Option<Duration>) {
+        self.feeds.links.entry(conn).or_default().patience = patience;
+    }
+
     /// Passes on durable writes. `from` is the link over which they have arrived.
     pub(super) fn push(
         &mut self,
@@ -101,7 +182,7 @@ impl Replication {
         writes: Vec<Arc<Write>>,
         paths: &Paths,
     ) {
-        let Feeds { links, creditors, source, last_push } = &mut self.feeds;
+        let Feeds { links, creditors, streams, source, last_push } = &mut self.feeds;
         match source.as_mut().filter(|source| Some(source.conn) == from) {
             Some(source) => source.progress = turn.now,
             None if from.is_some() => *last_push = turn.now,
@@ -109,13 +190,22 @@ impl Replication {
         }
         let is_large = writes.iter().map(|write| write.size()).sum::<usize>() >= LARGE;
         for (conn, feed) in links.iter_mut().filter(|(conn, _)| Some(**conn) != from) {
-            let is_eager = paths.eager.contains(conn);
+            if let Some(queue) = feed.stream.as_mut().filter(|_| !feed.is_behind) {
+                queue.extend(&writes);
+                streams.insert(*conn);
+                if queue.bytes <= MAX_STREAM_QUEUE || !feed.drop_queue() {
+                    continue;
+                }
+            }
+            let is_eager = paths.eager.contains(conn) || feed.stream.is_some();
             feed.is_behind |= is_large || !is_eager;
             if is_large || is_eager && feed.is_behind {
                 creditors.insert(*conn);
             }
         }
-        let takes_push = |conn: &Conn| links.get(conn).is_none_or(|feed| !feed.is_behind);
+        let takes_push = |conn: &Conn| {
+            links.get(conn).is_none_or(|feed| !feed.is_behind && feed.stream.is_none())
+        };
         let eager = paths.eager.iter().copied().filter(|conn| Some(*conn) != from);
         let onward: Vec<Conn> = eager.filter(takes_push).collect();
         if !onward.is_empty() {
@@ -125,11 +215,39 @@ impl Replication {
         }
     }
 
+    /// Sends the writes and the parts of snapshots for which long links have room.
+    pub(crate) fn feed_streams(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
+        let Feeds { links, streams, .. } = &mut self.feeds;
+        streams.retain(|conn| {
+            let Some(queue) = links.get_mut(conn).and_then(|feed| feed.stream.as_mut()) else {
+                return false;
+            };
+            while !queue.writes.is_empty()
+                && self.durability.is_durable(queue.batch)
+                && uplink.can_stream(*conn)
+            {
+                for message in StoreSync::of(queue.take_part()) {
+                    self.durability.send(turn, vec![*conn], message);
+                }
+                uplink.end_part(turn, &mut self.durability.sent);
+            }
+            !queue.writes.is_empty()
+        });
+        let has_room =
+            |conn| uplink.has_room_for(conn, FRAME) && !self.durability.has_messages_for(conn);
+        if self.transfers.request_ahead(has_room) {
+            self.schedule_step(turn.now);
+        }
+    }
+
     /// Makes the offers for which the uplink has room.
     pub(crate) fn make_offers(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
         while !self.feeds.creditors.is_empty() {
             let Feeds { links, creditors, .. } = &mut self.feeds;
-            let pause = |conn: &Conn| Some((*conn, links.get(conn)?.next_offer));
+            // The answer to an offer would request the writes of the stream again.
+            let pause = |conn: &Conn| {
+                Some((*conn, links.get(conn).filter(|it| !it.has_queue())?.next_offer))
+            };
             let (conn, pipe) = match uplink.next_offer(turn.now, creditors.iter().filter_map(pause))
             {
                 NextOffer::Now(conn, pipe) => (conn, pipe),
@@ -206,6 +324,7 @@ impl Replication {
     fn accepts(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
         let feed = self.feeds.links.entry(conn).or_default();
         let expected = feed.expected.take();
+        feed.awaited.take_if(|awaited| self.store.covers(&awaited.context));
         if self.store.covers(theirs) || self.store.name().is_empty() {
             return false;
         }
@@ -220,7 +339,14 @@ impl Replication {
         if is_pushed {
             feed.expected = Some(theirs.clone());
         }
-        if is_pushed || self.durability.is_far_behind() {
+        let is_left_to_tree = feed.patience.is_some_and(|patience| {
+            let new = || Awaited { context: theirs.clone(), missing: (u64::MAX, now) };
+            let awaited = feed.awaited.get_or_insert_with(new);
+            let missing = self.store.count_missing(&awaited.context);
+            awaited.missing = awaited.missing.min((missing, now));
+            now.since(awaited.missing.1) < patience
+        });
+        if is_pushed || is_left_to_tree || self.durability.is_far_behind() {
             self.invite_offers(now);
             return false;
         }
@@ -230,7 +356,10 @@ impl Replication {
     fn serve_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
         let feed = self.feeds.links.get_mut(&conn);
         if let Some(bytes) = feed.and_then(|feed| feed.offered.take()) {
-            let has_more = self.send_lacking(turn, conn, theirs, None, bytes);
+            let has_more = match self.queue_lacking(turn.now, conn, theirs) {
+                true => Some(false),
+                false => self.send_lacking(turn, conn, theirs, None, bytes),
+            };
             let feed = self.feeds.links.entry(conn).or_default();
             feed.is_behind = has_more != Some(false);
             if feed.accepted_with.replace(theirs.total()) == Some(theirs.total()) {
@@ -239,6 +368,21 @@ impl Replication {
             self.feeds.creditors.extend((has_more == Some(true)).then_some(conn));
             self.durability.when_durable(turn, DeferredAction::EndOffer(conn));
         }
+    }
+
+    /// Begins a stream anew with the writes beyond `theirs`. Returns false if the link carries no stream, or
+    /// the log lacks some writes.
+    fn queue_lacking(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
+        let Some(queue) = self.feeds.links.get_mut(&conn).and_then(|feed| feed.stream.as_mut())
+        else {
+            return false;
+        };
+        *queue = StreamQueue { batch: self.durability.last_batch(), ..StreamQueue::default() };
+        let Some(writes) = self.store.since(theirs) else { return false };
+        self.counters.repaired += writes.len() as u64;
+        queue.extend(&expiry::exported(writes, now));
+        self.feeds.streams.insert(conn);
+        true
     }
 
     /// Gives up a source that has fallen silent.

@@ -72,10 +72,12 @@ pub(super) struct Lease {
     next: Time,
     /// The longest lease that was requested.
     pub longest: Duration,
+    /// Whether the votes are requested without a turn, and no quorum has granted them yet.
+    pub is_try: bool,
 }
 
 impl Lease {
-    pub fn new(cx: &Context, token: FencingToken) -> Self {
+    pub fn new(cx: &Context, token: FencingToken, is_try: bool) -> Self {
         Self {
             token,
             list: cx.config.network.told_number(),
@@ -89,6 +91,7 @@ impl Lease {
             round_trip: Duration::ZERO,
             next: cx.now(),
             longest: Duration::ZERO,
+            is_try,
         }
     }
 
@@ -160,7 +163,10 @@ impl Lease {
         self.next = now + (lease / RENEWALS).min(if is_awaited { REPEAT } else { MAX_INTERVAL });
         let (name, token, holds) = (Arc::clone(name), self.token, self.was_valid);
         let request = VoteRequest { name, token, lease, sent, holds, waits: false };
-        send_to_all(cx, &ToVoter::Request(request));
+        send_to_all(
+            cx,
+            &if self.is_try { ToVoter::Try(request) } else { ToVoter::Request(request) },
+        );
         self.next
     }
 
@@ -174,6 +180,12 @@ impl Lease {
         Duration::from_millis(crate::proto::message::claims::millis(lease))
     }
 
+    /// Counts a seed that does not grant the name.
+    pub fn refuse(&mut self, seed: Addr) {
+        self.granted.remove(&seed);
+        self.refused.insert(seed);
+    }
+
     /// Counts the answer of a seed to the request that was sent at `sent`. Returns whether a quorum
     /// has granted a further request with it.
     pub fn count(&mut self, cx: &Context, seed: Addr, sent: Time, vote: ClaimVote) -> bool {
@@ -183,8 +195,7 @@ impl Lease {
             return false;
         }
         if vote != ClaimVote::Granted {
-            self.granted.remove(&seed);
-            self.refused.insert(seed);
+            self.refuse(seed);
             return false;
         }
         self.refused.remove(&seed);
@@ -198,6 +209,7 @@ impl Lease {
         let (Some(sent), Some(until)) = (of_quorum(|it| it.0), of_quorum(|it| it.1)) else {
             return false;
         };
+        self.is_try = false;
         if let Some((confirmed, complete)) = self.unconfirmed {
             if sent < complete {
                 return false;

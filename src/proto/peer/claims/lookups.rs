@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::to_seeds::send;
+use super::to_seeds::{answer_time, send};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
@@ -14,9 +14,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{ClaimError, ClaimReply};
-use crate::proto::message::claims::{
-    ANSWER_TIMEOUT, NamedClaim, REPEAT, Report, ReportedVote, ToVoter,
-};
+use crate::proto::message::claims::{NamedClaim, REPEAT, Report, ReportedVote, ToVoter};
 use crate::proto::peer::context::Context;
 
 /// Time for which a lookup waits for the remaining seeds, if those of a quorum disagree.
@@ -73,8 +71,8 @@ impl Lookup {
         cx: &Context,
         flaw: ClaimFlaw,
     ) -> Option<Result<Vec<NamedClaim>, ClaimError>> {
-        let (now, seeds) = (cx.now(), cx.config.network.seeds());
-        self.reports.retain(|seed, (at, _)| seeds.contains(seed) && now < *at + ANSWER_TIMEOUT);
+        let (now, seeds, answer_time) = (cx.now(), cx.config.network.seeds(), answer_time(cx));
+        self.reports.retain(|seed, (at, _)| seeds.contains(seed) && now < *at + answer_time);
         if self.reports.len() < cx.quorum() {
             self.open_since = None;
             return (self.deadline <= now).then_some(Err(ClaimError::NoQuorum));
@@ -109,18 +107,19 @@ impl Lookups {
     /// Begins a lookup of one name, or of all. The next `wake` sends its requests.
     pub fn begin(
         &mut self,
-        now: Time,
+        cx: &Context,
         number: u64,
         command: RequestId,
         name: Option<Arc<str>>,
         watches: bool,
     ) {
+        let now = cx.now();
         let lookup = Lookup {
             command,
             name,
             watches,
             reports: SortedMap::new(),
-            deadline: now + ANSWER_TIMEOUT,
+            deadline: now + answer_time(cx),
             open_since: None,
             next: now,
             reported: None,

@@ -88,7 +88,7 @@ impl PeerClaims {
             }
             ClaimCommand::Renew { request, name, token, ttl } => {
                 let claims = self.names.get_mut(&name);
-                if claims.is_some_and(|claims| claims.renew(cx.now(), request, token, ttl)) {
+                if claims.is_some_and(|claims| claims.renew(cx, request, token, ttl)) {
                     self.change(cx, &name, |_, _, _| ());
                 } else {
                     reply(cx, request, Err(ClaimError::Over));
@@ -144,7 +144,7 @@ impl PeerClaims {
         } else if cx.authority() != Authority::Seeds {
             cx.turn().reply(ClaimReply::Found { request, claims: Ok(Vec::new()) });
         } else {
-            self.lookups.begin(cx.now(), self.common.next_request(), request, name, watches);
+            self.lookups.begin(cx, self.common.next_request(), request, name, watches);
         }
     }
 
@@ -178,6 +178,9 @@ impl PeerClaims {
                 self.change(cx, &name, |it, cx, common| {
                     it.voted(cx, common, seed, token, sent, vote)
                 });
+            }
+            ToClaimant::NotFree { name, token } => {
+                self.change(cx, &name, |it, cx, _| it.not_free(cx, seed, token));
             }
             ToClaimant::Released { name, token } => {
                 self.common.releases.acknowledged(cx, seed, (name, token));

@@ -2,6 +2,9 @@
 //!
 //! A waiting claim takes a ticket that is greater than all those that a quorum of seeds knows. The
 //! first one stands in the seeds' lines. When it has its turn at a quorum, it requests their votes.
+//!
+//! A free name needs neither ticket nor line. So a lone claim also tries for the votes at once, and a seed
+//! grants that if nobody waits there.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +15,7 @@ use rand::RngExt;
 use super::lease::{Lease, Need};
 use super::releases::Releases;
 use super::ticket::OwnTicket;
-use super::to_seeds::send_to_all;
+use super::to_seeds::{answer_time, send_to_all};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
@@ -21,9 +24,10 @@ use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{ClaimError, ClaimReply, ClaimRequest, ClaimTerm};
 use crate::proto::machine::event::Severity;
 use crate::proto::message::claims::{
-    ANSWER_TIMEOUT, ClaimVote, FencingToken, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
+    ClaimVote, FencingToken, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
 };
 use crate::proto::peer::context::Context;
+use crate::proto::peer::membership::own_state::SeedQuorum;
 
 /// First and greatest time that a candidate keeps its votes without a grant. It doubles with each
 /// failure, for slow links and disks.
@@ -86,6 +90,23 @@ struct Attempt {
     lease: Lease,
     /// Time at which the candidate withdraws.
     ends: Time,
+}
+
+impl Attempt {
+    /// Ends the attempt early if seeds have refused it. `failures` is the number of earlier attempts.
+    fn count_refusals(&mut self, cx: &Context, failures: u32) {
+        let ((granted, refused), quorum) = (self.lease.counts(), cx.quorum());
+        if refused + quorum > cx.config.network.seeds().len() {
+            self.ends = cx.now();
+        } else if granted < quorum && granted + refused >= quorum {
+            self.ends = self.ends.min(cx.now() + attempt_time(cx, failures) / SPLIT_SHARE);
+        }
+    }
+}
+
+/// The time for which a candidate keeps its votes without a grant.
+fn attempt_time(cx: &Context, failures: u32) -> Duration {
+    backoff(ATTEMPT, failures) + 2 * cx.quorum_allowance()
 }
 
 /// A command that waits until a new time to live is covered.
@@ -167,6 +188,8 @@ pub(super) struct NameClaims {
     failures: u32,
     /// Time before which no attempt begins.
     paused_until: Time,
+    /// Whether the first step is still to be taken, in which the first claim may try without a turn.
+    is_new: bool,
 }
 
 impl NameClaims {
@@ -182,6 +205,7 @@ impl NameClaims {
             first_token: None,
             failures: 0,
             paused_until: Time::default(),
+            is_new: true,
         }
     }
 
@@ -211,7 +235,7 @@ impl NameClaims {
             lease,
             term,
             wait_until: cx.now() + wait,
-            answer_by: cx.now() + wait.max(ANSWER_TIMEOUT),
+            answer_by: cx.now() + wait.max(answer_time(cx)),
             began: cx.wall(),
             request: common.last_request + 1,
             ticket: None,
@@ -222,17 +246,18 @@ impl NameClaims {
     /// Gives the claim with this token a new time to live. Returns false if it is over.
     pub fn renew(
         &mut self,
-        now: Time,
+        cx: &Context,
         command: RequestId,
         token: FencingToken,
         ttl: Duration,
     ) -> bool {
+        let now = cx.now();
         let is_valid = self.held().is_some_and(|held| held.0 == token && now < held.1);
         let Some(held) = self.held.as_mut().filter(|_| is_valid) else { return false };
         held.renewals.push(Renewal {
             command,
             ttl: ttl + DELIVERY,
-            answer_by: now + ANSWER_TIMEOUT,
+            answer_by: now + answer_time(cx),
         });
         held.votes.hurry(now);
         true
@@ -376,13 +401,16 @@ impl NameClaims {
             if attempt.lease.count(cx, seed, sent, vote) {
                 attempt.lease.hurry(cx.now());
             }
-            let ((granted, refused), quorum) = (attempt.lease.counts(), cx.quorum());
-            if refused + quorum > cx.config.network.seeds().len() {
-                attempt.ends = cx.now();
-            } else if granted < quorum && granted + refused >= quorum {
-                attempt.ends =
-                    attempt.ends.min(cx.now() + backoff(ATTEMPT, self.failures) / SPLIT_SHARE);
-            }
+            attempt.count_refusals(cx, self.failures);
+        }
+    }
+
+    /// Handles a seed that has refused a try.
+    pub fn not_free(&mut self, cx: &Context, seed: Addr, token: FencingToken) {
+        let is_its_try = |it: &&mut Attempt| it.lease.token == token && it.lease.is_try;
+        if let Some(attempt) = self.attempt.as_mut().filter(is_its_try) {
+            attempt.lease.refuse(seed);
+            attempt.count_refusals(cx, self.failures);
         }
     }
 
@@ -472,8 +500,13 @@ impl NameClaims {
         } else if attempt.ends <= now
             || attempt.lease.is_outdated(cx)
             || attempt.lease.has_lapsed(now)
+            // Seeds of earlier releases do not answer a try.
+            || attempt.lease.is_try && first.ticket.is_some_and(|it| self.ticket.turn(cx, it).is_some())
         {
             common.releases.release(cx, &self.name, &attempt.lease);
+            if self.attempt.take_if(|attempt| attempt.lease.is_try).is_some() {
+                return;
+            }
             let pause = backoff(ATTEMPT, self.failures) / PAUSE_SHARE;
             self.paused_until = now + cx.rng.random_range(Duration::ZERO..pause);
             (self.attempt, self.failures) = (None, self.failures.saturating_add(1));
@@ -502,8 +535,10 @@ impl NameClaims {
     /// Begins an attempt if it is this peer's turn, and sends the requests of the attempt.
     fn request_votes(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
         let first = self.waiting.front().filter(|_| self.held.is_none())?;
+        let is_try =
+            std::mem::take(&mut self.is_new) && cx.own.seed_quorum() != SeedQuorum::Missing;
         if self.attempt.is_none() {
-            let least = self.ticket.turn(cx, first.ticket?)?;
+            let least = if is_try { 0 } else { self.ticket.turn(cx, first.ticket?)? };
             if cx.now() < self.paused_until {
                 return Some(self.paused_until);
             }
@@ -511,8 +546,8 @@ impl NameClaims {
                 common.last_token.saturating_add(1).max(least).max(cx.wall().millis());
             let token = FencingToken(common.last_token);
             self.first_token.get_or_insert(token);
-            let ends = cx.now() + backoff(ATTEMPT, self.failures);
-            self.attempt = Some(Attempt { lease: Lease::new(cx, token), ends });
+            let ends = cx.now() + attempt_time(cx, self.failures);
+            self.attempt = Some(Attempt { lease: Lease::new(cx, token, is_try), ends });
         }
         let Attempt { lease, ends } = self.attempt.as_mut()?;
         Some(lease.request(cx, &self.name, first.need(), true).min(*ends))

@@ -23,6 +23,11 @@ const STUCK: Duration = Duration::from_millis(300);
 /// Interval of requests while a caller that does not wait needs an answer.
 const HURRIED: Duration = Duration::from_millis(25);
 
+/// The time from which a seed counts as silent, if its last answer arrived at `heard`.
+fn silent_at(cx: &Context, seed: &Addr, heard: Time) -> Time {
+    heard + SEED_SILENCE + cx.limits.allowance(seed)
+}
+
 /// The ticket of this peer's first waiting claim of a name.
 #[derive(Debug, Default)]
 pub(super) struct OwnTicket {
@@ -64,8 +69,9 @@ impl OwnTicket {
     }
 
     fn reached(&self, cx: &Context) -> impl Iterator<Item = Addr> {
-        let is_reached =
-            |seed: &Addr| self.heard.get(seed).is_some_and(|at| cx.now() < *at + SEED_SILENCE);
+        let is_reached = |seed: &Addr| {
+            self.heard.get(seed).is_some_and(|at| cx.now() < silent_at(cx, seed, *at))
+        };
         cx.config.network.seeds().iter().copied().filter(is_reached)
     }
 
@@ -133,7 +139,7 @@ impl OwnTicket {
             self.states(cx).filter(|(_, it)| is_free(*it)).map(|it| it.0).collect();
         let is_stuck = (1..cx.quorum()).contains(&free.len());
         self.stuck_since = self.stuck_since.or(Some(now)).filter(|_| is_stuck);
-        let steps_aside = self.stuck_since.map(|since| since + STUCK);
+        let steps_aside = self.stuck_since.map(|since| since + STUCK + cx.quorum_allowance() / 2);
         let is_aside = steps_aside.is_some_and(|at| at <= now);
         let has_quorum = self.reached(cx).count() >= cx.quorum();
         let is_due = self.sent.is_none_or(|sent| sent + interval <= now);
@@ -149,7 +155,7 @@ impl OwnTicket {
             }
         }
         let sent = *self.sent.insert(self.sent.filter(|_| !is_due).unwrap_or(now));
-        let silences = self.heard.values().map(|at| *at + SEED_SILENCE);
+        let silences = self.heard.iter().map(|(seed, at)| silent_at(cx, seed, *at));
         silences.chain(steps_aside).chain([sent + interval]).filter(|at| now < *at).min()
     }
 }

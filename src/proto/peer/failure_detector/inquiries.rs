@@ -22,7 +22,8 @@ pub fn asked(cx: &mut Context, seed: Conn, peer: Addr, within: Duration) {
         }
         _ => {
             let dial = Dial::Inquiry { peer, seed };
-            cx.dial_within(peer, Purpose::Probe, dial, within.min(MAX_SHORT_SESSION));
+            let within = within.min(MAX_SHORT_SESSION) + cx.limits.allowance(&peer);
+            cx.dial_within(peer, Purpose::Probe, dial, within);
             return;
         }
     };

@@ -211,9 +211,13 @@ impl Probes {
         reasons: SortedSet<Reason>,
         second: bool,
     ) {
-        let conn = cx.dial(peer, Purpose::Probe, Dial::Probe(peer));
-        let started = cx.now();
-        self.under_way.insert(conn, Probe { peer, incarnation, reasons, started, second });
+        let probe = Probe { peer, incarnation, reasons, started: cx.now(), second };
+        // A probe that confirms a failure does not wait to find out whether the member is far away.
+        let conn = match probe.is_failure_expected() {
+            true => cx.dial_within(peer, Purpose::Probe, Dial::Probe(peer), cx.probe_time(&peer)),
+            false => cx.dial(peer, Purpose::Probe, Dial::Probe(peer)),
+        };
+        self.under_way.insert(conn, probe);
     }
 
     /// Handles the end of a probe. Returns its result, if it has one.

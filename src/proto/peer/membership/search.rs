@@ -21,7 +21,7 @@ const MAX_SEARCHERS: usize = 3;
 /// latest losses. One of the others is dialled in each ping interval.
 const MAX_SEARCHED: usize = 16;
 /// Maximum time for the answer to a probe of a lost peer. It bounds the probes in flight to a silent
-/// host.
+/// host. The allowance for its distance is added.
 const MAX_SEARCH_WAIT: Duration = Duration::from_secs(1);
 
 /// Whether this peer is among the oldest running members.
@@ -42,6 +42,7 @@ pub(super) fn probe(cx: &mut Context, lost: Vec<Addr>) {
                 cx.dial(peer, Purpose::Probe, Dial::Name(peer));
             }
         } else if !cx.neighbours.contains_key(&peer) {
+            let within = within + cx.limits.allowance(&peer);
             cx.dial_within(peer, Purpose::Probe, Dial::Search(peer), within);
         }
     }

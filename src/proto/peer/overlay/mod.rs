@@ -7,6 +7,7 @@
 //! networks", PRL 87, 2001; docs/design/overlay.md). So no peer can attract links by lying about
 //! its degree.
 
+mod near;
 pub(super) mod neighbours;
 
 use std::time::Duration;
@@ -15,6 +16,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand_distr::{Distribution, Zipf};
 
+use self::near::NearSearch;
 use self::neighbours::Neighbour;
 use super::connections::{Dial, Session};
 use super::context::{Authority, Context, older, sample, seniority};
@@ -28,6 +30,7 @@ use crate::proto::base::timers::Timers;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::config::Overlay as Shape;
 use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::time_limits::LOCAL;
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::{MAX_RISE_MILLIS, Record, Status};
 use crate::proto::message::{Hello, Parting, Purpose, Refused};
@@ -64,6 +67,8 @@ enum Timer {
     FillLinks,
     /// Close the link to a neighbour that has left.
     Farewell(Addr),
+    /// Search for a near member.
+    NearSearch,
 }
 
 /// The links of a peer.
@@ -75,6 +80,7 @@ pub(super) struct Overlay {
     /// Members with flapping links: the number of consecutive early breaks, when that count
     /// expires, and the incarnation at the last break.
     brief: SortedMap<Addr, (u32, Time, Incarnation)>,
+    near: NearSearch,
     timers: Timers<Timer>,
 }
 
@@ -86,7 +92,7 @@ impl Overlay {
     /// Handles the timer that is due first.
     pub fn wake(&mut self, cx: &mut Context, detector: &FailureDetector) {
         match self.timers.due(cx.now()) {
-            Some((_, Timer::FillLinks)) => self.fill(cx, detector),
+            Some((_, Timer::FillLinks | Timer::NearSearch)) => self.fill(cx, detector),
             Some((_, Timer::Farewell(peer))) => self.farewell_over(cx, peer),
             None => {}
         }
@@ -186,6 +192,8 @@ impl Overlay {
                 opened_here,
                 is_hanging: false,
                 avoided_until: Time::default(),
+                is_near_link: false,
+                measured: (Duration::MAX, 0),
             },
         );
         cx.connections.insert(conn, Session::Neighbour(peer));
@@ -366,6 +374,55 @@ impl Overlay {
         }
     }
 
+    // Distances.
+
+    /// Adds a measured round trip to a neighbour.
+    pub fn add_round_trip(&mut self, cx: &mut Context, peer: Addr, sample: Duration) {
+        let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
+        let (before, (least, samples)) = (neighbour.round_trip(), neighbour.measured);
+        neighbour.measured = (least.min(sample), samples.saturating_add(1));
+        if before.is_none_or(|before| before >= LOCAL) && before != neighbour.round_trip() {
+            cx.report(PeerEvent::DistanceChanged);
+        }
+    }
+
+    /// Searches for a near link if one is needed, and closes one that is not.
+    fn keep_near_link(&mut self, cx: &mut Context, detector: &FailureDetector) {
+        if let Some(peer) = near::needless_link(cx) {
+            return self.unlink(cx, peer);
+        }
+        self.near.begin(cx);
+        while let peers @ [_, ..] = &self.near.take_candidates()[..] {
+            for peer in peers.iter().rev() {
+                if self.has_room_for(cx, detector, peer) {
+                    self.near.probe(cx, *peer);
+                }
+            }
+        }
+        match self.near.next_search(cx) {
+            Some(at) => self.timers.set(Timer::NearSearch, at),
+            None => self.timers.cancel(&Timer::NearSearch),
+        }
+    }
+
+    fn has_room_for(&self, cx: &Context, detector: &FailureDetector, peer: &Addr) -> bool {
+        cx.neighbours.len() < cx.config.topology.max_links && self.may_link(cx, detector, peer)
+    }
+
+    /// Handles the result of a probe for a near member.
+    pub fn near_probe_ended(
+        &mut self,
+        cx: &mut Context,
+        detector: &FailureDetector,
+        peer: Addr,
+        result: &OpenResult,
+    ) {
+        let is_fit =
+            result.is_ok() && !cx.own.is_leaving() && self.has_room_for(cx, detector, &peer);
+        self.near.probe_ended(cx, is_fit.then_some(peer));
+        self.fill(cx, detector);
+    }
+
     // The choice of neighbours.
 
     /// Keeps a member from being dialled for a while.
@@ -421,7 +478,7 @@ impl Overlay {
     /// least that degree.
     fn wanted(&self, cx: &Context) -> usize {
         let members = &cx.members;
-        let opened = cx.neighbours.iter().filter(|(_, neighbour)| neighbour.opened_here).count();
+        let opened = cx.neighbours.values().filter(|it| it.opened_here && !it.is_near_link).count();
         let mine = seniority(members, &cx.me());
         let is_older = |(peer, neighbour): (&Addr, &Neighbour)| {
             !neighbour.is_hanging && seniority(members, peer) < mine
@@ -496,6 +553,7 @@ impl Overlay {
             self.fill_in_order(cx, detector);
             return;
         }
+        self.keep_near_link(cx, detector);
         let mut wanted = self.wanted(cx);
         if wanted == 0 {
             return;
@@ -566,6 +624,7 @@ impl Overlay {
         Remote { conn, addr: peer }: Remote,
         result: OpenResult,
     ) {
+        let is_near_link = self.near.dial_ended(peer);
         match result {
             Ok(welcome) if cx.own.is_leaving() || welcome.leaving => {
                 if welcome.leaving {
@@ -581,6 +640,9 @@ impl Overlay {
             }
             Ok(welcome) => {
                 self.link_up(cx, conn, MemberId { peer, incarnation: welcome.incarnation }, true);
+                if let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) {
+                    neighbour.is_near_link = is_near_link;
+                }
             }
             Err(error) => {
                 if !cx.neighbours.contains_key(&peer) {
@@ -675,6 +737,8 @@ mod tests {
                 opened_here: *opened_here,
                 is_hanging: false,
                 avoided_until: Time::default(),
+                is_near_link: false,
+                measured: (Duration::MAX, 0),
             };
             cx.neighbours.edit().insert(addr(*number), neighbour);
         }

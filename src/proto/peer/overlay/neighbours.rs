@@ -1,11 +1,21 @@
 //! The neighbours of this peer. Every part reads them, and only `overlay` changes them.
 
 use std::ops::Deref;
+use std::time::Duration;
 
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
+use crate::proto::machine::time_limits::LOCAL;
+
+/// Number of slow answers that show a distance. A single one may come from a busy machine.
+const SAMPLES: u8 = 4;
+
+/// Whether a round trip leads to another region than the `nearest` one does.
+pub fn is_far(round_trip: Duration, nearest: Duration) -> bool {
+    round_trip > 2 * nearest + LOCAL
+}
 
 /// A peer with which this one is linked.
 #[derive(Clone, Debug)]
@@ -22,6 +32,18 @@ pub struct Neighbour {
     /// `avoided_until`.
     pub is_hanging: bool,
     pub avoided_until: Time,
+    /// Whether this peer opened the link because the neighbour is near. It is none of the `--links`.
+    pub is_near_link: bool,
+    /// The shortest round trip so far, and the number of measurements.
+    pub(super) measured: (Duration, u8),
+}
+
+impl Neighbour {
+    /// The round trip without waits in queues. None until it is known.
+    pub fn round_trip(&self) -> Option<Duration> {
+        let (least, samples) = self.measured;
+        (least < LOCAL || samples >= SAMPLES).then_some(least)
+    }
 }
 
 /// The links of the overlay that are up.
@@ -29,6 +51,14 @@ pub struct Neighbour {
 pub struct Neighbours(SortedMap<Addr, Neighbour>);
 
 impl Neighbours {
+    /// The links that lead to another region than the nearest neighbour's.
+    pub fn far_links(&self) -> Vec<Conn> {
+        let nearest = self.values().filter_map(Neighbour::round_trip).min().unwrap_or_default();
+        let far =
+            self.values().filter(|it| it.round_trip().is_some_and(|own| is_far(own, nearest)));
+        far.map(|neighbour| neighbour.conn).collect()
+    }
+
     pub(super) fn edit(&mut self) -> &mut SortedMap<Addr, Neighbour> {
         &mut self.0
     }

@@ -633,39 +633,46 @@ fn a_peer_withdraws_the_tags_that_it_had_before_its_restart() {
 /// The first two seeds could have lost their disks just after they had voted.
 #[test]
 fn a_name_is_held_once_a_quorum_has_confirmed_its_votes() {
+    assert_eq!(rounds_until_held(true), Some(2));
+    assert_eq!(rounds_until_held(false), Some(4), "after a ticket and a turn");
+}
+
+/// Lets two seeds agree to all that a claim requests. Earlier releases do not answer a try.
+fn rounds_until_held(answers_try: bool) -> Option<u32> {
     let mut voted = Voted::new();
     let (lease, wait) = (Duration::from_secs(5), Duration::ZERO);
     let request = ClaimRequest { name: "leader".into(), lease, wait };
     voted.stage.give(Input::Command(PeerCommand::Claim { token: 1, request }.into()));
     let agree = |request| match request {
         ToVoter::Read { name, number, .. } => {
-            ToClaimant::Report(Report::of_holder(number, name, None))
+            Some(ToClaimant::Report(Report::of_holder(number, name, None)))
         }
         ToVoter::Wait { name, ticket, .. } => {
-            ToClaimant::Line { name, ticket, state: LineState::Turn { least: 1 } }
+            Some(ToClaimant::Line { name, ticket, state: LineState::Turn { least: 1 } })
         }
-        ToVoter::Request(VoteRequest { name, token, sent, .. }) => {
-            ToClaimant::Vote { name, token, sent, vote: ClaimVote::Granted }
+        ToVoter::Try(_) if !answers_try => None,
+        ToVoter::Request(request) | ToVoter::Try(request) => {
+            let VoteRequest { name, token, sent, .. } = request;
+            Some(ToClaimant::Vote { name, token, sent, vote: ClaimVote::Granted })
         }
-        other => panic!("{other:?}"),
+        ToVoter::Release { .. } | ToVoter::List { .. } => None,
     };
-    // The first two rounds are those for the ticket and for the turn.
-    for (round, is_held) in [(1, false), (2, false), (3, false), (4, true)] {
-        let requests: Vec<(Conn, ToClaimant)> = std::mem::take(&mut voted.stage.effects)
+    (1..=5).find(|_| {
+        let mut answers: Vec<(Conn, ToClaimant)> = std::mem::take(&mut voted.stage.effects)
             .into_iter()
             .filter_map(|effect| match effect {
                 Effect::Send { conn, message: Envelope::ToVoter { message, .. } } => {
-                    Some((conn, agree(message)))
+                    Some((conn, agree(message)?))
                 }
                 _ => None,
             })
             .collect();
-        assert_eq!(requests.len(), 3, "round {round}");
+        let silent = answers.iter().map(|(conn, _)| *conn).max();
+        answers.retain(|(conn, _)| Some(*conn) != silent);
         voted.stage.now = voted.stage.now + Duration::from_millis(1);
-        requests.into_iter().take(2).for_each(|(conn, answer)| voted.stage.hear(conn, answer));
-        let held = voted.stage.peer.claims_held(voted.stage.now).count();
-        assert_eq!(held == 1, is_held, "round {round}");
-    }
+        answers.into_iter().for_each(|(conn, answer)| voted.stage.hear(conn, answer));
+        voted.stage.peer.claims_held(voted.stage.now).count() == 1
+    })
 }
 
 #[test]

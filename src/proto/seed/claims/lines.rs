@@ -86,6 +86,12 @@ impl Lines {
         self.lines.get(name).is_some_and(|line| !line.order.is_empty())
     }
 
+    /// Whether a peer waits for the name over another connection than this one.
+    pub fn has_other_waiters(&self, name: &str, conn: Conn) -> bool {
+        let line = self.lines.get(name);
+        line.is_some_and(|it| it.ranks.keys().chain(&it.without_ticket).any(|other| *other != conn))
+    }
+
     /// Changes a line. `change` may add an entry only if its second argument is true.
     fn change<T>(&mut self, name: &Arc<str>, change: impl FnOnce(&mut Line, bool) -> T) -> T {
         let line = self.lines.entry(Arc::clone(name)).or_default();

@@ -131,6 +131,8 @@ impl ClaimVotes {
         let knows_votes = self.finish_adoption(cx);
         let may_vote = knows_votes && is_in_quorum(cx);
         let is_entitled = is_member && list == in_force;
+        let is_stalled = self.writing.front().is_some_and(|at| now.since(*at) > STALLED);
+        let is_ready = may_vote && !is_stalled && is_entitled;
         match message {
             ToVoter::Read { .. } | ToVoter::List { .. } if !knows_votes => {}
             ToVoter::Read { name, number, watches } => {
@@ -146,14 +148,17 @@ impl ClaimVotes {
                 cx.turn.send(conn, ToClaimant::Report(report));
             }
             ToVoter::Wait { name, ticket, stands } => {
-                let is_stalled = self.writing.front().is_some_and(|at| now.since(*at) > STALLED);
                 if !may_vote || is_stalled {
                     self.opens = now + OPENING;
                 }
-                let is_ready = may_vote && !is_stalled && is_entitled;
                 self.wait(cx, &name, (ticket, peer, conn), stands, is_ready);
             }
-            ToVoter::Request(request) => {
+            ToVoter::Try(VoteRequest { name, token, .. })
+                if !is_ready || !self.is_open_to(now, &name, conn, token) =>
+            {
+                cx.turn.send(conn, ToClaimant::NotFree { name, token });
+            }
+            ToVoter::Request(request) | ToVoter::Try(request) => {
                 let decision = match self.names.get(&request.name).and_then(NameVotes::voted) {
                     _ if may_vote && is_entitled => {
                         self.vote(cx, Remote { conn, addr: peer }, &request)
@@ -171,6 +176,15 @@ impl ClaimVotes {
             }
         }
         Ok(())
+    }
+
+    /// Whether a peer may get the vote without a turn, or repeats the request that has got it.
+    fn is_open_to(&self, now: Time, name: &str, conn: Conn, token: FencingToken) -> bool {
+        match self.state_of(now, name) {
+            LineState::Turn { .. } => !self.lines.has_other_waiters(name, conn),
+            LineState::Voted { token: voted, .. } => voted == token,
+            _ => false,
+        }
     }
 
     /// Handles a peer that enters a line, stays in it or leaves it.

@@ -45,7 +45,11 @@ impl Fixture {
             registry: SeedRegistry::default(),
             effects: Vec::new(),
             events: Vec::new(),
-            connections: SeedConnections::new((1..count).map(seed), 1),
+            connections: SeedConnections::new(
+                (1..count).map(seed),
+                std::time::Duration::from_secs(1),
+                1,
+            ),
             writes: PendingWrites::default(),
             log: SeedLog::default(),
             voting: Voting { stage: BootstrapStage::Voting, may_vote: true },

@@ -28,6 +28,8 @@ struct KnownSeed {
     timeouts: u32,
     /// When its last message about members arrived.
     heard: Time,
+    /// When its last connection was opened.
+    opened: Time,
     /// Time of the first urgent message or of the ping since its last message, and whether it is a ping.
     unanswered: Option<(Time, bool)>,
     /// Its reason for refusing this peer.
@@ -80,6 +82,11 @@ impl SeedConnections {
         self.seeds.get(seed).map_or(Time::default(), |known| known.heard)
     }
 
+    /// When the last connection to a seed was opened.
+    pub(super) fn opened_at(&self, seed: &Addr) -> Time {
+        self.seeds.get(seed).map_or(Time::default(), |known| known.opened)
+    }
+
     pub(super) fn mark_heard(&mut self, now: Time, seed: &Addr) {
         self.change(seed, |known| known.heard = now);
     }
@@ -112,9 +119,9 @@ impl SeedConnections {
             // Double the dial timeout after each timeout, up to four times its usual value.
             // Otherwise a thousand peers could keep a busy seed from ever answering in time.
             let usual = cx.config.detection.probe_timeout;
-            let within = backoff((usual, usual.saturating_mul(4)), known.timeouts);
+            let least = backoff((usual, usual.saturating_mul(4)), known.timeouts);
             let dial = Dial::Seed(seed);
-            known.dialling = Some(cx.dial_within(seed, Purpose::Membership, dial, within));
+            known.dialling = Some(cx.dial_for_at_least(seed, Purpose::Membership, dial, least));
         }
     }
 
@@ -122,17 +129,18 @@ impl SeedConnections {
     /// true if the ping has no answer either.
     pub(super) fn is_silent(&mut self, cx: &mut Context, seed: Addr) -> bool {
         let (now, known) = (cx.now(), self.seeds.entry(seed).or_default());
+        let allowance = cx.limits.allowance(&seed);
         match (known.conn, known.unanswered) {
             (None, _) => known.unanswered = None,
             (Some(_), None) => known.unanswered = Some((now, false)),
             // A seed that is not ready, or of protocol version 9, answers nothing else.
-            (Some(conn), Some((since, false))) if now.since(since) >= UNANSWERED.0 => {
+            (Some(conn), Some((since, false))) if now.since(since) >= UNANSWERED.0 + allowance => {
                 known.unanswered = Some((now, true));
                 let ping = Message::Ping(cx.wall().micros());
                 cx.turn().send(conn, ping);
             }
             (Some(_), Some((since, is_ping))) => {
-                return is_ping && now.since(since) >= UNANSWERED.1;
+                return is_ping && now.since(since) >= UNANSWERED.1 + allowance;
             }
         }
         false
@@ -162,7 +170,7 @@ impl SeedConnections {
         }
         cx.connections.insert(conn, Session::Seed(seed));
         self.change(&seed, |known| {
-            (known.dialling, known.conn) = (None, Some(conn));
+            (known.dialling, known.conn, known.opened) = (None, Some(conn), cx.now());
             (known.refusal, known.unanswered) = (None, None);
             for message in std::mem::take(&mut known.queue) {
                 cx.turn().send(conn, message);

@@ -340,7 +340,9 @@ impl SeedClient {
     fn unchanged(&mut self, cx: &mut Context, seed: Addr, id: u64) {
         let request = self.requests.get(&seed, id).map(|open| open.request);
         let Some(SeedRequest::Refresh(version)) = request else { return };
-        self.requests.end(id);
+        if let Some(open) = self.requests.end(id) {
+            cx.limits.add_round_trip(cx.now(), seed, cx.now().since(open.started));
+        }
         self.polling.answered();
         // The seed confirmed the digest sent with the request. If this peer's member list has
         // changed since, ignore the confirmation. The next poll compares again.

@@ -36,7 +36,7 @@ pub enum SeedRequest {
 pub struct OpenRequest {
     pub seed: Addr,
     pub request: SeedRequest,
-    started: Time,
+    pub started: Time,
     extensions: u32,
     /// The received frames of the list that the seed sends in answer.
     pub frames: Vec<Records>,
@@ -94,7 +94,7 @@ impl Requests {
         self.last += 1;
         let (started, extensions, frames) = (cx.now(), 0, Vec::new());
         self.open.insert(self.last, OpenRequest { seed, request, started, extensions, frames });
-        self.deadlines.set(self.last, cx.now() + request_timeout(cx));
+        self.deadlines.set(self.last, cx.now() + request_timeout(cx, &seed));
         self.connections.send(cx, seed, message(self.last));
     }
 
@@ -131,9 +131,16 @@ impl Requests {
     /// that seed. A seed that still sends messages is only busy, so the deadline is extended. A retry would
     /// make that seed repeat its work, which is costly in a mass join.
     pub fn wake(&mut self, cx: &Context) -> Option<(u64, Addr)> {
-        let (now, timeout) = (cx.now(), request_timeout(cx));
+        let now = cx.now();
         let (_, id) = self.deadlines.due(now)?;
         let open = self.open.get_mut(&id)?;
+        let timeout = request_timeout(cx, &open.seed);
+        // The handshake has its own limit, and may have shown that the seed is far away.
+        let end = open.started.max(self.connections.opened_at(&open.seed)) + timeout;
+        if now < end {
+            self.deadlines.set(id, end);
+            return None;
+        }
         open.extensions += 1;
         let may_extend = open.request != SeedRequest::Leave && open.extensions <= MAX_EXTENSIONS;
         if may_extend && now.since(self.connections.heard(&open.seed)) < timeout {
@@ -154,6 +161,6 @@ impl Requests {
 }
 
 /// Time for the answer to a request: the seed probes this peer, and then the seeds vote.
-pub fn request_timeout(cx: &Context) -> Duration {
-    cx.config.detection.probe_timeout * 2 + REQUEST_MARGIN
+pub fn request_timeout(cx: &Context, seed: &Addr) -> Duration {
+    cx.probe_time(seed) * 2 + REQUEST_MARGIN
 }

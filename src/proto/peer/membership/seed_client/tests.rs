@@ -68,7 +68,9 @@ fn a_seed_that_sends_messages_gets_more_time_for_an_answer() {
         let mut stage = Stage::new();
         stage.poll();
         (0..10).find(|_| {
-            stage.cx.set_now(stage.cx.now() + request_timeout(&stage.cx));
+            stage.cx.set_now(
+                stage.cx.now() + request_timeout(&stage.cx, &stage.cx.config.network.seeds()[0]),
+            );
             if sends {
                 stage.client.connections_mut().mark_heard(stage.cx.now(), &seed(0));
             }

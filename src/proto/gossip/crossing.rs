@@ -1,0 +1,107 @@
+//! Large payloads enter a region once: over the link of the tree (docs/design/distance.md).
+//!
+//! A peer asks for a *stream* over each far link of the tree. The other side then sends large messages
+//! and writes without offers, as fast as the link's window allows. Offers over the other far links are put
+//! off for as long as the tree may bring the same payloads.
+
+use std::time::Duration;
+
+use super::plumtree::Plumtree;
+use super::uplink::LARGE;
+use crate::proto::base::time::Time;
+use crate::proto::machine::Conn;
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::Tag;
+use crate::proto::message::signal::Signal;
+
+/// Time for which the tree may take longer than another far link, and the number of round trips that are
+/// added. TCP needs seven of those for a first megabyte, and the tree may cross twice.
+const PATIENCE: (Duration, u32) = (Duration::from_secs(1), 16);
+/// Bytes of a stream between two marks. Their receipts keep the stream going.
+pub(crate) const STREAM_BYTES: usize = 256 << 10;
+/// Maximum number of origins whose offers over one link are put off at a time.
+const MAX_AWAITED: usize = 256;
+
+impl Plumtree {
+    /// Requests streams over the far links of the tree, and ends the others.
+    pub(super) fn update_streams(&mut self, turn: &mut PeerTurn<'_>) {
+        for (conn, link) in &mut self.links {
+            let is_of_tree = link.edge.eager || self.tree.parent == Some(*conn);
+            let wish = is_of_tree && self.uplink.is_far(*conn);
+            if std::mem::replace(&mut link.inflow.is_stream, wish) != wish {
+                turn.send(*conn, Signal::Stream(wish));
+            }
+        }
+    }
+
+    /// Sends the large messages that are owed over streams with room.
+    pub(super) fn feed_streams(&mut self, turn: &mut PeerTurn<'_>) {
+        let streams = self.creditors.iter().filter(|conn| self.uplink.is_stream(**conn));
+        for conn in streams.copied().collect::<Vec<_>>() {
+            while self.uplink.can_stream(conn)
+                && !self.uplink.needs_offers(conn)
+                && self.send_part(turn, conn)
+            {}
+        }
+    }
+
+    /// Sends the next owed messages of a stream. Returns whether more may follow now.
+    fn send_part(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
+        let link = self.links.get_mut(&conn).filter(|link| link.owed.next_offer_at() <= turn.now);
+        let Some(link) = link else { return false };
+        let Some((offer, bytes)) = link.owed.next_offer(&self.list, &link.known, STREAM_BYTES)
+        else {
+            return false;
+        };
+        let positions = self.positions_of(&offer.tag, &offer.runs);
+        let Some(link) = self.links.get_mut(&conn) else { return false };
+        // Only an offer reports a gap, and can be declined if a comparison has found a message that the receiver
+        // has dropped. Many small messages could exceed the rate that the receiver allows.
+        if offer.dropped_from < offer.floor
+            || positions.iter().any(|position| link.sent.get(*position))
+            || offer.bytes < (positions.len() * LARGE) as u64
+        {
+            self.send_offer(turn, conn, offer, bytes);
+            return false;
+        }
+        link.owed.mark_moved(&offer.tag);
+        let sent = self.send_messages(turn, conn, &positions, false);
+        self.uplink.end_part(turn, &mut self.sent);
+        sent > 0
+    }
+
+    /// How long offers over a link are put off in favour of the tree. None if they are not.
+    pub(crate) fn patience(&self, conn: Conn) -> Option<Duration> {
+        let link = self.links.get(&conn).filter(|_| self.uplink.is_far(conn))?;
+        let longest = self.uplink.longest_round_trip();
+        (!link.inflow.is_stream && !link.edge.wants_push).then(|| PATIENCE.0 + longest * PATIENCE.1)
+    }
+
+    /// Whether the `wanted` messages of an offer are left to the tree for now. The wait begins anew once all
+    /// messages have arrived that it began with.
+    pub(super) fn leaves_to_tree(
+        &mut self,
+        now: Time,
+        conn: Conn,
+        tag: Tag,
+        wanted: &[u64],
+    ) -> bool {
+        let patience = self.patience(conn);
+        let Some(link) = self.links.get_mut(&conn) else { return false };
+        let awaited = &mut link.inflow.awaited;
+        let (Some(patience), Some(first), Some(last)) = (patience, wanted.first(), wanted.last())
+        else {
+            awaited.remove(&tag);
+            return false;
+        };
+        if awaited.len() >= MAX_AWAITED {
+            awaited.retain(|_, (_, since)| now.since(*since) < 2 * patience);
+            return false;
+        }
+        let (until, since) = awaited.entry(tag).or_insert((*last, now));
+        if *first > *until {
+            (*until, *since) = (*last, now);
+        }
+        now.since(*since) < patience
+    }
+}

@@ -1,0 +1,96 @@
+//! The bytes that one link may have under way because of its length.
+//!
+//! As in BBR (Cardwell and others, 2016), that is twice the product of the measured rate and the shortest
+//! round trip. So it doubles in each round trip until the link is full. TCP does the congestion control;
+//! this only keeps TCP busy, and its queue short.
+
+use std::time::Duration;
+
+use crate::proto::base::time::Time;
+
+/// Bytes a second that a link is expected to carry before it is measured: 100 Mbit/s.
+const FIRST_RATE: u64 = 12_500_000;
+/// Maximum bytes before the first measurement. A slow link would take many seconds for more.
+const MAX_FIRST: u64 = 1 << 20;
+/// Maximum bytes. Linux buffers no more for a socket by default.
+pub(super) const MAX_PIPE: u64 = 4 << 20;
+/// The multiple of the measured product that may be under way.
+const GAIN: u64 = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    /// The shortest round trip so far.
+    round_trip: Option<Duration>,
+    /// None until the first measurement.
+    pipe: Option<u64>,
+    /// The start of the present measurement, and the bytes that were confirmed by then.
+    measuring: (Time, u64),
+    /// The last rate of the link while it was full, in bytes a second, and its time.
+    pub full_rate: Option<(u64, Time)>,
+}
+
+impl Window {
+    pub fn add_round_trip(&mut self, sample: Duration) {
+        self.round_trip = Some(self.round_trip.map_or(sample, |least| least.min(sample)));
+    }
+
+    pub fn round_trip(&self) -> Duration {
+        self.round_trip.unwrap_or_default()
+    }
+
+    fn in_a_round_trip(&self, rate: u64) -> u64 {
+        let bytes = self.round_trip().as_micros() * u128::from(rate) / 1_000_000;
+        u64::try_from(bytes).unwrap_or(u64::MAX).min(MAX_PIPE)
+    }
+
+    pub fn pipe(&self) -> u64 {
+        self.pipe.unwrap_or_else(|| self.in_a_round_trip(FIRST_RATE).min(MAX_FIRST))
+    }
+
+    /// Begins a measurement, because an idle link has got bytes to carry.
+    pub fn begin(&mut self, now: Time, confirmed: u64) {
+        self.measuring = (now, confirmed);
+    }
+
+    /// Handles a receipt. The window shrinks only if that `was_late`. Otherwise a low rate shows only that
+    /// there was little to send.
+    pub fn confirm(&mut self, now: Time, confirmed: u64, was_late: bool) {
+        let (time, bytes) = (now.since(self.measuring.0), confirmed - self.measuring.1);
+        if self.round_trip.is_none_or(|round_trip| time < round_trip) || time.is_zero() {
+            return;
+        }
+        self.measuring = (now, confirmed);
+        let rate =
+            u64::try_from(u128::from(bytes) * 1_000_000 / time.as_micros()).unwrap_or(u64::MAX);
+        let (before, needed) = (self.pipe(), (GAIN * self.in_a_round_trip(rate)).min(MAX_PIPE));
+        self.pipe =
+            Some(if was_late { needed.max(before - before / 4) } else { needed.max(before) });
+        self.full_rate = was_late.then_some((rate, now));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROUND_TRIP: Duration = Duration::from_millis(100);
+
+    /// The window after each of some round trips over a link that carries this many bytes in each.
+    fn pipes(capacity: u64, count: usize) -> Vec<u64> {
+        let (mut window, mut now, mut confirmed) = (Window::default(), Time::default(), 0);
+        window.add_round_trip(ROUND_TRIP);
+        let step = |_| {
+            (now, confirmed) = (now + ROUND_TRIP, confirmed + window.pipe().min(capacity));
+            window.confirm(now, confirmed, window.pipe() > 4 * capacity);
+            window.pipe()
+        };
+        (0..count).map(step).collect()
+    }
+
+    #[test]
+    fn the_window_doubles_on_a_fast_link_and_shrinks_on_a_slow_one() {
+        assert_eq!(pipes(100 << 20, 3), [2 << 20, MAX_PIPE, MAX_PIPE]);
+        assert_eq!(pipes(600_000, 3), [1_200_000; 3]);
+        assert!((20_000..=40_000).contains(&pipes(10_000, 20)[19]));
+    }
+}

@@ -1,0 +1,185 @@
+//! Time limits that follow the round trip to another process (docs/design/distance.md).
+//!
+//! A limit is its value for a local network, plus an allowance of [`ROUND_TRIPS`]. A probe timeout that is
+//! not the default is a fixed limit, and turns all allowances off.
+
+use std::time::Duration;
+
+use super::config::PROBE_TIMEOUT;
+use super::{Conn, OpenError};
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+
+/// Round trip below which a process counts as local, and gets no allowance. Shorter ones mostly show how
+/// busy the two machines are.
+pub(crate) const LOCAL: Duration = Duration::from_millis(10);
+/// Longest round trip that counts as distance. A later answer shows that a process has paused.
+const MAX_ROUND_TRIP: Duration = Duration::from_secs(2);
+/// Number of round trips in an allowance. An encrypted handshake takes three.
+const ROUND_TRIPS: u32 = 4;
+/// Least number of round trips of a handshake: one of TCP, and one for the hello.
+const HANDSHAKE: u32 = 2;
+/// Time after which a longer round trip replaces the shortest one. The route may have changed.
+const LIFETIME: Duration = Duration::from_secs(60);
+/// Allowance of a dial that finds out whether a silent address is only far away. It covers a round trip
+/// of 1.5 s.
+const SEARCH_ALLOWANCE: Duration = Duration::from_secs(6);
+/// Number of timeouts in a row of which one is followed by such a dial. The others stay short, so that the
+/// end of a partition is noticed soon.
+const SEARCH_EVERY: u32 = 4;
+/// Maximum number of addresses that are remembered. The one that was used least recently gives way.
+const MAX_ADDRESSES: usize = 1_024;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Path {
+    /// The shortest recent round trip, and when it was measured.
+    round_trip: Option<(Duration, Time)>,
+    /// Number of dials in a row that have timed out.
+    timeouts: u32,
+    used: Time,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TimeLimits {
+    probe_timeout: Duration,
+    paths: SortedMap<Addr, Path>,
+    /// The dials under way, each with its address and its start.
+    dials: SortedMap<Conn, (Addr, Time)>,
+}
+
+impl TimeLimits {
+    pub fn new(probe_timeout: Duration) -> Self {
+        Self { probe_timeout, ..Self::default() }
+    }
+
+    fn path(&mut self, now: Time, to: Addr) -> &mut Path {
+        if self.paths.len() >= MAX_ADDRESSES && !self.paths.contains_key(&to) {
+            let oldest = self.paths.iter().min_by_key(|(_, path)| path.used).map(|(to, _)| *to);
+            oldest.and_then(|oldest| self.paths.remove(&oldest));
+        }
+        let path = self.paths.entry(to).or_default();
+        path.used = now;
+        path
+    }
+
+    /// Records that an answer took this long, which is at least a round trip.
+    pub fn add_round_trip(&mut self, now: Time, to: Addr, sample: Duration) {
+        if sample <= MAX_ROUND_TRIP {
+            let path = self.path(now, to);
+            let stays =
+                |(least, at): &(Duration, Time)| *least < sample && now.since(*at) < LIFETIME;
+            path.round_trip = path.round_trip.filter(stays).or(Some((sample, now)));
+            path.timeouts = 0;
+        }
+    }
+
+    fn allowance_of(&self, round_trip: Option<Duration>) -> Duration {
+        let is_far = |time: &Duration| *time >= LOCAL && self.probe_timeout == PROBE_TIMEOUT;
+        round_trip.filter(is_far).unwrap_or_default() * ROUND_TRIPS
+    }
+
+    fn round_trip(&self, to: &Addr) -> Option<Duration> {
+        Some(self.paths.get(to)?.round_trip?.0)
+    }
+
+    /// The allowance for a process. Zero unless its round trip was measured.
+    pub fn measured_allowance(&self, to: &Addr) -> Duration {
+        self.allowance_of(self.round_trip(to))
+    }
+
+    /// The allowance for the nearest process. It is large if this process is far from all others.
+    pub fn least_allowance(&self) -> Duration {
+        self.allowance_of(self.paths.values().filter_map(|path| Some(path.round_trip?.0)).min())
+    }
+
+    /// The allowance for a process. One that was never measured counts as the nearest one.
+    pub fn allowance(&self, to: &Addr) -> Duration {
+        self.round_trip(to).map_or_else(|| self.least_allowance(), |it| self.allowance_of(Some(it)))
+    }
+
+    /// The limit of a dial. It is long now and then, if the address is silent at an unknown distance.
+    pub fn of_dial(&self, now: Time, to: &Addr) -> Duration {
+        let searches = self.paths.get(to).is_some_and(|path| {
+            path.timeouts % SEARCH_EVERY == 1
+                && path.round_trip.is_none_or(|(_, at)| now.since(at) >= 2 * LIFETIME)
+                && self.probe_timeout == PROBE_TIMEOUT
+        });
+        let least = if searches { SEARCH_ALLOWANCE } else { Duration::ZERO };
+        self.probe_timeout + self.allowance(to).max(least)
+    }
+
+    pub fn begin_dial(&mut self, now: Time, conn: Conn, to: Addr) {
+        // A dial that was given up has no end.
+        while self.dials.first_key_value().is_some_and(|(_, (_, at))| now.since(*at) > LIFETIME) {
+            self.dials.pop_first();
+        }
+        self.dials.insert(conn, (to, now));
+    }
+
+    /// Learns from the end of a dial, if `begin_dial` was called for it.
+    pub fn end_dial(&mut self, now: Time, conn: Conn, error: Option<&OpenError>) {
+        let Some((to, start)) = self.dials.remove(&conn) else { return };
+        match error {
+            None | Some(OpenError::Refused(_)) => {
+                self.add_round_trip(now, to, (now.since(start) / HANDSHAKE).min(MAX_ROUND_TRIP));
+            }
+            Some(OpenError::TimedOut) => {
+                let path = self.path(now, to);
+                path.timeouts = path.timeouts.wrapping_add(1);
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Time = Time::from_millis(1_000);
+
+    fn addr(port: u16) -> Addr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    /// The limits of dials that time out one after another, in seconds.
+    fn silent_dials(limits: &mut TimeLimits, to: Addr) -> [u64; 6] {
+        [2, 4, 6, 8, 10, 12].map(|conn| {
+            let limit = limits.of_dial(NOW, &to);
+            limits.begin_dial(NOW, conn, to);
+            limits.end_dial(NOW, conn, Some(&OpenError::TimedOut));
+            limit.as_secs()
+        })
+    }
+
+    #[test]
+    fn only_an_address_at_an_unknown_distance_gets_long_dials() {
+        let mut limits = TimeLimits::new(PROBE_TIMEOUT);
+        limits.add_round_trip(NOW, addr(1), Duration::from_millis(1));
+        limits.add_round_trip(NOW, addr(2), Duration::from_millis(500));
+        assert_eq!(silent_dials(&mut limits, addr(1)), [1; 6]);
+        assert_eq!(silent_dials(&mut limits, addr(2)), [3; 6]);
+        assert_eq!(silent_dials(&mut limits, addr(3)), [1, 7, 1, 1, 1, 7]);
+    }
+
+    #[test]
+    fn a_probe_timeout_that_was_set_is_a_fixed_limit() {
+        let mut limits = TimeLimits::new(Duration::from_secs(2));
+        limits.add_round_trip(NOW, addr(2), Duration::from_millis(500));
+        assert_eq!(silent_dials(&mut limits, addr(2)), [2; 6]);
+        assert_eq!(silent_dials(&mut limits, addr(3)), [2; 6]);
+    }
+
+    #[test]
+    fn a_late_answer_counts_only_once_the_shortest_is_old() {
+        let (mut limits, ms) = (TimeLimits::new(PROBE_TIMEOUT), Duration::from_millis);
+        let mut allowance = |now, sample| {
+            limits.add_round_trip(now, addr(1), ms(sample));
+            limits.allowance(&addr(1))
+        };
+        assert_eq!([allowance(NOW, 100), allowance(NOW, 900)], [ms(400); 2]);
+        assert_eq!(allowance(NOW + LIFETIME, 9_000), ms(400), "a pause");
+        assert_eq!(allowance(NOW + LIFETIME, 900), ms(3_600));
+    }
+}

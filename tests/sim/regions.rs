@@ -1,0 +1,139 @@
+//! The promises over distance (docs/design/distance.md): a payload enters a region about once, long links
+//! are kept full, a far peer joins, and a free name takes two round trips.
+
+use std::time::Duration;
+
+use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm, DEFAULT_LEASE};
+
+use super::bandwidth::{CROSSINGS, Rates};
+use super::distance::Regions;
+use super::node::NodeId;
+use super::slow_links::{Figure, Goal, ZERO, deliver, ratio, replicate, suspicions};
+use super::workload::{Job, Workload, value};
+
+const MS: Duration = Duration::from_millis(1);
+/// The longest way between the three regions.
+const LONGEST: Duration = Duration::from_millis(110);
+const RATES: Rates = Rates::mbit(1_000.0);
+
+/// Three seeds and some peers in three regions. The oldest peer's region follows from the number.
+fn three_regions(number: u64, peers: usize) -> Workload {
+    let of = (0..3 + peers).map(|node| (node + number as usize) % 3).collect();
+    let one_way = [[0, 40, 75], [40, 0, 110], [75, 110, 0]].map(|row| row.map(|it| it * MS));
+    let mut load = Workload::apart(number, 3, peers, Some(Regions { of, one_way, loss: 0.0 }));
+    load.set_all_rates(RATES);
+    load
+}
+
+/// Runs a scenario in networks of this release, which have the even numbers.
+fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Figure>) + Sync) {
+    super::slow_links::judge(name, runs, |number| scenario(2 * number));
+}
+
+fn crossings(load: &Workload, payloads: u32) -> Figure {
+    let copies = load.world.tally.get(CROSSINGS) as f64 / f64::from(payloads);
+    ("copies between regions", copies, Goal::Always(2.5))
+}
+
+#[test]
+fn a_message_reaches_its_own_region_first_and_enters_each_other_one_once() {
+    judge("regions, single messages", 6, |number| {
+        let mut load = three_regions(number, 21);
+        let (peers, publisher) = (load.peers.clone(), load.peers[20 - number as usize % 7]);
+        load.offer(publisher, &Job::Publish(128), 1, Duration::ZERO);
+        let own: Vec<NodeId> = peers.iter().copied().filter(|id| id % 3 == publisher % 3).collect();
+        let near = deliver(&mut load, &own).and_then(|_| {
+            let (message, (_, due)) = load.accepted.first_key_value()?;
+            own.iter().map(|id| load.delivered[id][message].since(*due)).max()
+        });
+        let mut figures = vec![("own region, ms", ratio(near, MS), Goal::Always(10.0))];
+        for (what, bytes) in [("16 kB, direct times", 16_000), ("1 MB, direct times", 1_000_000)] {
+            load.offer(publisher, &Job::Publish(bytes), 1, Duration::ZERO);
+            let direct = LONGEST + RATES.link_time(bytes);
+            figures.push((what, ratio(deliver(&mut load, &peers), direct), Goal::Always(2.5)));
+        }
+        load.run_for(Duration::from_secs(12));
+        figures.extend([crossings(&load, 3), suspicions(&load)]);
+        (load, figures)
+    });
+}
+
+#[test]
+fn writes_and_messages_keep_long_links_full() {
+    judge("regions, 10 MB", 3, |number| {
+        let mut load = three_regions(number, 9);
+        let (peers, writer) = (load.peers.clone(), load.peers[8 - number as usize % 5]);
+        // A TCP window of 4 MiB needs this long.
+        let direct = 5 * LONGEST;
+        load.offer(writer, &Job::Write(value(100_000)), 100, Duration::ZERO);
+        let writes = ratio(replicate(&mut load, 100), direct);
+        load.offer(writer, &Job::Publish(100_000), 100, Duration::ZERO);
+        let messages = ratio(deliver(&mut load, &peers), direct);
+        let figures = vec![
+            ("writes, direct times", writes, Goal::Always(3.0)),
+            ("messages, direct times", messages, Goal::Always(3.0)),
+            crossings(&load, 200),
+        ];
+        (load, figures)
+    });
+}
+
+/// Lets a peer with this round trip and loss join and claim free names.
+fn far_peer(number: u64, round_trip: Duration, loss: f64) -> (Workload, Vec<Figure>) {
+    let (of, mut one_way) = (vec![0, 0, 0, 0, 0, 0, 1], [[Duration::ZERO; 3]; 3]);
+    (one_way[0][1], one_way[1][0]) = (round_trip / 2, round_trip / 2);
+    let mut load = Workload::apart(number, 3, 3, Some(Regions { of, one_way, loss }));
+    let far = load.add_peer();
+    let is_ready = |load: &Workload| load.world.nodes[far].peer().unwrap().is_ready();
+    let ready = load.run_until(Duration::from_secs(60), is_ready);
+    let mut times = Vec::new();
+    for name in (0..15).map(|name| name.to_string()) {
+        let (lease, wait) = (DEFAULT_LEASE, Duration::ZERO);
+        let request = ClaimRequest { name: name.as_str().into(), lease, wait };
+        let program = load.world.claim(far, request, ClaimTerm::Program);
+        let took = load.run_until(Duration::from_secs(20), |load| {
+            load.world.programs.as_ref().unwrap().token_of(&name, load.world.now).is_some()
+        });
+        load.world.finish_program(program);
+        times.push(ratio(took, round_trip));
+    }
+    load.run_for(Duration::from_secs(30));
+    times.sort_by(f64::total_cmp);
+    // A grant needs half of its lease left, which a long round trip uses up.
+    let round_trips = if round_trip < DEFAULT_LEASE / 5 { 2.2 } else { 3.2 };
+    let figures = vec![
+        ("ready, s", ratio(ready, 1_000 * MS), Goal::Always(30.0)),
+        ("a free name, round trips", times[times.len() / 2], Goal::Always(round_trips)),
+        ("refused claims", times.iter().filter(|time| time.is_infinite()).count() as f64, ZERO),
+        suspicions(&load),
+    ];
+    (load, figures)
+}
+
+#[test]
+fn a_far_peer_joins_and_gets_a_free_name_in_two_round_trips() {
+    judge("300 ms and loss", 6, |number| far_peer(number, 300 * MS, 0.02));
+    judge("600 ms", 6, |number| far_peer(number, 600 * MS, 0.0));
+    judge("1.5 s", 6, |number| far_peer(number, 1_500 * MS, 0.0));
+}
+
+#[test]
+fn a_region_that_is_cut_off_removes_nobody_elsewhere_and_returns() {
+    judge("a region is cut off", 3, |number| {
+        let mut load = three_regions(number, 12);
+        let members =
+            |load: &Workload, id: &NodeId| load.world.nodes[*id].peer().unwrap().members().size();
+        let rest: Vec<NodeId> = load.peers.iter().copied().filter(|id| id % 3 != 0).collect();
+        load.world.cut((0..15).step_by(3).map(|id| 1 << id).sum());
+        let has_removed = |load: &Workload| rest.iter().any(|id| members(load, id) < rest.len());
+        let removed = load.run_until(Duration::from_secs(40), has_removed).is_some();
+        load.world.heal();
+        let is_whole = |load: &Workload| load.peers.iter().all(|id| members(load, id) == 12);
+        let back = load.run_until(Duration::from_secs(60), is_whole);
+        let figures = vec![
+            ("removed elsewhere", f64::from(u8::from(removed)), ZERO),
+            ("back, s", ratio(back, 1_000 * MS), Goal::Always(15.0)),
+        ];
+        (load, figures)
+    });
+}
