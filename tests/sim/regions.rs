@@ -78,6 +78,28 @@ fn writes_and_messages_keep_long_links_full() {
     });
 }
 
+#[test]
+fn small_writes_cross_without_a_wait() {
+    judge("regions, small writes", 3, |number| {
+        let mut load = three_regions(number, 9);
+        let writer = load.peers[8];
+        load.offer(writer, &Job::Write(value(100)), 100, 30 * MS);
+        load.run_for(20 * 30 * MS);
+        // Each write is due 30 ms after the one before.
+        let start = load.world.now;
+        let lags = (21..=100).map(|keys: u32| {
+            let has_it = |id: &NodeId, load: &Workload| {
+                load.world.nodes[*id].peer().unwrap().replica().store().keys().len()
+                    >= keys as usize
+            };
+            load.run_until(LONGEST * 100, |load| load.peers.iter().all(|id| has_it(id, load)));
+            load.world.now.since(start + (keys - 21) * 30 * MS)
+        });
+        let lag = ratio(lags.max(), LONGEST);
+        (load, vec![("slowest write, direct times", lag, Goal::Always(2.0))])
+    });
+}
+
 /// Lets a peer with this round trip and loss join and claim free names.
 fn far_peer(number: u64, round_trip: Duration, loss: f64) -> (Workload, Vec<Figure>) {
     let (of, mut one_way) = (vec![0, 0, 0, 0, 0, 0, 1], [[Duration::ZERO; 3]; 3]);

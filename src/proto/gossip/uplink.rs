@@ -305,10 +305,9 @@ impl Uplink {
         self.links.get(&conn).is_some_and(|link| link.is_stream)
     }
 
-    /// Whether a link has room for payloads that were not offered. They wait for the answer to an open offer,
-    /// which may request the same ones.
+    /// Whether a link has room for the next part of a stream.
     pub fn can_stream(&self, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| link.has_room() && link.offer.is_none())
+        self.links.get(&conn).is_some_and(Outflow::has_room)
     }
 
     /// Whether a link is so long that its window has room for this many bytes more.
@@ -317,9 +316,11 @@ impl Uplink {
         self.links.get(&conn).is_some_and(|link| !link.is_congested && fits(link))
     }
 
-    /// Whether the neighbour has to choose the messages that it takes.
+    /// Whether the neighbour has to choose the messages that it takes, or may be about to request some.
     pub fn needs_offers(&self, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| link.intake.0.is_backlogged)
+        self.links
+            .get(&conn)
+            .is_some_and(|link| link.intake.0.is_backlogged || link.offer.is_some())
     }
 
     /// Counts a part of a stream, and sends its mark.
