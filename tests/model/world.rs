@@ -15,6 +15,7 @@ use rumormill::proto::machine::event::Event;
 use rumormill::proto::machine::interface::{EffectOf, StateMachine};
 use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::membership::seed_list::SeedList;
+use rumormill::proto::message::ToPeer;
 use rumormill::proto::message::{
     Answer, Envelope, Greeting, Message, Response, Role, ToSeed, Welcome,
 };
@@ -86,6 +87,19 @@ pub struct HadEffect(pub bool);
 
 /// Maximum number of timers in one tick. It ends with the first one that has an effect.
 const IDLE_TIMERS: usize = 12;
+
+/// Drops the ping before each denial. It only measures a round trip, and the model has no distances.
+fn drop_pings_of_denials(effects: &mut Vec<Effect>) {
+    let mut is_before_denial = false;
+    effects.reverse();
+    effects.retain(|effect| {
+        let Effect::Send { message: Envelope::Base(message), .. } = effect else { return true };
+        let is_dropped = is_before_denial && matches!(message, Message::Ping(_));
+        is_before_denial = matches!(message, Message::ToPeer(ToPeer::Denied { .. }));
+        !is_dropped
+    });
+    effects.reverse();
+}
 
 impl World {
     /// Three seeds that have founded the network, with the members of the scenario.
@@ -171,6 +185,7 @@ impl World {
             let Some(machine) = &mut process.machine else { continue };
             let mut effects = Vec::new();
             machine.handle(now, input, &mut effects);
+            drop_pings_of_denials(&mut effects);
             for effect in effects {
                 noticed.0 |= self.apply(scenario, place, effect, probe_result.as_ref(), &mut todo);
             }
