@@ -310,7 +310,7 @@ impl Uplink {
         self.links.get(&conn).is_some_and(Outflow::has_room)
     }
 
-    /// Whether a link is so long that its window has room for this many bytes more.
+    /// Whether the window of a link has room for this many further bytes.
     pub fn has_room_for(&self, conn: Conn, bytes: usize) -> bool {
         let fits = |link: &Outflow| link.sent - link.confirmed + bytes as u64 <= link.pipe();
         self.links.get(&conn).is_some_and(|link| !link.is_congested && fits(link))
