@@ -276,6 +276,12 @@ fn a_request_for_a_dropped_message_does_not_hold_back_the_report_of_a_gap() {
     assert_eq!(run(2_952).1, Vec::<String>::new());
 }
 
+/// In this run a restarted peer floods before the first signal of its only neighbour has arrived.
+#[test]
+fn a_publisher_keeps_what_a_new_link_had_no_room_for() {
+    assert_eq!(run(1_608).1, Vec::<String>::new());
+}
+
 #[test]
 fn networks_with_limited_links_lose_no_accepted_message() {
     let numbers = numbers(QUICK_RUNS, DEEP_RUNS);

@@ -213,9 +213,9 @@ impl Plumtree {
         if !links.any(|link| link.since <= published || now.since(link.since) > FIRST_COMPARISON) {
             return true;
         }
-        // Neighbours may seem slow only because this peer's own uplink is.
-        let owes = |conn: &Conn| self.links.get(conn).is_some_and(|link| link.owes(position));
-        self.creditors.iter().any(owes) && {
+        // A new link gets no offers before its first signal, so the message may be withheld and not owed.
+        self.links.values().any(|link| link.owes(position) || link.has_not_fetched(position)) && {
+            // Neighbours may seem slow only because this peer's own uplink is.
             let pace = self.uplink.pace(now);
             // A guest may be gone before the message has arrived.
             let mut fast =

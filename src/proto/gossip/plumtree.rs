@@ -196,7 +196,7 @@ impl Link {
     }
 
     /// Whether a message was not pushed, and the other side may still lack it.
-    fn has_not_fetched(&self, position: u64) -> bool {
+    pub fn has_not_fetched(&self, position: u64) -> bool {
         let is_withheld = self.backpressure.withheld.get(position) && !self.known.get(position);
         (is_withheld || self.is_due(position)) && position >= self.backpressure.synced_before
     }
