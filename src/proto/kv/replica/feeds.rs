@@ -355,14 +355,21 @@ impl Replication {
 
     fn serve_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, theirs: &VersionVector) {
         let feed = self.feeds.links.get_mut(&conn);
-        if let Some(bytes) = feed.and_then(|feed| feed.offered.take()) {
-            let has_more = match self.queue_lacking(turn.now, conn, theirs) {
-                true => Some(false),
-                false => self.send_lacking(turn, conn, theirs, None, bytes),
+        if let Some(feed) = feed
+            && let Some(bytes) = feed.offered.take()
+        {
+            let is_fruitless = feed.accepted_with.replace(theirs.total()) == Some(theirs.total());
+            // A neighbour that keeps nothing gets one frame, however much its link could carry.
+            let has_more = if is_fruitless {
+                self.send_lacking(turn, conn, theirs, None, FRAME)
+            } else if self.queue_lacking(turn.now, conn, theirs) {
+                Some(false)
+            } else {
+                self.send_lacking(turn, conn, theirs, None, bytes)
             };
             let feed = self.feeds.links.entry(conn).or_default();
             feed.is_behind = has_more != Some(false);
-            if feed.accepted_with.replace(theirs.total()) == Some(theirs.total()) {
+            if is_fruitless {
                 feed.next_offer = turn.now + FRUITLESS_PAUSE;
             }
             self.feeds.creditors.extend((has_more == Some(true)).then_some(conn));

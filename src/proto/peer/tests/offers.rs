@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::message::StoreSync;
 use crate::proto::message::id::tag;
 use crate::proto::message::signal::{self, Exchange, Offer, Signal};
 
@@ -111,6 +112,44 @@ fn a_replica_accepts_the_writes_of_one_neighbour_at_a_time() {
     assert_eq!(answer(&mut stage, other), Some(accept.clone()));
     stage.pass(Duration::from_millis(1_100));
     assert_eq!(answer(&mut stage, one), Some(accept), "the source is silent");
+}
+
+#[test]
+fn a_replica_that_keeps_nothing_of_a_stream_does_not_get_all_of_it_again() {
+    const WRITES: usize = 20;
+    let mut stage = Stage::new(4, 0);
+    let conn = stage.link_with_signals(1);
+    let empty = || StoreSync::Context { context: VersionVector::new(), answer: true };
+    stage.hear(conn, empty());
+    for token in 0..WRITES as u64 {
+        let request =
+            Request::put(token.to_string(), Value::new(&"x".repeat(LARGE).into()).unwrap());
+        stage.give(Input::Command(PeerCommand::Store { token, request, seen: None }.into()));
+    }
+    stage.give(Input::Persisted { batch: u64::MAX });
+    stage.hear(conn, Signal::Stream(true));
+    let (mut accepted, mut received) = (0, 0);
+    for _ in 0..50 {
+        stage.hear(conn, empty());
+        stage.pass(Duration::from_millis(100));
+        for (_, message) in stage.take_sent() {
+            match message {
+                Envelope::Exchange(Exchange::Offer(_)) => {
+                    accepted += 1;
+                    stage.hear(conn, Exchange::Accept(VersionVector::new()));
+                }
+                Envelope::Flow(Signal::Mark { total, .. }) => {
+                    stage.hear(conn, Signal::Receipt(total, Default::default()));
+                }
+                Envelope::Base(Message::StoreSync(StoreSync::Write(_))) => received += 1,
+                Envelope::Base(Message::StoreSync(StoreSync::Writes(all))) => received += all.len(),
+                _ => {}
+            }
+        }
+    }
+    // A frame has up to three of these writes.
+    let expected = WRITES..=WRITES + 3 * accepted;
+    assert!(accepted >= 3 && expected.contains(&received), "{received} in {accepted} offers");
 }
 
 #[test]
