@@ -63,6 +63,7 @@ impl RequestMetadata {
     /// Reconciles this metadata with `other`, from elsewhere in the request. Fails if both are
     /// present and differ.
     fn beside(&self, other: Value) -> Result<Option<Value>, ApiError> {
+        let other = without_null(other);
         match &self.0 {
             Some(brought) if !other.is_null() && *brought != other => Err(bad(format!(
                 "the request has {METADATA} twice, and not the same; send the one that you were given \
@@ -83,9 +84,8 @@ impl RequestMetadata {
     pub fn with_body(&self, bytes: &Bytes, known: &[&str]) -> Result<Value, ApiError> {
         let mut body = body_of(bytes, known)?;
         match (&mut body, &self.0) {
-            (_, None) => {}
             (Value::Null, Some(brought)) => body = json!({ METADATA: brought }),
-            (Value::Object(fields), Some(_)) => {
+            (Value::Object(fields), _) => {
                 let metadata = self.beside(fields.remove(METADATA).unwrap_or_default())?;
                 fields.insert(METADATA.to_owned(), metadata.unwrap_or_default());
             }
@@ -94,6 +94,16 @@ impl RequestMetadata {
         }
         Ok(body)
     }
+}
+
+/// Removes what clients of similar stores send before they have metadata: the string `"null"`, or a key
+/// `null`. Metadata with no other key counts as none.
+fn without_null(mut metadata: Value) -> Value {
+    let is_none = match &mut metadata {
+        Value::Object(counts) => counts.remove("null").is_some() && counts.is_empty(),
+        other => *other == "null",
+    };
+    if is_none { Value::Null } else { metadata }
 }
 
 impl<S: Sync> FromRequestParts<S> for RequestMetadata {
@@ -284,7 +294,11 @@ pub async fn with_metadata<F: Future<Output = Response>>(
     let brought = || {
         let body: Option<Value> = serde_json::from_slice(without_mark(&body)).ok();
         let brought = body.and_then(|mut body| Some(body.get_mut(METADATA)?.take()));
-        brought.or_else(|| elsewhere.clone()).filter(Value::is_object).unwrap_or_default()
+        brought
+            .map(without_null)
+            .filter(Value::is_object)
+            .or(elsewhere.clone().filter(Value::is_object))
+            .unwrap_or_default()
     };
     let told = response.extensions_mut().remove::<AnswerMetadata>();
     let metadata = match response.extensions_mut().remove::<ApiError>() {

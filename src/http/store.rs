@@ -231,16 +231,20 @@ async fn delete_reserved(
     }
 }
 
-/// Parses the clock of a write that another replica relays.
-fn clock_of(body: &Value) -> Result<VersionVector, ApiError> {
+/// Parses the clock of a write that another replica relays. None if it has no metadata.
+fn clock_of(body: &Value) -> Result<Option<VersionVector>, ApiError> {
+    if !body.is_object() && !body.is_null() {
+        return Err(bad("the body has to be a JSON object"));
+    }
     // Other implementations may use any name for a replica.
     match Seen::from_json(body.get(METADATA).unwrap_or(&Value::Null), |_| true) {
         Ok(Some(seen)) if !seen.clock.is_sane() => Err(bad("causal-metadata has no sane names")),
         Ok(Some(Seen { clock, extra, floor }))
             if extra.is_empty() && floor.is_empty() && !clock.is_empty() =>
         {
-            Ok(clock)
+            Ok(Some(clock))
         }
+        Ok(None) => Ok(None),
         Ok(_) => Err(bad("a relayed write carries its own clock as causal-metadata")),
         Err(error) => Err(bad(error.to_string())),
     }
@@ -279,7 +283,10 @@ async fn relayed_write(
     let mut body = brought.with_body(&body, &["value", "cid", METADATA])?;
     let (value, key, clock) = (value_of(&mut body)?, relayed_key_of(key)?, clock_of(&body)?);
     check_cid(&peer, &key, &value, &body)?;
-    peer.store().relay(key, Some(value), clock).await?;
+    match clock {
+        Some(clock) => peer.store().relay(key, Some(value), clock).await?,
+        None => _ = peer.store().put(key, value, None).await?,
+    }
     Ok(ok(&json!({ "result": "updated" })))
 }
 
@@ -291,8 +298,14 @@ async fn relayed_delete(
 ) -> Served {
     let body = brought.with_body(&body, &[METADATA])?;
     let (key, clock) = (relayed_key_of(key)?, clock_of(&body)?);
-    peer.store().relay(key, None, clock).await?;
-    Ok(ok(&json!({ "result": "deleted" })))
+    let deleted = match clock {
+        Some(clock) => peer.store().relay(key, None, clock).await,
+        None => peer.store().delete(key, None).await.map(drop),
+    };
+    match deleted {
+        Ok(()) | Err(StoreError::NotFound(_)) => Ok(ok(&json!({ "result": "deleted" }))),
+        Err(error) => Err(error.into()),
+    }
 }
 
 async fn whole(State(peer): State<PeerHandle>, brought: RequestMetadata, body: Bytes) -> Served {

@@ -494,6 +494,34 @@ fn a_relayed_write_is_applied_after_its_dependencies() {
 }
 
 #[test]
+fn the_forms_of_no_metadata_that_other_clients_send_are_accepted() {
+    let network = Network::with_peers(1);
+    let peer = &network.peers[0];
+    let put = |path: &str, value: &Value, metadata: &Value| {
+        ask(peer, "PUT", path, &json!({"value": value, "causal-metadata": metadata})).0
+    };
+    for none in [json!(null), json!("null"), json!({"null": null}), json!({"null": 0})] {
+        assert_eq!(put("/kvs/k", &json!(1), &none), 201, "{none}");
+        assert_eq!(put("/replica/kvs/k", &json!(2), &none), 200, "{none}");
+        let body = json!({"causal-metadata": none});
+        let (status, found) = ask(peer, "GET", "/kvs/k", &body);
+        assert_eq!((status, &found["value"], found.get("siblings")), (200, &json!(2), None));
+        for _ in ["present", "absent"] {
+            assert_eq!(ask(peer, "DELETE", "/replica/kvs/k", &body).0, 200, "{none}");
+        }
+    }
+    let mut metadata = get(peer, "/kvs/k").1["causal-metadata"].take();
+    metadata["null"] = json!(7);
+    assert_eq!(put("/kvs/k", &json!(3), &metadata), 201);
+    for invalid in [json!("none"), json!(""), json!({"null": 0, "r1": "x"}), json!(["null"])] {
+        assert_eq!(
+            [put("/kvs/k", &invalid, &invalid), put("/replica/kvs/k", &invalid, &invalid)],
+            [400; 2]
+        );
+    }
+}
+
+#[test]
 fn an_invalid_relayed_write_is_not_forwarded() {
     let network = Network::with_peers(2);
     let [peer, other] = network.peers.as_slice() else { panic!("two peers") };
@@ -563,6 +591,11 @@ fn members_gossip_and_health_are_served() {
         let (status, body) = ask(node, "POST", "/health", &Value::Null);
         assert!(status == 405 && body["error"].is_string(), "{status} {body}");
     }
+    until(|| {
+        let times = get(peer, "/members").1["round_trips_us"].clone();
+        let of = |other: &Node| times[other.addr.to_string()].as_u64();
+        of(peer).is_none() && network.peers[1..].iter().all(|it| of(it).is_some_and(|us| us > 1))
+    });
     let (_, body) = get(seed, &format!("/members/{}", peer.addr));
     assert_eq!(
         (&body["status"], &body["history"][0]["change"]),
