@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::error::ErrorKind;
@@ -13,6 +14,14 @@ use clap::{ArgMatches, Command, Parser};
 use crate::config::advertise::Advertise;
 use crate::config::{Common, NodeOptions, command};
 use crate::console::Failure;
+use crate::net::codec::VersionRange;
+use crate::storage;
+
+/// What `--version` prints after the name of the program. `-V` prints only its first line.
+static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
+    let (version, formats) = (env!("CARGO_PKG_VERSION"), storage::formats().join("\n"));
+    format!("{version}\nprotocol versions {}\n{formats}", VersionRange::ours())
+});
 
 /// Why a program ends, other than by a clean stop.
 pub(super) enum ExitReason {
@@ -116,10 +125,11 @@ pub(super) fn parse_node<A: Parser>(
 }
 
 fn parse_with<A: Parser, T>(
-    mut command: Command,
+    command: Command,
     args: impl IntoIterator<Item = OsString>,
     read: impl FnOnce(&mut ArgMatches) -> Result<T, clap::Error>,
 ) -> Result<T, ExitReason> {
+    let mut command = command.long_version(LONG_VERSION.as_str());
     let args = command.try_get_matches_from_mut(args).and_then(|mut matches| read(&mut matches));
     args.map_err(|error| told::<A>(error.format(&mut command)))
 }

@@ -593,6 +593,7 @@ const MOST_LINKS: u64 = 65_535;
 const PEER_USAGE: &str = "\
 peer <IP> <PORT> <CONFIG> [OPTIONS]
        peer <IP> <PORT> --peers IP:PORT,... [OPTIONS]
+       peer --port <PORT> --peers IP:PORT,... [OPTIONS]      the same, on 127.0.0.1
        peer --attach <HTTP-ADDR> [COMMAND ...]
        peer --attach <HTTP-ADDR> lock <NAME> [OPTIONS] -- <COMMAND>...
        peer --attach <HTTP-ADDR> on members|on key <KEY>|on topic <NAME>|answer <NAME> -- <COMMAND>...

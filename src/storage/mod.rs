@@ -241,6 +241,15 @@ struct FileFormat {
     make_tables: fn(&WriteTransaction) -> Result<(), redb::Error>,
 }
 
+/// One line for each kind of file: the format that this program writes, and the older ones that it reads.
+#[cfg(feature = "programs")]
+pub(crate) fn formats() -> [String; 2] {
+    [("registry", &registry::FORMAT), ("store", &replica::FORMAT)].map(|(kind, format)| {
+        let older: Vec<String> = format.older.iter().map(u64::to_string).collect();
+        format!("{kind} format {} (also reads {})", format.version, older.join(", "))
+    })
+}
+
 /// Opens a database of this format and reads all of it. A new one, or one of an older version that
 /// can be read, is brought up to the current version.
 fn open_of<T>(

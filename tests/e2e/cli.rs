@@ -219,6 +219,21 @@ fn a_mistake_in_a_peers_options_is_one_line_and_exit_code_2() {
 }
 
 #[test]
+fn the_option_port_starts_a_peer_on_loopback() {
+    let sandbox = Sandbox::new();
+    let (address, port) = (sandbox.seed.to_string(), sandbox.seed.port().to_string());
+    let joined = format!("--port={port}");
+    let forms: [&[&str]; 2] =
+        [&["--port", &port, "--peers", &address], &["--peers", &address, &joined]];
+    for (args, attach) in forms.into_iter().zip([&*address, ""]) {
+        let peer = Running::start(sandbox.command(PEER, args).env("RUMORMILL_ATTACH", attach));
+        assert!(peer.first_lines.concat().contains(&format!(" peer {address} listening")));
+    }
+    assert_refused(&sandbox.run(PEER, &["--port", "--peers", &address]), 2, &["--port 9001"]);
+    assert_refused(&sandbox.run(PEER, &["127.0.0.1", "0", "c", &joined]), 2, &["leave out"]);
+}
+
+#[test]
 fn a_seed_refuses_peer_only_options() {
     let sandbox = Sandbox::new();
     for option in ["--links", "--console", "--causal-wait", "--peers", "--maelstrom"] {
@@ -523,7 +538,9 @@ fn help_and_version_go_to_stdout() {
         let version = sandbox.run(program, &["--version"]);
         assert_eq!(version.status.code(), Some(0));
         let expected = format!("{name} {}\n", env!("CARGO_PKG_VERSION"));
-        assert_eq!(String::from_utf8_lossy(&version.stdout), expected);
+        assert_eq!(String::from_utf8_lossy(&sandbox.run(program, &["-V"]).stdout), expected);
+        let more = "protocol versions 9 to 11\nregistry format 4 (also reads 1)\nstore format 5 (also reads 2, 3, 4)\n";
+        assert_eq!(String::from_utf8_lossy(&version.stdout), expected + more);
 
         let help = sandbox.run(program, &["--help"]);
         assert_eq!(help.status.code(), Some(0));
