@@ -81,6 +81,10 @@ pub mod client;
 #[warn(missing_docs)]
 pub mod http;
 
+#[cfg(doc)]
+#[doc = include_str!("../docs/classic.md")]
+pub mod classic {}
+
 // The insides (docs/architecture.md). They are public for the simulator, the model checker and the
 // benchmarks, and their released paths keep compiling.
 mod clock;

@@ -258,11 +258,10 @@ pub struct DetectionConfig {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BroadcastConfig {
-    /// Time between two generated messages. By default 5 s, because the assignment from which this
-    /// program began requires it.
+    /// Time between two generated messages. By default 5 s, as in the [classic protocol](crate::classic).
     pub gossip_interval: Duration,
-    /// Number of generated messages, or 0 for none. By default 10, because the original assignment
-    /// requires it.
+    /// Number of generated messages, or 0 for none. By default 10, as in the
+    /// [classic protocol](crate::classic).
     pub gossip_count: u64,
     /// Batching delay for pushes to neighbours other than the tree parent. By default zero, which
     /// pushes each message immediately. A longer time saves messages and increases latency.
@@ -323,8 +322,8 @@ pub struct StoreConfig {
     /// refused write is better than a process that is killed for lack of memory. Writes from other
     /// replicas are always accepted, because all replicas have to hold the same data.
     pub max_bytes: usize,
-    /// Maximum characters of a key that a client may write. By default 50, because the original
-    /// assignment requires it.
+    /// Maximum characters of a key that a client may write. By default 50, which clients of the store in
+    /// the [classic protocol](crate::classic#the-store) expect.
     pub max_key: usize,
 }
 

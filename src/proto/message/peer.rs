@@ -19,7 +19,7 @@ pub enum Parting {
 /// Messages about a member that does not answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Detection {
-    /// The sender suspects `peer` and requests the receiver to probe it.
+    /// The sender suspects `peer` and requests the receiver to probe it. The classic name is `SUSPECT_NOTICE`.
     SuspectNotice { peer: Addr, incarnation: Incarnation },
     /// The sender has probed `peer` without an answer.
     Witness { peer: Addr, incarnation: Incarnation },

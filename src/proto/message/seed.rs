@@ -88,7 +88,8 @@ pub enum ToPeer {
     NoMember { peer: Addr },
     /// Seed lists that the peer lacks. The last one is in force.
     SeedLists(Vec<SeedList>),
-    /// An update: a numbered batch of registry changes, sent to all connected peers.
+    /// An update: a numbered batch of registry changes, sent to all connected peers. For a death, the classic
+    /// name is `DEAD_CONFIRMED`.
     News {
         /// Sequence number of the update, without gaps.
         number: u64,

@@ -368,9 +368,11 @@ impl PeerMachine {
             Base(Message::Ping(number)) => {
                 let (mut turn, clocks) = cx.turn_with_clocks();
                 clocks.observe_ping(&mut turn, peer, number);
+                turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);
                 cx.turn().send(conn, Message::Pong(number));
             }
             Base(Message::Pong(number)) => {
+                cx.turn().note(Severity::Debug, "pong received", vec![("from", peer.to_string())]);
                 self.tags.pong_received(cx.now(), conn);
                 if let Some(sample) = self.pings.round_trip(cx, number) {
                     self.gossip.round_trip(cx.now(), conn, sample);

@@ -68,13 +68,13 @@ mod tests {
 
     #[test]
     fn no_two_ports_share_a_message_timestamp() {
-        let mut moments = SortedSet::new();
+        let mut timestamps = SortedSet::new();
         for port in 0..=u16::MAX {
             let (now, late) = (1_797_884_065_658_635, 1_797_884_065_658_935);
             let moment = moment_of(port, Time::from_micros(now)).micros();
             assert!((now - 65_535..=now).contains(&moment));
             assert_eq!(moment % (1 << 16), u64::from(port));
-            assert!(moments.insert(moment));
+            assert!(timestamps.insert(moment));
             let later = moment_of(port, Time::from_micros(late)).micros();
             assert!(later == moment || later == moment + (1 << 16));
         }

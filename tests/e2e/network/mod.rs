@@ -3,6 +3,7 @@
 
 mod absent_seeds;
 mod claims;
+mod classic;
 mod clocks;
 mod cluster;
 mod crowd;
