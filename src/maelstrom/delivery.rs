@@ -23,36 +23,36 @@ use serde_json::{Value, json};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, backoff};
 
-/// Reordering window. A body counts as lost if it is still missing this long after a later one
+/// A body counts as lost if it is still missing this long after a later one
 /// arrived.
-const OVERTAKEN: Duration = Duration::from_millis(400);
-/// Ack timeout. A body counts as lost if the other node's messages still do not ack it after this
+const REORDER_WINDOW: Duration = Duration::from_millis(400);
+/// A body counts as lost if the other node's messages still do not ack it after this
 /// time.
-const ROUND_TRIP: Duration = Duration::from_secs(1);
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long recovery mode lasts after a loss.
-const CAREFUL: Duration = Duration::from_secs(60);
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
 /// Maximum delay of an explicitly requested ack. This delay plus the network latency in both
-/// directions must be less than [`ROUND_TRIP`].
-const ACKNOWLEDGE: Duration = Duration::from_millis(600);
+/// directions must be less than [`ACK_TIMEOUT`].
+const REQUESTED_ACK_DELAY: Duration = Duration::from_millis(600);
 /// Minimum interval between searches for a detour to one node. Each search tries all other nodes.
-const DETOUR: Duration = Duration::from_secs(3);
+const DETOUR_SEARCH_INTERVAL: Duration = Duration::from_secs(3);
 /// Amount that each frame adds to `Route::load`.
-const PACE: Duration = Duration::from_millis(100);
+const LOAD_PER_FRAME: Duration = Duration::from_millis(100);
 /// Load above which the hub stops requesting acks, to save messages. A node that receives steady
 /// traffic from the hub detects a partition anyway, when the traffic stops.
-const BUSY: Duration = Duration::from_secs(5);
+const BUSY_LOAD: Duration = Duration::from_secs(5);
 /// Delay of an ack in recovery mode, so that it can be piggybacked on other frames.
-const CONFIRM: Duration = Duration::from_millis(100);
+const RECOVERY_ACK_DELAY: Duration = Duration::from_millis(100);
 /// Initial and maximum retransmission backoff.
-const REPEAT: (Duration, Duration) = (ROUND_TRIP, Duration::from_secs(2));
+const RETRANSMIT_BACKOFF: (Duration, Duration) = (ACK_TIMEOUT, Duration::from_secs(2));
 /// Maximum number of bodies retransmitted in one message, oldest first.
-const TOGETHER: usize = 24;
+const MAX_RETRANSMITTED: usize = 24;
 /// Time after which an unacknowledged body is dropped. The machine has found another path by then.
-const KEPT: Duration = Duration::from_secs(30);
+const UNACKED_LIFETIME: Duration = Duration::from_secs(30);
 /// Maximum number of unacknowledged bodies per node. Beyond it, the oldest is dropped.
-const MAX_OPEN: usize = 1_024;
+const MAX_UNACKED: usize = 1_024;
 /// Maximum number of out-of-order bodies that are tracked and selectively acknowledged.
-const MAX_BEYOND: usize = 256;
+const MAX_OUT_OF_ORDER: usize = 256;
 
 /// The delivery header of a body: its sequence number and the sender's acks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,7 +73,7 @@ impl DeliveryMark {
     /// Parses the mark of a body. `None` if it is missing or malformed.
     pub fn read(json: &Value) -> Option<Self> {
         let numbers: Option<Vec<u64>> = json.as_array()?.iter().map(Value::as_u64).collect();
-        let numbers = numbers.filter(|numbers| numbers.len() <= 4 + MAX_BEYOND)?;
+        let numbers = numbers.filter(|numbers| numbers.len() <= 4 + MAX_OUT_OF_ORDER)?;
         let [run_id, number, of, up_to, beyond @ ..] = numbers.as_slice() else { return None };
         let beyond = beyond.iter().copied().collect();
         Some(Self { run_id: *run_id, number: *number, receiver_run_id: *of, up_to: *up_to, beyond })
@@ -89,7 +89,7 @@ impl DeliveryMark {
 #[derive(Debug)]
 struct Unconfirmed {
     frames: Vec<Value>,
-    /// Whether it requested an ack within [`ACKNOWLEDGE`].
+    /// Whether it requested an ack within [`REQUESTED_ACK_DELAY`].
     asks: bool,
     sent: Time,
     again: Time,
@@ -120,7 +120,7 @@ struct Route {
     detour_at: Time,
     /// Earliest time for the next detour search.
     detours_from: Time,
-    /// Load as a leaky bucket: the time at which it will be empty. Each frame adds [`PACE`].
+    /// Load as a leaky bucket: the time at which it will be empty. Each frame adds [`LOAD_PER_FRAME`].
     load: Time,
 }
 
@@ -135,7 +135,7 @@ pub(super) struct Parcel {
 impl Route {
     /// Whether nothing has arrived directly for a while.
     fn is_silent(&self, now: Time) -> bool {
-        now.since(self.heard_at) >= ROUND_TRIP
+        now.since(self.heard_at) >= ACK_TIMEOUT
     }
 
     /// Records that a body arrived, either directly or through the relay `over`.
@@ -145,13 +145,14 @@ impl Route {
                 if self.is_silent(now) && self.is_careful(now) {
                     // The partition has healed. Retransmit now, because the next scheduled attempt
                     // may be seconds away.
-                    let lost = self.open.values_mut().filter(|open| open.sent + OVERTAKEN <= now);
+                    let lost =
+                        self.open.values_mut().filter(|open| open.sent + REORDER_WINDOW <= now);
                     lost.for_each(|open| open.again = now);
                 }
                 self.heard_at = now;
                 self.detour = None;
             }
-            Some(node) if now.since(self.heard_at) >= OVERTAKEN => self.go_over(now, node),
+            Some(node) if now.since(self.heard_at) >= REORDER_WINDOW => self.go_over(now, node),
             // The direct path worked a moment ago, so do not switch to the relay.
             Some(_) => {}
         }
@@ -168,18 +169,18 @@ impl Route {
         self.detour_at = now;
     }
 
-    /// Adds `frames` to the route's load, and returns whether the load exceeds `BUSY`.
+    /// Adds `frames` to the route's load, and returns whether the load exceeds `BUSY_LOAD`.
     fn add_load(&mut self, now: Time, frames: usize) -> bool {
-        let more = PACE * u32::try_from(frames).unwrap_or(u32::MAX);
-        self.load = (self.load.max(now) + more).min(now + BUSY * 2);
-        self.load > now + BUSY
+        let more = LOAD_PER_FRAME * u32::try_from(frames).unwrap_or(u32::MAX);
+        self.load = (self.load.max(now) + more).min(now + BUSY_LOAD * 2);
+        self.load > now + BUSY_LOAD
     }
 
     /// Schedules the ack for a new body, if it `asks` for one. The hub keeps the earliest deadline,
     /// and under load piggybacks the ack on forwarded frames. Other nodes restart the timer with
     /// each body, so they ack only the last of a burst.
     fn schedule_ack(&mut self, now: Time, asks: bool) {
-        let at = asks.then_some(now + ACKNOWLEDGE);
+        let at = asks.then_some(now + REQUESTED_ACK_DELAY);
         self.acknowledge = if self.is_older { at } else { self.acknowledge.or(at) };
     }
 
@@ -189,7 +190,7 @@ impl Route {
             true => self.open.values().find(|open| open.asks),
             false => self.open.values().next_back().filter(|open| open.asks),
         };
-        open.map(|open| open.sent + ROUND_TRIP).filter(|at| *at >= self.careful)
+        open.map(|open| open.sent + ACK_TIMEOUT).filter(|at| *at >= self.careful)
     }
 
     fn is_careful(&self, now: Time) -> bool {
@@ -200,9 +201,9 @@ impl Route {
     /// have arrived while its ack is still pending.
     fn lost(&mut self, now: Time) {
         if !self.is_careful(now) {
-            self.open.values_mut().for_each(|open| open.again = now + REPEAT.0);
+            self.open.values_mut().for_each(|open| open.again = now + RETRANSMIT_BACKOFF.0);
         }
-        self.careful = now + CAREFUL;
+        self.careful = now + RECOVERY_TIME;
     }
 
     fn confirm_by(&mut self, at: Time) {
@@ -224,7 +225,7 @@ impl Route {
             if mark.number > 0 {
                 // A duplicate means that the other node did not get the ack.
                 self.lost(now);
-                self.confirm_by(now + CONFIRM);
+                self.confirm_by(now + RECOVERY_ACK_DELAY);
             }
             return false;
         }
@@ -234,15 +235,15 @@ impl Route {
             // Any remaining gap is more recent, so restart the gap timer.
             self.gap = None;
         }
-        while heard.beyond.len() > MAX_BEYOND {
+        while heard.beyond.len() > MAX_OUT_OF_ORDER {
             // Give up on the oldest missing bodies.
             heard.up_to = heard.beyond.pop_first().unwrap_or(heard.up_to);
         }
         self.gap = self.gap.or(Some((now, 0))).filter(|_| !self.heard.beyond.is_empty());
         if self.is_careful(now) {
-            self.confirm_by(now + CONFIRM);
+            self.confirm_by(now + RECOVERY_ACK_DELAY);
         } else if self.gap.is_some() {
-            self.confirm_by(now + OVERTAKEN);
+            self.confirm_by(now + REORDER_WINDOW);
         } else {
             self.confirm = None;
         }
@@ -250,17 +251,17 @@ impl Route {
     }
 
     /// If there is a gap, enters recovery mode and schedules the next report of it. A gap older
-    /// than `KEPT` is skipped, because the sender has dropped those bodies too.
+    /// than `UNACKED_LIFETIME` is skipped, because the sender has dropped those bodies too.
     fn complain(&mut self, now: Time) {
         let Some((since, complaints)) = &mut self.gap else { return };
-        if now.since(*since) >= KEPT {
+        if now.since(*since) >= UNACKED_LIFETIME {
             self.heard.up_to = self.heard.beyond.pop_last().unwrap_or(self.heard.up_to);
             self.heard.beyond.clear();
             self.gap = None;
             return;
         }
         *complaints += 1;
-        let again = now + backoff(REPEAT, *complaints);
+        let again = now + backoff(RETRANSMIT_BACKOFF, *complaints);
         self.lost(now);
         self.confirm = Some(again);
     }
@@ -271,7 +272,7 @@ impl Route {
         self.open.retain(|number, _| *number > mark.up_to && !mark.beyond.contains(number));
         let is_lost = |(number, open): (&u64, &Unconfirmed)| {
             let since = now.since(open.sent);
-            since >= ROUND_TRIP || (*number < last && since >= OVERTAKEN)
+            since >= ACK_TIMEOUT || (*number < last && since >= REORDER_WINDOW)
         };
         if !self.is_careful(now) && self.open.iter().any(is_lost) {
             self.lost(now);
@@ -320,15 +321,15 @@ impl Deliveries {
         let asks = asks && (way.is_older || !way.add_load(now, frames.len()));
         way.sent += 1;
         let number = way.sent;
-        way.open.retain(|_, open| now.since(open.sent) < KEPT);
-        while way.open.len() >= MAX_OPEN {
+        way.open.retain(|_, open| now.since(open.sent) < UNACKED_LIFETIME);
+        while way.open.len() >= MAX_UNACKED {
             way.open.pop_first();
         }
         let open = Unconfirmed {
             frames: frames.clone(),
             asks,
             sent: now,
-            again: now + REPEAT.0,
+            again: now + RETRANSMIT_BACKOFF.0,
             repeats: 0,
         };
         way.open.insert(number, open);
@@ -393,7 +394,7 @@ impl Deliveries {
     /// where both request and reply may need retransmitting.
     pub fn reply_timeout(&self, now: Time, to: &str, within: Duration) -> Duration {
         match self.ways.get(to) {
-            Some(way) if way.is_careful(now) => within.max(REPEAT.1 * 2),
+            Some(way) if way.is_careful(now) => within.max(RETRANSMIT_BACKOFF.1 * 2),
             _ => within,
         }
     }
@@ -410,7 +411,7 @@ impl Deliveries {
             if way.wake_at().is_none_or(|at| at > now) {
                 continue;
             }
-            way.open.retain(|_, open| now.since(open.sent) < KEPT);
+            way.open.retain(|_, open| now.since(open.sent) < UNACKED_LIFETIME);
             let is_overdue = way.overdue_at().is_some_and(|at| at <= now);
             let is_late = |open: &Unconfirmed| open.again <= now && open.again < way.careful;
             let tries_others = way.detour.is_none()
@@ -431,22 +432,22 @@ impl Deliveries {
             let late = way.open.iter_mut().filter(|(_, open)| is_late(open));
             let mut repeats = 0;
             for (number, open) in late {
-                if said.len() >= TOGETHER {
-                    open.again = now + REPEAT.0;
+                if said.len() >= MAX_RETRANSMITTED {
+                    open.again = now + RETRANSMIT_BACKOFF.0;
                     continue;
                 }
                 open.repeats += 1;
-                open.again = now + backoff(REPEAT, open.repeats);
+                open.again = now + backoff(RETRANSMIT_BACKOFF, open.repeats);
                 repeats = open.repeats.max(repeats);
                 said.push((*number, open.frames.clone(), open.asks));
             }
-            if repeats > 1 && now.since(way.detour_at) >= ROUND_TRIP {
+            if repeats > 1 && now.since(way.detour_at) >= ACK_TIMEOUT {
                 // The detour does not work any more.
                 way.detour = None;
             }
             let mut over: Vec<String> = way.detour.clone().into_iter().collect();
             if repeats > 0 && tries_others {
-                way.detours_from = now + DETOUR;
+                way.detours_from = now + DETOUR_SEARCH_INTERVAL;
                 over.extend(self.others.iter().filter(|other| *other != to).cloned());
             }
             if said.is_empty() && (confirms || acknowledges) {
@@ -514,8 +515,8 @@ mod tests {
         let (mut one, mut other) = pair();
         let bodies = [1, 2].map(|number| send(&mut one, START, "other", number));
         assert!(hear(&mut other, START, "one", &bodies[1]));
-        assert!(hear(&mut other, START + OVERTAKEN / 2, "one", &bodies[0]));
-        assert_eq!(other.due(START + OVERTAKEN), [], "nothing is missing");
+        assert!(hear(&mut other, START + REORDER_WINDOW / 2, "one", &bodies[0]));
+        assert_eq!(other.due(START + REORDER_WINDOW), [], "nothing is missing");
     }
 
     #[test]
@@ -561,7 +562,7 @@ mod tests {
         assert!(!hear(&mut other, START, "one", &first), "once");
         let answer = send(&mut other, START, "one", 1);
         hear(&mut one, START, "other", &answer);
-        let later = START + ROUND_TRIP;
+        let later = START + ACK_TIMEOUT;
         send(&mut one, START, "other", 2);
         let answer = send(&mut other, later, "one", 2);
         hear(&mut one, later, "other", &answer);
@@ -571,7 +572,7 @@ mod tests {
             lines += one.due(now).len();
         }
         assert!((5..20).contains(&lines), "{lines}");
-        assert!(now <= later + CAREFUL);
+        assert!(now <= later + RECOVERY_TIME);
     }
 
     #[test]
@@ -581,10 +582,10 @@ mod tests {
         for number in 1..20 {
             let parcel = hub.send(now, "other", frames(number), true);
             assert!(hear(&mut node, now, "one", &parcel.bodies[0]));
-            now = now + ACKNOWLEDGE / 3;
+            now = now + REQUESTED_ACK_DELAY / 3;
             assert_eq!((node.due(now), hub.due(now)), (Vec::new(), Vec::new()), "{number}");
         }
-        now = now + ACKNOWLEDGE;
+        now = now + REQUESTED_ACK_DELAY;
         let said = node.due(now);
         assert_eq!((said.len(), said[0].bodies.len(), said[0].over.len()), (1, 1, 0));
         hear(&mut hub, now, "other", &said[0].bodies[0]);
@@ -602,19 +603,19 @@ mod tests {
         let (mut hub, mut node) = (new(1, 0), new(4, 3));
         let sent = node.send(START, "hub", frames(1), true);
         assert_eq!(sent.over, [] as [String; 0]);
-        assert_eq!(node.wake_at(), Some(START + ROUND_TRIP));
-        let again = node.due(START + ROUND_TRIP).remove(0);
+        assert_eq!(node.wake_at(), Some(START + ACK_TIMEOUT));
+        let again = node.due(START + ACK_TIMEOUT).remove(0);
         assert_eq!((again.bodies.len(), again.over), (1, vec!["a".to_owned(), "b".to_owned()]));
         // It arrives over `b`, and so does the answer.
-        let now = START + ROUND_TRIP * 2;
+        let now = START + ACK_TIMEOUT * 2;
         assert!(hub.hear(now, "c", Some("b"), &mark(&again.bodies[0]), true));
-        let answer = hub.due(now + ACKNOWLEDGE).remove(0);
+        let answer = hub.due(now + REQUESTED_ACK_DELAY).remove(0);
         assert_eq!((answer.to.as_str(), answer.over), ("c", vec!["b".to_owned()]));
-        node.hear(now + ACKNOWLEDGE, "hub", Some("b"), &mark(&answer.bodies[0]), false);
-        let next = node.send(now + ACKNOWLEDGE, "hub", frames(2), true);
+        node.hear(now + REQUESTED_ACK_DELAY, "hub", Some("b"), &mark(&answer.bodies[0]), false);
+        let next = node.send(now + REQUESTED_ACK_DELAY, "hub", frames(2), true);
         assert_eq!(next.over, ["b"]);
         // Once something arrives directly, the partition has healed.
-        node.hear(now + ROUND_TRIP, "hub", None, &mark(&answer.bodies[0]), false);
-        assert!(node.send(now + ROUND_TRIP, "hub", frames(3), true).over.is_empty());
+        node.hear(now + ACK_TIMEOUT, "hub", None, &mark(&answer.bodies[0]), false);
+        assert!(node.send(now + ACK_TIMEOUT, "hub", frames(3), true).over.is_empty());
     }
 }

@@ -113,11 +113,11 @@ test('the overlay is that of the seeds; a peer that dies is suspect, then dead, 
   assert.deepEqual(picture.links, links.map((link) => link.sort().join()).sort());
   await page.evaluate((id) => {
     const graph = window.overlayGraph;
-    window.looks = [];
+    window.drawnStates = [];
     const look = graph.look.bind(graph);
     graph.look = (node, now) => {
       const is = look(node, now);
-      if (node.id === id && window.looks.at(-1) !== is) window.looks.push(is);
+      if (node.id === id && window.drawnStates.at(-1) !== is) window.drawnStates.push(is);
       return is;
     };
   }, victim.address);
@@ -126,10 +126,10 @@ test('the overlay is that of the seeds; a peer that dies is suspect, then dead, 
   victim.child.kill('SIGKILL');
   await page.locator('#card h3', { hasText: 'dead-node committed' }).waitFor();
   assert.match(await page.locator('#card').innerText(), /✓ accepts: probe/);
-  await until('it is drawn as dead', () => page.evaluate(() => window.looks.at(-1) === 'dead'));
+  await until('it is drawn as dead', () => page.evaluate(() => window.drawnStates.at(-1) === 'dead'));
   // Under load the other seeds may commit the death before this one proposes it.
   const proposed = await page.evaluate(async () => (await import('/dashboard/parts.js')).log.lines.some(({ event }) => event === 'dead-node proposed'));
-  if (proposed) assert.deepEqual((await page.evaluate(() => window.looks)).slice(-2), ['suspect', 'dead']);
+  if (proposed) assert.deepEqual((await page.evaluate(() => window.drawnStates)).slice(-2), ['suspect', 'dead']);
   await page.getByLabel('Find').fill('');
   await page.getByLabel('Find').blur();
   await page.setViewportSize({ width: 1200, height: 620 });

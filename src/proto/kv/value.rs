@@ -175,7 +175,7 @@ impl Value {
         if cid(&json)? == self.cid { Ok(()) } else { Err(ValueError::WrongCid) }
     }
 
-    /// Replaces a value that other replicas refuse with one that they accept. Up to commit c52b766,
+    /// Replaces a value that other replicas refuse with one that they accept. Up to store format 3,
     /// a client could write an object with the key [`RAW`]. Such a write blocked all later ones of
     /// its replica. The replacement is the JSON that clients of that replica were shown. If that is
     /// not valid JSON, it is the text itself.
@@ -398,7 +398,7 @@ mod tests {
         assert!(matches!(broken.check(), Err(ValueError::NotJson(_))));
     }
 
-    /// A value as release c52b766 stored it. That release checked only the length.
+    /// A value as store format 3 may have it. Only its length was checked.
     fn unchecked(json: &serde_json::Value) -> Value {
         Value::from_parts(json.to_string().into(), cid(json).unwrap())
     }

@@ -226,7 +226,7 @@ fn a_peer_does_not_suspect_on_hearsay() {
     let conn = stage.link(3);
     stage
         .hear(conn, Message::Detection(Detection::SuspectNotice { peer: addr(4), incarnation: 1 }));
-    let probe = stage.probing(4).expect("it looks for itself");
+    let probe = stage.probing(4).expect("a probe of its own");
     assert_eq!(stage.events(suspected), 0);
     stage.welcome(probe, addr(4), Role::Peer, 1);
     assert_eq!(stage.events(suspected), 0);
@@ -553,7 +553,7 @@ fn a_hub_of_a_large_network_notifies_only_some_neighbours_of_a_suspect() {
             stage.pass(Duration::from_millis(50));
             stage.probing(0)
         });
-        let probe = turns.expect("it looks for itself");
+        let probe = turns.expect("a probe of its own");
         stage.effects.clear();
         stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
         let notice = |m: &Message| matches!(m, Message::Detection(Detection::SuspectNotice { .. }));
@@ -567,7 +567,7 @@ fn a_witness_in_a_large_network_delays_its_own_report() {
     let conn = stage.peer.cx.neighbours.get(&addr(0)).unwrap().conn;
     let notice = Detection::SuspectNotice { peer: addr(20), incarnation: 1 };
     stage.hear(conn, notice);
-    let probe = stage.probing(20).expect("it looks for itself");
+    let probe = stage.probing(20).expect("a probe of its own");
     stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
     assert_eq!(stage.sent(|m| matches!(m, Message::Detection(Detection::Witness { .. }))), 1);
     let reports = |stage: &mut Stage, seconds: u64| {

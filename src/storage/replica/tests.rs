@@ -314,7 +314,7 @@ fn released(format: u64) -> tempfile::TempDir {
     dir
 }
 
-/// The journal that release f5c14d9 left after a start and a PUT of the key `journaled`.
+/// The journal of store format 4 after a start and a PUT of the key `journaled`.
 const RELEASED_JOURNAL: &str = "\
     8a000000010000000000000097c4a2c11ed6d9e403001d3132372e302e302e313a33333234354031373938323239\
     3934333830330100007f000001fbdd81fdfb65dbaea2010000010103096a6f75726e616c65640100007f000001fb\

@@ -1,4 +1,4 @@
-//! Each item, method, field and variant that was public at c52b766 still exists under its name.
+//! Each item, method, field and variant that was public in the builds with protocol 9 still exists under its name.
 //!
 //! This file only has to compile. Its list was written from rustdoc's JSON of that commit. Where it has
 //! a `match`, a program may have matched every variant, so no variant can be added.

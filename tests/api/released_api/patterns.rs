@@ -1,4 +1,4 @@
-//! A full pattern of each exhaustive type and variant of f5c14d9, hidden ones included.
+//! A full pattern of each exhaustive type and variant of the first build with protocol 10, hidden ones included.
 //!
 //! This file only has to compile. A new field or variant breaks it, as it would break a program with
 //! the same pattern or struct literal. Do not adapt a pattern: give the type a successor. The list

@@ -35,53 +35,53 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request or an answer, in the order of time.
 #[derive(Clone, Debug)]
-enum Moment {
+enum Step {
     Asked(Requester, Addr, Op),
     Answered(Requester, Addr, Ret),
 }
 
 /// Records requests and answers.
 #[derive(Clone, Default)]
-struct Recorder(Arc<Mutex<(Requester, Vec<Moment>)>>);
+struct Recorder(Arc<Mutex<(Requester, Vec<Step>)>>);
 
 impl Recorder {
     fn ask(&self, peer: Addr, op: Op) -> Requester {
-        let (used, moments) = &mut *self.0.lock().unwrap();
+        let (used, steps) = &mut *self.0.lock().unwrap();
         *used += 1;
-        moments.push(Moment::Asked(*used, peer, op));
+        steps.push(Step::Asked(*used, peer, op));
         *used
     }
 
     fn answer(&self, requester: Requester, peer: Addr, ret: Ret) {
-        self.0.lock().unwrap().1.push(Moment::Answered(requester, peer, ret));
+        self.0.lock().unwrap().1.push(Step::Answered(requester, peer, ret));
     }
 
     /// Checks whether the history of each peer fits a single registry. Returns the number of
     /// operations of each kind.
     fn judge(&self) -> SortedMap<Kind, usize> {
-        let (_, moments) = &*self.0.lock().unwrap();
-        let answered: Vec<Requester> = moments
+        let (_, steps) = &*self.0.lock().unwrap();
+        let answered: Vec<Requester> = steps
             .iter()
-            .filter_map(|moment| match moment {
-                Moment::Answered(requester, ..) => Some(*requester),
-                Moment::Asked(..) => None,
+            .filter_map(|step| match step {
+                Step::Answered(requester, ..) => Some(*requester),
+                Step::Asked(..) => None,
             })
             .collect();
         let mut histories: SortedMap<Addr, LinearizabilityTester<Requester, Membership>> =
             SortedMap::new();
         let mut counts: SortedMap<Kind, usize> = SortedMap::new();
-        for moment in moments {
-            match moment {
+        for step in steps {
+            match step {
                 // A read of the list without an answer has no effect.
-                Moment::Asked(requester, _, Op::List) if !answered.contains(requester) => {}
-                Moment::Asked(requester, peer, op) => {
+                Step::Asked(requester, _, Op::List) if !answered.contains(requester) => {}
+                Step::Asked(requester, peer, op) => {
                     *counts.entry(Kind::of(op)).or_default() += 1;
                     let history = histories
                         .entry(*peer)
                         .or_insert_with(|| LinearizabilityTester::new(Membership(None)));
                     history.on_invoke(*requester, *op).unwrap();
                 }
-                Moment::Answered(requester, peer, ret) => {
+                Step::Answered(requester, peer, ret) => {
                     histories.get_mut(peer).unwrap().on_return(*requester, *ret).unwrap();
                 }
             }
@@ -90,16 +90,16 @@ impl Recorder {
             assert!(
                 history.is_consistent(),
                 "no single registry could have answered like this: {:#?}",
-                moments.iter().filter(|moment| moment.is_of(peer)).collect::<Vec<_>>()
+                steps.iter().filter(|step| step.is_of(peer)).collect::<Vec<_>>()
             );
         }
         counts
     }
 }
 
-impl Moment {
+impl Step {
     fn is_of(&self, wanted: &Addr) -> bool {
-        matches!(self, Moment::Asked(_, peer, _) | Moment::Answered(_, peer, _) if peer == wanted)
+        matches!(self, Step::Asked(_, peer, _) | Step::Answered(_, peer, _) if peer == wanted)
     }
 }
 
@@ -207,9 +207,9 @@ async fn reads(net: Net, host: SocketAddr, recorder: Recorder, number: u64, end:
     let reader = Stub::start_on(&net, host).await;
     while Instant::now() < end {
         let known: Vec<Addr> = {
-            let (_, moments) = &*recorder.0.lock().unwrap();
-            let asked = moments.iter().filter_map(|moment| match moment {
-                Moment::Asked(_, peer, Op::Register(_)) => Some(*peer),
+            let (_, steps) = &*recorder.0.lock().unwrap();
+            let asked = steps.iter().filter_map(|step| match step {
+                Step::Asked(_, peer, Op::Register(_)) => Some(*peer),
                 _ => None,
             });
             asked.collect::<std::collections::BTreeSet<_>>().into_iter().collect()

@@ -202,12 +202,12 @@ mod tests {
         // the link over which a neighbour reported more data; the time since the start; the
         // progress.
         type Case<'a> = (&'a str, &'a [(u16, u64, u64)], bool, Option<Conn>, Duration, Progress);
-        let looks = Progress::LooksUntil(NOW + LOOK);
+        let searches = Progress::LooksUntil(NOW + LOOK);
         let (waits, caught_up) = (Progress::Waits, Progress::CaughtUp);
         let table: &[Case<'_>] = &[
-            ("alone, it looks for others", &[], false, None, LOOK / 2, looks),
+            ("alone, it looks for others", &[], false, None, LOOK / 2, searches),
             ("and is the first if nobody has called", &[], false, None, LOOK, caught_up),
-            ("also beside an empty peer", &[(2, 9, 5)], true, None, LOOK / 2, looks),
+            ("also beside an empty peer", &[(2, 9, 5)], true, None, LOOK / 2, searches),
             ("with a link, if it is the oldest", &[(2, 9, 5)], true, None, LOOK, caught_up),
             ("it waits if it is not", &[(2, 9, 0)], true, None, LOOK, waits),
             ("and for the data of another", &[(2, 9, 5)], true, Some(2), LOOK, waits),

@@ -124,7 +124,7 @@ fn an_impossible_incarnation_in_a_probe_is_not_adopted_for_the_link() {
     assert!(stage.peer.suspects(&addr(4)));
     stage.hear(conn, Message::Ping(1));
     stage.pass(Duration::from_secs(3));
-    let probe = stage.probing(4).expect("it looks again");
+    let probe = stage.probing(4).expect("another probe");
     stage.welcome(probe, addr(4), Role::Peer, u64::MAX);
     assert!(!stage.peer.suspects(&addr(4)), "it lives, whatever else it says");
     let incarnation = stage.peer.cx.neighbours.get(&addr(4)).map(|neighbour| neighbour.incarnation);
@@ -171,7 +171,7 @@ fn suspecting() -> (Stage, Conn) {
     // The link was to an earlier incarnation than the member list has. That makes three probes: one
     // of the earlier incarnation, and two of the present one.
     for _ in 0..3 {
-        let probe = stage.probing(2).expect("it looks");
+        let probe = stage.probing(2).expect("a probe");
         stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
     }
     assert!(stage.peer.suspects(&addr(2)));
@@ -185,7 +185,7 @@ fn hearsay_of_a_later_incarnation_ends_no_suspicion() {
         let (mut stage, teller) = suspecting();
         stage.hear(teller, changed(vec![told(2, 8, Status::Alive)]));
         assert!(stage.peer.suspects(&addr(2)), "it has said nothing itself");
-        let probe = stage.probing(2).expect("it looks for itself");
+        let probe = stage.probing(2).expect("a probe of its own");
         if answers {
             stage.welcome(probe, addr(2), Role::Peer, 8);
             assert!(!stage.peer.suspects(&addr(2)));

@@ -37,7 +37,7 @@ fn a_refusal_as_a_stranger_is_no_evidence_of_a_failure() {
         let mut stage = Stage::new(5, 3);
         let conn = stage.link(4);
         stage.give(Input::Closed { conn });
-        let probe = stage.probing(4).expect("it looks");
+        let probe = stage.probing(4).expect("a probe");
         stage.give(Input::OpenFailed { conn: probe, error: refused(reason, Vec::new()) });
         assert_eq!(stage.events(suspected), evidence, "{reason:?}");
 
@@ -53,12 +53,12 @@ fn a_refusal_as_a_stranger_is_no_evidence_of_a_failure() {
 
 #[test]
 fn a_member_that_refuses_an_errand_to_a_stranger_is_not_probed() {
-    let looks = STRANGERS.map(|reason| (refused(reason, Vec::new()), false));
-    for (error, expected) in looks.into_iter().chain([(OpenError::TimedOut.into(), true)]) {
+    let refusals = STRANGERS.map(|reason| (refused(reason, Vec::new()), false));
+    for (error, expected) in refusals.into_iter().chain([(OpenError::TimedOut.into(), true)]) {
         let mut stage = Stage::new(5, 2);
         let conn = stage.link(4);
         stage.give(Input::Closed { conn });
-        let probe = stage.probing(4).expect("it looks");
+        let probe = stage.probing(4).expect("a probe");
         stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
         let asked = |to: Addr, why| why == Purpose::Errand && to != addr(4);
         let errand = stage.opened(asked).expect("others are asked to look at the suspect");

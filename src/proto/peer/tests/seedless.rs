@@ -117,7 +117,7 @@ fn a_peer_probes_before_it_accepts_a_reported_death() {
         stage.effects.clear();
         stage.hear(teller, Message::Members(Members::Changed(vec![dead.clone()])));
         assert!(stage.knows(2), "not on hearsay");
-        let probe = stage.probing(2).expect("it looks for itself");
+        let probe = stage.probing(2).expect("a probe of its own");
         if answers {
             stage.welcome(probe, addr(2), Role::Peer, 7);
             assert!(stage.knows(2));

@@ -203,7 +203,7 @@ fn a_suspect_that_no_quorum_knows_is_forgotten_when_its_death_is_reported() {
     voted.stage.link(3);
     let conn = voted.stage.peer.cx.neighbours.get(&addr(3)).unwrap().conn;
     voted.stage.give(Input::Closed { conn });
-    let probe = voted.stage.probing(3).expect("it looks");
+    let probe = voted.stage.probing(3).expect("a probe");
     voted.stage.give(Input::OpenFailed { conn: probe, error: OpenError::Unreachable.into() });
     assert!(voted.stage.peer.suspects(&addr(3)));
     for by in [0, 1] {

@@ -120,7 +120,7 @@ fn another_process_at_the_holders_address_can_neither_take_nor_withdraw_the_vote
     assert_eq!(stage.request(2, "leader", 9), held);
 }
 
-/// Peers of f5c14d9 do that after another seed has refused their token.
+/// Peers without tickets do that after another seed has refused their token.
 #[test]
 fn a_candidate_replaces_its_own_vote_over_the_same_connection() {
     let mut stage = Stage::new();

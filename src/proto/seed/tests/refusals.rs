@@ -48,18 +48,18 @@ fn no_seed_takes_a_refusal_for_a_death() {
         let seed = seed.recovered(BootstrapStage::Voting, [], [(peer_addr(0), record)]);
         let mut stage = Stage { seed, now: NOW, effects: Vec::new(), next: 1 };
         stage.give(Input::Start);
-        let mut looks = 0;
+        let mut probes = 0;
         // The seed probes its recovered members three times, and silent members later.
         for _ in 0..60 {
             while let Some(conn) = stage.dialled(peer_addr(0)) {
-                looks += 1;
+                probes += 1;
                 stage.effects.clear();
                 stage.give(Input::OpenFailed { conn, error: found.clone().into() });
             }
             stage.pass(Duration::from_secs(1));
         }
         let expected = if dies { Status::Dead } else { Status::Alive };
-        assert_eq!(stage.status(0), Some(expected), "{found:?}, {looks} looks");
-        assert!(looks > 1, "{found:?}: it was looked at");
+        assert_eq!(stage.status(0), Some(expected), "{found:?}, {probes} probes");
+        assert!(probes > 1, "{found:?}: it was probed");
     }
 }

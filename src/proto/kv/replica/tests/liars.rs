@@ -50,17 +50,18 @@ fn a_fragmented_inconsistent_or_oversized_snapshot_is_abandoned() {
     let of =
         |count, versions| Snapshot { context: context(count), versions, ..Snapshot::default() };
     let version = writes(1)[0].version().unwrap();
-    let crumb = |_: u64| of(1_000, vec![("k".into(), vec![version.clone()])]);
-    let moments = |number: u64| of(1 + number, Vec::new());
-    let many = |number: u64| of(3, vec![(format!("k{number}").into(), vec![version.clone()])]);
+    let tiny_parts = |_: u64| of(1_000, vec![("k".into(), vec![version.clone()])]);
+    let changing_context = |number: u64| of(1 + number, Vec::new());
+    let too_many_keys =
+        |number: u64| of(3, vec![(format!("k{number}").into(), vec![version.clone()])]);
     let last = |parts: &dyn Fn(u64) -> Snapshot| {
         let mut stage = TestReplica::new();
         stage.is_offered();
         (0..1_000_u64).find(|number| !stage.hear(part(1, *number, parts(*number), true)))
     };
-    assert!(last(&crumb).is_some_and(|part| part < 100), "{:?}", last(&crumb));
-    assert_eq!(last(&moments), Some(1));
-    assert_eq!(last(&many), Some(3), "a write makes one version at most");
+    assert!(last(&tiny_parts).is_some_and(|part| part < 100), "{:?}", last(&tiny_parts));
+    assert_eq!(last(&changing_context), Some(1));
+    assert_eq!(last(&too_many_keys), Some(3), "a write makes one version at most");
 }
 
 #[test]
