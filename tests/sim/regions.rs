@@ -108,24 +108,37 @@ fn far_peer(number: u64, round_trip: Duration, loss: f64) -> (Workload, Vec<Figu
     let far = load.add_peer();
     let is_ready = |load: &Workload| load.world.nodes[far].peer().unwrap().is_ready();
     let ready = load.run_until(Duration::from_secs(60), is_ready);
-    let mut times = Vec::new();
-    for name in (0..15).map(|name| name.to_string()) {
-        let (lease, wait) = (DEFAULT_LEASE, Duration::ZERO);
+    let holds = |load: &Workload, name: &str, longer: Duration| {
+        load.world.programs.as_ref().unwrap().token_of(name, load.world.now + longer).is_some()
+    };
+    let (mut times, mut nearly_lost) = (Vec::new(), 0.0);
+    for place in 0..22 {
+        let (name, wait) = (place.to_string(), Duration::ZERO);
+        let (lease, term) = match place % 2 {
+            0 => (DEFAULT_LEASE, ClaimTerm::Program),
+            _ => (500 * MS, ClaimTerm::Ttl(6 * DEFAULT_LEASE)),
+        };
         let request = ClaimRequest { name: name.as_str().into(), lease, wait };
-        let program = load.world.claim(far, request, ClaimTerm::Program);
-        let took = load.run_until(Duration::from_secs(20), |load| {
-            load.world.programs.as_ref().unwrap().token_of(&name, load.world.now).is_some()
-        });
+        let program = load.world.claim(far, request, term);
+        let took =
+            load.run_until(Duration::from_secs(20), |load| holds(load, &name, Duration::ZERO));
+        // With a quarter of the lease left, `lock` ends its command.
+        let is_short = |load: &Workload| !holds(load, &name, lease / 4);
+        nearly_lost += f64::from(load.run_until(2 * DEFAULT_LEASE, is_short).is_some());
         load.world.finish_program(program);
         times.push(ratio(took, round_trip));
     }
     load.run_for(Duration::from_secs(30));
-    times.sort_by(f64::total_cmp);
-    // A grant needs half of its lease left, which a long round trip uses up.
-    let round_trips = if round_trip < DEFAULT_LEASE / 5 { 2.2 } else { 3.2 };
+    let median = |kind: usize| {
+        let mut times: Vec<f64> = times.iter().copied().skip(kind).step_by(2).collect();
+        times.sort_by(f64::total_cmp);
+        times[times.len() / 2]
+    };
     let figures = vec![
         ("ready, s", ratio(ready, 1_000 * MS), Goal::Always(30.0)),
-        ("a free name, round trips", times[times.len() / 2], Goal::Always(round_trips)),
+        ("a free name, round trips", median(0), Goal::Always(2.2)),
+        ("with a time to live", median(1), Goal::Always(2.2)),
+        ("names that were nearly lost", nearly_lost, ZERO),
         ("refused claims", times.iter().filter(|time| time.is_infinite()).count() as f64, ZERO),
         suspicions(&load),
     ];
@@ -136,6 +149,7 @@ fn far_peer(number: u64, round_trip: Duration, loss: f64) -> (Workload, Vec<Figu
 fn a_far_peer_joins_and_gets_a_free_name_in_two_round_trips() {
     judge("300 ms and loss", 6, |number| far_peer(number, 300 * MS, 0.02));
     judge("600 ms", 6, |number| far_peer(number, 600 * MS, 0.0));
+    judge("990 ms", 6, |number| far_peer(number, 990 * MS, 0.0));
     judge("1.5 s", 6, |number| far_peer(number, 1_500 * MS, 0.0));
 }
 

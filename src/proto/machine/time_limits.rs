@@ -17,7 +17,7 @@ pub(crate) const LOCAL: Duration = Duration::from_millis(10);
 /// Longest round trip that counts as distance. A later answer shows that a process has paused.
 const MAX_ROUND_TRIP: Duration = Duration::from_secs(2);
 /// Number of round trips in an allowance. An encrypted handshake takes three.
-const ROUND_TRIPS: u32 = 4;
+pub(crate) const ROUND_TRIPS: u32 = 4;
 /// Least number of round trips of a handshake: one of TCP, and one for the hello.
 const HANDSHAKE: u32 = 2;
 /// Time after which a longer round trip replaces the shortest one. The route may have changed.

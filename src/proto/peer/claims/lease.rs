@@ -14,6 +14,7 @@ use super::to_seeds::send_to_all;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
+use crate::proto::machine::time_limits::ROUND_TRIPS;
 use crate::proto::message::claims::{
     ClaimVote, FencingToken, LEASES, REPEAT, ToVoter, VoteRequest,
 };
@@ -30,7 +31,8 @@ const MAX_INTERVAL: Duration = Duration::from_millis(625);
 /// Delay of the first renewal, which shows the seeds that the candidate has won. A name that is held
 /// for less time saves it.
 const FIRST_RENEWAL: Duration = Duration::from_millis(20);
-/// Least and greatest time that is added to a lease for the round trips before a grant.
+/// Least and greatest time that is added to a lease for the round trips before a grant. The greatest one
+/// grows with the distance to the seeds.
 const ALLOWANCE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 /// Longest time that a grant waits to have covered. The longest lease leaves no room for more, and
 /// later renewals cover the rest.
@@ -66,6 +68,8 @@ pub(super) struct Lease {
     valid_until: Time,
     /// Whether a quorum has ever confirmed the votes.
     was_valid: bool,
+    /// The shortest round trip to a quorum. Zero on a local network.
+    distance: Duration,
     /// Time that the last quorum took to answer.
     round_trip: Duration,
     /// Time of the next request.
@@ -88,6 +92,7 @@ impl Lease {
             unconfirmed: None,
             valid_until: Time::default(),
             was_valid: false,
+            distance: cx.quorum_allowance() / ROUND_TRIPS,
             round_trip: Duration::ZERO,
             next: cx.now(),
             longest: Duration::ZERO,
@@ -172,8 +177,10 @@ impl Lease {
 
     /// The lease to request, in whole milliseconds. Two round trips pass before it counts.
     fn lease_for(&self, Need { lease, ttl, rest }: Need) -> Duration {
-        let allowance = (self.round_trip * 3).clamp(ALLOWANCE.0, ALLOWANCE.1);
-        let is_slow = self.round_trip * 5 > lease;
+        let round_trip = self.round_trip.max(self.distance);
+        let allowance = (round_trip * 3).clamp(ALLOWANCE.0, ALLOWANCE.1 + self.distance * 3);
+        // Otherwise a renewal is confirmed within two of their intervals.
+        let is_slow = round_trip * RENEWALS > lease;
         let lease = if is_slow { lease + allowance } else { lease };
         let covered = rest.max(if ttl.is_zero() { ttl } else { ttl + allowance });
         let lease = lease.max(covered.div_f64(USED_SHARE) + Duration::from_millis(1)).min(LEASES.1);
