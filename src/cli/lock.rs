@@ -36,8 +36,10 @@ const TERMINATE_SHARE: u32 = 4;
 const KILL_SHARE: u32 = 8;
 /// Factor by which this machine's clock may be faster than the peer's.
 const MAX_DRIFT: f64 = 1.05;
-/// Time after `--wait` in which the peer has to answer.
+/// Time in which the peer has to answer a request that needs no seed.
 const ANSWER: Duration = Duration::from_secs(5);
+/// Interval of the checks that the peer runs, while a claim takes longer than `--wait`.
+const HEALTH_CHECK: Duration = Duration::from_secs(1);
 
 /// Runs the command under the lock. `words` are the arguments of this process.
 pub(super) fn run(args: &LockArgs, words: &[OsString], client: Client) -> Result<(), ExitReason> {
@@ -84,11 +86,12 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
 /// Takes the name, runs the command, and gives the name up. Returns the command's exit code.
 async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<u8, ExitReason> {
     let path = format!("/claims/{}", encoded(&args.name));
-    let silent =
-        |_| ExitReason::running(format!("cannot lock {:?}: the peer does not answer", args.name));
+    let hangs = until_silent(client.clone(), args.wait);
     let (mut grant, socket) = tokio::select! {
-        granted = timeout(args.wait + ANSWER, take(args, &path, &mut client)) => {
-            granted.map_err(silent)??
+        granted = take(args, &path, &mut client) => granted?,
+        () = hangs => {
+            let text = format!("cannot lock {:?}: the peer does not answer", args.name);
+            return Err(ExitReason::running(text));
         }
         code = guard.cancelled() => return Ok(code),
     };
@@ -126,6 +129,15 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
             args.name
         ))),
         None => Ok(code),
+    }
+}
+
+/// Ends if the peer hangs once `wait` is over. A peer that runs ends the claim itself, after a time that
+/// follows its distance to the seeds.
+async fn until_silent(mut client: Client, wait: Duration) {
+    sleep(wait + HEALTH_CHECK).await;
+    while timeout(ANSWER - HEALTH_CHECK, client.ask("GET", "/health", &Value::Null)).await.is_ok() {
+        sleep(HEALTH_CHECK).await;
     }
 }
 

@@ -1,11 +1,12 @@
 //! How the commands of `lock`, handlers and `answer` run and end, beside `flock` and `timeout`.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::pty::openpty;
@@ -139,6 +140,34 @@ fn a_background_process_does_not_delay_an_answer() {
     let pid = fleet.until_file("pid", |_| true);
     fleet.sandbox.sh(&format!("kill {pid}")).status().unwrap();
     assert!(code == 0 && answer.contains(": up\n"), "{answer}");
+}
+
+#[test]
+fn lock_waits_for_a_peer_with_far_seeds_and_not_for_one_that_hangs() {
+    let fleet = Fleet::new();
+    let [far, hanging] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let locks = [&far, &hanging].map(|peer| {
+        let line = format!("exec {PEER} --attach {} lock job -- true", peer.local_addr().unwrap());
+        fleet.sandbox.sh(&line).stderr(Stdio::piped()).spawn().unwrap()
+    });
+    let answer = |mut socket: TcpStream| {
+        let head = BufReader::new(&socket).lines().map(Result::unwrap);
+        let head: Vec<String> = head.take_while(|line| !line.is_empty()).collect();
+        if head[0].starts_with("PUT") {
+            std::thread::sleep(Duration::from_secs(6));
+        }
+        let rest = "connection: close\r\ncontent-length: 16\r\n\r\n{\"error\":\"held\"}";
+        write!(socket, "HTTP/1.1 409 Conflict\r\n{rest}").unwrap();
+    };
+    std::thread::spawn(move || {
+        for socket in far.incoming() {
+            std::thread::spawn(move || answer(socket.unwrap()));
+        }
+    });
+    for (lock, says) in locks.into_iter().zip([": held", "the peer does not answer"]) {
+        let said = String::from_utf8(lock.wait_with_output().unwrap().stderr).unwrap();
+        assert!(said.contains(says), "{said}");
+    }
 }
 
 #[test]
