@@ -1,6 +1,6 @@
 //! Random networks with limited links, regions, large payloads and some faults. Afterwards each member has
 //! every accepted message. One that was much slower than the rest, or had a fault of its own, may report
-//! a gap instead.
+//! a gap instead. Runs without a fault also check how long the messages took.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -36,8 +36,12 @@ const LARGEST_VALUE: usize = 300_000;
 /// limits. The second part keeps a link that is merely slow from failing a run.
 const SETTLES_WITHIN: Duration = Duration::from_secs(90);
 
+/// Without a fault, no message takes longer than this multiple of what the links need. The usual one is 1.
+const MAX_SLOWNESS: f64 = 20.0;
+
 /// Kinds of events that must occur at least once in all runs together.
-const COVERED: [&str; 11] = [
+const COVERED: [&str; 12] = [
+    "runs with a timed delivery",
     "runs in regions",
     "floods",
     "slow peers",
@@ -65,6 +69,10 @@ struct Run {
     /// Peers that may miss messages, if they report them.
     excused: SortedSet<NodeId>,
     undo: Vec<Undo>,
+    /// Bytes of all requests, and the lowest rate of any peer in bytes a second.
+    offered: usize,
+    lowest_rate: f64,
+    has_faults: bool,
 }
 
 /// Spreads nodes over three regions that are 10 to 150 ms apart one way.
@@ -87,7 +95,8 @@ impl Run {
         load.world.tally.add("runs without seeds", u64::from(seeds == 0));
         let latency = *[2, 2, 10, 40].choose(&mut rng).unwrap();
         load.world.conditions.latency.1 = Duration::from_millis(latency);
-        Self { rng, load, excused: SortedSet::new(), undo: Vec::new() }
+        let (excused, undo, offered, lowest_rate, has_faults) = Default::default();
+        Self { rng, load, excused, undo, offered, lowest_rate, has_faults }
     }
 
     /// Draws a number such that each order of magnitude is equally likely.
@@ -118,6 +127,7 @@ impl Run {
             lower.push((rates.lower(), id));
         }
         lower.sort_by(|one, other| one.0.total_cmp(&other.0));
+        self.lowest_rate = lower[0].0;
         let (median, _) = lower[lower.len() / 2];
         self.excused.extend(lower.iter().filter(|(rate, _)| *rate < median / 4.0).map(|of| of.1));
         self.load.world.tally.add("slow peers", self.excused.len() as u64);
@@ -135,6 +145,7 @@ impl Run {
         };
         let count = self.rng.random_range(1..=(500_000 / bytes).clamp(1, 8));
         let interval = Duration::from_millis(*[0, 0, 20, 200].choose(&mut self.rng).unwrap());
+        self.offered += count * bytes;
         self.load.offer(id, &job, count as u32, interval);
     }
 
@@ -143,11 +154,13 @@ impl Run {
         let count = self.rng.random_range(FLOOD_BYTES).div_ceil(bytes);
         self.load.world.tally.one("floods");
         self.load.world.note(id, || format!("== floods with {count} messages of {bytes} bytes"));
+        self.offered += count * bytes;
         self.load.offer(id, &Job::Publish(bytes), count as u32, Duration::ZERO);
     }
 
     fn inject_fault(&mut self) {
         let id = self.a_peer();
+        self.has_faults = true;
         let world = &mut self.load.world;
         match self.rng.random_range(0..4) {
             // Two faults at a time leave two peers of the smallest network running.
@@ -233,6 +246,20 @@ impl Run {
         found
     }
 
+    /// The longest time from the first delivery of a message to its last, in units of what the links need: all requests over the slowest
+    /// link, and the longest round trip. `None` after a fault.
+    fn slowness(&self) -> Option<f64> {
+        let conditions = &self.load.world.conditions;
+        let distances = conditions.regions.iter().flat_map(|it| it.one_way.as_flattened());
+        let round_trip = 2 * (distances.copied().max().unwrap_or_default() + conditions.latency.1);
+        let unit = self.offered as f64 / self.lowest_rate + round_trip.as_secs_f64();
+        let times = self.load.accepted.keys().filter_map(|message| {
+            let arrivals = self.load.delivered.values().filter_map(|of| of.get(message));
+            Some(arrivals.clone().max()?.since(*arrivals.min()?))
+        });
+        times.max().filter(|_| !self.has_faults).map(|longest| longest.as_secs_f64() / unit)
+    }
+
     /// Runs until the network has settled. Returns false if it has not in time.
     fn settle(&mut self) -> bool {
         let end = self.load.world.now + SETTLES_WITHIN;
@@ -259,6 +286,12 @@ fn run(number: u64) -> (Tally, Vec<String>) {
         run.settle();
     }
     let mut broken = run.unsettled();
+    if let Some(slowness) = run.slowness() {
+        run.load.world.tally.one("runs with a timed delivery");
+        if slowness > MAX_SLOWNESS {
+            broken.push(format!("slow: a message took {slowness:.1} times what the links need"));
+        }
+    }
     run.load.write_trace(&format!("slow-chaos-{number}"));
     let mut world = run.load.world;
     broken.extend(world.checks.iter().flat_map(|of| &of.violations).map(ToString::to_string));
