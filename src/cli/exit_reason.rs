@@ -17,7 +17,7 @@ use crate::console::Failure;
 use crate::net::codec::VersionRange;
 use crate::storage;
 
-/// What `--version` prints after the name of the program. `-V` prints only its first line.
+/// The text that `--version` prints after the name of the program. `-V` prints only its first line.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     let (version, formats) = (env!("CARGO_PKG_VERSION"), storage::formats().join("\n"));
     format!("{version}\nprotocol versions {}\n{formats}", VersionRange::ours())

@@ -246,8 +246,8 @@ impl Run {
         found
     }
 
-    /// The longest time from the first delivery of a message to its last, in units of what the links need: all requests over the slowest
-    /// link, and the longest round trip. `None` after a fault.
+    /// The longest time from the first delivery of a message to its last. `None` after a fault.
+    /// The unit is the time of all requests on the slowest link, plus the longest round trip.
     fn slowness(&self) -> Option<f64> {
         let conditions = &self.load.world.conditions;
         let distances = conditions.regions.iter().flat_map(|it| it.one_way.as_flattened());
