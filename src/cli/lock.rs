@@ -40,6 +40,9 @@ const MAX_DRIFT: f64 = 1.05;
 const ANSWER: Duration = Duration::from_secs(5);
 /// Interval of the checks that the peer runs, while a claim takes longer than `--wait`.
 const HEALTH_CHECK: Duration = Duration::from_secs(1);
+/// Longest time by which a claim may exceed `--wait`. A peer at the greatest distance from its seeds needs
+/// up to 26 s for the grant, and as long to confirm it.
+const LATE_ANSWER: Duration = Duration::from_secs(60);
 
 /// Runs the command under the lock. `words` are the arguments of this process.
 pub(super) fn run(args: &LockArgs, words: &[OsString], client: Client) -> Result<(), ExitReason> {
@@ -133,12 +136,19 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
 }
 
 /// Ends if the peer hangs once `wait` is over. A peer that runs ends the claim itself, after a time that
-/// follows its distance to the seeds.
+/// follows its distance to the seeds. [`LATE_ANSWER`] covers a proxy that holds the claim back.
 async fn until_silent(mut client: Client, wait: Duration) {
-    sleep(wait + HEALTH_CHECK).await;
-    while timeout(ANSWER - HEALTH_CHECK, client.ask("GET", "/health", &Value::Null)).await.is_ok() {
-        sleep(HEALTH_CHECK).await;
-    }
+    sleep(wait).await;
+    let is_silent = async {
+        loop {
+            sleep(HEALTH_CHECK).await;
+            let health = client.ask("GET", "/health", &Value::Null);
+            if timeout(ANSWER - HEALTH_CHECK, health).await.is_err() {
+                break;
+            }
+        }
+    };
+    let _ = timeout(LATE_ANSWER, is_silent).await;
 }
 
 /// Waits for the name.

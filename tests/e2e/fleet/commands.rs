@@ -14,7 +14,7 @@ use nix::pty::openpty;
 use super::harness::{Fleet, Member};
 use crate::operator::sandbox::Running;
 use crate::support::process::PEER;
-use crate::support::require::require;
+use crate::support::require::{faketime, require};
 use crate::support::wait::until;
 
 /// Counts each SIGINT in the file `log`, until there is a file `go`.
@@ -143,28 +143,38 @@ fn a_background_process_does_not_delay_an_answer() {
 }
 
 #[test]
-fn lock_waits_for_a_peer_with_far_seeds_and_not_for_one_that_hangs() {
+fn lock_waits_a_minute_for_a_peer_with_far_seeds_and_not_for_one_that_hangs() {
+    require!(Faketime);
     let fleet = Fleet::new();
     let [far, hanging] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let locks = [&far, &hanging].map(|peer| {
-        let line = format!("exec {PEER} --attach {} lock job -- true", peer.local_addr().unwrap());
-        fleet.sandbox.sh(&line).stderr(Stdio::piped()).spawn().unwrap()
+    // By this clock the far peer answers after two minutes.
+    let fast_clock = format!("LD_PRELOAD={} FAKETIME='+0 x20'", faketime());
+    let cases = [
+        (&far, "", ": held"),
+        (&far, &fast_clock, "the peer does not answer"),
+        (&hanging, "", "the peer does not answer"),
+    ];
+    let locks = cases.map(|(peer, clock, says)| {
+        let peer = peer.local_addr().unwrap();
+        let line = format!("exec env {clock} {PEER} --attach {peer} lock job -- true");
+        (fleet.sandbox.sh(&line).stderr(Stdio::piped()).spawn().unwrap(), says)
     });
     let answer = |mut socket: TcpStream| {
         let head = BufReader::new(&socket).lines().map(Result::unwrap);
         let head: Vec<String> = head.take_while(|line| !line.is_empty()).collect();
-        if head[0].starts_with("PUT") {
+        if head.first().is_some_and(|line| line.starts_with("PUT")) {
             std::thread::sleep(Duration::from_secs(6));
         }
         let rest = "connection: close\r\ncontent-length: 16\r\n\r\n{\"error\":\"held\"}";
-        write!(socket, "HTTP/1.1 409 Conflict\r\n{rest}").unwrap();
+        // The client may have given up.
+        let _ = write!(socket, "HTTP/1.1 409 Conflict\r\n{rest}");
     };
     std::thread::spawn(move || {
         for socket in far.incoming() {
             std::thread::spawn(move || answer(socket.unwrap()));
         }
     });
-    for (lock, says) in locks.into_iter().zip([": held", "the peer does not answer"]) {
+    for (lock, says) in locks {
         let said = String::from_utf8(lock.wait_with_output().unwrap().stderr).unwrap();
         assert!(said.contains(says), "{said}");
     }
