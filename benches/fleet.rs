@@ -164,10 +164,10 @@ impl Drop for Fleet {
     }
 }
 
-fn resident_mb(child: &Child) -> f64 {
+fn resident_mib(child: &Child) -> f64 {
     let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse::<f64>().unwrap() / 1e3
+    line.trim().trim_end_matches(" kB").parse::<f64>().unwrap() / 1024.0
 }
 
 fn request(at: &str, head: &str, body: &str) -> TcpStream {
@@ -205,9 +205,9 @@ fn stall(fleet: &mut Fleet, deploy: &str, rounds: usize) {
         "  ms from publish to the last handler",
         (0..rounds).map(|_| fleet.deploy(deploy)).collect(),
     );
-    show("  MB of that member", vec![resident_mb(&fleet.members[1])]);
-    show("  MB of the other members", fleet.members[2..].iter().map(resident_mb).collect());
-    show("  MB of the handler", fleet.others.last().map(resident_mb).into_iter().collect());
+    show("  MiB of that member", vec![resident_mib(&fleet.members[1])]);
+    show("  MiB of the other members", fleet.members[2..].iter().map(resident_mib).collect());
+    show("  MiB of the handler", fleet.others.last().map(resident_mib).into_iter().collect());
 }
 
 fn main() {

@@ -219,7 +219,7 @@ fn main() {
     let idle = idle_start.elapsed().as_secs_f64();
     for (name, pid, before) in [("peer", pids.0, before.0), ("seed", seed_pid, before.1)] {
         let (memory, cpu) = resident_and_cpu(pid);
-        show(&format!("resident memory of an idle {name}"), "MB", vec![memory]);
+        show(&format!("resident memory of an idle {name}"), "MiB", vec![memory]);
         show(&format!("processor time of an idle {name}"), "ms/s", vec![(cpu - before.1) / idle]);
     }
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
@@ -229,7 +229,7 @@ fn main() {
         lines.iter().any(|l| l.text.contains("listening quorum=1 of=1"))
     });
     let (memory, _) = resident_and_cpu(alone.id());
-    show("resident memory of an idle seed, --ephemeral", "MB", vec![memory]);
+    show("resident memory of an idle seed, --ephemeral", "MiB", vec![memory]);
     alone.kill().unwrap();
     alone.wait().unwrap();
 

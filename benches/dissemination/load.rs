@@ -276,7 +276,7 @@ pub async fn play(
         ("CPU us a delivery", per((used.cpu - before.cpu).as_secs_f64() * 1e6)),
         ("wire bytes a delivery", per((used.wire - before.wire) as f64)),
         ("payload copies a delivery", per(copies as f64)),
-        ("peak memory MB", peak_memory()),
+        ("peak memory MiB", peak_memory()),
     ])
 }
 
@@ -324,7 +324,7 @@ const NAMES: [&str; 10] = [
     "CPU us a delivery",
     "wire bytes a delivery",
     "payload copies a delivery",
-    "peak memory MB",
+    "peak memory MiB",
 ];
 
 impl Figures {

@@ -142,8 +142,8 @@ pub async fn figures() {
     }
     show("a list of 100,000", "ms", lists);
     let memory = (0..3).map(|place| resident(seeds.pid(place))).collect();
-    show("resident memory of a seed with 100,000 members", "MB", memory);
+    show("resident memory of a seed with 100,000 members", "MiB", memory);
     let memory = vec![peer_that_knows_them(&seeds).await];
-    show("resident memory of a peer that knows them", "MB", memory);
+    show("resident memory of a peer that knows them", "MiB", memory);
     serving.abort();
 }

@@ -195,7 +195,7 @@ async fn full_store() {
     until_equal(&replicas).await;
     show(
         "resident memory, 100,000 keys of 100 bytes",
-        "MB",
+        "MiB",
         vec![replicas.memory(0), replicas.memory(1)],
     );
     let (mut restarts, mut loads, mut repairs) = (Vec::new(), Vec::new(), Vec::new());
@@ -228,7 +228,7 @@ async fn full_store() {
     show("restart with 100,000 keys until one is read", "s", restarts);
     show("10 writes apart: all bytes until equal, HTTP polls included", "kB", repairs);
     show("the same, after the other one was restarted, too", "kB", loads);
-    show("resident memory after a restart", "MB", vec![replicas.memory(0), replicas.memory(1)]);
+    show("resident memory after a restart", "MiB", vec![replicas.memory(0), replicas.memory(1)]);
 }
 
 /// Waits until both replicas have the same version vector.

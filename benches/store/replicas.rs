@@ -86,7 +86,7 @@ impl Replicas {
         }
     }
 
-    /// Resident memory in MB.
+    /// Resident memory in MiB.
     pub fn memory(&self, place: usize) -> f64 {
         let pid = self.running[place].as_ref().unwrap().id();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
