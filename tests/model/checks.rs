@@ -45,7 +45,7 @@ pub fn granted_records_are_kept(world: &World) -> bool {
             });
             kept && holds
         };
-        let list = world.latest_list();
+        let Some(list) = world.latest_list() else { return granted.is_none() };
         let processes =
             list.seeds.iter().filter_map(|seed| Some(&world.processes[seed_at(*seed)?]));
         let ignorant =
@@ -69,7 +69,7 @@ pub fn the_current_list_is_agreed_on(world: &World) -> bool {
         let agreed = |of: &SeedList| {
             let has = |seed: &&Addr| {
                 let process = seed_at(**seed).map(|process| &world.processes[process]);
-                !world.latest_list().contains(seed)
+                world.latest_list().is_some_and(|latest| !latest.contains(seed))
                     || process.is_some_and(|process| process.has_list(list.number))
             };
             of.seeds.iter().filter(has).count() >= of.quorum()

@@ -298,7 +298,8 @@ impl Model for SeedModel {
                 }
                 // All seeds run with the same registry and the same list, and the script has
                 // changed something.
-                let number = world.latest_list().number;
+                let Some(list) = world.latest_list() else { return false };
+                let number = list.number;
                 let changes =
                     model.scenario.configs.iter().any(|of| *of != model.scenario.configs[0])
                         || model
@@ -306,7 +307,7 @@ impl Model for SeedModel {
                             .script
                             .iter()
                             .any(|line| matches!(line.step, Step::Configure { .. }));
-                let processes = world.latest_list().seeds.iter().filter_map(|seed| seed_at(*seed));
+                let processes = list.seeds.iter().filter_map(|seed| seed_at(*seed));
                 let processes: Vec<&Arc<SeedProcess>> =
                     processes.map(|seed| &world.processes[seed]).collect();
                 processes.iter().all(|process| process.registry().is_some())

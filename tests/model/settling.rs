@@ -15,7 +15,7 @@ const SETTLING: Duration = Duration::from_secs(8);
 impl World {
     /// Whether nothing is under way anywhere, and all processes and connections are there.
     pub fn is_quiet(&self) -> bool {
-        let list = self.latest_list();
+        let Some(list) = self.latest_list() else { return false };
         let count = list.seeds.len();
         (0..SEEDS).all(|place| {
             let (process, is_seed) = (&self.processes[place], list.contains(&seed_addr(place)));

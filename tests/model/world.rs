@@ -447,16 +447,14 @@ impl World {
         known.into_iter().find(|list| list.number == number)
     }
 
-    /// The latest seed list in force anywhere.
-    pub fn latest_list(&self) -> &SeedList {
+    /// The latest seed list in force anywhere. None before the first seed of a new network has started.
+    pub fn latest_list(&self) -> Option<&SeedList> {
         let machines = self.processes.iter().filter_map(|process| process.machine.as_ref());
         let told = |machine: &&SeedMachine| !machine.is_list_assumed();
         let in_force = machines.clone().filter(told).map(SeedMachine::seed_list);
         let on_disk = self.processes.iter().filter_map(|process| process.disk.lists.lists.last());
         let latest = in_force.chain(on_disk).max_by_key(|list| list.number);
-        latest
-            .or_else(|| machines.map(SeedMachine::seed_list).next())
-            .expect("some seed has a list")
+        latest.or_else(|| machines.map(SeedMachine::seed_list).next())
     }
 
     /// Starts a seed's process with the data on its disk.
