@@ -93,7 +93,8 @@ fn a_killed_peer_is_voted_out_within_a_second_and_its_links_are_replaced() {
         let text = said[0].event.strip_prefix("Dead Node:").unwrap();
         let parts: Vec<&str> = text.split(':').collect();
         let [ip, port, timestamp, own] = parts[..] else { panic!("{text:?}") };
-        assert_eq!((ip, port, own), ("127.0.0.1", &*victim.port().to_string(), "127.0.0.1"));
+        assert_eq!(format!("{ip}:{port}"), victim.to_string());
+        assert_eq!(own, line.addr.ip().to_string());
         let (seconds, micros) = timestamp.split_once('.').unwrap();
         let micros: i64 = format!("{seconds}{micros}").parse().unwrap();
         assert!(between(micros, said[0].time) < Duration::from_secs(1), "{text:?}");
@@ -157,7 +158,7 @@ fn a_hung_peer_is_removed_and_rejoins_when_it_resumes() {
 /// Kills a peer and starts it again on its port, at once or after its death is committed.
 fn rejoin(wait_for_its_death: bool) {
     let (mut network, mut peers) = Network::with_peers(5, &["--gossip-count", "0"]);
-    let place = Reserved::new();
+    let place = Reserved::on(network.host);
     let peer = place.addr;
     network.start_peer_on(peer, &["--gossip-count", "0"]);
     peers.push(peer);

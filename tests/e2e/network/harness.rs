@@ -2,14 +2,14 @@
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use super::log::{Line, Log, PAGE};
 use crate::support::http;
-use crate::support::ports::Reserved;
+use crate::support::ports::{Reserved, own_host};
 use crate::support::process::{
     PEER, SEED, clean_command, kill_and_reap, send_signal, wait_for_exit,
 };
@@ -23,6 +23,8 @@ const SHOWN_LINES: usize = 60;
 /// Some seeds, the peers that a test starts, and their shared log.
 pub struct Network {
     pub log: Log,
+    /// The IP of all its processes.
+    pub host: Ipv4Addr,
     dir: tempfile::TempDir,
     seeds: Vec<Reserved>,
     running: SortedMap<SocketAddr, Child>,
@@ -34,12 +36,13 @@ pub struct Network {
 impl Network {
     /// A network in which nothing runs yet.
     pub fn of_seeds(count: usize) -> Self {
-        let seeds: Vec<Reserved> = (0..count).map(|_| Reserved::new()).collect();
+        let host = own_host();
+        let seeds: Vec<Reserved> = (0..count).map(|_| Reserved::on(host)).collect();
         let dir = tempfile::tempdir().unwrap();
         let lines: Vec<String> = seeds.iter().map(|seed| format!("{}\n", seed.addr)).collect();
         fs::write(dir.path().join("config.txt"), lines.concat()).unwrap();
         let log = Log::of(dir.path().join("outputfile.txt"));
-        Self { log, dir, seeds, running: SortedMap::new(), started: 0, env: Vec::new() }
+        Self { log, host, dir, seeds, running: SortedMap::new(), started: 0, env: Vec::new() }
     }
 
     /// Three running seeds that are connected and vote. A seed that is killed earlier has nothing
@@ -81,7 +84,7 @@ impl Network {
 
     /// Reserves the address of another seed, which CONFIG does not list yet.
     pub fn one_more_seed(&mut self) -> SocketAddr {
-        self.seeds.push(Reserved::new());
+        self.seeds.push(Reserved::on(self.host));
         self.seeds.last().unwrap().addr
     }
 
@@ -103,7 +106,7 @@ impl Network {
 
     /// Starts peers at the same time.
     pub fn start_peers(&mut self, count: usize, options: &[&str]) -> Vec<SocketAddr> {
-        let any = SocketAddr::from(([127, 0, 0, 1], 0));
+        let any = SocketAddr::from((self.host, 0));
         let consoles: Vec<_> = (0..count).map(|_| self.spawn(PEER, any, options)).collect();
         consoles.into_iter().map(|console| self.wait_for_address(console)).collect()
     }

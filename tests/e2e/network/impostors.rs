@@ -185,7 +185,10 @@ fn an_impostor_cannot_publish_as_another_member() {
     });
     // All messages of the victim itself are delivered, even under the forged numbers.
     network.wait_for_messages(&peers, 60);
-    assert_eq!(network.log.events("link closed").count(), 2, "who forges loses its link");
+    let closed = network.wait_for("the forger loses both links", |log| {
+        Some(log.events("link closed").count()).filter(|closed| *closed >= 2)
+    });
+    assert_eq!(closed, 2, "no other link is closed");
     let heard = network.log.events("gossip received");
     assert_eq!(heard.filter(|line| line.value("message").contains("forged")).count(), 0);
 }

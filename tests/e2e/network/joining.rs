@@ -74,7 +74,7 @@ fn every_message_reaches_every_peer_once() {
         let (seconds, fraction) = timestamp.split_once('.').unwrap();
         assert!(seconds.parse::<u64>().unwrap() > 1_700_000_000, "{message:?}");
         assert!(fraction.len() == 6 && fraction.parse::<u32>().is_ok(), "{message:?}");
-        assert_eq!(ip, "127.0.0.1");
+        assert_eq!(ip, network.host.to_string());
         assert!((1..=5).contains(&number.parse::<u32>().unwrap()), "{message:?}");
     }
     for peer in &peers {

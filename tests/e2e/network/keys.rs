@@ -49,10 +49,7 @@ fn an_encrypted_network_works_and_refuses_peers_without_the_key() {
     network.wait_for_members(&peers);
     network.wait_for_overlay(&peers);
     network.wait_for_messages(&peers, 8);
-    // `link refused` could name a caller from another test.
-    for refusal in ["seed refused the link", "peer refused the link"] {
-        assert_eq!(network.log.events(refusal).count(), 0, "all have the key");
-    }
+    assert_eq!(network.log.events("link refused").count(), 0, "all have the key");
 
     give_keys(&mut network, "other-key", &[&fresh_key()]);
     let foreign = network.start_peer(&TALKATIVE);

@@ -12,7 +12,7 @@ use crate::support::cpu::heavy_load;
 use crate::support::stub::{Behaviour, Failure, Stub, fresh_security};
 use crate::support::wait::TIMEOUT;
 
-/// The host of the flood. All others are at 127.0.0.1.
+/// The host of the flood, which no other member shares.
 const SOURCE: [u8; 4] = [127, 0, 0, 2];
 /// The members that one host may have here, and the number that it tries to get.
 const ALLOWED: usize = 120;

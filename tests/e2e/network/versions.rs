@@ -45,12 +45,13 @@ const A_STEP: usize = 10;
 const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
 /// The log events that version conflicts, deaths and refusals leave.
-const FAILURE_EVENTS: [&str; 7] = [
+const FAILURE_EVENTS: [&str; 8] = [
     "suspected",
     "dead-node proposed",
     "dead-node committed",
     "dead node confirmed",
     "registration rejected",
+    "link refused",
     "seed refused the link",
     "peer refused the link",
 ];
@@ -247,22 +248,12 @@ fn check_replica(peer: SocketAddr, keys: &SortedSet<String>, messages: &SortedSe
 
 /// Waits until all processes use the later version, and checks that none was refused, suspected or
 /// misunderstood. Returns the number of connections in each version.
-fn check_log(
-    network: &mut Network,
-    everybody: &SortedSet<SocketAddr>,
-    newcomers: &[Peer],
-) -> SortedMap<u64, usize> {
+fn check_log(network: &mut Network, everybody: &SortedSet<SocketAddr>) -> SortedMap<u64, usize> {
     let spoken = network.wait_for("the later version, spoken by all", |log| {
         let (spoken, later) = versions_spoken(log);
         (later == *everybody).then_some(spoken)
     });
-    let own = everybody.iter().map(ToString::to_string);
-    let own: Vec<String> = own.chain(newcomers.iter().map(|it| it.address().to_string())).collect();
     let is_trouble = |line: &&Line| {
-        // The processes of another test call the port of their killed peer, which may be ours now.
-        if line.event == "link refused" {
-            return own.iter().any(|own| own == line.value("from"));
-        }
         let misunderstood = line.event == "link closed" && line.level == "WARN";
         misunderstood || FAILURE_EVENTS.contains(&line.event.as_str())
     };
@@ -276,7 +267,7 @@ fn upgrade(seeds_first: bool) {
     let mut network = network();
     build(&mut network, "9-9");
     network.start_three_seeds();
-    let reserved: Vec<Reserved> = (0..PEERS).map(|_| Reserved::new()).collect();
+    let reserved: Vec<Reserved> = (0..PEERS).map(|_| Reserved::on(network.host)).collect();
     let (seeds, peers) = (network.seeds(), reserved.iter().map(|peer| peer.addr));
     let peers: Vec<SocketAddr> = peers.collect();
     peers.iter().for_each(|peer| start_peer(&mut network, *peer));
@@ -303,8 +294,7 @@ fn upgrade(seeds_first: bool) {
     let stub = runtime.block_on(Stub::start(&name(&network)));
     seeds.iter().for_each(|seed| check_members(&runtime, &stub, *seed, &members));
     peers.iter().for_each(|peer| check_replica(*peer, &keys, &messages));
-    let everybody = seeds.iter().chain(&peers).copied().collect();
-    let spoken = check_log(&mut network, &everybody, &newcomers);
+    let spoken = check_log(&mut network, &seeds.iter().chain(&peers).copied().collect());
     let (joined, written, said) = (newcomers.len(), keys.len(), messages.len());
     println!("{joined} joined, {written} writes, {said} messages; connections: {spoken:?}");
     assert!(joined > PEERS);
