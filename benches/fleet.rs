@@ -5,6 +5,10 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
+#[allow(dead_code)] // other benchmarks use the rest
+#[path = "registry/usage.rs"]
+mod usage;
+
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -165,9 +169,7 @@ impl Drop for Fleet {
 }
 
 fn resident_mib(child: &Child) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse::<f64>().unwrap() / 1024.0
+    usage::resident(child.id())
 }
 
 fn request(at: &str, head: &str, body: &str) -> TcpStream {

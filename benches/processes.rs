@@ -7,12 +7,17 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
+#[path = "registry/usage.rs"]
+mod usage;
+
 use std::fs;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use usage::{processor_time, resident};
 
 struct Network {
     dir: tempfile::TempDir,
@@ -134,18 +139,6 @@ fn removal(network: &Network, victim: &str, start: f64, patience: Duration) -> f
     last - start
 }
 
-fn resident_and_cpu(pid: u32) -> (f64, f64) {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    let kib: f64 = line.split_whitespace().next().unwrap().parse().unwrap();
-    let mut cpu = 0;
-    for task in fs::read_dir(Path::new("/proc").join(pid.to_string()).join("task")).unwrap() {
-        let text = fs::read_to_string(task.unwrap().path().join("schedstat")).unwrap();
-        cpu += text.split(' ').next().unwrap().parse::<u64>().unwrap();
-    }
-    (kib / 1024.0, cpu as f64 / 1e6)
-}
-
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
     let rounds: usize = match args.first().map(|arg| arg.parse()) {
@@ -213,14 +206,14 @@ fn main() {
 
     let (idle_start, pids) = (Instant::now(), (network.peers[3].id(), network.seeds[1].as_ref()));
     let seed_pid = pids.1.unwrap().id();
-    let before = (resident_and_cpu(pids.0), resident_and_cpu(seed_pid));
+    let before = (processor_time(pids.0), processor_time(seed_pid));
     // The cost of idle processes is measured over a time without any requests.
     sleep(Duration::from_secs(20));
     let idle = idle_start.elapsed().as_secs_f64();
     for (name, pid, before) in [("peer", pids.0, before.0), ("seed", seed_pid, before.1)] {
-        let (memory, cpu) = resident_and_cpu(pid);
+        let (memory, millis) = (resident(pid), (processor_time(pid) - before) * 1e3);
         show(&format!("resident memory of an idle {name}"), "MiB", vec![memory]);
-        show(&format!("processor time of an idle {name}"), "ms/s", vec![(cpu - before.1) / idle]);
+        show(&format!("processor time of an idle {name}"), "ms/s", vec![millis / idle]);
     }
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
     fs::write(network.dir.path().join("config.txt"), format!("127.0.0.1:{port}\n")).unwrap();
@@ -228,8 +221,7 @@ fn main() {
     network.wait(Duration::from_secs(5), |lines| {
         lines.iter().any(|l| l.text.contains("listening quorum=1 of=1"))
     });
-    let (memory, _) = resident_and_cpu(alone.id());
-    show("resident memory of an idle seed, --ephemeral", "MiB", vec![memory]);
+    show("resident memory of an idle seed, --ephemeral", "MiB", vec![resident(alone.id())]);
     alone.kill().unwrap();
     alone.wait().unwrap();
 

@@ -15,8 +15,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::client::Client;
-use super::seeds::{Seeds, resident};
+use super::seeds::Seeds;
 use super::stub::Stub;
+use super::usage::resident;
 use super::{millis, show};
 
 const MEMBERS: u32 = 100_000;

@@ -30,14 +30,16 @@ mod seeds;
 #[allow(dead_code)] // the tests use the rest
 #[path = "../../tests/support/stub.rs"]
 mod stub;
+mod usage;
 
 use std::time::{Duration, Instant};
 
 use rumormill::net::secure::{KnownSeeds, NetworkKey, NetworkKeys, Secret, Security};
 use tokio::runtime::Runtime;
 
-use self::seeds::{Seeds, processor_time};
+use self::seeds::Seeds;
 use self::stub::{Failure, Stub};
+use self::usage::processor_time;
 
 /// Peers that register at the same time.
 const CROWD: usize = 1_000;

@@ -14,6 +14,8 @@ mod seeds;
 #[allow(dead_code)] // the tests use the rest
 #[path = "../../tests/support/stub.rs"]
 mod stub;
+#[path = "../registry/usage.rs"]
+mod usage;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -22,9 +24,10 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use host::now;
-use seeds::{Seeds, processor_time, resident};
+use seeds::Seeds;
 use stub::Stub;
 use tokio::runtime::Runtime;
+use usage::{processor_time, resident};
 
 /// The largest network in which each peer has a process of its own. In larger ones [`TOGETHER`]
 /// peers share a process.

@@ -14,6 +14,9 @@
 mod client;
 mod replicas;
 mod rivals;
+#[allow(dead_code)] // other benchmarks use the rest
+#[path = "../registry/usage.rs"]
+mod usage;
 
 use std::net::SocketAddr;
 use std::process::Command;

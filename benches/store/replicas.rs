@@ -88,10 +88,7 @@ impl Replicas {
 
     /// Resident memory in MiB.
     pub fn memory(&self, place: usize) -> f64 {
-        let pid = self.running[place].as_ref().unwrap().id();
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        line.split_whitespace().next().unwrap().parse::<f64>().unwrap() / 1024.0
+        super::usage::resident(self.running[place].as_ref().unwrap().id())
     }
 }
 
