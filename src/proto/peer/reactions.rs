@@ -157,8 +157,7 @@ impl PeerMachine {
                     let but = cx.me();
                     cx.turn().reply(PeerReply::Members { events: changes.events(), but });
                 }
-                let peers = changes.members.iter().map(MemberChange::peer);
-                if changes.reordered || !self.tree.keeps_parent(cx, peers) {
+                if changes.reordered || !self.tree.keeps_parent(cx, &changes) {
                     self.choose_parent();
                 }
                 self.members_changed();
@@ -271,12 +270,7 @@ impl PeerMachine {
     /// Turns the changes of the accepted list into an event for each member.
     fn changes_accepted(&mut self, seed: Addr, changes: Arc<Changes>) {
         let me = self.cx.me();
-        for change in &changes.members {
-            let is_alive = matches!(change, MemberChange::Accepted(_, record) if record.status == Status::Alive);
-            if !is_alive && change.peer() != me {
-                self.tags.member_gone(&self.cx, &change.peer());
-            }
-        }
+        self.tags.members_changed(&self.cx, &changes);
         let event = |change: &MemberChange| match change.clone() {
             MemberChange::Accepted(peer, record) if peer == me => PeerEvent::OwnRecord(record),
             MemberChange::Accepted(peer, record) if record.status == Status::Alive => {
@@ -290,7 +284,7 @@ impl PeerMachine {
         if changes.members.len() <= FEW_CHANGES {
             changes.members.iter().for_each(|change| self.cx.report(event(change)));
         } else {
-            for change in self.relevant(&changes.members) {
+            for change in self.relevant(&changes) {
                 self.cx.report(event(change));
             }
             let count = changes.members.len().to_string();
@@ -302,12 +296,11 @@ impl PeerMachine {
 
     /// Selects the changes about this peer, or about members that some part tracks. These are few,
     /// even when ten thousand members vanish.
-    fn relevant<'a>(&self, changes: &'a [MemberChange]) -> Vec<&'a MemberChange> {
+    fn relevant<'a>(&self, changes: &'a Changes) -> Vec<&'a MemberChange> {
         let mut known: SortedSet<Addr> = self.detector.known_peers().copied().collect();
         known.extend(self.overlay.avoided().chain(self.cx.neighbours.keys()));
         known.insert(self.cx.me());
-        let index = |peer: &Addr| changes.binary_search_by_key(peer, MemberChange::peer).ok();
-        known.iter().filter_map(|peer| changes.get(index(peer)?)).collect()
+        known.iter().filter_map(|peer| changes.of(peer)).collect()
     }
 
     fn member_forgotten(&mut self, peer: Addr, record: &Record) {

@@ -7,6 +7,7 @@
 use std::ops::Bound;
 
 use super::context::Context;
+use super::membership::seed_reports::{Changes, MemberChange};
 use super::tag_fetch::TagFetch;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::frames;
@@ -224,6 +225,17 @@ impl TagTable {
             cx.turn().reply(PeerReply::Tagged(tagged.member, tagged.tags.clone()));
         }
         true
+    }
+
+    /// Takes the tags of the members that these changes remove out of the table.
+    pub fn members_changed(&mut self, cx: &Context, changes: &Changes) {
+        for change in changes.among(&self.members) {
+            let is_alive =
+                matches!(change, MemberChange::Accepted(_, it) if it.status == Status::Alive);
+            if !is_alive && change.peer() != cx.me() {
+                self.member_gone(cx, &change.peer());
+            }
+        }
     }
 
     /// Takes the tags of a member that is gone out of the table, unless they belong to its next

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use super::context::{Context, older, seniority};
 use super::event::PeerEvent;
+use super::membership::seed_reports::Changes;
 use super::overlay::neighbours::is_far;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
@@ -118,9 +119,9 @@ impl Tree {
 
     /// Whether the parent choice can be skipped after these members changed. It can if this peer
     /// has a parent, and neither this peer nor any neighbour changed.
-    pub fn keeps_parent(&self, cx: &Context, mut changed: impl Iterator<Item = Addr>) -> bool {
+    pub fn keeps_parent(&self, cx: &Context, changes: &Changes) -> bool {
         self.choice.parent.is_some()
-            && changed.all(|peer| peer != cx.me() && !cx.neighbours.contains_key(&peer))
+            && cx.neighbours.keys().chain([&cx.me()]).all(|peer| changes.of(peer).is_none())
     }
 
     /// Announces the distance to the root to younger neighbours. A neighbour's first announcement

@@ -253,4 +253,14 @@ mod tests {
         assert!(changes.members.len() == 100 && ascends(&changes), "{changes:?}");
         assert!(members.is_empty());
     }
+
+    #[test]
+    fn the_changes_of_a_table_are_found_whichever_side_is_smaller() {
+        let members = [2, 4, 6].map(|at| MemberChange::Accepted(addr(at), alive(1))).into();
+        let changes = Changes { members, ..Changes::default() };
+        for ports in [&[3, 4][..], &[1, 3, 4, 5, 7]] {
+            let table = ports.iter().map(|at| (addr(*at), ())).collect();
+            assert_eq!(changes.among(&table), [&changes.members[1]], "{ports:?}");
+        }
+    }
 }

@@ -95,6 +95,21 @@ impl Changes {
         !self.reordered && self.members.is_empty()
     }
 
+    /// The change of one member.
+    pub fn of(&self, peer: &Addr) -> Option<&MemberChange> {
+        self.members.get(self.members.binary_search_by_key(peer, MemberChange::peer).ok()?)
+    }
+
+    /// The changes of the members in a table, by address. The smaller side sets the cost, so that
+    /// a peer with a small table does little when ten thousand members change.
+    pub fn among<T>(&self, table: &SortedMap<Addr, T>) -> Vec<&MemberChange> {
+        if table.len() < self.members.len() {
+            table.keys().filter_map(|peer| self.of(peer)).collect()
+        } else {
+            self.members.iter().filter(|change| table.contains_key(&change.peer())).collect()
+        }
+    }
+
     /// The events for the application.
     pub fn events(&self) -> Arc<[MemberEvent]> {
         let all = || self.members.iter().filter_map(MemberChange::event).collect();
