@@ -515,9 +515,9 @@ fn a_value_expires_at_every_peer() {
     assert_eq!(ask(peer, "PUT", "/kvs/session", &body).0, 201);
     let writes = json!({"writes": [{"key": "other", "value": 1, "ttl": "1h 30m"}]});
     assert_eq!(ask(peer, "POST", "/kvs", &writes).0, 200);
-    until(|| get(third, "/kvs/other").1["ttl"] == "1h 30m");
-    assert_eq!(get(other, "/kvs/session").1["ttl"], "1s 500ms");
-    assert_eq!(get(other, "/kvs/session?versions=true").1["versions"][0]["ttl"], "1s 500ms");
+    // A replica with this write has had the short-lived one too, which may be gone before a read.
+    until(|| [other, third].iter().all(|peer| get(peer, "/kvs/other").1["ttl"] == "1h 30m"));
+    assert_eq!(get(other, "/kvs/other?versions=true").1["versions"][0]["ttl"], "1h 30m");
     let (_, _, lines) = raw(other, "GET", "/kvs/export", b"");
     // An export has the time that is left.
     assert!(lines.contains(r#"{"key":"other","ttl":"1h 29m "#), "{lines}");
