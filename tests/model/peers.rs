@@ -42,7 +42,7 @@ impl World {
         let conn = match self.processes[place].clients[peer] {
             Some(conn) => conn,
             None => {
-                let conn = self.process(place).next_incoming();
+                let conn = self.process(place).next_incoming(SEEDS + peer);
                 self.process(place).clients[peer] = Some(conn);
                 self.call(scenario, place, peer, conn);
                 conn

@@ -31,6 +31,8 @@ pub type Input = machine::interface::Input<ToSeedMachine>;
 const BEGINNING: Time = Time::from_millis(1_795_206_851_000);
 /// Minimum time between two runs of a process. It keeps the numbers of their ballots apart.
 const RESTART: Duration = Duration::from_secs(1);
+/// Number of processes that may call a seed.
+const CALLERS: usize = SEEDS + PEERS;
 
 pub fn seed_addr(seed: usize) -> Addr {
     ([127, 0, 0, 1], 5000 + seed as u16).into()
@@ -68,7 +70,8 @@ pub struct SeedProcess {
     pub probes: SortedMap<Conn, usize>,
     /// The connection of each peer to this seed.
     pub clients: [Option<Conn>; PEERS],
-    incoming: Conn,
+    /// Number of connections so far from each seed, and then from each peer.
+    incoming: [Conn; CALLERS],
     /// Every record that became durable since the disk was new.
     pub heard: SortedSet<DurableRecord>,
     /// Whether the process is no seed any more, and has stopped for good.
@@ -87,7 +90,7 @@ impl SeedProcess {
             disk: Disk::default(),
             probes: SortedMap::new(),
             clients: [None; PEERS],
-            incoming: 1,
+            incoming: [0; CALLERS],
             heard: SortedSet::new(),
             is_retired: false,
             fingerprint: 0,
@@ -114,7 +117,7 @@ impl SeedProcess {
         self.machine = None;
         self.probes.clear();
         self.clients = [None; PEERS];
-        self.incoming = 1;
+        self.incoming = [0; CALLERS];
     }
 
     /// Replaces the disk by an empty one.
@@ -123,10 +126,11 @@ impl SeedProcess {
         self.heard.clear();
     }
 
-    /// A number for an incoming connection.
-    pub fn next_incoming(&mut self) -> Conn {
-        self.incoming += 2;
-        self.incoming
+    /// An odd number for an incoming connection. It does not depend on the calls of others, so that
+    /// two orders of calls end in the same state. Peers are counted after the seeds.
+    pub fn next_incoming(&mut self, caller: usize) -> Conn {
+        self.incoming[caller] += 1;
+        2 * (self.incoming[caller] * CALLERS as Conn + caller as Conn) + 1
     }
 
     /// Makes the first pending write durable.

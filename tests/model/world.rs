@@ -304,7 +304,7 @@ impl World {
             ));
             return false;
         }
-        let theirs = self.process(other).next_incoming();
+        let theirs = self.process(other).next_incoming(place);
         let link = Link { conns: (conn, theirs), queue: VecDeque::new() };
         self.links.insert((place, other), link);
         todo.push_back((other, Input::Incoming { conn: theirs, hello }));
