@@ -1,10 +1,12 @@
 //! Seeds that crash, with their disks or with one disk lost.
 
 use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::membership::change::BootstrapStage;
 
 use super::runner::{breaks, holds, holds_in_all_states};
 use super::scenario::{Fault, SEEDS, Scenario, Step, faults, line};
 use super::seed_model::{KEPT, LINEARIZABLE};
+use super::world::World;
 
 fn registration() -> Scenario {
     Scenario {
@@ -51,22 +53,38 @@ fn a_granted_registration_survives_the_loss_of_a_disk() {
     holds(Scenario { name: "lost disk of a voter", may_crash: &[1], ..granted_by_two() }, 50_000);
 }
 
-/// A new network: all disks are empty, and the seeds start in any order.
+/// Makes a new network: all disks are empty, and two seeds have begun to found it. The third one
+/// starts at any later time. With all three free from the start there are more than 7 million states.
+fn begin_founding(world: &mut World, scenario: &Scenario, [first, second]: [usize; 2]) {
+    for seed in 0..SEEDS {
+        world.process(seed).crash(0);
+        world.process(seed).lose_disk();
+        world.end(scenario, seed);
+    }
+    world.start(scenario, first);
+    world.start(scenario, second);
+    world.redial(scenario, (first, second));
+    world.deliver(scenario, (first, second), 0);
+    world.deliver(scenario, (second, first), 0);
+    let stages = [first, second].map(|seed| world.processes[seed].disk.standing);
+    assert_eq!(stages, [BootstrapStage::Founding; 2]);
+}
+
 #[test]
-#[ignore = "1.9 million states take minutes: cargo test --test model -- --ignored"]
+#[ignore = "5.4 million states take ten minutes: cargo test --test model -- --ignored"]
 fn a_registration_granted_during_founding_is_kept() {
-    let founding = Scenario {
-        name: "founding",
-        before: |world, scenario| {
-            for seed in 0..SEEDS {
-                world.process(seed).crash(0);
-                world.process(seed).lose_disk();
-                world.end(scenario, seed);
-            }
-        },
+    let voter = Scenario {
+        name: "founding, a voter is last",
+        before: |world, scenario| begin_founding(world, scenario, [0, 1]),
         ..registration()
     };
-    holds_in_all_states(founding, 1_500_000);
+    let proposer = Scenario {
+        name: "founding, the proposer is last",
+        before: |world, scenario| begin_founding(world, scenario, [1, 2]),
+        ..registration()
+    };
+    holds_in_all_states(voter, 3_000_000);
+    holds_in_all_states(proposer, 1_400_000);
 }
 
 #[test]
