@@ -1,6 +1,6 @@
 //! The events that the parts of a seed report to each other.
 
-use super::ballot::{BallotId, RequestId, Vote};
+use super::ballot::{BallotId, ChangeKey, RequestId, Vote};
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::membership::change::{Change, ChangeKind, Decision};
@@ -14,6 +14,8 @@ pub(super) enum SeedEvent {
     Propose { change: Change, request: Option<RequestId> },
     /// This seed has to vote on a change.
     Judge { change: Change, ballot: BallotId },
+    /// This seed has proposed a change that its registry has already.
+    NeedsNoVote(ChangeKey),
     /// This seed has voted. `known` is the greatest incarnation of the peer in its records.
     Voted { ballot: BallotId, vote: Vote, known: Incarnation },
     /// A probe for one of this seed's votes has ended, so a queued probe may begin.

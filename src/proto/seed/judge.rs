@@ -153,14 +153,14 @@ impl Judge {
         if !cx.electorate.is_listed() || self.join(&change, ballot) {
             return;
         }
-        if let Some(record) = cx.registry.committed(&change)
-            && ballot.proposer != cx.electorate.me()
-        {
-            // Another proposer has already committed this change. This proposer only needs the
-            // record.
-            let record = record.clone();
-            cx.send_record(&ballot.proposer, change.peer, record);
-            return;
+        // A committed change gets no votes. Its proposer only needs the record.
+        if let Some(record) = cx.registry.committed(&change).cloned() {
+            if ballot.proposer != cx.electorate.me() {
+                return cx.send_record(&ballot.proposer, change.peer, record);
+            }
+            if cx.voting.may_vote {
+                return cx.events.push(SeedEvent::NeedsNoVote(key(&change)));
+            }
         }
         if !cx.voting.may_vote {
             if self.held.len() < MAX_HELD {

@@ -727,6 +727,7 @@ impl SeedParts {
                 }
                 self.history.add(*decision);
             }
+            SeedEvent::NeedsNoVote(key) => self.proposals.committed_elsewhere(cx, &key),
             SeedEvent::AlreadyCommitted { request, kind, peer } => {
                 self.proposals.answer_committed(cx, request, kind, &peer);
             }

@@ -43,17 +43,22 @@ struct Stage {
 
 impl Stage {
     fn new(n: u16) -> Self {
-        let network = Network::new("test", (0..n).map(seed_addr));
-        let seed = SeedMachine::new(SeedConfig::new(seed_addr(0), network), 1);
-        let mut stage = Self { seed, now: NOW, effects: Vec::new(), next: 1 };
-        stage.give(Input::Start);
-        // All other seeds are connected, in both directions.
+        let mut stage = Self::fresh(n);
         for number in 1..n {
-            stage.connect(number);
             stage.receive_summary(number, &Registry::new(), BootstrapStage::Voting);
         }
         assert!(stage.seed.is_voting(), "it has read all others, who know nothing");
         stage.effects.clear();
+        stage
+    }
+
+    /// A seed with an empty disk. All other seeds are connected, in both directions.
+    fn fresh(n: u16) -> Self {
+        let network = Network::new("test", (0..n).map(seed_addr));
+        let seed = SeedMachine::new(SeedConfig::new(seed_addr(0), network), 1);
+        let mut stage = Self { seed, now: NOW, effects: Vec::new(), next: 1 };
+        stage.give(Input::Start);
+        (1..n).for_each(|number| stage.connect(number));
         stage
     }
 
@@ -553,13 +558,7 @@ fn a_peer_that_accuses_all_members_fills_no_table() {
 
 #[test]
 fn a_seed_with_an_empty_disk_votes_only_after_reading_enough_others() {
-    let network = Network::new("test", (0..5).map(seed_addr));
-    let seed = SeedMachine::new(SeedConfig::new(seed_addr(0), network), 1);
-    let mut stage = Stage { seed, now: NOW, effects: Vec::new(), next: 1 };
-    stage.give(Input::Start);
-    for number in 1..5 {
-        stage.connect(number);
-    }
+    let mut stage = Stage::fresh(5);
     stage.receive_summary(1, &Registry::new(), BootstrapStage::Voting);
     stage.receive_summary(2, &Registry::new(), BootstrapStage::Voting);
     stage.receive_summary(3, &Registry::new(), BootstrapStage::Fresh);
@@ -576,6 +575,24 @@ fn a_seed_with_an_empty_disk_votes_only_after_reading_enough_others() {
     stage.probe(peer_addr(0), Ok((9, false)));
     assert_eq!(stage.sent(refuses), 0, "what waited is judged now");
     assert_eq!(stage.seed.parts.proposals.counts().1, 1);
+}
+
+#[test]
+fn a_committed_registration_is_granted_by_a_seed_that_did_not_vote_yet_when_asked() {
+    let mut stage = Stage::fresh(3);
+    stage.receive(stage.conn_to(1), commit(5, Record::plain(9, Status::Alive, 1, vec![1, 2])));
+    assert_eq!(stage.status(0), Some(Status::Alive));
+    register(&mut stage);
+    let granted = |m: &Message| matches!(m, Message::ToPeer(ToPeer::Granted { request: 7, .. }));
+    assert_eq!(stage.sent(granted), 0, "it does not vote yet");
+    // The others have the record, so they send no vote.
+    let registry = stage.seed.registry().clone();
+    for number in [1, 2] {
+        stage.receive_summary(number, &registry, BootstrapStage::Voting);
+    }
+    let ballot = stage.seed.parts.proposals.counts().0;
+    stage.receive(stage.conn_to(1), Message::Council(Council::Committed { ballot, list: 1 }));
+    assert_eq!((stage.sent(granted), stage.seed.parts.proposals.counts().1), (1, 0));
 }
 
 #[test]
