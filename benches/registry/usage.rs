@@ -1,4 +1,4 @@
-//! What a process uses of the machine, as `/proc` tells it.
+//! Reads the memory and the processor time of a process from `/proc`.
 
 /// Processor time of all threads of a process in seconds.
 pub fn processor_time(pid: u32) -> f64 {
