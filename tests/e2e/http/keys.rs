@@ -513,11 +513,13 @@ fn a_value_expires_at_every_peer() {
     let from = Instant::now();
     let body = json!({"value": "on", "ttl": "1500ms"});
     assert_eq!(ask(peer, "PUT", "/kvs/session", &body).0, 201);
+    assert_eq!(ask(peer, "PUT", "/kvs/exact", &json!({"value": 1, "ttl": "3601500ms"})).0, 201);
     let writes = json!({"writes": [{"key": "other", "value": 1, "ttl": "1h 30m"}]});
     assert_eq!(ask(peer, "POST", "/kvs", &writes).0, 200);
     // A replica with this write has had the short-lived one too, which may be gone before a read.
     until(|| [other, third].iter().all(|peer| get(peer, "/kvs/other").1["ttl"] == "1h 30m"));
-    assert_eq!(get(other, "/kvs/other?versions=true").1["versions"][0]["ttl"], "1h 30m");
+    assert_eq!(get(other, "/kvs/exact").1["ttl"], "1h 1s 500ms");
+    assert_eq!(get(other, "/kvs/exact?versions=true").1["versions"][0]["ttl"], "1h 1s 500ms");
     let (_, _, lines) = raw(other, "GET", "/kvs/export", b"");
     // An export has the time that is left.
     assert!(lines.contains(r#"{"key":"other","ttl":"1h 29m "#), "{lines}");
