@@ -13,8 +13,10 @@ use rumormill::proto::membership::registry::{Record, Status};
 use rumormill::proto::message::{
     Answer, Envelope, Message, Purpose, Response, Role, ToPeer, ToSeed, Welcome,
 };
+use rumormill::proto::peer::PeerMachine;
 
 use super::chaos::{fast_config, for_all, numbers, peer_addr, with_seeds};
+use super::heal::bits;
 use super::node::{Change, Effect, Input, Kind, NodeId, seed_addr};
 use super::settle::lists;
 use super::world::World;
@@ -227,4 +229,28 @@ fn suspicion_ends_for_a_peer_that_died_while_all_seeds_lost_their_data() {
     world.run_for(TWO_REFRESHES);
     assert_eq!(suspects(&world), 0, "nobody votes on it, and nobody waits for it any more");
     assert_eq!(wrong_lists(&world), Vec::<String>::new());
+}
+
+/// Runs until the first millisecond in which all these peers meet a condition.
+fn until(world: &mut World, peers: &[NodeId], condition: fn(&PeerMachine) -> bool) {
+    let end = world.now + TWO_REFRESHES;
+    while !peers.iter().all(|id| world.nodes[*id].peer().is_some_and(condition)) {
+        assert!(world.now < end, "peers {peers:?} did not get there");
+        world.run_for(Duration::from_millis(1));
+    }
+}
+
+#[test]
+fn a_starting_peer_waits_for_the_members_that_one_of_its_seeds_has_missed() {
+    for_all(numbers(24, 500), |number| {
+        let (mut world, seeds, peers) = network(number, 4, 0);
+        let (&newcomer, members) = peers.split_last().unwrap();
+        world.conditions.cuts = vec![(bits(&seeds[2..]), bits(&seeds[..2]) | bits(members))];
+        members.iter().for_each(|id| world.start(*id));
+        until(&mut world, members, PeerMachine::is_ready);
+        world.conditions.cuts.clear();
+        world.start(newcomer);
+        until(&mut world, &[newcomer], PeerMachine::knows_members);
+        assert_eq!(world.nodes[newcomer].peer().unwrap().members().size(), 4, "number {number}");
+    });
 }

@@ -108,6 +108,8 @@ pub(super) enum PeerEvent {
     ClaimMessageQueued { seed: Addr, message: ToVoter },
     /// One more seed has accepted this peer.
     SeedAccepted,
+    /// The wait for a quorum to confirm the members that fewer seeds report has ended.
+    WaitForSeedsEnded,
     /// A quorum of seeds has accepted this peer.
     Registered,
 

@@ -161,8 +161,8 @@ impl PeerMachine {
         let cx = &self.cx;
         match cx.authority() {
             Authority::Seeds => {
-                let has_lists = self.seeds.polling.lists_received() >= cx.quorum();
-                cx.own.is_registered() && (has_lists || !cx.config.network.has_seeds())
+                cx.own.is_registered()
+                    && (self.seeds.has_whole_list(cx) || !cx.config.network.has_seeds())
             }
             Authority::Peers => self.seedless.has_list(),
             Authority::Nobody => true,

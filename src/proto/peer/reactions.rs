@@ -177,7 +177,7 @@ impl PeerMachine {
                 let list = cx.config.network.told_number();
                 self.seeds.send_urgent(cx, seed, Envelope::ToVoter { list, message });
             }
-            PeerEvent::SeedAccepted => self.check_caught_up(),
+            PeerEvent::SeedAccepted | PeerEvent::WaitForSeedsEnded => self.check_caught_up(),
             PeerEvent::Registered => {
                 self.claims.ask_anew(cx);
                 self.start_initial_sync();

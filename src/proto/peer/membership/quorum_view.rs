@@ -64,6 +64,11 @@ impl QuorumView {
         self.views.sum_of(members, seed)
     }
 
+    /// Whether some seed reports a living member that `members` lacks so far.
+    pub fn has_unconfirmed(&self, members: &Registry) -> bool {
+        self.views.has_unconfirmed(members)
+    }
+
     /// Replaces reported records by equal ones that are already in memory. All seeds send a
     /// newcomer the same list, so a hundred thousand members are kept only once.
     pub fn reuse(&self, members: &Registry, reported: &mut Records) {
@@ -163,6 +168,25 @@ mod tests {
             ("seeds that lost all may know an earlier incarnation", &replaced, Some((4, Alive))),
         ];
         check(table);
+    }
+
+    #[test]
+    fn only_a_living_member_that_the_list_lacks_is_unconfirmed() {
+        use Status::{Alive, Dead};
+        for (agreed, reported, expected) in [
+            (None, record(5, Alive), true),
+            (None, record(5, Dead), false),
+            (Some(record(5, Dead)), record(6, Alive), true),
+            (Some(record(5, Dead)), record(5, Alive), false),
+            (Some(record(5, Alive)), record(6, Alive), false),
+        ] {
+            let (mut view, mut members) = (QuorumView::new(3, 2), Registry::new());
+            for (seed, record) in [(1, agreed.clone()), (2, agreed.clone()), (3, Some(reported))] {
+                let list = record.into_iter().map(|record| (addr(6_000), record)).collect();
+                view.apply(&mut members, addr(seed), &SeedReport::List(vec![list]));
+            }
+            assert_eq!(view.has_unconfirmed(&members), expected, "{agreed:?}");
+        }
     }
 
     #[test]

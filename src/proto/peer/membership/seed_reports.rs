@@ -196,6 +196,18 @@ impl SeedViews {
         self.of.values().flat_map(|view| view.differs.keys()).collect()
     }
 
+    /// Whether some seed reports a living member that the accepted list lacks so far.
+    pub fn has_unconfirmed(&self, accepted: &Registry) -> bool {
+        let is_lacking = |peer: &Addr, record: &Record| {
+            let is_former = |known: &Record| {
+                known.status != Status::Alive && known.incarnation < record.incarnation
+            };
+            record.status == Status::Alive && accepted.get(peer).is_none_or(is_former)
+        };
+        let mut reports = self.of.values().flat_map(|view| view.differs.iter());
+        reports.any(|(peer, record)| record.as_ref().is_some_and(|it| is_lacking(peer, it)))
+    }
+
     /// Finds an accepted or reported record that is equal to this one.
     pub fn find_equal<'a>(
         &'a self,

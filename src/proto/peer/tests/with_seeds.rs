@@ -187,6 +187,19 @@ fn one_seed_can_neither_add_nor_remove_a_member() {
 }
 
 #[test]
+fn a_member_that_only_one_seed_reports_delays_the_start_by_five_seconds() {
+    let mut voted = Voted { stage: started(), seed_conns: SortedMap::new() };
+    let liar = (0..3).map(seed).find(|seed| voted.stage.dialled(*seed).is_some());
+    for _ in 0..10 {
+        voted.answer(|from| Some(list(0..u16::from(Some(from) == liar))));
+        assert!(!voted.stage.peer.knows_members() && voted.stage.peer.replica.is_on_hold());
+        voted.stage.pass(Duration::from_millis(500));
+    }
+    assert!(voted.stage.peer.is_ready());
+    assert_eq!(voted.members(), [5]);
+}
+
+#[test]
 fn a_member_unknown_to_every_quorum_is_dropped_at_the_refresh() {
     let mut voted = Voted::new();
     let without_3 = |_| Some(list(0..3));

@@ -74,6 +74,11 @@ impl SeedClient {
         &mut self.requests.connections
     }
 
+    /// Whether this peer has the members that a quorum of seeds knows.
+    pub fn has_whole_list(&self, cx: &Context) -> bool {
+        self.polling.has_whole_list(cx, &self.view)
+    }
+
     #[cfg(test)]
     pub fn is_open(&self, seed: &Addr, request: u64) -> bool {
         self.requests.get(seed, request).is_some()

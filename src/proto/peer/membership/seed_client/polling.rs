@@ -10,6 +10,7 @@ use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::Timers;
 use crate::proto::message::ToSeed;
 use crate::proto::peer::context::Context;
+use crate::proto::peer::event::PeerEvent;
 use crate::proto::peer::membership::quorum_view::QuorumView;
 
 /// Interval for polling the seeds for updates. Seeds also push updates unprompted.
@@ -18,6 +19,10 @@ const REFRESH: Duration = Duration::from_secs(10);
 /// reports to this peer. If one of them failed, too few would remain to confirm a membership
 /// change.
 const FIRST_REFRESH: Duration = Duration::from_secs(2);
+/// How long after its registration a peer waits for a quorum to confirm the members that fewer seeds
+/// report. It covers the first poll, and two comparisons between the seeds. The wait has to end,
+/// because a lying seed may report members that do not exist.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the next poll after losing a seed connection, since an update may have been lost
 /// with it. While no quorum is connected, the delay doubles up to `REFRESH`.
 const REFRESH_SOON: Duration = Duration::from_millis(500);
@@ -41,6 +46,8 @@ enum Timer {
     Refresh,
     /// Report the links to a seed.
     ReportLinks,
+    /// End the wait for unconfirmed members.
+    Confirmation,
 }
 
 #[derive(Debug, Default)]
@@ -54,9 +61,12 @@ pub struct Polling {
 }
 
 impl Polling {
-    /// Number of connected seeds that have sent their whole list of members.
-    pub fn lists_received(&self) -> usize {
-        self.seeds.values().filter(|seed| seed.list_answered.is_some()).count()
+    /// Whether a quorum of connected seeds has sent its lists, and the accepted list has the members
+    /// in them. A seed may lag, and the accepted list then lacks what that seed has missed.
+    pub(super) fn has_whole_list(&self, cx: &Context, view: &QuorumView) -> bool {
+        let lists = self.seeds.values().filter(|seed| seed.list_answered.is_some()).count();
+        let is_waiting = self.timers.is_set(&Timer::Confirmation);
+        lists >= cx.quorum() && !(is_waiting && view.has_unconfirmed(&cx.members))
     }
 
     pub(super) fn wake_at(&self) -> Option<Time> {
@@ -68,6 +78,7 @@ impl Polling {
         match self.timers.due(cx.now()) {
             Some((_, Timer::Refresh)) => self.refresh(cx, requests, view),
             Some((_, Timer::ReportLinks)) => report_links(cx, &mut requests.connections),
+            Some((_, Timer::Confirmation)) => cx.report(PeerEvent::WaitForSeedsEnded),
             None => {}
         }
     }
@@ -99,6 +110,7 @@ impl Polling {
 
     pub(super) fn registered(&mut self, cx: &mut Context) {
         self.is_first = true;
+        self.timers.set(Timer::Confirmation, cx.now() + CONFIRMATION_TIMEOUT);
         let pause = cx.jitter(FIRST_REFRESH);
         self.timers.set(Timer::Refresh, cx.now() + pause);
     }
