@@ -147,6 +147,10 @@ impl Hosts {
 impl Drop for Hosts {
     fn drop(&mut self) {
         self.kill(|_, _| true);
+        if std::thread::panicking() {
+            let evidence = "tail -n 40 deployed* errors-* etc/conf.d/* outputfile.txt; true";
+            eprintln!("{}", self.run(BALANCER, evidence).unwrap_or_default());
+        }
     }
 }
 
