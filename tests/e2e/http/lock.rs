@@ -6,6 +6,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::*;
+use crate::support::process::wait_for_exit;
 
 /// A command that ignores SIGTERM, with a child in a session of its own. Each prints its pid.
 const STUBBORN: &str =
@@ -81,7 +82,7 @@ fn ends_before_the_next_holder(strike: impl FnOnce(&Network, &Child, Pid)) -> Op
     let is_ending =
         |pid| fs::read_dir(format!("/proc/{pid}/fd")).map_or(true, |open| open.count() == 0);
     assert!([child, command].into_iter().all(|pid| !runs(pid) || is_ending(pid)));
-    running.wait().unwrap().code()
+    wait_for_exit(&mut running, "lock ends")
 }
 
 #[test]

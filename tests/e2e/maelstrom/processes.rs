@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::support::cpu::without_heavy_load;
 use crate::support::depth::{is_deep, quick_or_deep};
-use crate::support::process::{PEER, clean_command};
+use crate::support::process::{PEER, clean_command, wait_for_exit};
 
 /// Latency of a link between two nodes.
 const LATENCY: Duration = Duration::from_millis(100);
@@ -238,7 +238,7 @@ impl Driver {
     pub fn end(self) {
         for (mut node, stdin) in self.nodes.into_values() {
             drop(stdin);
-            assert!(node.wait().unwrap().success());
+            assert_eq!(wait_for_exit(&mut node, "its input has ended"), Some(0));
         }
     }
 }

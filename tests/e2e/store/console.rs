@@ -9,7 +9,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use serde_json::{Value, json};
 
 use super::replicas::{Replicas, ask, get, put};
-use crate::support::process::{PEER, clean_command, kill_and_reap};
+use crate::support::process::{PEER, clean_command, kill_and_reap, wait_for_exit};
 use crate::support::wait::until;
 
 /// A peer that gets its commands line by line.
@@ -128,7 +128,7 @@ fn each_command_gets_one_answer() {
     let log = fs::read_to_string(network.path("console-stderr")).unwrap();
     assert!(log.contains(" gossip sent message=\"hear, hear\""), "{log}");
     console.say("quit");
-    assert_eq!(console.child.wait().unwrap().code(), Some(0));
+    assert_eq!(wait_for_exit(&mut console.child, "the console ends"), Some(0));
     network.wait_for_view(&[0, 1]);
 }
 
@@ -227,7 +227,7 @@ fn end_of_input_causes_a_leave_only_if_commands_are_read() {
     joined(3);
     console.say("put last 1"); // without waiting for the answer
     console.commands = None;
-    assert_eq!(console.child.wait().unwrap().code(), Some(0));
+    assert_eq!(wait_for_exit(&mut console.child, "the console ends"), Some(0));
     assert_eq!(console.hear(), "created");
     joined(2);
     assert_eq!(get(addr, "/kvs/last").unwrap().1["value"], 1, "what was answered is not lost");

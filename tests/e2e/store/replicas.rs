@@ -129,7 +129,7 @@ impl Replicas {
     /// Ends a replica with a signal that it handles. Returns its exit code.
     pub fn stop(&mut self, place: usize, signal: &str) -> Option<i32> {
         self.signal(place, signal);
-        self.running[place].take().unwrap().wait().unwrap().code()
+        wait_for_exit(&mut self.running[place].take().unwrap(), signal)
     }
 
     /// Waits until the running replicas are ready and each sees exactly these.

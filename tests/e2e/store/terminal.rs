@@ -13,7 +13,7 @@ use nix::sys::termios::{LocalFlags, tcgetattr};
 use serde_json::json;
 
 use super::replicas::{Replicas, get, put};
-use crate::support::process::{PEER, clean_command, kill_and_reap, send_signal};
+use crate::support::process::{PEER, clean_command, kill_and_reap, send_signal, wait_for_exit};
 use crate::support::wait::until;
 
 /// A peer at a terminal of its own.
@@ -94,6 +94,18 @@ impl Session {
     fn is_prompting(&self) {
         until("it reads keys", || self.is_raw().then_some(()));
     }
+
+    /// Presses Ctrl-D at the prompt. While a command still runs, the terminal takes that key for
+    /// itself, as it does in a shell.
+    fn end_input(&mut self) {
+        self.is_prompting();
+        self.press("\x04");
+    }
+
+    #[track_caller]
+    fn exit_code(&mut self) -> Option<i32> {
+        wait_for_exit(&mut self.child, "the console ends")
+    }
 }
 
 impl Drop for Session {
@@ -117,7 +129,7 @@ fn pasted_and_typed_ahead_input_runs_line_by_line() {
     session.press("\x1b[200~put c 3\nget c\x1b[201~\r");
     session.wait_for("\r\n3\r\n");
     session.press("quit\r");
-    assert_eq!(session.child.wait().unwrap().code(), Some(0));
+    assert_eq!(session.exit_code(), Some(0));
     // The peer sends its last writes before it leaves, and they arrive even if the other replica is
     // busy.
     let keys = || get(network.addrs[0], "/kvs").unwrap().1["keys"].as_array().unwrap().len();
@@ -156,8 +168,8 @@ fn lines_are_edited_and_the_log_appears_above_them() {
     session.wait_for("replaced");
     session.press("keys\r");
     session.wait_for("\"k\"\r\n\"there\"\r\n"); // an element a line, to look at
-    session.press("\x04"); // Ctrl-D
-    assert_eq!(session.child.wait().unwrap().code(), Some(0));
+    session.end_input();
+    assert_eq!(session.exit_code(), Some(0));
     assert!(!session.is_raw(), "the terminal is as it was");
     network.wait_for_view(&[0, 1]);
 }
@@ -176,7 +188,7 @@ fn the_terminal_is_restored_on_every_exit() {
             "quit" => session.press("\x15quit\r"), // after Ctrl-U
             signal => send_signal(&session.child, signal),
         }
-        assert_eq!(session.child.wait().unwrap().code(), Some(0), "{end}");
+        assert_eq!(session.exit_code(), Some(0), "{end}");
         assert!(!session.is_raw(), "{end}: the terminal is as it was");
         network.wait_for_view(&[0]);
     }
@@ -202,7 +214,7 @@ fn the_console_works_on_a_non_controlling_terminal() {
     session.press("put a 1\r");
     session.wait_for("created");
     session.press("quit\r");
-    assert_eq!(session.child.wait().unwrap().code(), Some(0));
+    assert_eq!(session.exit_code(), Some(0));
 }
 
 #[test]
@@ -264,8 +276,8 @@ fn an_attached_console_completes_commands_members_and_keys() {
     session.is_prompting();
     session.press("keys\r");
     session.wait_for("colour\r\nsize\r\n");
-    session.press("\x04");
-    assert_eq!(session.child.wait().unwrap().code(), Some(0));
+    session.end_input();
+    assert_eq!(session.exit_code(), Some(0));
     assert!(!session.is_raw(), "the terminal is as it was");
     network.wait_for_view(&[0]);
 }
