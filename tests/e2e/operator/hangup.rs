@@ -20,7 +20,9 @@ fn start_at_terminal(sandbox: &Sandbox, prefix: &str) -> (Running, PtyMaster) {
     grantpt(&master).and_then(|()| unlockpt(&master)).unwrap();
     let line: OwnedFd = open(ptsname_r(&master).unwrap().as_str(), flags, Mode::empty()).unwrap();
     let (ip, port) = (sandbox.seed.ip(), sandbox.seed.port());
-    let mut command = sandbox.sh(&format!("exec setsid --ctty {prefix} {SEED} {ip} {port} c"));
+    // Under `nohup` the tests ignore SIGHUP, and the seed would inherit that.
+    let start = "exec env --default-signal=HUP setsid --ctty";
+    let mut command = sandbox.sh(&format!("{start} {prefix} {SEED} {ip} {port} c"));
     let seed = Running(command.stdin(line.try_clone().unwrap()).stdout(line).spawn().unwrap());
     until("it votes", || sandbox.log().contains("voting from now on").then_some(()));
     (seed, master)
