@@ -265,7 +265,7 @@ impl Site {
     fn round(&mut self, rng: &mut SmallRng, round: u64) {
         let mut web = || rng.random_range(WEB..MACHINES);
         let [switched, drained, failing, cut, second] = [web(), web(), web(), web(), web()];
-        self.hosts.run(BALANCER, "rm -f put-*").unwrap();
+        self.hosts.run(BALANCER, "rm -f put-* ended-*").unwrap();
         if rng.random_bool(0.5) {
             self.hosts.write(&format!("fails-{failing}"), "");
             self.hosts.write("etc/conf.d/broken.conf", "nonsense");
@@ -288,7 +288,8 @@ impl Site {
         let deployers: Vec<usize> = deployers.take(rng.random_range(1..=3)).collect();
         for &host in &deployers {
             let put = blocks("A deploy")[2].replace("v1.4.2", &format!("v{round}.{host}"));
-            self.hosts.start(host, &format!("{} & sleep 0.3; touch put-{host}; wait", put.trim()));
+            let marks = format!("sleep 0.3; touch put-{host}; wait; touch ended-{host}");
+            self.hosts.start(host, &format!("{} & {marks}", put.trim()));
         }
         deployers.iter().for_each(|host| _ = self.hosts.until(*host, "ls", &format!("put-{host}")));
         if let Some(host) = cut {
@@ -297,6 +298,10 @@ impl Site {
             self.cut(host, false);
         }
         self.hosts.run(BALANCER, "rm -f fails-* etc/conf.d/broken.conf").unwrap();
+        // A command that is slow to start must not write in the next round.
+        for host in deployers {
+            self.hosts.until(host, "ls", &format!("ended-{host}"));
+        }
     }
 
     /// Waits until all machines have one version of this round, and nginx uses the servers that are up.
