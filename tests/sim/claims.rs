@@ -251,6 +251,31 @@ fn take(world: &mut World, peer: NodeId) -> u64 {
     token_after(world, LEASE).expect("the name is free")
 }
 
+/// The restored seeds have an earlier incarnation of the peer, as alive or as dead.
+#[test]
+fn a_peer_that_has_restarted_since_a_backup_of_the_seeds_claims_after_their_restore() {
+    for downtime in [Duration::ZERO, LEASE * 2] {
+        let (mut world, seeds, peers) = calm_network(0, 3);
+        world.crash(peers[0]);
+        world.run_for(downtime);
+        let backup: Vec<_> = seeds.iter().map(|seed| world.disks[seed].kept.clone()).collect();
+        world.start(peers[0]);
+        world.run_for(LEASE);
+        seeds.iter().for_each(|seed| world.crash(*seed));
+        for (seed, kept) in seeds.iter().zip(backup) {
+            world.disks.entry(*seed).or_default().kept = kept;
+            world.start(*seed);
+        }
+        world.run_for(LEASE);
+        let incarnation = world.nodes[peers[0]].peer().unwrap().incarnation();
+        for seed in seeds {
+            let record = world.nodes[seed].seed().unwrap().registry().alive(&peer_addr(0));
+            assert_eq!(record.map(|it| it.incarnation), Some(incarnation), "{downtime:?}");
+        }
+        take(&mut world, peers[0]);
+    }
+}
+
 #[test]
 fn a_seed_that_has_missed_a_release_does_not_revive_the_claim() {
     let (mut world, seeds, peers) = calm_network(0, 2);

@@ -100,7 +100,7 @@ pub(super) enum PeerEvent {
     /// All parts know of these changes.
     ChangesDelivered(Arc<Changes>),
     /// Follows the `SeedReported` for a seed's full list. `is_missing` is set if the list lacks
-    /// this peer.
+    /// this peer's incarnation.
     ListReceived { seed: Addr, is_missing: bool },
     /// The set of seeds has changed.
     SeedsReplaced,

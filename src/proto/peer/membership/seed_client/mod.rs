@@ -376,7 +376,8 @@ impl SeedClient {
         if matches!(open.request, SeedRequest::Register(_)) {
             open.log_list(cx);
         }
-        let is_missing = matches!(open.request, SeedRequest::Refresh(_)) && !open.names(&cx.me());
+        let is_missing = matches!(open.request, SeedRequest::Refresh(_))
+            && !open.names(&cx.me(), cx.own.incarnation());
         self.polling.answered();
         self.mark_list_received(&seed, id);
         cx.report(PeerEvent::SeedReported { seed, report: SeedReport::List(open.frames) });
@@ -391,8 +392,8 @@ impl SeedClient {
     }
 
     /// Continues after a seed's member list was evaluated. `is_missing` is set if that list lacks
-    /// this peer. If this peer is registered, the seed must have lost data, so this peer registers
-    /// there again.
+    /// this peer's incarnation. If this peer is registered, the seed lags or has lost data, so this
+    /// peer registers there again.
     pub fn list_evaluated(&mut self, cx: &mut Context, seed: Addr, is_missing: bool) {
         if is_missing && cx.own.is_registered() {
             Registration::ask(cx, &mut self.requests, seed);

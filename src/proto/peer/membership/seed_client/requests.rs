@@ -43,10 +43,12 @@ pub struct OpenRequest {
 }
 
 impl OpenRequest {
-    /// Whether the received frames contain a record of `peer`.
-    pub fn names(&self, peer: &Addr) -> bool {
+    /// Whether the received frames contain a record of `peer` in this incarnation or a later one.
+    pub fn names(&self, peer: &Addr, incarnation: Incarnation) -> bool {
         let mut records = self.frames.iter().flat_map(|frame| frame.iter());
-        records.any(|(other, _): &(Addr, Record)| other == peer)
+        records.any(|(other, record): &(Addr, Record)| {
+            other == peer && record.incarnation >= incarnation
+        })
     }
 
     /// Logs the list that answered a registration.
