@@ -160,3 +160,27 @@ fn one_of_two_seeds_retires_only_when_the_other_has_the_new_list() {
         assert_eq!(stored(&world).lists.last().unwrap().seeds, [remaining], "number {number}");
     }
 }
+
+/// Such a seed has nobody to get the list in force from. A network of its own would grant the same locks again.
+#[test]
+fn a_removed_seed_whose_config_names_only_itself_stops_at_each_start() {
+    let (mut world, _, seeds) = super::chaos::with_seeds(0, 3, Flaw::None);
+    (world.checks, world.disks_survive) = (None, true);
+    let (mut operator, removed) = (Operator::new(&mut world, 0, Flaw::None), seeds[2]);
+    let runs_later = |world: &mut World| {
+        world.run_for(Duration::from_secs(10));
+        world.nodes[removed].is_up()
+    };
+    assert!(runs_later(&mut world));
+    operator.give(&mut world, removed, &[seed_addr(2)]);
+    seeds[..2].iter().for_each(|id| operator.give(&mut world, *id, &[0, 1].map(seed_addr)));
+    assert!(!runs_later(&mut world), "it is removed");
+    for start in 0..2 {
+        world.start(removed);
+        assert!(!runs_later(&mut world), "start {start}");
+        assert!(world.disks[&removed].kept.lists.lists.is_empty(), "start {start}");
+    }
+    operator.give(&mut world, removed, &[seed_addr(2)]);
+    world.start(removed);
+    assert!(runs_later(&mut world), "its CONFIG was written again");
+}

@@ -187,6 +187,10 @@ impl SeedListChanges {
     pub fn check_config(&mut self, cx: &mut SeedContext<'_>) {
         let network = cx.electorate.network();
         if network.is_assumed() {
+            // A seed that is alone in CONFIG has nobody to get the list in force from.
+            if self.awaits_list(cx.electorate) && cx.electorate.count() == 1 {
+                self.retire(cx);
+            }
             return;
         }
         let me = cx.electorate.me();
