@@ -184,3 +184,26 @@ fn a_removed_seed_whose_config_names_only_itself_stops_at_each_start() {
     world.start(removed);
     assert!(runs_later(&mut world), "its CONFIG was written again");
 }
+
+/// The two are a quorum of their old CONFIG, but the seed that is down has the registry.
+#[test]
+fn a_removed_seed_never_founds_a_network_with_an_empty_seed() {
+    let (mut world, _, seeds) = super::chaos::with_seeds(0, 3, Flaw::None);
+    (world.checks, world.disks_survive) = (None, true);
+    let (mut operator, empty, removed) =
+        (Operator::new(&mut world, 0, Flaw::None), seeds[1], seeds[2]);
+    world.run_for(Duration::from_secs(10));
+    operator.give(&mut world, seeds[0], &[0, 1].map(seed_addr));
+    world.run_for(Duration::from_secs(10));
+    assert!(!world.nodes[removed].is_up(), "it is removed");
+    seeds[..2].iter().for_each(|id| world.crash(*id));
+    world.lose_disk(empty);
+    world.trace.in_words();
+    world.start(empty);
+    world.start(removed);
+    world.run_for(Duration::from_secs(700));
+    assert!(!world.nodes[empty].seed().unwrap().is_voting());
+    assert!(!world.nodes[removed].is_up());
+    let line = "no seed any more number=0 in-force=unknown";
+    assert_eq!(world.trace.words().matches(line).count(), 1);
+}

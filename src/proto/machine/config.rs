@@ -170,6 +170,7 @@ pub struct SeedConfig {
     pub network: Network,
     /// Modification time of the file that lists the seeds of `network`, in Unix milliseconds. 0 if
     /// there is no file. A file newer than the seed list in force requests a reconfiguration.
+    /// A removed seed founds no network until this value changes.
     pub written: u64,
     /// Whether to impose the seed list in `network`, and this seed's registry, without the other
     /// seeds' consent. This is the last resort after a quorum is permanently lost.

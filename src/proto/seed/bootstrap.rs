@@ -103,7 +103,7 @@ impl Bootstrap {
     pub fn wake(&mut self, cx: &mut SeedContext<'_>) {
         match self.timers.due(cx.turn.now) {
             Some((_, BootstrapTimer::Vote)) => self.begin_voting(cx),
-            Some((_, BootstrapTimer::Found)) => self.advance(cx),
+            Some((_, BootstrapTimer::Found)) => cx.events.push(SeedEvent::WaitForSeedsEnded),
             None => {}
         }
     }
@@ -138,14 +138,15 @@ impl Bootstrap {
     }
 
     /// Takes the next bootstrap step, if any. Called when another seed has reported its bootstrap
-    /// stage, or when that seed's records have been stored here.
-    pub fn advance(&mut self, cx: &mut SeedContext<'_>) {
+    /// stage, or when that seed's records have been stored here. Returns the stage to write next.
+    #[must_use]
+    pub fn advance(&mut self, cx: &mut SeedContext<'_>) -> Option<BootstrapStage> {
         // If other seeds have a list in force, this seed has to receive that list first. With only
         // its CONFIG it would found a second network.
         let lacks_list =
             cx.electorate.network().is_assumed() && cx.connections.is_list_in_force_elsewhere();
         if cx.voting.may_vote || lacks_list {
-            return;
+            return None;
         }
         let others = cx.connections.stages();
         let needs_all = cx.turn.now < self.needs_all_until
@@ -156,8 +157,9 @@ impl Bootstrap {
             BootstrapStep::Wait => {}
             BootstrapStep::Advance(BootstrapStage::Founding) if needs_all => {}
             BootstrapStep::Vote => self.begin_voting(cx),
-            BootstrapStep::Advance(stage) => self.write_stage(cx, stage),
+            BootstrapStep::Advance(stage) => return Some(stage),
         }
+        None
     }
 
     /// Decides the next step from the bootstrap stages of all other seeds. Up to `max_unread` of

@@ -40,6 +40,8 @@ pub(super) enum SeedEvent {
     StageChanged,
     /// Another seed has reported its bootstrap stage, or all its records have been stored here.
     SeedCompared,
+    /// A founding no longer needs all seeds.
+    WaitForSeedsEnded,
     /// Records of members that left or died long ago may be removed.
     RemovalDue,
     /// The seed list has changed, so open ballots need new votes.

@@ -379,9 +379,19 @@ impl SeedParts {
         if self.lists.awaits_list(cx.electorate) {
             self.bootstrap.wait_for_holder(now);
         }
-        self.bootstrap.advance(cx);
+        self.advance(cx);
         self.deaths.start(cx);
         cx.events.push(SeedEvent::RemovalDue);
+    }
+
+    /// Takes the next bootstrap step. The first one puts CONFIG in force if no list was received. A
+    /// removed seed stops instead, because a second network would grant the same locks again.
+    fn advance(&mut self, cx: &mut SeedContext<'_>) {
+        match self.bootstrap.advance(cx) {
+            Some(_) if self.lists.awaits_list(cx.electorate) => self.lists.retire(cx),
+            Some(stage) => self.bootstrap.write_stage(cx, stage),
+            None => {}
+        }
     }
 
     /// Abandons this seed's network for the one that `holder` started with `--force-new-network`.
@@ -754,10 +764,10 @@ impl SeedParts {
                 if cx.voting.stage == BootstrapStage::Voting {
                     self.bootstrap.begin_voting(cx);
                 } else {
-                    self.bootstrap.advance(cx);
+                    self.advance(cx);
                 }
             }
-            SeedEvent::SeedCompared => self.bootstrap.advance(cx),
+            SeedEvent::SeedCompared | SeedEvent::WaitForSeedsEnded => self.advance(cx),
             SeedEvent::RemovalDue => self.sync.remove_expired(cx),
             SeedEvent::ListChanged => {
                 self.claims.list_changed(cx);
@@ -772,7 +782,7 @@ impl SeedParts {
                     self.proposals.repeat_commits(cx);
                 }
                 self.compare_anew(cx);
-                self.bootstrap.advance(cx);
+                self.advance(cx);
                 cx.events.push(SeedEvent::CheckConfig);
             }
             SeedEvent::CheckConfig => self.lists.check_config(cx),

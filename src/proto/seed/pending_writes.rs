@@ -119,6 +119,10 @@ impl PendingWrites {
         self.is_outdated
     }
 
+    pub fn has_retired(&self) -> bool {
+        self.has_retired
+    }
+
     /// Sets whether records were on disk at the start.
     pub fn set_recovered(&mut self, has_recovered: bool) {
         self.has_recovered = has_recovered;

@@ -187,10 +187,6 @@ impl SeedListChanges {
     pub fn check_config(&mut self, cx: &mut SeedContext<'_>) {
         let network = cx.electorate.network();
         if network.is_assumed() {
-            // A seed that is alone in CONFIG has nobody to get the list in force from.
-            if self.awaits_list(cx.electorate) && cx.electorate.count() == 1 {
-                self.retire(cx);
-            }
             return;
         }
         let me = cx.electorate.me();
@@ -260,17 +256,23 @@ impl SeedListChanges {
 
     /// Retires this seed. It backs up its data and deletes the original, which would miss every
     /// later change.
-    fn retire(&self, cx: &mut SeedContext<'_>) {
-        let list = cx.electorate.list();
-        let mut keys =
-            vec![("number", list.number.to_string()), ("in-force", Addr::join(&list.seeds))];
+    pub fn retire(&self, cx: &mut SeedContext<'_>) {
+        if cx.writes.has_retired() {
+            return;
+        }
+        let network = cx.electorate.network();
+        let in_force =
+            if network.is_assumed() { "unknown".to_owned() } else { Addr::join(network.seeds()) };
+        let mut keys = vec![("number", network.told_number().to_string()), ("in-force", in_force)];
         let mut last = Vec::new();
         if !cx.registry.is_empty() {
             let number = cx.turn.wall().millis();
             keys.push(("copy", format!("registry-{number}.redb in the data directory")));
             last.push(PendingWrite::SetAside(number));
         }
-        keys.push(("advice", "to make it a seed again, write its CONFIG anew".to_owned()));
+        let advice = "to make it a seed again, write its CONFIG anew with the seeds in force and \
+                      itself; without them it would found a second network";
+        keys.push(("advice", advice.to_owned()));
         cx.turn.note(Severity::Warn, "no seed any more", keys);
         last.push(PendingWrite::Retire { stop: true });
         last.push(PendingWrite::Config(self.config.read.written | REMOVED));
