@@ -251,11 +251,13 @@ fn take(world: &mut World, peer: NodeId) -> u64 {
     token_after(world, LEASE).expect("the name is free")
 }
 
-/// The restored seeds have an earlier incarnation of the peer, as alive or as dead.
+/// The restored seeds have an earlier incarnation of the peer, as alive or as dead. While they are cut off from each
+/// other, they deny its registration.
 #[test]
 fn a_peer_that_has_restarted_since_a_backup_of_the_seeds_claims_after_their_restore() {
-    for downtime in [Duration::ZERO, LEASE * 2] {
-        let (mut world, seeds, peers) = calm_network(0, 3);
+    for number in numbers(8, 40) {
+        let downtime = if number & 2 == 0 { Duration::ZERO } else { LEASE * 2 };
+        let (mut world, seeds, peers) = calm_network(number, 3);
         world.crash(peers[0]);
         world.run_for(downtime);
         let backup: Vec<_> = seeds.iter().map(|seed| world.disks[seed].kept.clone()).collect();
@@ -266,11 +268,19 @@ fn a_peer_that_has_restarted_since_a_backup_of_the_seeds_claims_after_their_rest
             world.disks.entry(*seed).or_default().kept = kept;
             world.start(*seed);
         }
+        if number & 4 != 0 {
+            world.cut_between(1 << seeds[0], 1 << seeds[1] | 1 << seeds[2]);
+            world.cut_between(1 << seeds[1], 1 << seeds[2]);
+            world.run_for(Duration::from_secs(30));
+            world.heal();
+            // The seeds connect again, and the peer's next poll follows.
+            world.run_for(Duration::from_secs(15));
+        }
         world.run_for(LEASE);
         let incarnation = world.nodes[peers[0]].peer().unwrap().incarnation();
         for seed in seeds {
             let record = world.nodes[seed].seed().unwrap().registry().alive(&peer_addr(0));
-            assert_eq!(record.map(|it| it.incarnation), Some(incarnation), "{downtime:?}");
+            assert_eq!(record.map(|it| it.incarnation), Some(incarnation), "number {number}");
         }
         take(&mut world, peers[0]);
     }

@@ -99,9 +99,10 @@ pub(super) enum PeerEvent {
     ChangesAccepted { seed: Addr, changes: Arc<Changes> },
     /// All parts know of these changes.
     ChangesDelivered(Arc<Changes>),
-    /// Follows the `SeedReported` for a seed's full list. `is_missing` is set if the list lacks
-    /// this peer's incarnation.
-    ListReceived { seed: Addr, is_missing: bool },
+    /// Follows the `SeedReported` for a seed's full list.
+    ListReceived,
+    /// Follows the `SeedReported` for a seed's answer to a poll.
+    PollAnswered(Addr),
     /// The set of seeds has changed.
     SeedsReplaced,
     /// A message about a claim waits to be sent to this seed.

@@ -162,8 +162,9 @@ impl PeerMachine {
                 }
                 self.members_changed();
             }
-            PeerEvent::ListReceived { seed, is_missing } => {
-                self.seeds.list_evaluated(cx, seed, is_missing);
+            PeerEvent::PollAnswered(seed) => self.seeds.register_if_missing(cx, seed),
+            PeerEvent::ListReceived => {
+                self.seeds.list_evaluated(cx);
                 if cx.own.is_registered() {
                     self.fill_links();
                     self.check_caught_up();

@@ -228,6 +228,21 @@ impl SeedClient {
         self.register(cx);
     }
 
+    /// Registers again at a seed that lacks this member's incarnation, as after a restore. Each poll
+    /// checks this, so a denied or lost request is repeated. Just after a registration the seed may
+    /// only lag, and each request would cost it a whole list.
+    pub fn register_if_missing(&mut self, cx: &mut Context, seed: Addr) {
+        if !cx.own.is_registered() || cx.own.is_leaving() || self.polling.may_seeds_lag() {
+            return;
+        }
+        let Some(record) = self.view.reported_by(&cx.members, &seed, &cx.me()) else { return };
+        let incarnation = cx.own.incarnation();
+        let is_missing = record.is_none_or(|record| record.incarnation < incarnation);
+        if is_missing && !self.requests.is_open(&seed, SeedRequest::Register(incarnation)) {
+            Registration::ask(cx, &mut self.requests, seed);
+        }
+    }
+
     /// Takes a step of the registration.
     fn attempt(
         &mut self,
@@ -355,6 +370,7 @@ impl SeedClient {
             cx.report(PeerEvent::SeedReported { seed, report: SeedReport::Same });
             self.mark_list_received(&seed, id);
         }
+        cx.report(PeerEvent::PollAnswered(seed));
     }
 
     fn mark_list_received(&mut self, seed: &Addr, id: u64) {
@@ -376,12 +392,13 @@ impl SeedClient {
         if matches!(open.request, SeedRequest::Register(_)) {
             open.log_list(cx);
         }
-        let is_missing = matches!(open.request, SeedRequest::Refresh(_))
-            && !open.names(&cx.me(), cx.own.incarnation());
         self.polling.answered();
         self.mark_list_received(&seed, id);
         cx.report(PeerEvent::SeedReported { seed, report: SeedReport::List(open.frames) });
-        cx.report(PeerEvent::ListReceived { seed, is_missing });
+        if matches!(open.request, SeedRequest::Refresh(_)) {
+            cx.report(PeerEvent::PollAnswered(seed));
+        }
+        cx.report(PeerEvent::ListReceived);
         Ok(())
     }
 
@@ -391,13 +408,8 @@ impl SeedClient {
         report_changes(cx, seed, changes);
     }
 
-    /// Continues after a seed's member list was evaluated. `is_missing` is set if that list lacks
-    /// this peer's incarnation. If this peer is registered, the seed lags or has lost data, so this
-    /// peer registers there again.
-    pub fn list_evaluated(&mut self, cx: &mut Context, seed: Addr, is_missing: bool) {
-        if is_missing && cx.own.is_registered() {
-            Registration::ask(cx, &mut self.requests, seed);
-        }
+    /// Continues after a seed's member list was evaluated.
+    pub fn list_evaluated(&mut self, cx: &mut Context) {
         if !cx.own.is_registered() {
             self.attempt(cx, Registration::ask_next_seed);
         }

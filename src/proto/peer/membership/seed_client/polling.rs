@@ -65,8 +65,12 @@ impl Polling {
     /// in them. A seed may lag, and the accepted list then lacks what that seed has missed.
     pub(super) fn has_whole_list(&self, cx: &Context, view: &QuorumView) -> bool {
         let lists = self.seeds.values().filter(|seed| seed.list_answered.is_some()).count();
-        let is_waiting = self.timers.is_set(&Timer::Confirmation);
-        lists >= cx.quorum() && !(is_waiting && view.has_unconfirmed(&cx.members))
+        lists >= cx.quorum() && !(self.may_seeds_lag() && view.has_unconfirmed(&cx.members))
+    }
+
+    /// Whether this peer has registered so recently that a seed may not report all changes up to then.
+    pub(super) fn may_seeds_lag(&self) -> bool {
+        self.timers.is_set(&Timer::Confirmation)
     }
 
     pub(super) fn wake_at(&self) -> Option<Time> {

@@ -97,10 +97,7 @@ impl Registration {
         self.timers.cancel(&Timer::Register);
         let request = SeedRequest::Register(cx.own.incarnation());
         let mut seeds = cx.config.network.seeds().to_vec();
-        seeds.retain(|seed| {
-            !self.accepted.contains(seed)
-                && !requests.iter().any(|open| open.request == request && open.seed == *seed)
-        });
+        seeds.retain(|seed| !self.accepted.contains(seed) && !requests.is_open(seed, request));
         let order = sample(&mut cx.rng, seeds.len(), seeds.len()).into_iter();
         self.next = order.filter_map(|index| seeds.get(index).copied()).collect();
         self.ask_next_seed(cx, requests)

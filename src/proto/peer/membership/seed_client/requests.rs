@@ -8,7 +8,6 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::{Event, Severity};
-use crate::proto::membership::registry::Record;
 use crate::proto::message::{Breach, Records, ToSeed};
 use crate::proto::peer::context::Context;
 
@@ -43,14 +42,6 @@ pub struct OpenRequest {
 }
 
 impl OpenRequest {
-    /// Whether the received frames contain a record of `peer` in this incarnation or a later one.
-    pub fn names(&self, peer: &Addr, incarnation: Incarnation) -> bool {
-        let mut records = self.frames.iter().flat_map(|frame| frame.iter());
-        records.any(|(other, record): &(Addr, Record)| {
-            other == peer && record.incarnation >= incarnation
-        })
-    }
-
     /// Logs the list that answered a registration.
     pub fn log_list(&self, cx: &mut Context) {
         let seed = self.seed;
@@ -78,6 +69,10 @@ impl Requests {
 
     pub fn iter(&self) -> impl Iterator<Item = &OpenRequest> {
         self.open.values()
+    }
+
+    pub fn is_open(&self, seed: &Addr, request: SeedRequest) -> bool {
+        self.iter().any(|open| open.request == request && open.seed == *seed)
     }
 
     /// The numbers of the open requests to a seed.
