@@ -271,7 +271,8 @@ impl SeedListChanges {
             last.push(PendingWrite::SetAside(number));
         }
         let advice = "to make it a seed again, write its CONFIG anew with the seeds in force and \
-                      itself; without them it would found a second network";
+                      itself (alone it would found a second network); with a key, also give those \
+                      seeds that CONFIG and SIGHUP";
         keys.push(("advice", advice.to_owned()));
         cx.turn.note(Severity::Warn, "no seed any more", keys);
         last.push(PendingWrite::Retire { stop: true });
