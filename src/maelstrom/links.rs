@@ -200,7 +200,8 @@ impl NodeLinks {
 
     fn send(&mut self, now: Time, conns: &[Conn], message: &Envelope) {
         // Maelstrom counts messages, and its links have no limit. Without a signal no offer is made.
-        let is_signal = matches!(message, Envelope::Flow(_));
+        // Its nodes never leave.
+        let is_signal = matches!(message, Envelope::Flow(_) | Envelope::Custody(_));
         let mut bytes = Vec::new();
         if is_signal || codec::encode_envelope(message, HIGHEST, &mut bytes).is_err() {
             return;

@@ -25,7 +25,7 @@ pub use self::opening::{
     encode_sealed_opening, encode_sealed_reply, prologue, sealed_reply, take_identity,
 };
 pub use self::version::{
-    HIGHEST, LOWEST, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VersionRange,
+    HIGHEST, LOWEST, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12, VersionRange,
 };
 pub use crate::compat::net::codec::*;
 use crate::compat::version_10;
@@ -143,6 +143,10 @@ impl Encoder {
     }
 }
 
+fn is_since_12(envelope: &Envelope) -> bool {
+    matches!(envelope, Envelope::Custody(_) | Envelope::DiskStalled(_))
+}
+
 /// Serialises a message for this protocol version.
 fn put_envelope(
     envelope: &Envelope,
@@ -150,10 +154,12 @@ fn put_envelope(
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
     buffer.extend(version.mark());
-    if version >= VERSION_11 {
+    // An older process would close the link on receiving a message that its version lacks.
+    if version < VERSION_12 && is_since_12(envelope) {
+        return Err(EncodeError::Version(version));
+    } else if version >= VERSION_11 {
         put(envelope, buffer)?;
     } else {
-        // An older process would close the link on receiving a message that its version lacks.
         let is_known = |message: &Cow<'_, Message>| {
             version >= VERSION_10
                 || !matches!(**message, Message::Claims(_) | Message::Calls(_) | Message::Tags(_))

@@ -1,11 +1,11 @@
-//! The messages that version 11 has added keep their bytes, and their meaning in version 10.
+//! The messages that versions 11 and 12 have added keep their bytes, and their meaning in earlier versions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill::net::codec::{
-    self, EncodeError, HEADER, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VersionRange,
+    self, EncodeError, HEADER, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12, VersionRange,
 };
 use rumormill::proto::base::time::Time;
 use rumormill::proto::message::call::{Call, CallKind, Undelivered};
@@ -13,6 +13,8 @@ use rumormill::proto::message::claims::{
     ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
     VoteRequest,
 };
+use rumormill::proto::base::version_vector::Dot;
+use rumormill::proto::message::custody::{Custody, PeerState, ReplicaState};
 use rumormill::proto::message::inquiry::{Inquiry, Sighting};
 use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
 use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
@@ -62,6 +64,12 @@ kinds! {
     "ProbeMe" Envelope::ProbeMe { .. },
     "Call::Request" Envelope::Call(Call::Request { .. }),
     "Call::Reply" Envelope::Call(Call::Reply { .. }),
+    "Custody::State" Envelope::Custody(Custody::State(_)),
+    "Custody::Question" Envelope::Custody(Custody::Question { .. }),
+    "Custody::Answer" Envelope::Custody(Custody::Answer { .. }),
+    "Custody::AwaitCopy" Envelope::Custody(Custody::AwaitCopy(_)),
+    "Custody::Copied" Envelope::Custody(Custody::Copied(_)),
+    "DiskStalled" Envelope::DiskStalled(_),
     "Inquiry::Question" Envelope::Inquiry(Inquiry::Question { .. }),
     "Inquiry::Answer" Envelope::Inquiry(Inquiry::Answer { .. }),
     "EarlierRun" Envelope::EarlierRun { .. },
@@ -132,6 +140,22 @@ fn of_claims() -> Vec<Envelope> {
     ]
 }
 
+fn of_version_12() -> Vec<Envelope> {
+    let dot = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
+    let state = |is_stopping, replica| Custody::State(PeerState { is_stopping, replica }).into();
+    let numbers = || vec![([1, 2, 3, 4, 5, 6, 7, 8], vec![(3, 2)])];
+    vec![
+        state(true, ReplicaState::Absent),
+        state(false, ReplicaState::Fetching),
+        state(false, ReplicaState::Synced([(dot.replica.clone(), 3)].into_iter().collect())),
+        Custody::Question { serial: 1, messages: numbers() }.into(),
+        Custody::Answer { serial: 1, lacking: numbers() }.into(),
+        Custody::AwaitCopy(dot.clone()).into(),
+        Custody::Copied(dot).into(),
+        Envelope::DiskStalled(true),
+    ]
+}
+
 /// At least one example of each kind. A new one is added at the end.
 pub fn examples() -> Vec<Envelope> {
     let limit = Duration::from_secs(2);
@@ -161,7 +185,7 @@ pub fn examples() -> Vec<Envelope> {
         Envelope::ToVoter { list: 2, message: ToVoter::Try(vote_request()) },
         ToClaimant::NotFree { name: "job".into(), token: FencingToken(8) }.into(),
     ];
-    [of_flow(), of_claims(), others].concat()
+    [of_flow(), of_claims(), others, of_version_12()].concat()
 }
 
 /// The frames of the examples that this version has a form for. Each is read back.
@@ -208,8 +232,8 @@ fn every_kind_has_an_example() {
 }
 
 #[test]
-fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_and_11() {
-    for version in [VERSION_10, VERSION_11] {
+fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_to_12() {
+    for version in [VERSION_10, VERSION_11, VERSION_12] {
         assert_recorded(&format!("envelopes-{version}.txt"), &frames(version));
     }
 }

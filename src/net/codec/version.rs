@@ -7,11 +7,13 @@ pub const VERSION_9: ProtocolVersion = ProtocolVersion(9);
 pub const VERSION_10: ProtocolVersion = ProtocolVersion(10);
 /// Sends an `Envelope`, a `Greeting` and a `Response` as they are. Earlier versions need a conversion.
 pub const VERSION_11: ProtocolVersion = ProtocolVersion(11);
+/// Adds the hand-over at a stop, copies of writes, and the state of a node.
+pub const VERSION_12: ProtocolVersion = ProtocolVersion(12);
 
 /// Lowest version that this build speaks.
 pub const LOWEST: ProtocolVersion = VERSION_9;
 /// Highest version that this build speaks. Code that means one version names that version instead.
-pub const HIGHEST: ProtocolVersion = VERSION_11;
+pub const HIGHEST: ProtocolVersion = VERSION_12;
 
 /// First version whose handshake names a range. Earlier handshakes name one version in one byte.
 const FIRST_OF_RANGES: u8 = 8;

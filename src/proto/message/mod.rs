@@ -7,6 +7,8 @@ mod breach;
 #[doc(hidden)]
 pub mod call;
 pub mod claims;
+#[doc(hidden)]
+pub mod custody;
 pub mod gossip;
 mod hello;
 pub mod id;
@@ -29,6 +31,7 @@ pub use self::breach::Breach;
 use self::call::Call;
 pub use self::claims::Claims;
 use self::claims::{ToClaimant, ToVoter};
+use self::custody::Custody;
 pub use self::gossip::{
     AntiEntropy, Broadcast, FANOUT, Gossip, Parts, Prefix, Print, Ranges, Runs, Salt, Tag,
 };
@@ -74,6 +77,10 @@ pub enum Envelope {
     Inquiry(Inquiry),
     /// The receiver was a member in an earlier run, which may have ended this long ago.
     EarlierRun { ended: Duration },
+    /// Shows which data is at the sender. Since protocol version 12.
+    Custody(Custody),
+    /// Whether the disk of the sending seed has stopped answering. Since protocol version 12.
+    DiskStalled(bool),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -139,7 +146,7 @@ into_envelope! {
     base: Parting Broadcast AntiEntropy Detection ToSeed ToPeer Council StoreSync Members Inspection
         Reconfiguration Claims Calls Tags;
     Base(Message) Flow(Signal) Exchange(Exchange) ToClaimant(ToClaimant) Call(Call)
-        Inquiry(Inquiry)
+        Inquiry(Inquiry) Custody(Custody)
 }
 
 impl Envelope {
@@ -177,7 +184,9 @@ impl Envelope {
             | Self::Members { .. }
             | Self::ProbeMe { .. }
             | Self::Inquiry(_)
-            | Self::EarlierRun { .. } => true,
+            | Self::EarlierRun { .. }
+            | Self::DiskStalled(_) => true,
+            Self::Custody(message) => message.goes_ahead(),
             Self::Call(_) => false,
         }
     }

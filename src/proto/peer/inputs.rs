@@ -395,6 +395,8 @@ impl PeerMachine {
             | Envelope::ToClaimant(_)
             | Envelope::Inquiry(_)
             | Envelope::EarlierRun { .. }
+            | Envelope::Custody(_)
+            | Envelope::DiskStalled(_)
             | Envelope::Call(_) => return Err(Breach),
         }
         Ok(())

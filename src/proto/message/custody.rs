@@ -1,0 +1,51 @@
+//! The messages with which peers make sure that data is at another member (docs/design/turnover.md).
+//! Since protocol version 12.
+
+use serde::{Deserialize, Serialize};
+
+use super::gossip::{Runs, Tag};
+use crate::proto::base::version_vector::{Dot, VersionVector};
+
+/// Numbers of messages, by origin.
+pub type MessageNumbers = Vec<(Tag, Runs)>;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Custody {
+    /// Sent first on a link, after each change, and before the answer to `Inspection::AskWrites`.
+    State(PeerState),
+    /// The sender stops, and holds these messages.
+    Question { serial: u64, messages: MessageNumbers },
+    /// The sender stays, and lacks these messages of the question. A peer that stops too sends its
+    /// state instead.
+    Answer { serial: u64, lacking: MessageNumbers },
+    /// Requests `Copied` as the writes of this replica up to this one reach the receiver's disk.
+    AwaitCopy(Dot),
+    /// The sender has this write on disk, and the earlier ones of its replica.
+    Copied(Dot),
+}
+
+/// How far other members can rely on a peer.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PeerState {
+    /// Whether it hands its data over, and then leaves.
+    pub is_stopping: bool,
+    pub replica: ReplicaState,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ReplicaState {
+    /// The peer holds no replica.
+    Absent,
+    /// The replica may lack data that others have.
+    Fetching,
+    /// The replica has the data of the network, which is these writes.
+    Synced(VersionVector),
+}
+
+impl Custody {
+    /// Whether this message may overtake payloads. A question may not, because it asks whether they
+    /// have arrived.
+    pub(crate) fn goes_ahead(&self) -> bool {
+        !matches!(self, Self::Question { .. })
+    }
+}
