@@ -16,7 +16,7 @@
 //! new one, so no other database and no backup of this one matches. Format 4 has no epoch.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
@@ -55,11 +55,27 @@ pub(super) struct Journal {
     last: u64,
 }
 
+/// The place of a record's content in the file.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Place {
+    offset: u64,
+    length: usize,
+}
+
+impl Place {
+    /// The record's content within that of the whole file.
+    pub fn within(self, file: &[u8]) -> &[u8] {
+        let rest = usize::try_from(self.offset).ok().and_then(|offset| file.get(offset..));
+        rest.and_then(|rest| rest.get(..self.length)).unwrap_or_default()
+    }
+}
+
 /// The content of a journal.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
-    /// The records that the database lacks.
-    pub records: Vec<Vec<u8>>,
+    /// The whole file, and the records in it that the database lacks.
+    pub content: Vec<u8>,
+    pub records: Vec<Place>,
     /// Whether the journal has an epoch, but ends neither with its header nor with a mark.
     pub is_cut: bool,
 }
@@ -92,6 +108,7 @@ impl Journal {
             Self { file, path: path.to_owned(), epoch, has_header, length: 0, last: known };
         let mut replay = journal.read(body)?;
         replay.is_cut = epoch.is_some() && (replay.is_cut || content.len() < FILE_HEADER);
+        replay.content = content;
         Ok((journal, replay))
     }
 
@@ -108,8 +125,8 @@ impl Journal {
             }
             (previous, rest) = (Some(number), next);
             if number > self.last {
-                records.push(record.to_vec());
                 (self.last, self.length) = (number, (body.len() - rest.len()) as u64);
+                records.push(self.last_place(record.len()));
             }
         }
         let missing = self.last.saturating_add(1);
@@ -120,7 +137,7 @@ impl Journal {
             )));
         }
         let is_cut = !body.is_empty() && !matches!(self.take(rest), Some((_, None, _)));
-        Ok(Replay { records, is_cut })
+        Ok(Replay { content: Vec::new(), records, is_cut })
     }
 
     /// Whether these bytes begin with something that was written after record `missing` was whole.
@@ -181,6 +198,19 @@ impl Journal {
 
     fn start(&self) -> u64 {
         if self.epoch.is_some() { FILE_HEADER as u64 } else { 0 }
+    }
+
+    /// The place of the last record, whose content has this length.
+    pub fn last_place(&self, length: usize) -> Place {
+        Place { offset: (self.start() + self.length).saturating_sub(length as u64), length }
+    }
+
+    /// Reads a record again. The journal must not have been rewound since.
+    pub fn read_at(&mut self, place: Place) -> io::Result<Vec<u8>> {
+        let mut record = vec![0; place.length];
+        self.file.seek(SeekFrom::Start(place.offset))?;
+        self.file.read_exact(&mut record)?;
+        Ok(record)
     }
 
     /// Appends a record, and waits until it is on disk.
@@ -253,7 +283,11 @@ mod tests {
 
     fn read(path: &Path, epoch: Option<u64>, known: u64) -> io::Result<Vec<String>> {
         let (_, replay) = Journal::open(path, epoch, known)?;
-        Ok(replay.records.into_iter().map(|record| String::from_utf8(record).unwrap()).collect())
+        Ok(replay
+            .records
+            .iter()
+            .map(|it| String::from_utf8_lossy(it.within(&replay.content)).into())
+            .collect())
     }
 
     fn written(epoch: Option<u64>) -> (tempfile::TempDir, PathBuf, Journal) {

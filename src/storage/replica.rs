@@ -146,7 +146,7 @@ fn read_journal(path: &Path, meta: &Meta) -> io::Result<(Journal, Pending, Optio
         let what = "it is missing, and may have confirmed writes: the peer did not stop cleanly";
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
-    let (journal, replay) = Journal::open(path, meta.epoch, meta.known)?;
+    let (mut journal, replay) = Journal::open(path, meta.epoch, meta.known)?;
     if !has_journal && !replay.records.is_empty() {
         let what = "it belongs to another database, or to a newer copy of this one";
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
@@ -158,7 +158,8 @@ fn read_journal(path: &Path, meta: &Meta) -> io::Result<(Journal, Pending, Optio
     };
     let advice = "otherwise its writes come back only from other replicas";
     let warning = warning.map(|what| format!("{} {what}, {advice}", path.display()));
-    Ok((journal, Pending::of(replay.records)?, warning))
+    let pending = Pending::of(&mut journal, replay)?;
+    Ok((journal, pending, warning))
 }
 
 #[cfg(test)]

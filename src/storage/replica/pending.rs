@@ -1,5 +1,7 @@
 //! The entries of the journal, and their sum: the changes that the database still lacks.
 
+use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::write::{Version, Write};
+use crate::storage::journal::{Journal, Place, Replay};
 
 /// Approximate bytes of a version in the database, without its value.
 const VERSION_BYTES: usize = 300;
@@ -127,6 +130,14 @@ impl Keys {
         self.written.is_empty() && self.deleted.is_empty()
     }
 
+    pub fn len(&self) -> usize {
+        self.written.len() + self.deleted.len()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub fn has(&self, key: &str) -> bool {
         self.written.contains_key(key) || self.deleted.contains(key)
     }
@@ -174,83 +185,188 @@ impl Keys {
     }
 }
 
+/// A piece of a snapshot. It stays in the journal, because all pieces together are as large as the store.
+#[derive(Debug)]
+struct Piece {
+    /// Its record, and its index among the entries of that.
+    place: (Place, usize),
+    /// Approximate bytes in the database.
+    bytes: u64,
+    /// Number of its snapshot among those of this checkpoint.
+    snapshot: u64,
+}
+
 /// Changes that are in the journal but not yet in the database.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     pub head: Head,
     pub keys: Keys,
-    /// The pieces of a snapshot that is not complete yet.
-    pieces: Keys,
+    /// The pieces that are not in `keys` yet, oldest first. Those of the snapshots before number `adopted`
+    /// have taken effect.
+    pieces: VecDeque<Piece>,
+    adopted: u64,
+    /// The keys that have changed while such pieces were left, each with the value of `adopted` then.
+    newer: SortedMap<Arc<str>, u64>,
+}
+
+fn decode(record: &[u8]) -> io::Result<Vec<Entry>> {
+    let read = bincode::serde::decode_from_slice(record, bincode::config::standard());
+    read.map(|(entries, _)| entries).map_err(|error| {
+        io::Error::new(io::ErrorKind::InvalidData, format!("a record is unreadable: {error}"))
+    })
 }
 
 impl Pending {
-    /// The sum of these records of the journal.
+    /// The sum of the records of a journal. All keys that have taken effect are in `keys`.
     ///
     /// # Errors
     ///
     /// If a record cannot be decoded.
-    pub fn of(records: Vec<Vec<u8>>) -> std::io::Result<Self> {
+    pub fn of(journal: &mut Journal, replay: Replay) -> io::Result<Self> {
         let mut pending = Self::default();
-        for record in records {
-            let read = bincode::serde::decode_from_slice(&record, bincode::config::standard());
-            let (entries, _): (Vec<Entry>, _) = read.map_err(|error| {
-                let what = format!("a record is unreadable: {error}");
-                std::io::Error::new(std::io::ErrorKind::InvalidData, what)
-            })?;
-            entries.into_iter().for_each(|entry| pending.add(entry));
+        for place in &replay.records {
+            pending.add(decode(place.within(&replay.content))?, *place);
         }
+        drop(replay);
+        while pending.load_piece(journal)? {}
         Ok(pending)
     }
 
+    /// Whether the journal has pieces that are needed later.
     pub fn has_pieces(&self) -> bool {
         !self.pieces.is_empty()
     }
 
+    /// Whether a snapshot has pieces, and is not complete.
+    pub fn is_in_snapshot(&self) -> bool {
+        self.pieces.back().is_some_and(|piece| piece.snapshot == self.adopted)
+    }
+
+    fn has_adopted_pieces(&self) -> bool {
+        self.pieces.front().is_some_and(|piece| piece.snapshot < self.adopted)
+    }
+
+    /// Whether any key can be written to the database now.
+    pub fn has_keys(&self) -> bool {
+        !self.keys.is_empty() || self.has_adopted_pieces()
+    }
+
     /// Approximate bytes by which the database will grow at most.
     pub fn bytes(&self) -> u64 {
-        self.keys.bytes + self.pieces.bytes
+        self.keys.bytes + self.pieces.iter().map(|piece| piece.bytes).sum::<u64>()
     }
 
-    pub fn add(&mut self, entry: Entry) {
-        let head = &mut self.head;
-        match entry {
-            Entry::Named(name) => head.name = Some(name),
-            Entry::Write { dot, lamport } => {
-                head.context.add(&dot);
-                head.lamport = head.lamport.max(lamport);
+    /// Discards the pieces of a snapshot that is not complete.
+    pub fn abandon_snapshot(&mut self) {
+        self.pieces.retain(|piece| piece.snapshot < self.adopted);
+    }
+
+    /// Adds the entries of the record at this place.
+    pub fn add(&mut self, entries: Vec<Entry>, place: Place) {
+        for (index, entry) in entries.into_iter().enumerate() {
+            let head = &mut self.head;
+            match entry {
+                Entry::Named(name) => head.name = Some(name),
+                Entry::Write { dot, lamport } => {
+                    head.context.add(&dot);
+                    head.lamport = head.lamport.max(lamport);
+                }
+                Entry::Seal(seal) => {
+                    head.context.add(&seal.dot);
+                    head.lamport = head.lamport.max(seal.lamport);
+                    head.seals.push(seal);
+                }
+                Entry::Seen(seen, lamport) => {
+                    head.context.merge(&seen);
+                    head.lamport = head.lamport.max(lamport);
+                }
+                Entry::Undated { key, versions, ttls } => {
+                    let lifetimes = ttls.into_iter().map(|ttl| (ttl, None)).collect();
+                    self.set(KeyEntry { key, versions, lifetimes });
+                }
+                Entry::Key(key) => self.set(key),
+                Entry::Piece(keys) if keys.is_empty() => self.abandon_snapshot(),
+                Entry::Piece(keys) => {
+                    let kept = keys.iter().filter(|it| !it.versions.is_empty());
+                    let bytes = kept.map(|it| bytes_of(&it.key, &it.versions)).sum();
+                    self.pieces.push_back(Piece {
+                        place: (place, index),
+                        bytes,
+                        snapshot: self.adopted,
+                    });
+                }
+                Entry::Adopt => self.adopted += 1,
             }
-            Entry::Seal(seal) => {
-                head.context.add(&seal.dot);
-                head.lamport = head.lamport.max(seal.lamport);
-                head.seals.push(seal);
-            }
-            Entry::Seen(seen, lamport) => {
-                head.context.merge(&seen);
-                head.lamport = head.lamport.max(lamport);
-            }
-            Entry::Undated { key, versions, ttls } => {
-                let lifetimes = ttls.into_iter().map(|ttl| (ttl, None)).collect();
-                self.keys.set(KeyEntry { key, versions, lifetimes }.restored());
-            }
-            Entry::Key(key) => self.keys.set(key.restored()),
-            Entry::Piece(keys) if keys.is_empty() => self.pieces = Keys::default(),
-            Entry::Piece(keys) => keys.into_iter().for_each(|key| self.pieces.set(key.restored())),
-            Entry::Adopt => self.adopt(),
         }
     }
 
-    /// Lets the pieces take effect. The smaller set of keys is moved into the larger one.
-    fn adopt(&mut self) {
-        let mut pieces = std::mem::take(&mut self.pieces);
-        let count = |keys: &Keys| keys.written.len() + keys.deleted.len();
-        let is_larger = count(&pieces) > count(&self.keys);
-        if is_larger {
-            std::mem::swap(&mut self.keys, &mut pieces);
+    fn set(&mut self, entry: KeyEntry) {
+        if self.has_adopted_pieces() {
+            self.newer.insert(entry.key.clone(), self.adopted);
         }
-        while let Some(entry) = pieces.pop() {
-            if !is_larger || !self.keys.has(&entry.0) {
-                self.keys.set(entry);
-            }
+        self.keys.set(entry.restored());
+    }
+
+    /// Moves the next piece that has taken effect into `keys`. Returns false if there is none.
+    ///
+    /// # Errors
+    ///
+    /// If its record cannot be read.
+    pub fn load_piece(&mut self, journal: &mut Journal) -> io::Result<bool> {
+        let Some(piece) = self.has_adopted_pieces().then(|| self.pieces.pop_front()).flatten()
+        else {
+            return Ok(false);
+        };
+        let (place, index) = piece.place;
+        let Some(Entry::Piece(keys)) = decode(&journal.read_at(place)?)?.into_iter().nth(index)
+        else {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "a record has changed"));
+        };
+        let is_current =
+            |it: &KeyEntry| self.newer.get(&it.key).is_none_or(|at| *at <= piece.snapshot);
+        keys.into_iter().filter(is_current).for_each(|key| self.keys.set(key.restored()));
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::kv::store::StoreState;
+    use crate::proto::kv::value::Value;
+
+    fn entry(key: &str, number: u64) -> KeyEntry {
+        let value = Value::new(&number.into()).unwrap();
+        let (write, _) = StoreState::new("a".into()).put(Time::default(), key, value, None);
+        KeyEntry::new(key.into(), write.version().into_iter().collect(), 0)
+    }
+
+    #[test]
+    fn pieces_stay_in_the_journal_and_replace_only_earlier_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut journal, _) = Journal::open(&dir.path().join("journal"), None, 0).unwrap();
+        let piece = |keys: &[&str], number| {
+            Entry::Piece(keys.iter().map(|key| entry(key, number)).collect())
+        };
+        let mut pending = Pending::default();
+        for entries in [
+            vec![piece(&["a", "b", "c"], 1), Entry::Key(entry("a", 0))],
+            vec![Entry::Adopt, Entry::Key(entry("b", 2)), Entry::Key(entry("c", 2))],
+            vec![piece(&["d"], 9), piece(&[], 0), piece(&["c"], 3), Entry::Adopt, piece(&["a"], 9)],
+        ] {
+            let record =
+                bincode::serde::encode_to_vec(&entries, bincode::config::standard()).unwrap();
+            journal.append(&record).unwrap();
+            pending.add(entries, journal.last_place(record.len()));
+        }
+        assert!(!pending.keys.has("d") && pending.keys.len() == 3);
+        while pending.load_piece(&mut journal).unwrap() {}
+        let (mut journal, replay) = Journal::open(journal.path(), None, 0).unwrap();
+        for pending in [pending, Pending::of(&mut journal, replay).unwrap()] {
+            let values =
+                pending.keys.written().map(|(key, of)| format!("{key}={}", of[0].value.json()));
+            assert_eq!(values.collect::<Vec<_>>(), ["a=1", "b=2", "c=3"]);
+            assert!(pending.is_in_snapshot());
         }
     }
 }

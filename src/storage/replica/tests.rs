@@ -106,7 +106,7 @@ fn the_space_of_deleted_keys_is_freed_at_once_or_at_the_next_start() {
         let value = Value::new(&json!("x".repeat(1_000_000))).unwrap();
         let commit_one = |database: &redb::Database, changes: Vec<StoreChange>| {
             let mut pending = Pending::default();
-            pending::Entry::of(changes, 0).into_iter().for_each(|entry| pending.add(entry));
+            pending.add(pending::Entry::of(changes, 0), Default::default());
             let timeline = &database::read_meta(database).unwrap().timeline;
             let keys = pending.keys.take(usize::MAX, u64::MAX);
             let ending = database::Ending::Checkpoint { head: &pending.head, last: 0, timeline };

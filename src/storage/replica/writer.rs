@@ -130,8 +130,9 @@ impl ReplicaWriter {
         is_sparse: bool,
     ) -> io::Result<Self> {
         // The last run may have ended in the middle of a snapshot.
-        let preface = pending.has_pieces().then(|| Entry::Piece(Vec::new())).into_iter().collect();
-        pending.add(Entry::Piece(Vec::new()));
+        let preface =
+            pending.is_in_snapshot().then(|| Entry::Piece(Vec::new())).into_iter().collect();
+        pending.abandon_snapshot();
         let next_compaction = match volume.is_nearly_full() {
             true => Some(Compact::Always),
             false => is_sparse.then_some(Compact::IfSparse(u64::MAX)),
@@ -213,7 +214,7 @@ impl ReplicaWriter {
 
     /// How long to wait for the next batch.
     fn pause(&self) -> Duration {
-        if self.slices.is_some() && !(self.pending.keys.is_empty() && self.pending.has_pieces()) {
+        if self.slices.is_some() && (self.pending.has_keys() || !self.pending.has_pieces()) {
             Duration::ZERO
         } else if self.compaction.is_some() || self.volume.is_nearly_full() && self.has_deletes() {
             URGENT
@@ -268,9 +269,12 @@ impl ReplicaWriter {
             self.finish_compaction()?;
         }
         let keys = entries.iter().map(Entry::keys).sum();
-        entries.into_iter().for_each(|entry| self.pending.add(entry));
-        if is_stranded && !self.pending.has_pieces() {
+        let has_piece =
+            entries.iter().any(|it| matches!(it, Entry::Piece(keys) if !keys.is_empty()));
+        self.pending.add(entries, self.journal.last_place(record.len()));
+        if is_stranded && !has_piece && !self.pending.is_in_snapshot() {
             // The database may still have free pages.
+            while self.pending.load_piece(&mut self.journal)? {}
             self.slice(usize::MAX, u64::MAX)?;
         } else {
             appended?;
@@ -349,6 +353,9 @@ impl ReplicaWriter {
 
     /// Writes up to `count` keys and `bytes`, and ends the checkpoint if no more are pending.
     fn slice(&mut self, count: usize, bytes: u64) -> Result<(), redb::Error> {
+        if self.pending.keys.len() < count && self.pending.keys.bytes() < bytes {
+            self.pending.load_piece(&mut self.journal)?;
+        }
         let keys = self.pending.keys.take(count, bytes);
         self.deleted += keys.iter().filter(|(_, versions)| versions.is_empty()).count() as u64;
         let database = self.database.get()?;
@@ -402,10 +409,10 @@ impl ReplicaWriter {
         self.volume.release_for(0);
         self.database = OpenDatabase(Some(builder().open(&self.file)?));
         let meta = database::read_meta(self.database.get()?)?;
-        let (journal, replay) = Journal::open(self.journal.path(), meta.epoch, meta.known)?;
-        (self.journal, self.pending) = (journal, Pending::of(replay.records)?);
+        let (mut journal, replay) = Journal::open(self.journal.path(), meta.epoch, meta.known)?;
+        (self.pending, self.journal) = (Pending::of(&mut journal, replay)?, journal);
         if !self.preface.is_empty() {
-            self.pending.add(Entry::Piece(Vec::new()));
+            self.pending.abandon_snapshot();
         }
         self.volume.measure();
         let (usable, deleted) = (self.volume.usable(), self.pending.keys.deleted());
@@ -447,7 +454,7 @@ impl ReplicaWriter {
     /// Leaves a database that needs no journal, if there is room for that.
     fn close(&mut self) -> Result<(), redb::Error> {
         self.finish_compaction()?;
-        self.pending.add(Entry::Piece(Vec::new()));
+        self.pending.abandon_snapshot();
         self.has_own_epoch = true;
         let closed = self.checkpoint().and_then(|()| {
             self.change_epoch(None)?;
