@@ -13,8 +13,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::snapshot::{Merged, Snapshot};
-use super::store::{Entry, StoreState, WriteError};
-use super::table::{CHANGE, Garbage, MAX_STEP, Table};
+use super::store::{StoreState, WriteError};
+use super::table::{CHANGE, Garbage, MAX_STEP, SharedEntry, Table};
 use super::write::{Version, Write, size_of, sort_versions};
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name::Replica;
@@ -39,7 +39,7 @@ pub(super) struct Merge {
     theirs: VersionVector,
     standing: SortedMap<Replica, Runs>,
     /// The keys of the snapshot that are not merged yet.
-    news: VecDeque<Entry>,
+    news: VecDeque<SharedEntry>,
     /// Number of further keys that may lose a version. Each such key needs its own overwrite or
     /// delete that this replica has not seen. Without this bound, a malicious peer could wipe the
     /// store by claiming to have seen everything and hold nothing.
@@ -51,12 +51,16 @@ pub(super) struct Merge {
 }
 
 impl Merge {
-    /// Begins to merge a snapshot. Takes its versions only if it succeeds.
+    /// Begins to merge a snapshot. Takes its keys, which are in `news`, only if it succeeds.
     ///
     /// # Errors
     ///
     /// If its seals are inconsistent, or the merged version vector would be too large.
-    pub fn begin(store: &StoreState, snapshot: &mut Snapshot) -> Result<Self, WriteError> {
+    pub fn begin(
+        store: &StoreState,
+        mut snapshot: Snapshot,
+        news: &mut VecDeque<SharedEntry>,
+    ) -> Result<Self, WriteError> {
         let mut merged = store.fork();
         let seals = snapshot.seals.iter().filter(|seal| !store.has(&seal.dot));
         let seals: Vec<Arc<Write>> = seals.cloned().collect();
@@ -84,9 +88,9 @@ impl Merge {
             cursor: Cursor::default(),
             ours: store.context.clone(),
             theirs: snapshot.context.clone(),
-            may_lose: unseen(store, snapshot),
+            may_lose: unseen(store, &snapshot),
             standing: std::mem::take(&mut snapshot.standing).into_iter().collect(),
-            news: std::mem::take(&mut snapshot.versions).into(),
+            news: std::mem::take(news),
             seals,
             later: VecDeque::new(),
         })
@@ -128,7 +132,7 @@ impl Merge {
     /// Merges the next keys of both sides. Returns the work done, which is less than a step's only
     /// if no key is left.
     fn merge_keys(&mut self, changed: &mut Vec<Arc<str>>) -> Result<usize, WriteError> {
-        let StoreState { seals, table, context, .. } = &mut self.merged;
+        let StoreState { seals, table, .. } = &mut self.merged;
         let (ours, theirs) = (seals.view(&self.ours), seals.view(&self.theirs));
         let mut work = 0;
         while work < MAX_STEP {
@@ -145,7 +149,7 @@ impl Merge {
                 (None, Some(key)) => (key, &[][..]),
                 (None, None) => break,
             };
-            let mut news = news.unwrap_or_default();
+            let mut news: Arc<[Version]> = news.unwrap_or_default();
             let is_in_order = self.news.front().is_none_or(|(next, _)| key < next);
             let is_whole = |it: &Version| theirs.contains(&it.dot) && theirs.includes(&it.past);
             if !is_in_order || !news.iter().all(is_whole) {
@@ -163,11 +167,14 @@ impl Merge {
                 continue;
             }
             self.may_lose = self.may_lose.checked_sub(loses.into()).ok_or(WriteError::Metadata)?;
-            let survivors: Vec<Version> = held.iter().filter(survives).cloned().collect();
-            news.retain(|version| !ours.contains(&version.dot));
-            news.iter_mut().for_each(|version| version.intern(context));
-            news.extend(survivors);
-            sort_versions(&mut news);
+            // A new key keeps its memory, so that an empty replica does not need room for two stores.
+            if !held.is_empty() || news.len() > 1 {
+                let unseen = news.iter().filter(|version| !ours.contains(&version.dot));
+                let mut all: Vec<Version> =
+                    unseen.chain(held.iter().filter(survives)).cloned().collect();
+                sort_versions(&mut all);
+                news = all.into();
+            }
             work += CHANGE + size_of(key, &news) / BYTES_PER_VISIT;
             Arc::make_mut(table).set(key, news);
             changed.push(key.clone());
@@ -201,9 +208,9 @@ impl StoreState {
         if self.covers(&snapshot.context) {
             return Ok(Merged::default());
         }
-        let keys: SortedMap<_, _> = snapshot.versions.into_iter().collect();
-        snapshot.versions = keys.into_iter().collect();
-        let (mut merge, mut changed) = (Merge::begin(self, &mut snapshot)?, Vec::new());
+        let keys: SortedMap<_, _> = std::mem::take(&mut snapshot.versions).into_iter().collect();
+        let mut news = keys.into_iter().map(|(key, versions)| (key, versions.into())).collect();
+        let (mut merge, mut changed) = (Merge::begin(self, snapshot, &mut news)?, Vec::new());
         while !merge.step(&mut changed)? {}
         let mut seals = merge.finish(self, &mut Garbage::default());
         for write in self.apply_all_ready() {

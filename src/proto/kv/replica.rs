@@ -878,9 +878,9 @@ impl Replication {
                 self.timers.set(ReplicaTimer::FetchTimeout, turn.now + FETCH_TIMEOUT);
                 turn.send(conn, question);
             }
-            PartOutcome::Complete(snapshot) => {
+            PartOutcome::Complete(snapshot, entries) => {
                 self.timers.cancel(&ReplicaTimer::FetchTimeout);
-                return self.begin_merge(turn, snapshot, paths);
+                return self.begin_merge(turn, snapshot, entries, paths);
             }
         }
         Ok(())

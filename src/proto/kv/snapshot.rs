@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::message::FRAME;
 use super::seal::ENDED_BYTES;
 use super::store::{MAX_KEY, StoreState};
-use super::table::{Garbage, MAX_STEP, Table};
+use super::table::{Garbage, MAX_STEP, SharedEntry, Table};
 use super::write::{Version, Write};
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name::Replica;
@@ -132,7 +132,9 @@ struct SnapshotFetch {
     from: Conn,
     round: u64,
     parts: u64,
+    /// The parts so far. Their keys are in `entries`, in the form in which the store keeps them.
     snapshot: Snapshot,
+    entries: VecDeque<SharedEntry>,
     began: Time,
     /// The context of this replica when the transfer began.
     seen: VersionVector,
@@ -209,7 +211,7 @@ impl SnapshotTransfers {
     /// Gives up the snapshot being fetched.
     pub fn give_up(&mut self) {
         if let Some(fetching) = self.fetching.take() {
-            self.garbage.add_entries(fetching.snapshot.versions);
+            self.garbage.add_entries(fetching.entries);
         }
     }
 
@@ -295,8 +297,8 @@ pub(super) enum PartOutcome {
     Invalid(&'static str),
     /// The next part has to be requested with this message.
     More(StoreSync),
-    /// It was the last part, and this is the whole snapshot.
-    Complete(Snapshot),
+    /// It was the last part, and this is the whole snapshot, with its keys apart.
+    Complete(Snapshot, VecDeque<SharedEntry>),
 }
 
 impl SnapshotTransfers {
@@ -321,6 +323,7 @@ impl SnapshotTransfers {
             round,
             parts: 0,
             snapshot,
+            entries: VecDeque::new(),
             began: now,
             seen: seen.clone(),
             bytes: 0,
@@ -387,7 +390,10 @@ impl SnapshotTransfers {
         if let Some(reason) = fetching.check_part(&part, self.limit) {
             return PartOutcome::Invalid(reason);
         }
-        fetching.snapshot.context = part.context;
+        if number == 0 {
+            fetching.snapshot.context = part.context;
+            store.context().intern_all(&mut fetching.snapshot.context);
+        }
         fetching.snapshot.lamport = part.lamport;
         fetching.snapshot.seals.extend(part.seals);
         for (replica, runs) in part.standing {
@@ -397,14 +403,20 @@ impl SnapshotTransfers {
                 _ => fetching.snapshot.standing.push((replica, runs)),
             }
         }
-        for (key, versions) in part.versions {
-            push(&mut fetching.snapshot.versions, key, versions);
+        for (key, mut versions) in part.versions {
+            versions.iter_mut().for_each(|version| version.intern(&fetching.snapshot.context));
+            // The versions of one key may arrive in several parts.
+            if fetching.entries.back().is_some_and(|(last, _)| *last == key) {
+                let earlier = fetching.entries.pop_back();
+                versions.splice(..0, earlier.iter().flat_map(|(_, of)| of.iter().cloned()));
+            }
+            fetching.entries.push_back((key, versions.into()));
         }
         if more {
             return PartOutcome::More(StoreSync::SnapshotAsk { round: fetching.round, seen: None });
         }
         let whole = self.fetching.take();
-        whole.map_or(PartOutcome::Ignored, |fetching| PartOutcome::Complete(fetching.snapshot))
+        whole.map_or(PartOutcome::Ignored, |it| PartOutcome::Complete(it.snapshot, it.entries))
     }
 }
 

@@ -19,6 +19,9 @@ pub(super) const MAX_STEP: usize = 16_000;
 /// Work of changing or freeing one key, counted in keys visited.
 pub(super) const CHANGE: usize = 10;
 
+/// A key with its versions, as a table keeps them.
+pub(super) type SharedEntry = (Arc<str>, Arc<[Version]>);
+
 /// The keys of the values that expire, by deadline and number of the write.
 pub(super) type Deadlines = CowMap<(Time, u64), Arc<str>>;
 
@@ -67,8 +70,11 @@ impl Table {
     }
 
     /// Replaces the versions of a key. Without versions, the key is removed.
-    pub fn set(&mut self, key: &Arc<str>, versions: Vec<Version>) {
-        let versions = (!versions.is_empty()).then(|| Arc::<[Version]>::from(versions));
+    pub fn set(&mut self, key: &Arc<str>, versions: impl Into<Arc<[Version]>>) {
+        self.set_shared(key, Some(versions.into()).filter(|versions| !versions.is_empty()));
+    }
+
+    fn set_shared(&mut self, key: &Arc<str>, versions: Option<Arc<[Version]>>) {
         let before = match &versions {
             Some(versions) => self.versions.insert(key.clone(), versions.clone()),
             None => self.versions.remove(key),
@@ -162,7 +168,7 @@ impl ExactSizeIterator for Iter<'_> {}
 #[derive(Debug, Default)]
 pub(super) struct Garbage {
     tables: Vec<Table>,
-    entries: Vec<VecDeque<(Arc<str>, Vec<Version>)>>,
+    entries: Vec<VecDeque<SharedEntry>>,
 }
 
 impl Garbage {
@@ -171,8 +177,8 @@ impl Garbage {
         self.tables.extend(Arc::into_inner(table));
     }
 
-    pub fn add_entries(&mut self, entries: impl Into<VecDeque<(Arc<str>, Vec<Version>)>>) {
-        self.entries.extend(Some(entries.into()).filter(|entries| !entries.is_empty()));
+    pub fn add_entries(&mut self, entries: VecDeque<SharedEntry>) {
+        self.entries.extend(Some(entries).filter(|entries| !entries.is_empty()));
     }
 
     pub fn is_empty(&self) -> bool {

@@ -17,7 +17,7 @@ use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::merge::Merge;
 use crate::proto::kv::request::StoreChange;
-use crate::proto::kv::table::{MAX_STEP, Table};
+use crate::proto::kv::table::{MAX_STEP, SharedEntry, Table};
 
 /// Time without a new snapshot after one did not fit on the disk.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(10);
@@ -123,12 +123,13 @@ impl Replication {
     pub(super) fn begin_merge(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        mut snapshot: Snapshot,
+        snapshot: Snapshot,
+        mut entries: VecDeque<SharedEntry>,
         paths: &Paths,
     ) -> Result<(), Breach> {
         let replicas = snapshot.context.len();
-        let merge = Merge::begin(&self.store, &mut snapshot);
-        self.transfers.garbage.add_entries(snapshot.versions);
+        let merge = Merge::begin(&self.store, snapshot, &mut entries);
+        self.transfers.garbage.add_entries(entries);
         let merge = match merge {
             Ok(merge) => merge,
             Err(error) => return refuse(turn, replicas, &error),
