@@ -191,6 +191,12 @@ impl Refused {
         matches!(self, Refused::Version | Refused::Network | Refused::SeedList)
     }
 
+    /// Whether the called process may have the data of this network, and the two cannot talk until an
+    /// operator has corrected a key or a version.
+    pub(crate) const fn needs_operator(self) -> bool {
+        matches!(self, Refused::Version | Refused::Plain | Refused::Encrypted | Refused::WrongKey)
+    }
+
     /// The reason in words, for the log.
     pub const fn words(self) -> &'static str {
         match self {

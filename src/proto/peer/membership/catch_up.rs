@@ -11,8 +11,9 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
-use crate::proto::machine::Conn;
+use crate::proto::machine::{Conn, OpenError};
 use crate::proto::membership::registry::Registry;
+use crate::proto::message::Refused;
 
 /// Time for which an empty peer waits to be found before it founds a network. It is no longer than
 /// a request waits by default. A peer that is linked with one of its contacts waits half as long,
@@ -48,6 +49,8 @@ pub struct CatchUp {
     untried: SortedSet<Addr>,
     /// By link: the writes that a neighbour had when it reported that it has caught up.
     ahead: SortedMap<Conn, VersionVector>,
+    /// Contacts that run, and refuse this peer because of its key or version.
+    refusals: SortedMap<Addr, Refused>,
     is_done: bool,
     started: Time,
     /// Whether the store was empty at the start. The peer may have lost its disk.
@@ -87,6 +90,20 @@ impl CatchUp {
     /// Notes that a contact has answered, or cannot have data.
     pub fn mark_tried(&mut self, contact: &Addr) {
         self.untried.remove(contact);
+    }
+
+    /// Notes how a dial of a contact has ended. `error` is None if it has succeeded.
+    pub fn note_refusal(&mut self, contact: Addr, error: Option<&OpenError>) {
+        match error {
+            Some(OpenError::Refused(it)) if it.reason.needs_operator() && !self.is_done => {
+                self.refusals.insert(contact, it.reason);
+            }
+            _ => _ = self.refusals.remove(&contact),
+        }
+    }
+
+    pub fn refusal(&self) -> Option<(Addr, Refused)> {
+        self.refusals.iter().next().map(|(contact, reason)| (*contact, *reason))
     }
 
     /// Whether this peer has just started, and the answer of a contact is due.
@@ -140,7 +157,8 @@ impl CatchUp {
         store: &StoreState,
         around: Surroundings,
     ) -> Progress {
-        let are_tried = self.untried.is_empty() && around.are_names_tried;
+        let are_tried =
+            self.untried.is_empty() && self.refusals.is_empty() && around.are_names_tried;
         let is_first = self.waits_for_nobody(me, members) && are_tried;
         if is_first && let Some(until) = self.looks_until(now, around) {
             return Progress::LooksUntil(until);
@@ -151,6 +169,7 @@ impl CatchUp {
         self.is_done = true;
         self.ahead.clear();
         self.untried.clear();
+        self.refusals.clear();
         Progress::CaughtUp
     }
 

@@ -140,6 +140,11 @@ impl Seedless {
         self.catch_up.is_done()
     }
 
+    /// A contact that may have the data which this replica waits for, and its reason to refuse this peer.
+    pub fn refusing_contact(&self) -> Option<(Addr, Refused)> {
+        self.catch_up.refusal()
+    }
+
     /// Whether this peer has the member list of its network.
     pub fn has_list(&self) -> bool {
         self.catch_up.has_list()
@@ -525,6 +530,7 @@ impl Seedless {
     /// Notes that a peer has accepted a connection.
     pub fn reached(&mut self, cx: &mut Context, &Welcome { from, incarnation, .. }: &Welcome) {
         self.strangers.forget(&from);
+        self.catch_up.note_refusal(from, None);
         if cx.members.alive(&from).is_some_and(|record| record.incarnation == incarnation) {
             cx.lineage.end_invitation(from, incarnation);
         }
@@ -635,14 +641,16 @@ impl Seedless {
 
     /// Notes that no link to a contact could be opened. If nothing listens there, or the process
     /// belongs to another network, this replica need not wait for it. But a contact that is slow,
-    /// has no free link or runs another version may have data. If this replica then founded a
+    /// has no free link, or has another version or key may have data. If this replica then founded a
     /// network, it would seem ready, and an operator might stop the old replicas.
     pub fn contact_failed(&mut self, cx: &mut Context, peer: Addr, error: &OpenError) {
+        self.catch_up.note_refusal(peer, Some(error));
         let may_have_data = match error {
             OpenError::Unreachable | OpenError::Garbage => false,
             OpenError::TimedOut | OpenError::Local | OpenError::Unresolved => true,
             OpenError::Refused(refusal) => {
-                matches!(refusal.reason, Refused::AlreadyLinked | Refused::Full | Refused::Version)
+                matches!(refusal.reason, Refused::AlreadyLinked | Refused::Full)
+                    || refusal.reason.needs_operator()
             }
         };
         if !may_have_data {
@@ -672,6 +680,7 @@ impl Seedless {
 
     /// Handles the result of probing a host name.
     pub fn name_answered(&mut self, cx: &mut Context, name: Addr, result: OpenResult) {
+        self.catch_up.note_refusal(name, result.as_ref().err());
         match result {
             Ok(welcome) if welcome.from.is_for_peers() => self.name_found(cx, name, &welcome),
             Ok(_) => {}
@@ -717,8 +726,8 @@ impl Seedless {
             OpenError::Refused(refusal) if refusal.reason == Refused::Myself => {
                 return self.names.remove(&name);
             }
-            // A peer of another version runs there, and may have data.
-            OpenError::Refused(refusal) if refusal.reason == Refused::Version => {
+            // A peer with another version or key runs there, and may have data.
+            OpenError::Refused(refusal) if refusal.reason.needs_operator() => {
                 self.names.wait_longer(cx.now());
             }
             // A peer may run there.
@@ -729,6 +738,7 @@ impl Seedless {
         }
         let severity = match error {
             OpenError::Unresolved => Severity::Warn,
+            OpenError::Refused(refusal) if refusal.reason.needs_operator() => Severity::Warn,
             _ => Severity::Info,
         };
         cx.log_reason(severity, "named peer not found", "name", name, error.to_string());
@@ -770,6 +780,7 @@ impl Seedless {
         let record = record_now(cx, known.incarnation, Status::Left);
         self.contacts.remove(&peer);
         self.names.removed(&peer);
+        self.catch_up.note_refusal(peer, None);
         cx.lineage.forget(&peer);
         cx.members.edit().merge(peer, record.clone());
         if peer == cx.me() {
@@ -805,7 +816,11 @@ impl Seedless {
             return true;
         }
         let runs = |(peer, record): (&Addr, &Record)| *peer != cx.me() && record.incarnation > 0;
-        let has_others = || !cx.neighbours.is_empty() || cx.members.members().any(runs);
+        let has_others = || {
+            !cx.neighbours.is_empty()
+                || cx.members.members().any(runs)
+                || self.catch_up.refusal().is_some()
+        };
         self.catch_up.was_empty()
             && !self.catch_up.is_done()
             && self.absence.is_none()

@@ -694,7 +694,7 @@ impl Overlay {
 /// Logs a member that cannot be linked until one of the two peers is upgraded or reconfigured.
 /// Nothing else would show the cause.
 fn log_foreign(cx: &mut Context, peer: Addr, reason: Refused) {
-    if reason.is_of_a_stranger() {
+    if reason.is_of_a_stranger() || reason.needs_operator() {
         cx.log_reason(
             Severity::Warn,
             "peer refused the link",
