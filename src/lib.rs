@@ -163,7 +163,9 @@ pub use self::{
     proto::kv::value::{Cid, Value, ValueError},
     proto::kv::write::{Edit, Edited, Version},
     proto::machine::claims::{ClaimError, ClaimRequest},
-    proto::machine::commands::{ConfiguredSeeds, Delivery, MemberEvent, PublishError, TopicError},
+    proto::machine::commands::{
+        ConfiguredSeeds, Delivery, LeaveReport, MemberEvent, PublishError, TopicError,
+    },
     proto::machine::config::{
         BroadcastConfig, DetectionConfig, InvalidConfig, Membership, Overlay, PeerConfig,
         SeedConfig, StoreConfig, SyncConfig, TopologyConfig,
@@ -171,6 +173,7 @@ pub use self::{
     proto::machine::event::{Event, Field, Named, Severity},
     proto::machine::network::Network,
     proto::machine::operator::{Arrival, Holding, OperatorCommand, OperatorReply, Topic},
+    proto::machine::readiness::Readiness,
     proto::membership::change::{BootstrapStage, CastVote, Change, ChangeKind, Decision},
     proto::membership::registry::{Facts, Record, SeedIndices, Status},
     proto::membership::tags::TagMap,

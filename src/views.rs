@@ -15,7 +15,7 @@ use crate::proto::membership::registry::{Record, Status};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::id::MessageId;
 use crate::proto::message::topic::topic_of;
-use crate::proto::peer::PeerMachine;
+use crate::proto::peer::{PeerMachine, Readiness};
 use crate::proto::seed::{Held, SeedMachine};
 
 /// A current or former member.
@@ -226,6 +226,6 @@ pub fn votes(machine: &SeedMachine) -> VotesView {
 /// Returns the number of connected seeds, this one included, the number of all seeds, and whether
 /// the seed is ready: it is connected to a quorum, and has the members.
 pub fn seed_readiness(machine: &SeedMachine) -> (usize, usize, bool) {
-    let is_ready = machine.has_quorum() && machine.is_voting();
-    (machine.seeds_reachable(), machine.seeds_configured(), is_ready)
+    let Readiness { ready, seeds_reachable, of, .. } = machine.readiness();
+    (seeds_reachable, of, ready)
 }

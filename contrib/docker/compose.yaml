@@ -40,6 +40,8 @@ services:
     volumes: ["seed3:/data"]
   # Each peer has an unnamed volume. It outlasts a restart and a new image, but not `docker compose down`.
   peer:
+    # A peer that stops hands its data over for up to --drain-timeout, and then leaves.
+    stop_grace_period: 40s
     <<: *node
     command: [peer, 0.0.0.0, "6000", /config.txt, --gossip-count, "0"]
     scale: 3

@@ -8,7 +8,6 @@ use tokio::time::{Instant, sleep};
 use crate::os::{notify, watchdog_period};
 use crate::proto::peer::PeerMachine;
 use crate::proto::seed::SeedMachine;
-use crate::views;
 
 /// Interval for polling a node that has not been ready yet. No single event signals readiness.
 const STARTING_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,13 +26,13 @@ pub(super) fn of_peer(machine: &PeerMachine) -> Readiness {
 }
 
 pub(super) fn of_seed(machine: &SeedMachine) -> Readiness {
-    let (reachable, of, ready) = views::seed_readiness(machine);
-    let lack = match ready {
-        true => "",
-        false if reachable > of / 2 => "; fetching the members",
-        false => "; no quorum",
+    let state = machine.readiness();
+    let lack = match state.ready {
+        true => String::new(),
+        false if machine.has_quorum() => format!("; {}", state.reason),
+        false => format!("; no quorum: {}", state.reason),
     };
-    (ready, format!("connected to {reachable} of {of} seeds{lack}"))
+    (state.ready, format!("connected to {} of {} seeds{lack}", state.seeds_reachable, state.of))
 }
 
 /// Reports each change until `read` returns `None`. The watchdog is pinged only when `read` has

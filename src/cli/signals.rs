@@ -25,9 +25,6 @@ use crate::task;
 /// both a process and its group, and the duplicate would abort the graceful leave.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
 
-/// Longest time that a node may take to stop.
-const STOP_LIMIT: Duration = Duration::from_secs(2);
-
 /// The request that a signal makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SignalRequest {
@@ -192,11 +189,10 @@ impl Signals {
         // A terminal that closes now is no second request to stop.
         self.terminal = Terminal::default();
         let told = tokio::time::Instant::now();
-        let stop = tokio::time::timeout(STOP_LIMIT, stop);
         tokio::pin!(stop);
         loop {
             tokio::select! {
-                ended = &mut stop => return ended.unwrap_or(Ok(())).map_err(ExitReason::running),
+                ended = &mut stop => return ended.map_err(ExitReason::running),
                 () = self.stop_requested(log, voice) => {
                     if told.elapsed() >= SAME_SIGNAL {
                         return Err(ExitReason::SecondSignal);

@@ -53,6 +53,7 @@ impl From<PeerCommand> for ToPeerMachine {
                     (RequestId(token), version_10::read_request(payload));
                 CallCommand::Call { request, to, kind, payload, limit: REPLY_TIMEOUT }.into()
             }
+            PeerCommand::Leave => Self::Leave { posted: 0 },
             PeerCommand::TakeCalls => CallCommand::Serve.into(),
             PeerCommand::Reply { to, payload } => CallCommand::Reply { to, payload }.into(),
             command => Self::Base(command),

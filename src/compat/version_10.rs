@@ -65,7 +65,10 @@ pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
             Detection::SuspectNotice { peer, incarnation }.into()
         }
         Envelope::Call(call) => write_call(call.clone()).into(),
-        Envelope::Inquiry(_) | Envelope::EarlierRun { .. } | Envelope::Custody(_) | Envelope::DiskStalled(_) => return None,
+        Envelope::Inquiry(_)
+        | Envelope::EarlierRun { .. }
+        | Envelope::Custody(_)
+        | Envelope::DiskStalled(_) => return None,
     }))
 }
 

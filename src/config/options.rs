@@ -43,6 +43,11 @@ pub struct SeedOptions {
 pub struct PeerOptions {
     #[command(flatten)]
     pub(crate) args: PeerArgs,
+
+    /// Longest time for which a peer that stops passes its writes and messages to other members
+    #[arg(long, env = "RUMORMILL_DRAIN_TIMEOUT", value_name = "DUR", default_value = "25s", value_parser = super::values::wait)]
+    pub(crate) drain_timeout: Duration,
+
     #[command(flatten)]
     pub(crate) node: NodeOptions,
 }
@@ -57,7 +62,7 @@ impl SeedOptions {
 impl PeerOptions {
     /// Returns the peer's settings. If its address has to be looked up, the caller replaces and checks `me`.
     pub(crate) fn resolve(&self) -> Result<PeerConfig, ArgsError> {
-        self.args.resolve_with(&self.node.advertise)
+        Ok(self.args.resolve_with(&self.node.advertise)?.drain_timeout(self.drain_timeout))
     }
 }
 

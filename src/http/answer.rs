@@ -23,6 +23,7 @@ use crate::node::{Handle, Hosted, Stopped};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::ETag;
+use crate::proto::peer::Readiness;
 
 /// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
 pub const MAX_BODY: usize = 1 << 20;
@@ -76,14 +77,14 @@ pub async fn fingerprints<M: Hosted>(State(node): State<Handle<M>>) -> Response 
 }
 
 /// Answers whether a node is ready, and why.
-pub fn readiness(ready: bool, reason: &str, seeds_reachable: usize, of: usize) -> Response {
+pub fn readiness(Readiness { ready, reason, seeds_reachable, of }: &Readiness) -> Response {
     let body = serde_json::json!({
         "ready": ready,
         "reason": reason,
         "seeds_reachable": seeds_reachable,
         "of": of,
     });
-    json_of(if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &body)
+    json_of(if *ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &body)
 }
 
 /// An error of the API.
@@ -283,6 +284,19 @@ pub fn parameters_of(uri: &Uri) -> Result<SortedMap<String, String>, ApiError> {
         parameters.insert(name, value);
     }
     Ok(parameters)
+}
+
+/// Removes a time from a query.
+///
+/// # Errors
+///
+/// If it is no time with a unit.
+pub fn time_of(
+    parameters: &mut SortedMap<String, String>,
+    name: &str,
+) -> Result<Option<Duration>, ApiError> {
+    let time = parameters.remove(name).map(|text| crate::json::parse_duration(&text));
+    time.transpose().map_err(|error| bad(format!("{name} is a time such as 30s: {error}")))
 }
 
 /// Removes a boolean parameter from a query. The default is false.

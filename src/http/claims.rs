@@ -13,11 +13,12 @@ use axum::{Extension, Router};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::answer::{ApiError, Served, as_documented, bad, flag_of, ok, parameters_of, path_of};
+use super::answer::{
+    ApiError, Served, as_documented, bad, flag_of, ok, parameters_of, path_of, time_of,
+};
 use super::client_reader::{ClientReader, closed};
 use super::event_stream::{EventSender, Followers, SLOW, open_stream};
 use super::routing::{delete, get, put};
-use crate::json::parse_duration;
 use crate::node::{Claim, PeerHandle};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::claims::{ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE};
@@ -64,11 +65,6 @@ impl From<ClaimError> for ApiError {
             _ => failure,
         }
     }
-}
-
-fn time_of(parameters: &mut Parameters, name: &str) -> Result<Option<Duration>, ApiError> {
-    let time = parameters.remove(name).map(|text| parse_duration(&text));
-    time.transpose().map_err(|error| bad(format!("{name} is a time such as 30s: {error}")))
 }
 
 fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {

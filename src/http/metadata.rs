@@ -195,9 +195,12 @@ impl From<StoreError> for ApiError {
             | StoreError::Step
             | StoreError::TooManyEdits
             | StoreError::SameKey => StatusCode::BAD_REQUEST,
-            StoreError::Behind | StoreError::Joining | StoreError::Stopped => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
+            StoreError::Behind
+            | StoreError::Joining
+            | StoreError::Stopped
+            | StoreError::NoReplica
+            | StoreError::DiskStalled => StatusCode::SERVICE_UNAVAILABLE,
+            StoreError::FewCopies { .. } => StatusCode::GATEWAY_TIMEOUT,
             StoreError::OneOf { key, error } => {
                 return Self::from(StoreError::clone(error)).with("key", &**key);
             }
@@ -205,6 +208,7 @@ impl From<StoreError> for ApiError {
         let failure = ApiError::new(status, error.to_string());
         match error {
             StoreError::NotFound(seen) => failure.with(METADATA, seen.to_json()),
+            StoreError::FewCopies { copies, seen, .. } => failure.with("copies", copies).with(METADATA, seen.to_json()),
             StoreError::Changed { versions, seen } if versions.is_empty() => {
                 failure.with(METADATA, seen.to_json())
             }

@@ -62,8 +62,7 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
 }
 
 async fn ready(State(peer): State<PeerHandle>) -> Served {
-    let state = peer.look(PeerMachine::readiness).await?;
-    Ok(readiness(state.ready, &state.reason, state.seeds_reachable, state.of))
+    Ok(readiness(&peer.readiness().await?))
 }
 
 async fn measure(State(peer): State<PeerHandle>) -> Served {

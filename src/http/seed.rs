@@ -47,13 +47,7 @@ pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
 }
 
 async fn ready(State(seed): State<SeedHandle>) -> Served {
-    let (reachable, of, ready) = seed.look(views::seed_readiness).await?;
-    let reason = match ready {
-        true => "connected to a quorum of seeds",
-        false if reachable > of / 2 => "connected to a quorum of seeds; fetching the members",
-        false => "not connected to a quorum of seeds",
-    };
-    Ok(readiness(ready, reason, reachable, of))
+    Ok(readiness(&seed.readiness().await?))
 }
 
 async fn measure(State(seed): State<SeedHandle>) -> Served {

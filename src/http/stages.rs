@@ -16,6 +16,7 @@ use super::answer::{ApiError, OverLimit, health, readiness};
 use super::auth::Gate;
 use super::checked_routes::CheckedRoutes;
 use super::routing::{fallback, get};
+use crate::proto::peer::Readiness;
 
 /// Longest time for which a request is held while the data is loaded. Most starts are shorter, and their
 /// clients then see no error.
@@ -100,7 +101,12 @@ fn starting(gate: &Gate, seeds: usize, why: &str) -> Arc<CheckedRoutes> {
     let why = why.to_owned();
     let routes = Router::new()
         .route("/health", get(health))
-        .route("/ready", get(move || async move { readiness(false, &why, 0, seeds) }))
+        .route(
+            "/ready",
+            get(move || async move {
+                readiness(&Readiness { ready: false, reason: why, seeds_reachable: 0, of: seeds })
+            }),
+        )
         .route("/", refuse.clone())
         .route("/{*path}", refuse);
     // There is no node yet that could count what a limit keeps out.

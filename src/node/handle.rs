@@ -6,10 +6,8 @@
 use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::timeout;
 
 #[cfg(feature = "durable")]
 use super::host::DiskWriter;
@@ -344,20 +342,7 @@ impl<M: Hosted> Node<M> {
 
     /// Sends the stop command, and waits until the node has ended. Returns the reason if it has failed.
     pub(crate) async fn end(mut self) -> Result<(), String> {
-        self.request_end().await
-    }
-
-    /// Like [`Node::end`], but aborts the node once `limit` has passed.
-    pub(super) async fn end_within(mut self, limit: Duration) -> Result<(), String> {
-        if let Ok(outcome) = timeout(limit, self.request_end()).await {
-            return outcome;
-        }
-        self.task.abort();
-        self.ended().await.or_else(|reason| if reason == ENDED { Ok(()) } else { Err(reason) })
-    }
-
-    async fn request_end(&mut self) -> Result<(), String> {
-        let stop = Box::new(|_: &mut M::Waiters| Some(M::stop()));
+        let stop = Box::new(|waiting: &mut M::Waiters| Some(M::stop(waiting)));
         let _ = self.handle.inbox.send(Inbound::Ask(stop)).await;
         self.ended().await
     }

@@ -52,6 +52,9 @@ const DEFERRED_RETRY: Duration = Duration::from_millis(10);
 /// Minimum change of the wall clock that is reported to the machine, in microseconds. Gradual NTP
 /// adjustments between two turns are smaller.
 const CLOCK_STEP: u64 = 10_000;
+/// Time without a confirmed change after which a disk counts as stalled. A busy disk answers well within
+/// it, and clients commonly wait twice as long.
+pub(crate) const DISK_STALL: Duration = Duration::from_secs(5);
 /// Maximum time for sending the last messages to all connections once the machine has stopped.
 const FAREWELL_TIME: Duration = Duration::from_millis(300);
 
@@ -120,6 +123,9 @@ pub(super) struct Host<M: Hosted> {
     /// The last batch that was given to the writer, and the last one that is known to be on disk.
     submitted: u64,
     durable: u64,
+    /// The time at which the disk counts as stalled, while a batch waits for it.
+    stalls_at: Option<Time>,
+    is_stalled: bool,
     /// `Ok` once the machine has stopped, or `Err` with the reason after a fatal failure.
     ended: Option<Result<(), String>>,
 }
@@ -153,6 +159,8 @@ impl<M: Hosted> Host<M> {
             unwritten: Vec::new(),
             submitted: 0,
             durable: 0,
+            stalls_at: None,
+            is_stalled: false,
             ended: None,
         };
         (host, sender)
@@ -177,7 +185,7 @@ impl<M: Hosted> Host<M> {
         let mut was_busy = false;
         while self.ended.is_none() {
             let retry = M::has_deferred(&self.waiters).then(|| now + DEFERRED_RETRY);
-            let wake = self.machine.wake_at().into_iter().chain(retry).min();
+            let wake = self.machine.wake_at().into_iter().chain(retry).chain(self.stalls_at).min();
             if let Some(at) = wake
                 && (at < alarm || alarm <= now || at > alarm + ALARM_SLACK)
             {
@@ -237,9 +245,10 @@ impl<M: Hosted> Host<M> {
     async fn end(mut self) -> Result<(), String> {
         self.listener.abort();
         self.conns.close_all(&mut self.log);
-        M::on_end(&mut self.waiters, &mut self.log);
         self.log.flush();
-        if self.finish_writing().await {
+        // A disk that has stalled would hold up the stop for good. The journal has all confirmed changes.
+        let limit = if self.is_stalled { Duration::ZERO } else { DISK_STALL };
+        if timeout(limit, self.finish_writing()).await == Ok(true) {
             // Callers may still wait for a write that was on its way to the disk. They get their
             // answers now.
             self.on_inbound(self.clock.now(), Inbound::Durable(self.submitted));
@@ -284,10 +293,26 @@ impl<M: Hosted> Host<M> {
             self.handle_deferred(now);
         }
         self.handle_deferred(now);
+        self.watch_disk(now);
         if self.machine.wake_at().is_some_and(|at| at <= now) {
             self.handle(now, Input::Tick);
         }
         self.log.flush();
+    }
+
+    /// Reports a disk that has not confirmed a batch in time.
+    fn watch_disk(&mut self, now: Time) {
+        let Some(due) = self.stalls_at.take_if(|at| *at <= now) else { return };
+        if now.since(due) > DISK_STALL / 5 {
+            // This process has not run meanwhile, so its writer has not either.
+            self.stalls_at = Some(now + DISK_STALL / 5);
+        } else {
+            self.is_stalled = true;
+            let reason =
+                format!("no write has ended for {DISK_STALL:?}; check the volume of --data-dir");
+            self.note(Severity::Warn, "disk stalled", &reason);
+            self.handle(now, Input::DiskStalled(true));
+        }
     }
 
     fn handle_deferred(&mut self, now: Time) {
@@ -335,6 +360,12 @@ impl<M: Hosted> Host<M> {
                 let _ = answer.send(self.conns.waiting());
             }
             Inbound::Durable(last) => {
+                self.stalls_at = (last < self.submitted).then(|| now + DISK_STALL);
+                if std::mem::take(&mut self.is_stalled) {
+                    let (what, keys) = ("disk answers again", Vec::new());
+                    self.log.push(Event::Note { severity: Severity::Info, what, keys });
+                    self.handle(now, Input::DiskStalled(false));
+                }
                 for batch in self.durable + 1..=last {
                     self.handle(now, Input::Persisted { batch });
                 }
@@ -426,8 +457,11 @@ impl<M: Hosted> Host<M> {
 
     /// Submits all pending changes to the writer as one group. Submitting a turn's first change
     /// immediately would double the number of commits.
-    fn write_changes(&mut self) {
+    fn write_changes(&mut self, now: Time) {
         if let (Some(writer), Some((last, _))) = (&self.writer, self.unwritten.last()) {
+            if self.submitted == self.durable {
+                self.stalls_at = Some(now + DISK_STALL);
+            }
             self.submitted = *last;
             writer.write(std::mem::take(&mut self.unwritten));
         }
@@ -436,7 +470,7 @@ impl<M: Hosted> Host<M> {
     /// Ends a turn: passes the changes to the disk, and writes the queues of all connections that
     /// have new bytes.
     fn flush(&mut self, now: Time) {
-        self.write_changes();
+        self.write_changes(now);
         self.log.flush();
         while let Some((conn, flushed)) = self.conns.flush_next() {
             match flushed {
@@ -454,7 +488,7 @@ impl<M: Hosted> Host<M> {
             // process.
             self.log.flush();
         }
-        self.write_changes();
+        self.write_changes(now);
     }
 
     /// Ends a connection that was lost, and logs the reason, if there is one.

@@ -63,13 +63,10 @@ pub trait Hosted: StateMachine<Command: Send, Reply: Send, Change: Send> + Send 
     type Waiters: Default + Send + 'static;
 
     /// The command that ends the machine.
-    fn stop() -> Self::Command;
+    fn stop(waiting: &mut Self::Waiters) -> Self::Command;
 
     /// The command for a CONFIG that was read again.
     fn configure(read: ConfiguredSeeds) -> Self::Command;
-
-    /// Logs what was accepted and is given up, because the machine has stopped.
-    fn on_end(_waiting: &mut Self::Waiters, _log: &mut HostLog) {}
 
     /// Whether commands wait until the machine has room for them.
     fn has_deferred(_waiting: &Self::Waiters) -> bool {

@@ -1,23 +1,21 @@
 //! Starts a peer in a program, and lets it leave.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 #[cfg(feature = "durable")]
 use super::handle::StartError;
-use super::handle::{Handle, Node};
+use super::handle::{Handle, Node, Stopped};
+use super::inbox::Hosted;
 #[cfg(feature = "durable")]
 use super::kept_lineage::keep_lineage;
 #[cfg(feature = "durable")]
 use super::kept_neighbours::keep_neighbours;
 use super::listener::Port;
+use crate::proto::machine::commands::LeaveReport;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
 use crate::proto::peer::PeerMachine;
 #[cfg(feature = "durable")]
 use crate::storage::{LineageFile, NeighboursFile, OpenReplica, TagsFile};
-
-/// Maximum time that leaving takes (docs/CONTRACT.md).
-const LEAVE_LIMIT: Duration = Duration::from_secs(2);
 
 /// A running peer.
 ///
@@ -130,14 +128,49 @@ impl Peer {
         Ok(peer)
     }
 
-    /// Leaves the network and stops. This takes at most 2 s, even if the leave announcement has not
-    /// reached all neighbours. Afterwards the port is free.
+    /// Passes this peer's writes and messages to a member that stays, leaves the network, and stops.
+    /// Afterwards the port is free.
+    ///
+    /// With nothing to pass on, or nobody to take it, this takes up to 2 s. Otherwise it goes on while the
+    /// transfer makes progress, up to [`PeerConfig::drain_timeout`]. The log warns of data that is left.
     pub async fn leave(self) {
-        let _ = self.leave_checked().await;
+        let _ = self.leave_with_report().await;
+    }
+
+    /// As [`Peer::leave`], and returns how much was not passed on.
+    ///
+    /// ```
+    #[doc = include_str!("../example_setup.txt")]
+    /// let other = start_peer().await?;
+    /// other.store().put("colour", rumormill::Value::new(&"blue".into())?, None).await?;
+    /// assert!(other.leave_with_report().await?.is_complete());
+    /// assert!(peer.store().find("colour", None).await?.is_some());
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// If the peer has failed before the end of the hand-over. The log has the reason.
+    pub async fn leave_with_report(mut self) -> Result<LeaveReport, Stopped> {
+        let report = self.hand_over().await;
+        let _ = self.ended().await;
+        report
     }
 
     /// As [`Peer::leave`]. The error is that of a disk that has failed meanwhile, and is in the log too.
-    pub(crate) async fn leave_checked(self) -> Result<(), String> {
-        self.end_within(LEAVE_LIMIT).await
+    #[cfg(feature = "programs")]
+    pub(crate) async fn leave_checked(mut self) -> Result<(), String> {
+        let _ = self.hand_over().await;
+        self.ended().await
+    }
+
+    async fn hand_over(&self) -> Result<LeaveReport, Stopped> {
+        self.handle.post_room.close();
+        self.handle
+            .ask(|waiting, left| {
+                waiting.left = Some(left);
+                Some(PeerMachine::stop(waiting))
+            })
+            .await
     }
 }

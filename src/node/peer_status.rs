@@ -10,7 +10,7 @@ use crate::proto::machine::commands::PeerCommand;
 use crate::proto::machine::config::{InvalidConfig, check_tags};
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
 use crate::proto::membership::tags::TagMap;
-use crate::proto::peer::PeerMachine;
+use crate::proto::peer::{PeerMachine, Readiness};
 
 /// Initial and maximum interval for polling a peer's readiness.
 const READY_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
@@ -50,7 +50,7 @@ also_on_node!(
     impl PeerHandle {
         /// Waits until the peer is ready: a quorum of seeds has registered it, it knows the members and
         /// their tags, and its store has the data that other peers had. Without seeds there is no
-        /// registration.
+        /// registration. No time limit ends the wait; [`Peer::readiness`] gives its reason.
         ///
         /// # Errors
         ///
@@ -64,6 +64,15 @@ also_on_node!(
                 pause = (pause * 2).min(longest);
             }
             Ok(())
+        }
+
+        /// Whether the peer is ready for use now, and why.
+        ///
+        /// # Errors
+        ///
+        /// If the peer has stopped.
+        pub async fn readiness(&self) -> Result<Readiness, Stopped> {
+            self.look(PeerMachine::readiness).await
         }
 
         /// The present state of the peer.
@@ -83,7 +92,7 @@ also_on_node!(
         /// If the tags are too long, or the peer is leaving or has stopped.
         pub async fn set_tags(&self, tags: TagMap) -> Result<(), InvalidConfig> {
             check_tags(&tags)?;
-            if self.look(PeerMachine::is_leaving).await != Ok(false) {
+            if self.look(PeerMachine::is_stopping).await != Ok(false) {
                 return Err(InvalidConfig::Stopped);
             }
             self.tell(|_| Some(PeerCommand::Tag(tags).into()))

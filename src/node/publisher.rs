@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::TryAcquireError;
 use tokio::sync::mpsc::error::TrySendError;
 
 use super::handle::{MAX_POSTED, also_on_node};
@@ -10,7 +11,7 @@ use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
 use super::waiters::{PeerWaiters, Posted};
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::commands::{PeerCommand, PublishError, TopicError};
+use crate::proto::machine::commands::{PeerCommand, PublishError, ToPeerMachine, TopicError};
 use crate::proto::message::id::MessageId;
 use crate::proto::message::topic::with_topic;
 
@@ -40,6 +41,9 @@ impl Publisher {
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<MessageId, PublishError> {
         let payload = payload.into();
         let publish = |waiting: &mut PeerWaiters, answer| {
+            if waiting.is_stopping {
+                return None;
+            }
             let id = waiting.next_request();
             waiting.published.insert(id, answer);
             Some(PeerCommand::Publish { token: id.0, payload }.into())
@@ -75,7 +79,9 @@ impl Publisher {
         let room = Arc::clone(&self.0.post_room).acquire_many_owned(room_for(&payload)?).await;
         let _room = room.map_err(|_| PublishError::Leaving)?;
         let publish = |waiting: &mut PeerWaiters, answer| {
-            waiting.posted.push_back(Posted { payload, answer: Some(answer), _room });
+            if !waiting.is_stopping {
+                waiting.posted.push_back(Posted { payload, answer: Some(answer), _room });
+            }
             None
         };
         self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
@@ -106,10 +112,14 @@ impl Publisher {
     pub fn post(&self, payload: impl Into<Bytes>) -> Result<(), PublishError> {
         let payload = payload.into();
         let room = Arc::clone(&self.0.post_room).try_acquire_many_owned(room_for(&payload)?);
-        let _room = room.map_err(|_| PublishError::Busy)?;
+        let _room = room.map_err(|error| match error {
+            TryAcquireError::Closed => PublishError::Leaving,
+            TryAcquireError::NoPermits => PublishError::Busy,
+        })?;
         let publish = Box::new(|waiting: &mut PeerWaiters| {
             waiting.posted.push_back(Posted { payload, answer: None, _room });
-            None
+            // The command to stop has overtaken this message.
+            waiting.is_stopping.then_some(ToPeerMachine::Leave { posted: 1 })
         });
         self.0.inbox.try_send(Inbound::Ask(publish)).map_err(|error| match error {
             TrySendError::Full(_) => PublishError::Busy,

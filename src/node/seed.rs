@@ -16,6 +16,7 @@ use crate::clock::Clock;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::{ConfiguredSeeds, SeedCommand, ToSeedMachine};
 use crate::proto::machine::config::{InvalidConfig, SeedConfig};
+use crate::proto::machine::readiness::Readiness;
 use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::topology::Topology;
@@ -60,7 +61,7 @@ pub type SeedHandle = Handle<SeedMachine>;
 /// The state of a seed at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeedStatus {
-    /// Whether it is connected to a quorum of seeds, itself included.
+    /// Whether it is connected to a quorum of seeds whose disks answer, itself included.
     pub has_quorum: bool,
     /// How far its registry can be relied on to have every confirmed change.
     pub standing: BootstrapStage,
@@ -76,7 +77,7 @@ impl Hosted for SeedMachine {
     const ROLE: Role = Role::Seed;
     type Waiters = ();
 
-    fn stop() -> ToSeedMachine {
+    fn stop((): &mut ()) -> ToSeedMachine {
         SeedCommand::Stop.into()
     }
 
@@ -169,6 +170,15 @@ also_on_node!(
                 records: machine.registry().len(),
             })
             .await
+        }
+
+        /// Whether the seed is ready for use, and why.
+        ///
+        /// # Errors
+        ///
+        /// If the seed has stopped.
+        pub async fn readiness(&self) -> Result<Readiness, Stopped> {
+            self.look(SeedMachine::readiness).await
         }
 
         /// All records by address, including those of members that are gone.

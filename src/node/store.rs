@@ -1,6 +1,7 @@
 //! The handle for the key-value store at one peer. It passes requests to the machine of the peer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
@@ -15,7 +16,8 @@ use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::value::Value;
 use crate::proto::kv::view::View;
 use crate::proto::kv::write::{Edit, Edited, Version};
-use crate::proto::machine::commands::PeerCommand;
+use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
+use crate::proto::machine::config::MAX_WAIT;
 use crate::task;
 
 /// Maximum count and total bytes of the store changes buffered for resuming followers.
@@ -49,7 +51,10 @@ const MAX_LISTED: usize = 1_000;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Store(PeerHandle);
+pub struct Store(PeerHandle, Copies);
+
+/// The number of replicas that need a write before it is answered, and the time to wait for them.
+type Copies = Option<(usize, Duration)>;
 
 /// The result of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +83,7 @@ pub struct Found {
 impl PeerHandle {
     /// The key-value store at this peer.
     pub fn store(&self) -> Store {
-        Store(self.clone())
+        Store(self.clone(), None)
     }
 }
 
@@ -90,6 +95,41 @@ impl Peer {
 }
 
 impl Store {
+    /// The same store, whose writes and deletes end only once `copies` replicas have them on disk, this one
+    /// included. Such a write outlasts the loss of this machine. Only neighbours confirm a write, so ask for
+    /// 2 or 3.
+    ///
+    /// After `within`, a write fails with [`StoreError::FewCopies`]. It is not taken back.
+    ///
+    /// ```
+    #[doc = include_str!("../example_setup.txt")]
+    /// let other = start_peer().await?;
+    /// let safe = peer.store().copies(2, std::time::Duration::from_secs(5));
+    /// safe.put("colour", rumormill::Value::new(&"blue".into())?, None).await?;
+    /// assert!(other.store().find("colour", None).await?.is_some());
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn copies(&self, copies: usize, within: Duration) -> Self {
+        Self(self.0.clone(), (copies > 1).then_some((copies, within.min(MAX_WAIT))))
+    }
+
+    /// Waits for the copies of a request's writes. A replica applies them in order, so the last one stands
+    /// for all.
+    async fn copied(&self, done: Done) -> Result<Done, StoreError> {
+        let last = done.edited.iter().rev().find_map(Edited::dot).cloned();
+        let Some(((copies, within), write)) = self.1.zip(last) else { return Ok(done) };
+        let ask = move |waiting: &mut PeerWaiters, answer| {
+            let request = waiting.next_request();
+            waiting.copied.insert(request, answer);
+            Some(ToPeerMachine::AwaitCopies { request, write, copies, within })
+        };
+        match self.0.ask(ask).await.unwrap_or(1) {
+            confirmed if confirmed >= copies => Ok(done),
+            copies => Err(StoreError::FewCopies { copies, waited: within, seen: done.seen }),
+        }
+    }
+
     /// Executes a client request with the causal context `seen`.
     pub(crate) async fn ask(
         &self,
@@ -101,7 +141,7 @@ impl Store {
             waiting.stored.insert(id, answer);
             Some(PeerCommand::Store { token: id.0, request, seen }.into())
         };
-        self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?
+        self.copied(self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)??).await
     }
 
     /// Writes a value. It replaces all values of the key that the client has seen.

@@ -23,9 +23,9 @@ use crate::proto::kv::request::{KeyChange, Reply};
 use crate::proto::machine::RequestId;
 use crate::proto::machine::calls::{CallError, CallReply};
 use crate::proto::machine::commands::{
-    ConfiguredSeeds, MemberEvent, PeerCommand, PeerReply, PublishError, ToHost, ToPeerMachine,
+    ConfiguredSeeds, LeaveReport, MemberEvent, PeerCommand, PeerReply, PublishError, ToHost,
+    ToPeerMachine,
 };
-use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Role;
@@ -52,6 +52,10 @@ pub struct PeerWaiters {
     requests_made: u64,
     pub published: HashMap<RequestId, oneshot::Sender<Published>>,
     pub posted: VecDeque<Posted>,
+    /// Whether the peer was told to stop, so that no message is added to `posted`.
+    pub is_stopping: bool,
+    pub left: Option<oneshot::Sender<LeaveReport>>,
+    pub copied: HashMap<RequestId, oneshot::Sender<usize>>,
     pub stored: HashMap<RequestId, oneshot::Sender<Reply>>,
     pub operated: HashMap<RequestId, oneshot::Sender<OperatorReply>>,
     pub replied: HashMap<RequestId, oneshot::Sender<Result<Bytes, CallError>>>,
@@ -124,8 +128,11 @@ impl Hosted for PeerMachine {
     const ROLE: Role = Role::Peer;
     type Waiters = PeerWaiters;
 
-    fn stop() -> ToPeerMachine {
-        PeerCommand::Leave.into()
+    fn stop(waiting: &mut PeerWaiters) -> ToPeerMachine {
+        // A message whose caller still waits was not accepted.
+        waiting.posted.retain(|posted| posted.answer.is_none());
+        waiting.is_stopping = true;
+        ToPeerMachine::Leave { posted: waiting.posted.len() as u64 }
     }
 
     fn configure(read: ConfiguredSeeds) -> ToPeerMachine {
@@ -147,15 +154,6 @@ impl Hosted for PeerMachine {
         Some(PeerCommand::Publish { token: id.0, payload }.into())
     }
 
-    fn on_end(waiting: &mut PeerWaiters, log: &mut HostLog) {
-        let count = waiting.posted.drain(..).filter(|posted| posted.answer.is_none()).count();
-        if count > 0 {
-            let reason = "this peer stops before it has had room for its posted messages";
-            let keys = vec![("count", count.to_string()), ("reason", reason.to_owned())];
-            log.push(Event::Note { severity: Severity::Warn, what: "gossip may be lost", keys });
-        }
-    }
-
     fn on_reply(waiting: &mut PeerWaiters, log: &mut HostLog, clock: Clock, reply: ToHost) {
         match reply {
             ToHost::Base(reply) => on_base_reply(waiting, log, reply),
@@ -168,6 +166,8 @@ impl Hosted for PeerMachine {
                     queue.offer(reply_to, from, payload);
                 }
             }
+            ToHost::Copied { request, copies } => answer(&mut waiting.copied, log, request, copies),
+            ToHost::Left(report) => _ = waiting.left.take().map(|left| left.send(report)),
             ToHost::Missed(count) => {
                 waiting.wake_streams();
                 waiting.subscribers.update_all(|backlog| backlog.add_missed(count));

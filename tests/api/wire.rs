@@ -503,7 +503,7 @@ fn an_encrypted_opening_keeps_its_frames() {
     // The answer is never read as a second message.
     let refused = Answer::Refused(Refusal { reason: Refused::WrongKey, others: Vec::new() });
     let mut encoded = Vec::new();
-    codec::encode_answer(&refused, HIGHEST, &mut encoded).unwrap();
+    codec::encode_answer(&refused, VERSION_11, &mut encoded).unwrap();
     assert_eq!(hex(&encoded), plain("00000005_0b_00010b00"));
     assert_eq!(codec::sealed_reply(&encoded[4..]), None);
     // Inside the encrypted part the identity comes before the hello.

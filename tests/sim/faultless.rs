@@ -1,12 +1,12 @@
 //! Random bursts of work in networks without faults. No time limit may run out, and no accepted message
-//! may be lost without a report.
+//! may be lost.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use rumormill::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::write::Edit;
 use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm};
@@ -22,7 +22,6 @@ const SECOND: Duration = Duration::from_secs(1);
 const RUNS: (u64, u64) = (12, 200);
 /// Each multiple of this number writes and deletes more than a replica keeps for repairs.
 const CHURN_EVERY: u64 = 23;
-const LOST: &str = "gossip may be lost";
 
 struct Run {
     load: Workload,
@@ -30,8 +29,6 @@ struct Run {
     staying: Vec<NodeId>,
     tokens: u64,
     requests: usize,
-    /// The peers that have warned at their stop.
-    warned: SortedSet<NodeId>,
 }
 
 impl Run {
@@ -87,17 +84,13 @@ impl Run {
 
     /// Starts a peer that publishes and stops, often before it has a link.
     fn visit(&mut self) {
-        let (id, warnings) = (self.load.add_peer(), self.load.logged(LOST));
+        let id = self.load.add_peer();
         self.pause(&[0, 2, 10, 500]);
         self.publish(id);
         self.pause(&[0, 0, 2]);
         self.load.world.command(id, PeerCommand::Leave);
         self.load.world.run_for(SECOND * 2);
         assert!(self.load.world.nodes[id].left, "a leave takes at most 2 s");
-        if self.load.logged(LOST) > warnings {
-            self.load.world.tally.one("warnings");
-            self.warned.insert(id);
-        }
     }
 
     fn burst(&mut self, has_seeds: bool) {
@@ -145,16 +138,15 @@ impl Run {
                 _ => {}
             }
         }
-        let lost = holders.values().filter(|(publisher, holders)| {
-            *holders < self.staying.len() && !self.warned.contains(publisher)
-        });
+        let lost = holders.values().filter(|(_, holders)| *holders < self.staying.len());
         let world = &self.load.world;
         let context = |id: &NodeId| world.nodes[*id].peer().unwrap().replica().store().context();
         let behind = self.staying.iter().filter(|id| context(id) != context(&self.staying[0]));
         let size = |id: &NodeId| world.nodes[*id].peer().unwrap().members().size();
         let wrong = self.staying.iter().filter(|id| size(id) != self.staying.len());
         for (what, count) in [
-            ("messages are lost without a warning", lost.count() as u64),
+            ("messages are lost", lost.count() as u64),
+            ("stops have warned", self.load.logged("gossip may be lost")),
             ("replicas differ", behind.count() as u64),
             ("requests have no answer", (self.requests - answers) as u64),
             ("waits have timed out", self.load.logged("timed out")),
@@ -174,7 +166,7 @@ fn run(number: u64) -> (Tally, Vec<String>) {
     load.world.conditions.latency.1 =
         Duration::from_millis([2, 2, 10, 40][number as usize / 3 % 4]);
     let staying = load.peers.clone();
-    let mut run = Run { load, staying, tokens: 0, requests: 0, warned: SortedSet::new() };
+    let mut run = Run { load, staying, tokens: 0, requests: 0 };
     for _ in 0..run.draw(&[3, 6, 12]) {
         run.burst(has_seeds);
         run.pause(&[0, 0, 5, 100, 1_500]);
@@ -192,7 +184,7 @@ fn run(number: u64) -> (Tally, Vec<String>) {
 }
 
 #[test]
-fn networks_without_faults_run_into_no_time_limit_and_lose_no_message_unreported() {
+fn networks_without_faults_run_into_no_time_limit_and_lose_no_message() {
     let numbers = numbers(RUNS.0, RUNS.1);
     let (mut tally, mut failed) = (Tally::default(), Vec::new());
     for (number, (of_run, broken)) in numbers.clone().zip(for_all(numbers.clone(), run)) {
@@ -201,7 +193,7 @@ fn networks_without_faults_run_into_no_time_limit_and_lose_no_message_unreported
     }
     println!("runs {numbers:?}:\n{tally}");
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-    let is_covered = ["snapshots", "warnings"].iter().all(|what| tally.get(what) > 0);
+    let is_covered = tally.get("snapshots") > 0;
     assert!(is_covered || !must_cover(&numbers, RUNS.0, RUNS.1), "{tally}");
 }
 

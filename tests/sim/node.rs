@@ -53,9 +53,7 @@ pub enum Body {
 fn to_seed(input: Input) -> Option<interface::Input<ToSeedMachine>> {
     use interface::Input as ToSeed;
     Some(match input {
-        Input::Command(ToPeerMachine::Base(PeerCommand::Leave)) => {
-            ToSeed::Command(SeedCommand::Stop.into())
-        }
+        Input::Command(ToPeerMachine::Leave { .. }) => ToSeed::Command(SeedCommand::Stop.into()),
         Input::Command(ToPeerMachine::Base(PeerCommand::Configure(read))) => {
             ToSeed::Command(SeedCommand::Configure(read).into())
         }
@@ -70,6 +68,7 @@ fn to_seed(input: Input) -> Option<interface::Input<ToSeedMachine>> {
         Input::Relieved { conn } => ToSeed::Relieved { conn },
         Input::Arriving { conn } => ToSeed::Arriving { conn },
         Input::DiskRoom(room) => ToSeed::DiskRoom(room),
+        Input::DiskStalled(is_stalled) => ToSeed::DiskStalled(is_stalled),
         Input::ClockSet { ahead } => ToSeed::ClockSet { ahead },
         Input::Tick => ToSeed::Tick,
         Input::Persisted { batch } => ToSeed::Persisted { batch },
@@ -139,6 +138,7 @@ impl StateMachine for Body {
 
 /// The settings from which a node's machine is made at each start.
 #[derive(Clone)]
+#[allow(clippy::large_enum_variant, reason = "nearly all nodes are peers")]
 pub enum Kind {
     Seed(SeedConfig),
     Peer(PeerConfig),

@@ -20,7 +20,7 @@ mod anti_entropy;
 pub(crate) mod authenticity;
 pub(crate) mod crossing;
 mod downlink;
-mod hand_over;
+pub(crate) mod hand_over;
 pub mod index;
 mod lazy_push;
 pub mod list;

@@ -97,8 +97,6 @@ pub(super) enum PlumtreeTimer {
     Offer,
     /// Report the missed messages of an origin.
     Missed(Tag),
-    /// A peer that leaves stops waiting for receipts.
-    HandOver,
 }
 
 /// The state of gossip over one link.
@@ -251,13 +249,13 @@ pub(super) struct MissingMessage {
     pub source: Option<(Conn, Option<u64>)>,
 }
 
-/// The own messages that must reach a neighbour before this peer stops.
+/// The messages that must reach a neighbour before this peer stops.
 #[derive(Debug, Default)]
 pub(super) struct HandOver {
     /// Log positions of the own messages that may be unconfirmed, oldest first.
     pub unconfirmed: VecDeque<u64>,
-    /// Until when this peer waits for the receipts that it has requested at its leave.
-    pub until: Option<Time>,
+    /// Log positions of the messages that are not passed on yet. None before the stop.
+    pub open: Option<Vec<u64>>,
 }
 
 /// Gossip status of one link, for operators.
@@ -428,7 +426,6 @@ impl Plumtree {
     }
 
     pub(crate) fn link_down(&mut self, conn: Conn) {
-        self.collect_confirmations(conn);
         self.links.remove(&conn);
         self.uplink.remove(conn);
         self.creditors.remove(&conn);
@@ -605,7 +602,7 @@ impl Plumtree {
         match self.list.offer(turn.now, &gossip, |_, _| true) {
             Offer::New(position) => {
                 self.author.record_published(position);
-                self.handed.add(&self.list, position);
+                self.add_unconfirmed(position);
                 Ok(self.spread(turn, None, gossip, position))
             }
             // A new message of this peer has a new number and no age, so it can only be refused
@@ -949,7 +946,7 @@ impl Plumtree {
                 PlumtreeTimer::WatchParent => self.watch_parent(turn),
                 PlumtreeTimer::CompareParent => self.judge_parent(turn.now),
                 // Each turn ends with the offers that are due, or with the stop.
-                PlumtreeTimer::Offer | PlumtreeTimer::HandOver => {}
+                PlumtreeTimer::Offer => {}
                 PlumtreeTimer::Missed(tag) => self.report_missed(turn, tag),
             }
         }

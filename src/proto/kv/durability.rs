@@ -6,13 +6,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::request::{KeyChange, Reply, StoreChange};
+use super::request::{KeyChange, Reply, StoreChange, StoreError};
 use super::write::Write;
 use crate::proto::gossip::uplink::Payloads;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, DiskRoom};
-use crate::proto::message::{Inspection, StoreSync};
+use crate::proto::message::{Envelope, StoreSync};
 
 /// Maximum bytes queued for the disk. Beyond it, writes from other replicas are dropped and later
 /// recovered by anti-entropy. Clients are throttled anyway, because they wait for their answers.
@@ -23,8 +23,8 @@ const MAX_UNWRITTEN: usize = 64 << 20;
 pub(super) enum DeferredAction {
     /// Follows the batch with these writes, so it always waits. The replica performs it.
     PushWrites(Vec<Arc<Write>>),
-    /// Send an answer to an inspection.
-    Show(Conn, Inspection),
+    /// Send a message that shows the state of this replica, and carries no writes.
+    Show(Conn, Envelope),
     Send(Vec<Conn>, StoreSync),
     EndOffer(Conn),
     Close(Conn),
@@ -32,6 +32,25 @@ pub(super) enum DeferredAction {
     Operated(u64, OperatorReply),
     /// Report changes to the program that follows the store, with the number of omitted changes.
     NotifyFollower(Vec<KeyChange>, u64),
+}
+
+impl DeferredAction {
+    /// Gives up the action because of a stalled disk. Returns false if it has to be kept.
+    fn refuse(&self, turn: &mut PeerTurn<'_>) -> bool {
+        match self {
+            Self::Answer(token, _) => turn.stored(*token, Err(StoreError::DiskStalled)),
+            Self::Operated(token, _) => {
+                turn.operated(
+                    *token,
+                    OperatorReply::Asked(Err(StoreError::DiskStalled.to_string())),
+                );
+            }
+            // Each round of anti-entropy would add another one.
+            Self::Send(_, StoreSync::Context { .. }) => {}
+            _ => return false,
+        }
+        true
+    }
 }
 
 /// The batches that are not on disk yet, and the actions that wait for them.
@@ -46,6 +65,7 @@ pub(super) struct DurableQueue {
     pub room: Option<DiskRoom>,
     /// The payloads of the present turn.
     pub sent: Payloads,
+    is_stalled: bool,
 }
 
 impl DurableQueue {
@@ -72,6 +92,16 @@ impl DurableQueue {
             }
         }
         None
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
+    /// Notes whether the disk has stopped answering. Meanwhile no caller waits for it.
+    pub fn set_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
+        self.is_stalled = is_stalled;
+        self.deferred.retain(|(_, action)| !(is_stalled && action.refuse(turn)));
     }
 
     /// Whether the disk backlog exceeds `MAX_UNWRITTEN`, so that replicated writes should be
@@ -117,7 +147,7 @@ impl DurableQueue {
     pub fn when_durable(&mut self, turn: &mut PeerTurn<'_>, later: DeferredAction) {
         if self.durable == self.batches_used {
             self.perform(turn, later);
-        } else {
+        } else if !(self.is_stalled && later.refuse(turn)) {
             self.deferred.push_back((self.batches_used, later));
         }
     }

@@ -21,8 +21,6 @@ const MIN_ENDED_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a snapshot offer is accepted after this replica sent its context. This is ample for any
 /// link.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time that neighbours need to request missing writes after a context is announced.
-const SETTLED: Duration = Duration::from_secs(1);
 
 /// Maximum number of seals (clock compaction writes) accepted from one neighbour within a minute.
 /// Honest replicas need few, since one seal covers dozens of incarnations. Each stored seal makes
@@ -155,27 +153,5 @@ impl NeighbourLimits {
             talk.last_told_of_ended = Some(now);
         }
         !is_told
-    }
-}
-
-/// The contexts that were sent to all neighbours.
-#[derive(Debug, Default)]
-pub(super) struct AnnouncedContext {
-    last: (Time, VersionVector),
-    /// A context announced at least `SETTLED` ago. Neighbours have had time to request its writes.
-    settled: VersionVector,
-}
-
-impl AnnouncedContext {
-    /// Records that all neighbours are sent this context.
-    pub fn record(&mut self, now: Time, context: &VersionVector) {
-        if now.since(self.last.0) >= SETTLED {
-            self.settled = std::mem::replace(&mut self.last, (now, context.clone())).1;
-        }
-    }
-
-    /// The writes that neighbours have, or that are on their way to them.
-    pub fn settled(&self, now: Time) -> &VersionVector {
-        if now.since(self.last.0) >= SETTLED { &self.last.1 } else { &self.settled }
     }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use super::durability::{DeferredAction, DurableQueue};
 use super::message::{FRAME, ReplicaMessage};
-use super::neighbour_limits::{AnnouncedContext, Limits, NeighbourLimits};
+use super::neighbour_limits::{Limits, NeighbourLimits};
 pub use super::request::{KeyChange, Request, StoreChange, StoreCounters, StoreError};
 use super::seal;
 use super::snapshot::{FETCH_TIMEOUT, PartOutcome, Snapshot, SnapshotTransfers};
@@ -44,7 +44,7 @@ use crate::proto::machine::event::Severity;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorReply};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, DiskRoom};
-use crate::proto::message::{Breach, Inspection, StoreSync};
+use crate::proto::message::{Breach, Envelope, Inspection, StoreSync};
 
 mod backlog;
 mod clients;
@@ -57,8 +57,6 @@ mod steps;
 pub(super) const ANNOUNCE_DELAY: Duration = Duration::from_millis(100);
 /// Pause between two steps of a long job. Any pause ends the turn, so other inputs come first.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
-/// Maximum bytes of the latest writes that a replica hands over when it leaves.
-const MAX_HANDED_OVER: usize = 4 << 20;
 /// Maximum number of writes in one repair, because they are encoded in one turn. The neighbour then
 /// requests the next ones.
 const MAX_REPAIRED: usize = 4_096;
@@ -108,7 +106,6 @@ pub struct Replication {
     neighbours: NeighbourLimits,
     /// Incarnations that had ended at the last check, with their last writes.
     pub(super) ended_lives: VersionVector,
-    announced: AnnouncedContext,
     pub(super) transfers: SnapshotTransfers,
     pub(super) counters: StoreCounters,
     expiries: expiry::Expiries,
@@ -121,6 +118,7 @@ pub struct Replication {
     limits: Limits,
     /// Whether client requests are blocked until the initial sync ends.
     is_on_hold: bool,
+    is_stopping: bool,
     /// Time at which a snapshot last made progress: a part arrived, or was merged.
     last_part: Time,
     /// Whether the application has subscribed to the changes of the store.
@@ -159,7 +157,6 @@ impl Replication {
             blocked: SortedMap::new(),
             neighbours: NeighbourLimits::default(),
             ended_lives: VersionVector::new(),
-            announced: AnnouncedContext::default(),
             transfers: SnapshotTransfers::default(),
             counters: StoreCounters::default(),
             expiries: expiry::Expiries::default(),
@@ -169,6 +166,7 @@ impl Replication {
             now: Time::default(),
             limits: Limits::default(),
             is_on_hold: false,
+            is_stopping: false,
             last_part: Time::default(),
             is_followed: false,
             timers: Timers::default(),
@@ -223,6 +221,15 @@ impl Replication {
         self.durability.room = Some(room);
     }
 
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.durability.is_stalled()
+    }
+
+    pub(crate) fn set_disk_stalled(&mut self, turn: &mut PeerTurn<'_>, is_stalled: bool) {
+        self.durability.set_stalled(turn, is_stalled);
+        self.invite_offers(turn.now);
+    }
+
     /// Makes requests wait from now on, because other replicas may hold newer writes.
     pub(crate) fn hold_requests(&mut self) {
         self.is_on_hold = true;
@@ -268,6 +275,7 @@ impl Replication {
             return self.durability.when_durable(turn, refused);
         }
         match seen {
+            _ if self.is_disk_stalled() => turn.stored(token, Err(StoreError::DiskStalled)),
             seen if !self.is_ready_for(&request, seen.as_ref()) => {
                 if self.config.causal_wait.is_zero() || self.blocked.len() >= MAX_BLOCKED {
                     self.counters.behind += 1;
@@ -315,9 +323,10 @@ impl Replication {
         if self.is_on_hold { StoreError::Joining } else { StoreError::Behind }
     }
 
-    /// Refuses all writes that still wait, because this peer leaves and no other replica would get
-    /// them.
-    pub(crate) fn refuse_blocked_writes(&mut self, turn: &mut PeerTurn<'_>) {
+    /// Refuses all writes that still wait, and declines the offers of other replicas from now on. Their
+    /// links are better used for replicas that stay.
+    pub(crate) fn begin_stop(&mut self, turn: &mut PeerTurn<'_>) {
+        self.is_stopping = true;
         let timers = &mut self.timers;
         self.blocked.retain(|token, waiting| {
             let writes = waiting.request.writes();
@@ -395,7 +404,7 @@ impl Replication {
             }
         };
         for message in messages {
-            self.durability.when_durable(turn, DeferredAction::Show(conn, message));
+            self.send_when_durable(turn, conn, message.into());
         }
         self.durability.when_durable(turn, DeferredAction::Close(conn));
     }
@@ -411,15 +420,19 @@ impl Replication {
         self.send_context(turn, conn, true);
     }
 
-    /// Sends the latest writes to all neighbours before this peer leaves. A neighbour that missed a
-    /// push cannot request the write once this peer is gone.
-    pub(crate) fn hand_over(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) {
-        let settled = self.announced.settled(turn.now);
-        let latest = expiry::exported(self.store.latest_beyond(settled, MAX_HANDED_OVER), turn.now);
-        for frame in frames(latest, FRAME, |write| write.size()) {
-            let later = DeferredAction::Send(paths.all.clone(), StoreSync::Writes(frame));
-            self.durability.when_durable(turn, later);
-        }
+    /// Sends a message once the present state is on disk.
+    pub(crate) fn send_when_durable(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        message: Envelope,
+    ) {
+        self.durability.when_durable(turn, DeferredAction::Show(conn, message));
+    }
+
+    /// Sends a neighbour this replica's context.
+    pub(crate) fn announce_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        self.send_context(turn, conn, false);
     }
 
     /// Records that the queue of a link has filled up or emptied.
@@ -796,7 +809,6 @@ impl Replication {
                 ReplicaTimer::Offer => {}
                 ReplicaTimer::SourceSilent => self.check_source(turn),
                 ReplicaTimer::Announce => {
-                    self.announced.record(turn.now, self.store.context());
                     for conn in paths.all.clone() {
                         self.send_context(turn, conn, false);
                     }

@@ -1,6 +1,7 @@
 //! The requests of clients with their answers, and what a replica persists and counts.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use super::condition::{Condition, ETag};
 use super::store::{Entry, Listing, RESERVED_KEY};
@@ -139,6 +140,31 @@ pub enum StoreError {
     /// The volume with this peer's data has no room for the write.
     #[error("Disk is full; delete keys, or free some space on the volume of --data-dir")]
     DiskFull,
+    /// The peer was started with `replicates(false)`.
+    #[error(
+        "this peer holds no replica; use the store of another peer, or start it with replicates(true)"
+    )]
+    NoReplica,
+    /// The disk of this peer has stopped answering. A write that was waiting for it may still take effect.
+    #[error("The disk of this replica does not answer; try another replica")]
+    DiskStalled,
+    /// The write was made, but fewer replicas than requested have confirmed it in time. It still spreads.
+    #[error("{}", few_copies(*copies, *waited))]
+    FewCopies {
+        /// Number of replicas that have it on disk, this one included.
+        copies: usize,
+        /// The time for which it has waited.
+        waited: Duration,
+        /// The new metadata of the client.
+        seen: Seen,
+    },
+}
+
+fn few_copies(copies: usize, waited: Duration) -> String {
+    let place = if copies == 1 { "this replica".to_owned() } else { format!("{copies} replicas") };
+    format!(
+        "Written at {place} only: no other peer has it after {waited:?}; it is not taken back, and still spreads"
+    )
 }
 
 /// Why a key cannot be written.
@@ -243,9 +269,10 @@ impl StoreError {
 
     fn seen_mut(&mut self) -> Option<&mut Seen> {
         match self {
-            Self::NotFound(seen) | Self::Unseen { seen, .. } | Self::Changed { seen, .. } => {
-                Some(seen)
-            }
+            Self::NotFound(seen)
+            | Self::Unseen { seen, .. }
+            | Self::Changed { seen, .. }
+            | Self::FewCopies { seen, .. } => Some(seen),
             Self::OneOf { error, .. } => error.seen_mut(),
             _ => None,
         }
@@ -254,9 +281,10 @@ impl StoreError {
     /// The new metadata of the client, if the error carries it.
     pub fn seen(&self) -> Option<&Seen> {
         match self {
-            Self::NotFound(seen) | Self::Unseen { seen, .. } | Self::Changed { seen, .. } => {
-                Some(seen)
-            }
+            Self::NotFound(seen)
+            | Self::Unseen { seen, .. }
+            | Self::Changed { seen, .. }
+            | Self::FewCopies { seen, .. } => Some(seen),
             Self::OneOf { error, .. } => error.seen(),
             _ => None,
         }

@@ -614,18 +614,30 @@ impl StoreState {
         missing.fold(0, u64::saturating_add)
     }
 
-    /// The latest logged writes that are not in a context, up to this many bytes, in an order in
-    /// which they can be applied.
-    pub(super) fn latest_beyond(&self, context: &VersionVector, bytes: usize) -> Vec<Arc<Write>> {
-        let mut size = 0;
-        let beyond = self.log.writes.iter().rev().filter(|write| !context.contains(&write.dot));
-        let latest = beyond.take_while(|write| {
-            size += write.size();
-            size <= bytes
-        });
-        let mut latest: Vec<Arc<Write>> = latest.cloned().collect();
-        latest.reverse();
-        latest
+    /// Number of the writes in `writes` that a replica with the context `theirs` lacks, of the replicas for
+    /// which `is_counted` holds. A seal counts as the writes that it covers.
+    pub(crate) fn count_unseen(
+        &self,
+        writes: &VersionVector,
+        theirs: &VersionVector,
+        is_counted: impl Fn(&str) -> bool,
+    ) -> u64 {
+        let (ours, mut all) = (self.seals.view(writes), writes.clone());
+        let seals = self.seals.writes(&self.seals.unseen_by(theirs));
+        let ended =
+            seals.iter().filter(|seal| ours.contains(&seal.dot)).flat_map(|seal| &seal.replaces);
+        ended.for_each(|last| all.add(last));
+        let theirs = self.seals.view(theirs);
+        let counted =
+            all.iter().filter(|(name, _)| !replica_name::is_seal_name(name) && is_counted(name));
+        counted
+            .map(|(name, count)| count.saturating_sub(theirs.count(name)))
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Removes the entries of a version vector that its seals cover.
+    pub(crate) fn compact(&self, clock: &mut VersionVector) {
+        self.seals.compact(clock);
     }
 
     /// Whether a write waits for its causal past.

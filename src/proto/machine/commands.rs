@@ -2,15 +2,17 @@
 //! They fill in the associated types of [`StateMachine`](super::interface::StateMachine).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::RequestId;
 pub use super::calls::ReplyTo;
 use super::calls::{CallCommand, CallReply};
 use super::claims::{ClaimCommand, ClaimError, ClaimReply, ClaimRequest, StoredClaim};
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
-use crate::proto::base::version_vector::Seen;
+use crate::proto::base::version_vector::{Dot, Seen};
 use crate::proto::kv::request::{KeyChange, Reply, Request};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
@@ -29,6 +31,17 @@ pub enum ToPeerMachine {
     Base(PeerCommand),
     Claim(ClaimCommand),
     Call(CallCommand),
+    /// As [`PeerCommand::Leave`]. This many messages that the program has posted are still to be published.
+    Leave {
+        posted: u64,
+    },
+    /// Wait until `copies` replicas have an own write on disk. Answered with [`ToHost::Copied`].
+    AwaitCopies {
+        request: RequestId,
+        write: Dot,
+        copies: usize,
+        within: Duration,
+    },
 }
 
 /// A command to a seed. Unlike [`SeedCommand`] it may gain variants.
@@ -49,6 +62,30 @@ pub enum ToHost {
     Call(CallReply),
     /// This many messages were dropped before this peer could fetch them.
     Missed(u64),
+    /// This many replicas have the write of the request on disk, this one included.
+    Copied {
+        request: RequestId,
+        copies: usize,
+    },
+    /// The peer is about to stop.
+    Left(LeaveReport),
+}
+
+/// The data that a peer could not pass to a member that stays, before it stopped.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct LeaveReport {
+    /// Number of writes. They are still on the peer's disk, if it has one.
+    pub writes: u64,
+    /// Number of messages.
+    pub messages: u64,
+}
+
+impl LeaveReport {
+    /// Whether everything was passed on.
+    pub fn is_complete(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 macro_rules! into_outer {

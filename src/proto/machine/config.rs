@@ -374,6 +374,9 @@ pub struct PeerConfig {
     pub store: StoreConfig,
     /// Key-value labels that describe this peer to all members, such as `role=web`.
     pub tags: TagMap,
+    /// Longest time for which a peer that stops passes its writes and messages to other members; by
+    /// default 25 s. With the leave that follows, that fits the 30 s that Kubernetes allows by default.
+    pub drain_timeout: Duration,
     #[cfg(feature = "planted")]
     flaw: Flaw,
 }
@@ -419,6 +422,7 @@ impl PeerConfig {
             },
             store: StoreConfig::default(),
             tags: TagMap::new(),
+            drain_timeout: Duration::from_secs(25),
             #[cfg(feature = "planted")]
             flaw: Flaw::None,
         }
@@ -448,6 +452,13 @@ impl PeerConfig {
     #[must_use]
     pub fn max_store_bytes(mut self, max_bytes: usize) -> Self {
         self.store.max_bytes = max_bytes;
+        self
+    }
+
+    /// Sets `drain_timeout`.
+    #[must_use]
+    pub fn drain_timeout(mut self, drain_timeout: Duration) -> Self {
+        self.drain_timeout = drain_timeout;
         self
     }
 
@@ -498,7 +509,8 @@ impl PeerConfig {
             ("suspect_timeout", suspect),
             ("gossip_interval", self.broadcast.gossip_interval),
             ("sync_interval", self.sync.sync_interval),
-            // These two may be zero.
+            // These may be zero.
+            ("drain_timeout", self.drain_timeout.max(Duration::from_nanos(1))),
             ("gather", self.broadcast.gather.max(Duration::from_nanos(1))),
             ("causal_wait", self.store.causal_wait.max(Duration::from_nanos(1))),
         ])?;

@@ -45,6 +45,8 @@ pub enum Input<C> {
     Persisted { batch: u64 },
     /// The room that is left on the disk.
     DiskRoom(DiskRoom),
+    /// Whether the disk has stopped confirming changes. It is given when that changes.
+    DiskStalled(bool),
     /// The wall clock is now this many microseconds ahead of the time that the machine is given.
     ClockSet { ahead: i64 },
     /// A command from the embedding program or an operator.

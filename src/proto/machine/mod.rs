@@ -16,12 +16,13 @@ pub mod interface;
 pub(crate) mod log_dedup;
 pub mod network;
 pub mod operator;
+pub(crate) mod readiness;
 pub(super) mod time_limits;
 pub(super) mod turn;
 
 use std::fmt;
 
-use super::message::{Refusal, Welcome};
+use super::message::{Refusal, Refused, Welcome};
 pub use crate::compat::machine::*;
 use crate::proto::base::address::Addr;
 
@@ -79,6 +80,17 @@ pub enum OpenError {
 pub(crate) type OpenResult = Result<Welcome, OpenError>;
 
 impl OpenError {
+    /// Whether no process of this network runs at the address, or one that has begun to leave.
+    pub(crate) fn shows_absence(&self) -> bool {
+        match self {
+            OpenError::Unreachable | OpenError::Garbage => true,
+            OpenError::Refused(refusal) => {
+                matches!(refusal.reason, Refused::Leaving | Refused::Network)
+            }
+            OpenError::TimedOut | OpenError::Local | OpenError::Unresolved => false,
+        }
+    }
+
     /// Whether the failure proves nothing about the process at that address. Either no process was
     /// dialled, or the one that answered has another version, another network or another seed list.
     /// Counting that as a death would remove the first members to be upgraded or reconfigured.

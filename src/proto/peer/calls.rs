@@ -268,7 +268,7 @@ impl DirectCalls {
         kind: CallKind,
         payload: Bytes,
     ) {
-        if cx.own.is_leaving() {
+        if cx.own.is_stopping() {
             self.reply(cx, reply_to, Err(Undelivered::Other("that peer is leaving".to_owned())));
         } else if self.is_serving {
             cx.turn().reply(CallReply::Called { reply_to, from, kind, payload });

@@ -1,7 +1,6 @@
 //! The start of a peer, and the commands of its program.
 
 use super::context::Authority;
-use super::event::PeerEvent;
 use super::{PeerMachine, inspect};
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
@@ -21,6 +20,7 @@ impl PeerMachine {
             self.replica.start(&mut cx.turn(), name.into());
         } else {
             self.initial_sync.complete();
+            self.data_check.skip();
         }
         self.detector.mark_awake(now);
         self.contact.reset(now);
@@ -45,29 +45,32 @@ impl PeerMachine {
         }
     }
 
-    fn leave(&mut self) {
-        let cx = &mut self.cx;
-        if !cx.own.is_leaving() {
-            self.lifecycle.begin_leave(cx);
-            // The seeds get the releases of the claims before the request to leave.
-            self.claims.leave(cx);
-            cx.report(PeerEvent::LeaveBegan);
-        }
-    }
-
     pub(super) fn command(&mut self, command: ToPeerMachine) {
         match command {
             ToPeerMachine::Base(command) => self.base_command(command),
             ToPeerMachine::Claim(command) => self.claims.command(&mut self.cx, command),
             ToPeerMachine::Call(command) => self.calls.command(&mut self.cx, command),
+            ToPeerMachine::Leave { posted } => self.begin_stop(posted),
+            ToPeerMachine::AwaitCopies { request, write, copies, within } => {
+                self.copies.wait(
+                    &mut self.cx,
+                    self.replica.store(),
+                    request,
+                    (write, copies),
+                    within,
+                );
+            }
         }
     }
 
     fn base_command(&mut self, command: PeerCommand) {
         match command {
-            // The links are being closed, so the write would not reach any other replica.
+            PeerCommand::Store { token, .. } if !self.cx.config.store.replicates => {
+                self.cx.turn().stored(token, Err(StoreError::NoReplica));
+            }
+            // The hand-over would not cover the write.
             PeerCommand::Store { token, request, .. }
-                if self.cx.own.is_leaving() && request.writes() =>
+                if self.cx.own.is_stopping() && request.writes() =>
             {
                 self.cx.turn().stored(token, Err(StoreError::Stopped));
             }
@@ -76,13 +79,16 @@ impl PeerMachine {
                 self.replica.on_request(&mut self.cx.turn(), token, request, seen, &paths);
             }
             PeerCommand::Publish { token, payload } => {
-                let result = if self.cx.own.is_leaving() {
+                let result = if !self.takes_messages() {
                     Err(PublishError::Leaving)
                 } else if !self.can_keep(self.cx.now(), payload.len()) {
                     Err(PublishError::Busy)
                 } else {
                     self.gossip.publish(&mut self.cx.turn(), payload)
                 };
+                if let (Ok(_), Some(hand_over)) = (&result, &mut self.hand_over) {
+                    hand_over.posted_published();
+                }
                 self.cx.turn().reply(PeerReply::Published { token, result });
             }
             PeerCommand::Follow => self.replica.follow(),
@@ -91,7 +97,6 @@ impl PeerMachine {
                 self.tags.set(&mut self.cx, links, tags);
             }
             PeerCommand::Operate { token, order } => self.operate(token, order),
-            PeerCommand::Leave => self.leave(),
             PeerCommand::Configure(read) => self.seeds.configure(&mut self.cx, read.seeds),
             // These have successors.
             PeerCommand::Claim { .. }
@@ -100,6 +105,7 @@ impl PeerMachine {
             | PeerCommand::Claims { .. }
             | PeerCommand::Call { .. }
             | PeerCommand::TakeCalls
+            | PeerCommand::Leave
             | PeerCommand::Reply { .. } => self.command(command.into()),
         }
     }

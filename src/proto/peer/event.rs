@@ -77,8 +77,8 @@ pub(super) enum PeerEvent {
     Withdrawn,
     /// All neighbours have failed to reach this peer at its address for a suspect timeout.
     AddressLost { witnesses: Vec<Addr> },
-    /// This peer has begun to leave, and has given up its claims.
-    LeaveBegan,
+    /// The hand-over has ended. `is_cut_off` is set if it has waited in vain for any answer.
+    HandOverEnded { is_cut_off: bool },
     /// The seeds have granted the leave, or cannot.
     LeaveEnded,
 
@@ -125,8 +125,10 @@ pub(super) enum PeerEvent {
     CaughtUp,
 
     // The store.
-    /// The initial sync waits for the context of the replica at `peer`. It is request `number`.
-    ReplicaChosen { peer: Addr, number: u64 },
+    /// The context of the replica at this address is needed.
+    ReplicaChosen(Addr),
+    /// No process of this network runs at the address of a member that was asked for its context.
+    ReplicaAbsent(Addr),
     /// A replica has sent its context, or has failed to answer (`None`).
     ReplicaAnswered { peer: Addr, context: Option<VersionVector> },
     /// A neighbour has data that this replica lacks.

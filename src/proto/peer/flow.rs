@@ -8,7 +8,7 @@ use crate::proto::gossip::Paths;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::signal::{Exchange, Signal};
-use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip};
+use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip, StoreSync};
 
 impl PeerMachine {
     /// The links over which writes can be pushed now, and all links.
@@ -18,7 +18,7 @@ impl PeerMachine {
 
     /// Whether a payload of this length would be published now.
     pub(crate) fn can_publish(&self, now: Time, bytes: usize) -> bool {
-        !self.cx.own.is_leaving() && !self.gossip.is_over_rate(now) && self.can_keep(now, bytes)
+        self.takes_messages() && !self.gossip.is_over_rate(now) && self.can_keep(now, bytes)
     }
 
     /// Whether an own payload of this length could be kept until it is passed on.
@@ -103,14 +103,20 @@ impl PeerMachine {
     /// Handles a message of the store.
     pub(super) fn store_received(
         &mut self,
-        conn: Conn,
+        link: Remote,
         message: ReplicaMessage,
     ) -> Result<(), Breach> {
+        let conn = link.conn;
         if let ReplicaMessage::Exchange(Exchange::Decline(_)) = message {
             self.gossip.uplink.end_offer(conn);
         }
         if let ReplicaMessage::Exchange(Exchange::Offer(_)) = message {
             self.replica.set_patience(conn, self.gossip.patience(conn));
+        }
+        if let ReplicaMessage::Sync(StoreSync::Context { context, .. }) = &message
+            && context.is_sane()
+        {
+            self.context_announced(link, context);
         }
         let paths = self.paths();
         let result = self.replica.on_message(&mut self.cx.turn(), conn, message, &paths);

@@ -1,4 +1,5 @@
-//! Initial sync: a starting replica catches up with the others before it serves clients.
+//! Initial sync: how long the clients of a starting replica wait for the data of the others. That wait has time
+//! limits, because the store stays available in a partition. `data_check` decides when the peer is ready.
 //!
 //! This peer requests the contexts of other replicas. The sync is complete once it has every write
 //! in them. Until then requests to its store wait, or get 503. If no other replica has any data, or
@@ -8,6 +9,7 @@
 use std::time::Duration;
 
 use super::context::{Authority, Context};
+use super::data_check::warn_of_lack;
 use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -15,7 +17,6 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
-use crate::proto::machine::event::Severity;
 
 /// Timeout for other replicas' answers. It is short, because programs that start several new peers
 /// write to them within a second.
@@ -79,8 +80,8 @@ impl InitialSync {
         !self.asked.is_empty()
     }
 
-    /// Records a context request to `peer`. Returns the number of replicas tried so far.
-    pub fn ask(&mut self, now: Time, peer: Addr) -> u64 {
+    /// Records a context request to `peer`.
+    pub fn ask(&mut self, now: Time, peer: Addr) {
         if !self.complete {
             if self.tried.is_empty() {
                 self.since = now;
@@ -88,7 +89,6 @@ impl InitialSync {
             self.asked.insert(peer, now);
             self.tried.insert(peer);
         }
-        self.tried.len() as u64
     }
 
     /// Handles the answer of a replica, or its failure to answer.
@@ -120,8 +120,8 @@ impl InitialSync {
         let untried: Vec<Addr> = members.filter(is_untried).take(WANTED_ANSWERS).collect();
         for peer in untried {
             if self.needs_more_answers(cx.now()) {
-                let number = self.ask(cx.now(), peer);
-                cx.report(PeerEvent::ReplicaChosen { peer, number });
+                self.ask(cx.now(), peer);
+                cx.report(PeerEvent::ReplicaChosen(peer));
             }
         }
     }
@@ -157,8 +157,7 @@ impl InitialSync {
             }
         }
         if !has_all {
-            let advice = "other replicas hold writes that do not arrive; see their logs".to_owned();
-            cx.turn().note(Severity::Warn, "store is behind", vec![("advice", advice)]);
+            warn_of_lack(cx);
         }
         self.complete();
         cx.report(PeerEvent::StoreWaitEnded);

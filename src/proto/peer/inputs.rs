@@ -15,10 +15,11 @@ use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{Input, OpenFailure};
 use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::message::Envelope::Base;
+use crate::proto::message::custody::Custody;
 use crate::proto::message::inquiry::Inquiry;
 use crate::proto::message::{
-    AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Message, Parting,
-    Purpose, Refused, Response, Role, Welcome,
+    AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Inspection, Message,
+    Parting, Purpose, Refused, Response, Role, Welcome,
 };
 
 impl PeerMachine {
@@ -52,6 +53,9 @@ impl PeerMachine {
             }
             // `handle` takes the last two, which run no timers.
             Input::Tick | Input::DiskRoom(_) | Input::ClockSet { .. } => {}
+            Input::DiskStalled(is_stalled) => {
+                self.replica.set_disk_stalled(&mut self.cx.turn(), is_stalled)
+            }
             Input::Persisted { batch } => {
                 let paths = self.paths();
                 self.replica.persisted(&mut self.cx.turn(), batch, &paths);
@@ -304,6 +308,9 @@ impl PeerMachine {
             (Session::QuestionSent { command, .. }, Base(Message::Inspection(message))) => {
                 self.inspector.answer_received(cx, command, message)
             }
+            (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::State(state))) => {
+                self.state_received(to, &state)
+            }
             (Session::CallsSent(_), Envelope::Call(message)) => {
                 self.calls.reply_received(cx, conn, message)
             }
@@ -312,7 +319,16 @@ impl PeerMachine {
                 Envelope::Call(message),
             ) => self.calls.request_received(cx, Remote { conn, addr: from }, message),
             (Session::QuestionReceived { .. }, Base(Message::Inspection(message))) => {
-                inspect::question_received(cx, &mut self.replica, self.gossip.list(), conn, message)
+                if message == Inspection::AskWrites {
+                    self.send_state(vec![conn]);
+                }
+                inspect::question_received(
+                    &mut self.cx,
+                    &mut self.replica,
+                    self.gossip.list(),
+                    conn,
+                    message,
+                )
             }
             _ => Err(Breach),
         };
@@ -324,6 +340,7 @@ impl PeerMachine {
 
     /// Handles a message that arrived over a link.
     fn link_received(&mut self, link: Remote, message: Envelope) -> Result<(), Breach> {
+        self.neighbour_heard(link.conn);
         let (cx, Remote { conn, addr: peer }) = (&mut self.cx, link);
         let is_open = cx.authority() == Authority::Peers;
         self.overlay.mark_heard(cx, &peer);
@@ -333,8 +350,9 @@ impl PeerMachine {
             Envelope::Flow(signal) => return self.signal_received(conn, signal),
             Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
             Base(Message::Tags(message)) => return self.tags.received(cx, conn, message),
-            Base(Message::StoreSync(message)) => return self.store_received(conn, message.into()),
-            Envelope::Exchange(step) => return self.store_received(conn, step.into()),
+            Base(Message::StoreSync(message)) => return self.store_received(link, message.into()),
+            Envelope::Exchange(step) => return self.store_received(link, step.into()),
+            Envelope::Custody(message) => return self.custody_received(link, message),
             Base(Message::Members(message)) => {
                 return self.seedless.received(cx, &self.detector, link, message, Vec::new());
             }
@@ -358,10 +376,11 @@ impl PeerMachine {
                         let neighbour = cx.neighbours.get(&peer);
                         let incarnation = neighbour.map(|neighbour| neighbour.incarnation);
                         self.detector.departs(cx, peer, incarnation);
+                        self.states.set_stopping(conn, true);
+                        self.member_stops(peer);
                     }
                     Parting::Unlink => {}
                 }
-                self.gossip.mark_passed_on(conn);
                 self.cx.turn().close(conn);
                 self.connection_lost(conn, false);
             }
@@ -380,6 +399,7 @@ impl PeerMachine {
                     cx.limits.add_round_trip(cx.now(), peer, sample);
                     self.overlay.add_round_trip(cx, peer, sample);
                     self.pings.round_trip_measured(cx, link);
+                    self.with_hand_over(|it, cx, own| it.ping_answered(cx, own, link, sample));
                 }
             }
             Base(
@@ -395,7 +415,6 @@ impl PeerMachine {
             | Envelope::ToClaimant(_)
             | Envelope::Inquiry(_)
             | Envelope::EarlierRun { .. }
-            | Envelope::Custody(_)
             | Envelope::DiskStalled(_)
             | Envelope::Call(_) => return Err(Breach),
         }

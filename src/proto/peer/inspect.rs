@@ -33,7 +33,7 @@ const MAX_KEYS: usize = 1 << 20;
 const MAX_VERSIONS: usize = 4_096;
 /// Timeout for a request to another peer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// First number of the initial sync's requests. Those of operators count from 1, so they do not
+/// First number of this peer's own requests. Those of operators count from 1, so they do not
 /// collide.
 const OWN_QUESTIONS: u64 = 1 << 63;
 
@@ -103,6 +103,7 @@ impl Question {
 pub(super) struct Inspector {
     open: SortedMap<RequestId, Question>,
     deadlines: Timers<RequestId>,
+    own_questions: u64,
 }
 
 impl Inspector {
@@ -130,9 +131,10 @@ impl Inspector {
         true
     }
 
-    /// Requests a replica's context for the initial sync. `number` tells the requests apart.
-    pub fn ask_replica(&mut self, cx: &mut Context, to: Addr, number: u64) {
-        if !self.ask(cx, RequestId(OWN_QUESTIONS + number), to, Topic::Writes) {
+    /// Requests a replica's context for this peer itself.
+    pub fn ask_replica(&mut self, cx: &mut Context, to: Addr) {
+        self.own_questions += 1;
+        if !self.ask(cx, RequestId(OWN_QUESTIONS + self.own_questions), to, Topic::Writes) {
             cx.report(PeerEvent::ReplicaAnswered { peer: to, context: None });
         }
     }
@@ -158,7 +160,12 @@ impl Inspector {
                 cx.turn().send(conn, message);
             }
             (Ok(_), None) => cx.turn().close(conn),
-            (Err(error), _) => self.end(cx, command, Err(error.to_string())),
+            (Err(error), _) => {
+                if error.shows_absence() {
+                    cx.report(PeerEvent::ReplicaAbsent(to));
+                }
+                self.end(cx, command, Err(error.to_string()));
+            }
         }
     }
 

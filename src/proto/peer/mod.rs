@@ -11,7 +11,8 @@
 //! | `pings`, `failure_detector` | signs of life; from a suspicion to a death |
 //! | `tree`, `sync_rounds` | the parent in the tree of gossip; when to compare with which peers |
 //! | `own_messages` | the messages that a peer generates itself |
-//! | `initial_sync` | the data that a starting replica fetches first |
+//! | `initial_sync`, `data_check` | how long the clients of a starting replica wait; whether it has the data of the others |
+//! | `peer_states`, `copies`, `hand_over` | which neighbours stay, and which writes they have; what a stop passes on |
 //! | `inspect` | requests for the data of other peers |
 //! | `tag_table`, `tag_fetch` | the tags of all members; when a starting peer has them |
 //! | `claims` | the names that this peer holds or waits for |
@@ -21,24 +22,31 @@
 //! `context`, which has the `connections`.
 //!
 //! This file runs a turn and its timers. `commands` and `inputs` pass each input to its part, and
-//! `reactions` each event. `flow` shares the room on the links between gossip and the store.
+//! `reactions` each event. `flow` shares the room on the links between gossip and the store. `custody`
+//! connects the parts that keep data safe, and `readiness` lists the conditions for being ready.
 
 mod calls;
 mod claims;
 mod commands;
 mod connections;
 mod context;
+mod copies;
+mod custody;
+mod data_check;
 mod event;
 mod failure_detector;
 mod flow;
+mod hand_over;
 mod initial_sync;
 mod inputs;
 mod inspect;
 mod membership;
 mod overlay;
 mod own_messages;
+mod peer_states;
 mod pings;
 mod reactions;
+mod readiness;
 mod sync_rounds;
 mod tag_fetch;
 mod tag_table;
@@ -55,10 +63,13 @@ use self::calls::DirectCalls;
 use self::claims::PeerClaims;
 use self::connections::Session;
 use self::context::{Authority, Context};
+use self::copies::Copies;
+use self::data_check::DataCheck;
 use self::failure_detector::FailureDetector;
+use self::hand_over::HandOver;
 use self::initial_sync::InitialSync;
 use self::inspect::Inspector;
-use self::membership::contact::{Contact, Silent};
+use self::membership::contact::Contact;
 use self::membership::lifecycle::Lifecycle;
 use self::membership::lineage::Lineage;
 use self::membership::reachability::Reachability;
@@ -66,6 +77,7 @@ use self::membership::seed_client::SeedClient;
 use self::membership::seedless::{Absence, Seedless};
 use self::overlay::Overlay;
 use self::own_messages::OwnMessages;
+use self::peer_states::PeerStates;
 use self::pings::{Pings, ping};
 use self::sync_rounds::SyncRounds;
 use self::tag_table::TagTable;
@@ -92,6 +104,7 @@ use crate::proto::message::Members;
 
 pub use self::membership::shared_members::SharedMembers;
 pub use crate::compat::proto::peer::*;
+pub use crate::proto::machine::readiness::Readiness;
 
 /// Minimum correction of the wall clock, in microseconds, after which neighbours and seeds are sent
 /// the new time. They may have logged a warning about this clock.
@@ -101,18 +114,6 @@ const ASLEEP: Duration = Duration::from_millis(1_000);
 /// Duration of a sleep after which this peer closes its links. The age in buffered messages would
 /// be wrong, and the other sides closed the links long ago.
 const STALE_LINKS: Duration = Duration::from_secs(600);
-
-/// Whether a peer is ready for use, and why.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Readiness {
-    pub ready: bool,
-    /// The reason in words.
-    pub reason: String,
-    /// Number of connected seeds.
-    pub seeds_reachable: usize,
-    /// Number of seeds in force.
-    pub of: usize,
-}
 
 /// A peer.
 #[derive(Debug)]
@@ -132,6 +133,11 @@ pub struct PeerMachine {
     own_messages: OwnMessages,
     replica: Replication,
     initial_sync: InitialSync,
+    data_check: DataCheck,
+    states: PeerStates,
+    copies: Copies,
+    /// Set from the command to stop until the leave.
+    hand_over: Option<HandOver>,
     inspector: Inspector,
     claims: PeerClaims,
     tags: TagTable,
@@ -169,9 +175,9 @@ impl PeerMachine {
         }
     }
 
-    /// Whether this peer has begun to leave.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.cx.own.is_leaving()
+    /// Whether this peer was told to stop.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.cx.own.is_stopping()
     }
 
     /// Whether the caller of a direct request can still get the reply.
@@ -231,6 +237,10 @@ impl PeerMachine {
             own_messages: OwnMessages::default(),
             replica: Replication::new(StoreState::new("".into()), config.store.clone()),
             initial_sync: InitialSync::default(),
+            data_check: DataCheck::default(),
+            states: PeerStates::default(),
+            copies: Copies::default(),
+            hand_over: None,
             inspector: Inspector::default(),
             claims: PeerClaims::default(),
             tags: TagTable::default(),
@@ -302,46 +312,6 @@ impl PeerMachine {
     /// Whether a quorum of seeds has accepted this incarnation.
     pub fn is_registered(&self) -> bool {
         self.cx.own.is_registered()
-    }
-
-    /// Whether the peer is ready for use. With seeds, a quorum of them has accepted it. Without
-    /// seeds, its replica has the data of an existing one. In both cases it knows the members and
-    /// their tags.
-    pub fn is_ready(&self) -> bool {
-        self.readiness().ready
-    }
-
-    /// Whether the peer is ready for use, and why.
-    pub fn readiness(&self) -> Readiness {
-        let (seeds_reachable, of) = (self.seeds_reachable(), self.cx.config.network.seeds().len());
-        let is_synced = self.initial_sync.is_complete();
-        let (ready, reason) = if self.cx.authority() == Authority::Peers {
-            let absence = self.seedless.absence().map(Absence::words);
-            let trouble = absence.or(self.contact.silent().map(Silent::words));
-            match (trouble, self.seedless.has_caught_up() && is_synced) {
-                (Some(trouble), _) => (false, trouble.into()),
-                (_, true) => (true, "caught up with the other replicas".into()),
-                _ => (false, "not caught up with an existing replica yet".into()),
-            }
-        } else if let Some(rejection) = self.seeds.rejection(&self.cx) {
-            (false, format!("refused by a quorum of seeds: {rejection}"))
-        } else if !self.seeds.registration.is_member(&self.cx) {
-            let accepted = self.seeds.registration.accepted();
-            (false, format!("not registered with a quorum of seeds ({accepted} of {of})"))
-        } else if let Some(silent) = self.contact.silent() {
-            (false, silent.words().into())
-        } else if !is_synced {
-            (false, "registered; fetching what the other replicas hold".into())
-        } else if seeds_reachable < self.cx.quorum() && of > 0 {
-            (true, "registered; a quorum of seeds cannot be reached at the moment".into())
-        } else {
-            (true, "registered with a quorum of seeds".into())
-        };
-        if ready && !self.knows_members() {
-            let reason = "fetching the members and their tags".into();
-            return Readiness { ready: false, reason, seeds_reachable, of };
-        }
-        Readiness { ready, reason, seeds_reachable, of }
     }
 
     /// Number of connected seeds.
@@ -444,6 +414,9 @@ enum Part {
     Seedless,
     Connections,
     InitialSync,
+    DataCheck,
+    Copies,
+    HandOver,
     Tags,
 }
 
@@ -467,6 +440,7 @@ impl PeerMachine {
             self.step(|peer| peer.wake(part));
         }
         self.step(Self::tick);
+        self.step(Self::tick_custody);
         self.control_flow();
     }
 
@@ -495,6 +469,9 @@ impl PeerMachine {
             (self.seedless.wake_at(), Part::Seedless),
             (self.cx.connections.wake_at(), Part::Connections),
             (self.initial_sync.wake_at(), Part::InitialSync),
+            (self.data_check.wake_at(), Part::DataCheck),
+            (self.copies.wake_at(), Part::Copies),
+            (self.hand_over.as_ref().and_then(HandOver::wake_at), Part::HandOver),
             (self.tags.wake_at(), Part::Tags),
         ];
         let set = timers.into_iter().filter_map(|(at, part)| Some((at?, part)));
@@ -531,6 +508,9 @@ impl PeerMachine {
                 self.initial_sync.wake();
                 self.check_caught_up();
             }
+            Part::DataCheck => self.data_check.wake(),
+            Part::Copies => self.copies.wake(cx, self.replica.store()),
+            Part::HandOver => _ = self.with_hand_over(HandOver::wake),
             Part::Tags => self.tags.wake(),
         }
     }
@@ -543,7 +523,10 @@ impl PeerMachine {
         self.seeds.check_quorum(cx);
         self.contact.check(cx, &self.seeds);
         self.overlay.unlink_unregistered(cx);
-        if self.cx.authority() == Authority::Peers && !self.is_removed() && !self.is_leaving() {
+        if self.cx.authority() == Authority::Peers
+            && !self.is_removed()
+            && !self.cx.own.is_leaving()
+        {
             self.reachability.check(&mut self.cx);
             self.check_caught_up();
             self.detector.forget_started(&self.cx.members);
@@ -583,7 +566,7 @@ impl PeerMachine {
         if let Some((conn, avoided)) = self.gossip.take_hanging_parent() {
             self.overlay.mark_hanging(&mut self.cx, conn, avoided);
         }
-        if self.lifecycle.is_leave_over && !self.gossip.is_handing_over(self.cx.now()) {
+        if std::mem::take(&mut self.lifecycle.is_leave_over) {
             self.stop();
         }
         if self.replica.wake_at().is_some_and(|at| at <= self.cx.now()) {

@@ -33,7 +33,7 @@ impl OwnMessages {
         self.next.cancel();
         let (count, interval) =
             (cx.config.broadcast.gossip_count, cx.config.broadcast.gossip_interval);
-        if cx.own.is_leaving() || self.published >= count {
+        if cx.own.is_stopping() || self.published >= count {
             return;
         }
         self.published += 1;

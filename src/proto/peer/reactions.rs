@@ -7,7 +7,6 @@ use super::context::Authority;
 use super::event::PeerEvent;
 use super::failure_detector::FailureDetector;
 use super::membership::seed_reports::{Changes, MemberChange};
-use super::membership::seedless::Seedless;
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::sorted::SortedSet;
@@ -15,8 +14,8 @@ use crate::proto::machine::Remote;
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::{Record, Status};
+use crate::proto::message::Envelope;
 use crate::proto::message::signal::Signal;
-use crate::proto::message::{Envelope, Parting};
 
 /// Up to this many member changes are all applied one by one. In a larger batch, only members that
 /// some part tracks are handled (see `relevant`).
@@ -47,7 +46,11 @@ impl PeerMachine {
                 if cx.authority() == Authority::Peers {
                     self.seedless.contact_failed(cx, peer, &error);
                 }
+                let is_absent = error.shows_absence();
                 self.overlay.dial_failed(cx, &self.detector, peer, error);
+                if is_absent {
+                    self.member_stops(peer);
+                }
             }
             PeerEvent::LinkAttemptEnded => self.fill_links(),
             PeerEvent::NotLinked(peer) => self.detector.not_linked(cx, peer),
@@ -123,7 +126,7 @@ impl PeerMachine {
                 self.detector.forget_all();
                 self.overlay.unlink_all(cx);
             }
-            PeerEvent::LeaveBegan => self.hand_over(),
+            PeerEvent::HandOverEnded { is_cut_off } => self.leave(is_cut_off),
             PeerEvent::LeaveEnded => self.lifecycle.is_leave_over = true,
 
             // Members.
@@ -139,6 +142,8 @@ impl PeerMachine {
                 self.initial_sync.answered(&peer, None);
                 self.tags.member_gone(cx, &peer);
                 self.overlay.member_gone(cx, peer, &record);
+                self.data_check.member_gone(&peer);
+                self.copies.forget(&peer);
             }
             PeerEvent::MemberForgotten { peer, record } => self.member_forgotten(peer, &record),
             PeerEvent::MembersChanged => {
@@ -192,10 +197,10 @@ impl PeerMachine {
             PeerEvent::WaitForPeersEnded | PeerEvent::CaughtUp => self.check_caught_up(),
 
             // The store.
-            PeerEvent::ReplicaChosen { peer, number } => {
-                self.inspector.ask_replica(cx, peer, number);
-            }
+            PeerEvent::ReplicaChosen(peer) => self.inspector.ask_replica(cx, peer),
+            PeerEvent::ReplicaAbsent(peer) => self.data_check.absent(peer),
             PeerEvent::ReplicaAnswered { peer, context } => {
+                self.data_check.answered(cx.now(), peer, context.as_ref());
                 self.initial_sync.answered(&peer, context);
                 self.check_caught_up();
             }
@@ -207,6 +212,7 @@ impl PeerMachine {
     // Links.
 
     fn link_up(&mut self, Remote { conn, addr: peer }: Remote, opened_here: bool) {
+        self.send_state(vec![conn]);
         let cx = &mut self.cx;
         self.detector.forget_departure(&peer);
         self.detector.end_rest(&peer);
@@ -233,6 +239,11 @@ impl PeerMachine {
     }
 
     fn forget_link(&mut self, Remote { conn, addr: peer }: Remote) {
+        if !self.states.is_stopping(conn) {
+            self.gossip.collect_confirmations(conn);
+        }
+        self.states.link_down(conn);
+        self.copies.link_down(conn);
         self.gossip.link_down(conn);
         self.replica.link_down(conn);
         self.tree.link_down(conn);
@@ -300,6 +311,7 @@ impl PeerMachine {
     fn relevant<'a>(&self, changes: &'a Changes) -> Vec<&'a MemberChange> {
         let mut known: SortedSet<Addr> = self.detector.known_peers().copied().collect();
         known.extend(self.overlay.avoided().chain(self.cx.neighbours.keys()));
+        known.extend(self.copies.holders().chain(self.data_check.sources()));
         known.insert(self.cx.me());
         known.iter().filter_map(|peer| changes.of(peer)).collect()
     }
@@ -329,32 +341,6 @@ impl PeerMachine {
             // `by` has just refused a link, since it would refuse again.
             cx.call(by);
         }
-    }
-
-    /// Passes on the messages and writes that only this peer may have, and announces the leave.
-    fn hand_over(&mut self) {
-        let (paths, cx) = (self.paths(), &mut self.cx);
-        self.replica.refuse_blocked_writes(&mut cx.turn());
-        self.gossip.hand_over(&mut cx.turn());
-        self.replica.hand_over(&mut cx.turn(), &paths);
-        let links = cx.links();
-        if cx.authority() == Authority::Peers {
-            Seedless::announce_leave(cx, links.clone());
-        }
-        cx.turn().send_many(links, Parting::Leaving);
-        self.seeds.leave(cx);
-    }
-
-    pub(super) fn stop(&mut self) {
-        self.lifecycle.is_leave_over = false;
-        if !self.is_only_member() {
-            self.gossip.warn_of_unconfirmed(&mut self.cx.turn());
-        }
-        self.calls.stop(&mut self.cx);
-        for conn in self.cx.connections.take_all() {
-            self.cx.turn().close(conn);
-        }
-        self.cx.turn().stopped();
     }
 
     // The store.

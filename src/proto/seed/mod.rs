@@ -85,6 +85,7 @@ use crate::proto::machine::commands::{KeptLists, SeedChange, SeedCommand, ToSeed
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
+use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
 use crate::proto::membership::registry::{Merge, Record, Registry, Status};
@@ -329,9 +330,36 @@ impl SeedMachine {
         self.voting.may_vote
     }
 
-    /// Whether this seed is connected with a quorum, itself included.
+    /// Whether this seed is connected with a quorum of seeds whose disks answer, itself included.
     pub fn has_quorum(&self) -> bool {
-        self.seeds_reachable() >= self.electorate.network().quorum()
+        self.connections.working() >= self.electorate.network().quorum()
+    }
+
+    /// Whether the seed is ready for use, and why.
+    pub fn readiness(&self) -> Readiness {
+        let (reachable, of) = (self.seeds_reachable(), self.seeds_configured());
+        Readiness::new(self.obstacle(), "connected to a quorum of seeds", reachable, of)
+    }
+
+    /// The first condition for being ready that this seed does not meet.
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        Some(if self.connections.is_disk_stalled() {
+            Obstacle::stalled_disk()
+        } else if self.seeds_reachable() < self.electorate.network().quorum() {
+            Obstacle::new(ObstacleKind::Quorum, "not connected to a quorum of seeds")
+        } else if !self.has_quorum() {
+            Obstacle::new(
+                ObstacleKind::Quorum,
+                "no quorum of seeds has a disk that answers; see their logs",
+            )
+        } else if !self.is_voting() {
+            Obstacle::new(
+                ObstacleKind::Members,
+                "connected to a quorum of seeds; fetching the members",
+            )
+        } else {
+            return None;
+        })
     }
 
     /// Returns the number of connected seeds, this one included.
@@ -435,6 +463,9 @@ impl SeedParts {
             Input::Congested { .. } | Input::Relieved { .. } | Input::Tick => {}
             // `handle` takes these, which run no timers.
             Input::ClockSet { .. } | Input::DiskRoom(_) | Input::Arriving { .. } => {}
+            Input::DiskStalled(is_stalled) => {
+                cx.connections.set_disk_stalled(&mut cx.turn, is_stalled)
+            }
             Input::Persisted { batch } => {
                 cx.events.extend(cx.writes.persisted(batch).into_iter().map(SeedEvent::Persisted));
             }
@@ -566,6 +597,10 @@ impl SeedParts {
                     }
                     Base(Message::Claims(message)) => self.claims.seed_message(cx, seed, message),
                     Base(Message::Pong(_)) => Ok(()),
+                    Envelope::DiskStalled(is_stalled) => {
+                        cx.connections.disk_reported(&seed, is_stalled);
+                        Ok(())
+                    }
                     _ => Err(Breach),
                 }
             }

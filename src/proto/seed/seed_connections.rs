@@ -127,6 +127,8 @@ struct OtherSeed {
     comparing_list: Option<u64>,
     /// The greatest `comparing_list` of all comparisons that have ended.
     compared_list: u64,
+    /// The connection over which it has reported that its disk has stopped answering.
+    stalled: Option<Conn>,
 }
 
 impl OtherSeed {
@@ -182,6 +184,7 @@ pub(super) struct SeedConnections {
     seeds: SortedMap<Addr, OtherSeed>,
     /// Whether this process is a seed itself, and so counts for a quorum.
     is_listed: bool,
+    is_disk_stalled: bool,
     /// Source of jitter for the redial backoff.
     random: IgnoredInEq<SmallRng>,
     timers: Timers<ConnectionTimer>,
@@ -201,6 +204,7 @@ impl SeedConnections {
             list_sent: SortedMap::new(),
             seeds: seeds.map(seed).collect(),
             is_listed: true,
+            is_disk_stalled: false,
             random: IgnoredInEq(SmallRng::seed_from_u64(rng_seed)),
             timers: Timers::default(),
         }
@@ -490,6 +494,9 @@ impl SeedConnections {
             }
         }
         self.open.insert(conn, SeedSession::FromSeed(addr));
+        if self.is_disk_stalled {
+            turn.send(conn, Envelope::DiskStalled(true));
+        }
     }
 
     fn redial_later(&mut self, now: Time, addr: Addr) {
@@ -551,6 +558,27 @@ impl SeedConnections {
     /// Number of seeds to which messages can be sent, this one included.
     pub fn reachable(&self) -> usize {
         self.count(OtherSeed::is_reachable)
+    }
+
+    /// Number of connected seeds whose disks answer, this one included. Only these can commit a change.
+    pub fn working(&self) -> usize {
+        let own = usize::from(self.is_listed && self.is_disk_stalled);
+        self.count(|seed| seed.is_connected() && seed.stalled != seed.conn) - own
+    }
+
+    pub fn is_disk_stalled(&self) -> bool {
+        self.is_disk_stalled
+    }
+
+    /// Notes whether this seed's disk has stopped answering, and reports that to the others.
+    pub fn set_disk_stalled(&mut self, turn: &mut SeedTurn<'_>, is_stalled: bool) {
+        self.is_disk_stalled = is_stalled;
+        self.broadcast(turn, Envelope::DiskStalled(is_stalled));
+    }
+
+    /// Handles the report of another seed about its disk.
+    pub fn disk_reported(&mut self, seed: &Addr, is_stalled: bool) {
+        self.seeds.entry(*seed).and_modify(|seed| seed.stalled = seed.conn.filter(|_| is_stalled));
     }
 
     /// Number of seeds connected in both directions, this one included.

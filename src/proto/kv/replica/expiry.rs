@@ -151,7 +151,7 @@ impl Replication {
 
     /// Deletes some expired values.
     pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>) {
-        let can_write = !self.is_on_hold() && self.store.has_room_to_write();
+        let can_write = !self.is_on_hold() && !self.is_stopping && self.store.has_room_to_write();
         self.expiries.next_step = turn.now + if can_write { STEP_PAUSE } else { TRY_AGAIN };
         if can_write && self.durability.is_durable(self.expiries.batch) {
             let mut writes = Vec::new();

@@ -325,7 +325,7 @@ impl Replication {
         let feed = self.feeds.links.entry(conn).or_default();
         let expected = feed.expected.take();
         feed.awaited.take_if(|awaited| self.store.covers(&awaited.context));
-        if self.store.covers(theirs) || self.store.name().is_empty() {
+        if self.store.covers(theirs) || self.store.name().is_empty() || self.is_stopping {
             return false;
         }
         let has_source = self.feeds.source.is_some_and(|source| source.conn != conn);

@@ -101,8 +101,7 @@ impl Replication {
             keys.push(key.clone());
         }
         let more = table.versions().at(cursor).is_some();
-        self.durability
-            .when_durable(turn, DeferredAction::Show(conn, Inspection::Keys { keys, more }));
+        self.send_when_durable(turn, conn, Inspection::Keys { keys, more }.into());
         if more {
             self.jobs.key_lists.push_back((conn, table, cursor));
         } else {

@@ -259,7 +259,7 @@ fn is_lease(time: Duration) -> bool {
 
 /// Why a claim is refused without a request to the seeds.
 fn objection(cx: &Context, request: &ClaimRequest, term: ClaimTerm) -> Option<ClaimError> {
-    if cx.own.is_leaving() {
+    if cx.own.is_stopping() {
         Some(ClaimError::Leaving)
     } else if cx.authority() != Authority::Seeds {
         Some(ClaimError::NoSeeds)

@@ -25,7 +25,7 @@ enum Defence {
 #[derive(Debug, Default)]
 pub struct Lifecycle {
     started: Time,
-    /// Whether the leave has ended, and this peer stops once its messages are handed over.
+    /// Whether the leave has ended, and this peer stops at the end of the turn.
     pub is_leave_over: bool,
     last_refutation: Option<Time>,
     /// The last member that suspected this peer, and when.
@@ -54,9 +54,13 @@ impl Lifecycle {
         cx.report(PeerEvent::MembersChanged);
     }
 
+    pub fn begin_stop(&mut self, cx: &mut Context) {
+        cx.own.begin_stop();
+        cx.turn().note(Severity::Info, "leaving", Vec::new());
+    }
+
     pub fn begin_leave(&mut self, cx: &mut Context) {
         cx.own.begin_leave();
-        cx.turn().note(Severity::Info, "leaving", Vec::new());
     }
 
     /// Raises the incarnation if a record has this peer as dead or left, or in a later incarnation.

@@ -20,6 +20,7 @@ pub enum SeedQuorum {
 #[derive(Debug)]
 pub struct OwnState {
     incarnation: Incarnation,
+    is_stopping: bool,
     is_leaving: bool,
     is_registered: bool,
     seed_quorum: SeedQuorum,
@@ -28,7 +29,13 @@ pub struct OwnState {
 impl Default for OwnState {
     fn default() -> Self {
         let seed_quorum = SeedQuorum::Since(Time::default());
-        Self { incarnation: 0, is_leaving: false, is_registered: false, seed_quorum }
+        Self {
+            incarnation: 0,
+            is_stopping: false,
+            is_leaving: false,
+            is_registered: false,
+            seed_quorum,
+        }
     }
 }
 
@@ -42,6 +49,12 @@ impl OwnState {
         self.incarnation > 0
     }
 
+    /// Whether this peer was told to stop. It takes no new work, hands its data over, and then leaves.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping
+    }
+
+    /// Whether this peer has announced its leave.
     pub fn is_leaving(&self) -> bool {
         self.is_leaving
     }
@@ -64,6 +77,10 @@ impl OwnState {
     /// Raises the incarnation above `known`.
     pub(super) fn exceed(&mut self, known: Incarnation) {
         self.reach(known.saturating_add(1));
+    }
+
+    pub(super) fn begin_stop(&mut self) {
+        self.is_stopping = true;
     }
 
     pub(super) fn begin_leave(&mut self) {

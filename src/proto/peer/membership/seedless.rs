@@ -282,7 +282,9 @@ impl Seedless {
                     && caught_up
                     && !self.catch_up.is_done()
                 {
-                    self.catch_up.follow(conn, context);
+                    // A peer without a replica needs none of these writes.
+                    let needed = Some(context).filter(|_| cx.config.store.replicates);
+                    self.catch_up.follow(conn, needed.unwrap_or_default());
                     cx.report(PeerEvent::NeighbourAhead(conn));
                 }
                 cx.report(PeerEvent::ReplicaAnswered { peer: from, context });

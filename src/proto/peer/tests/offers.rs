@@ -153,19 +153,18 @@ fn a_replica_that_keeps_nothing_of_a_stream_does_not_get_all_of_it_again() {
 }
 
 #[test]
-fn a_peer_that_leaves_sends_its_messages_and_warns_unless_it_gets_a_receipt() {
+fn a_peer_that_stops_warns_unless_a_neighbour_of_an_earlier_release_confirms_its_messages() {
     for (has_receipt, warnings) in [(true, 0), (false, 1)] {
         let mut stage = Stage::new(4, 0);
         let conn = stage.link_with_signals(1);
         for token in 0..10 {
-            stage.give(Input::Command(
-                PeerCommand::Publish { token, payload: vec![0; LARGE].into() }.into(),
-            ));
+            stage.give(Input::Command(PeerCommand::Publish { token, payload: "hi".into() }.into()));
         }
+        stage.pass(Duration::from_millis(1));
         stage.give(Input::Command(PeerCommand::Leave.into()));
-        assert_eq!(stage.sent(|it| matches!(it, Message::Broadcast(Broadcast::Gossip(_)))), 10);
         if has_receipt {
             stage.hear(conn, Signal::Receipt(u64::MAX, Default::default()));
+            stage.hear(conn, Message::Pong(stage.now.micros()));
         }
         stage.pass(Duration::from_secs(2));
         let warned =

@@ -264,12 +264,12 @@ impl SeedClient {
     }
 
     /// Requests the seeds to commit this peer's leave.
-    pub fn leave(&mut self, cx: &mut Context) {
+    pub fn leave(&mut self, cx: &mut Context, is_cut_off: bool) {
         if self.requests.last == 0 {
             return cx.report(PeerEvent::LeaveEnded);
         }
         self.polling.stop();
-        self.registration.leave(cx, &mut self.requests);
+        self.registration.leave(cx, &mut self.requests, is_cut_off);
     }
 
     // Messages of the seeds.

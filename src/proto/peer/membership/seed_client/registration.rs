@@ -23,8 +23,8 @@ use crate::proto::peer::event::PeerEvent;
 const NEXT_SEED_AFTER: Duration = Duration::from_millis(300);
 /// Initial and maximum backoff between registration attempts.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// Time that a leaving peer waits for a seed to grant its leave. The whole leave may take 2 s
-/// (docs/CONTRACT.md).
+/// Time that a leaving peer waits for a near seed to grant its leave. With nothing to hand over, a stop may
+/// take 2 s (docs/CONTRACT.md).
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(1_300);
 /// Time that a peer keeps running after its leave was granted, so that the record can spread.
 /// Meanwhile it reports to every caller that it is leaving.
@@ -184,10 +184,13 @@ impl Registration {
         self.next.retain(|seed| seeds.contains(seed));
     }
 
-    /// Requests the seeds to commit this peer's leave, the connected ones first.
-    pub(super) fn leave(&mut self, cx: &mut Context, requests: &mut Requests) {
+    /// Requests the seeds to commit this peer's leave, the connected ones first. A peer that
+    /// `is_cut_off` from all members has waited already, and probably reaches no seed either.
+    pub(super) fn leave(&mut self, cx: &mut Context, requests: &mut Requests, is_cut_off: bool) {
         self.timers = Timers::default();
-        self.leave_ends.set(cx.now() + LEAVE_TIMEOUT);
+        // This peer may have to connect first, and each seed probes it before it votes.
+        let timeout = LEAVE_TIMEOUT + 2 * cx.quorum_allowance();
+        self.leave_ends.set(cx.now() + if is_cut_off { timeout / 2 } else { timeout });
         self.next = cx.config.network.seeds().to_vec();
         sort_by_key(&mut self.next, |seed| requests.connections.is_connected(seed));
         self.ask_next_to_leave(cx, requests);

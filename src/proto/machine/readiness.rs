@@ -1,0 +1,76 @@
+//! Whether a node is ready. Each machine has one function that lists its conditions, and `/ready`, systemd, the
+//! metrics and the library all report its result.
+
+/// Whether a node is ready for use, and why.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Readiness {
+    pub ready: bool,
+    /// The reason in words.
+    pub reason: String,
+    /// Number of connected seeds. A seed counts itself.
+    pub seeds_reachable: usize,
+    /// Number of seeds in force.
+    pub of: usize,
+}
+
+/// The first condition for being ready that a node does not meet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Obstacle {
+    pub kind: ObstacleKind,
+    pub words: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ObstacleKind {
+    Stopping,
+    Disk,
+    Refused,
+    Membership,
+    CutOff,
+    Quorum,
+    Members,
+    Data,
+}
+
+impl ObstacleKind {
+    /// Each kind with its label in the metrics.
+    #[cfg(feature = "http")]
+    pub const LABELS: [(Self, &str); 8] = [
+        (Self::Stopping, "stopping"),
+        (Self::Disk, "disk"),
+        (Self::Refused, "refused"),
+        (Self::Membership, "membership"),
+        (Self::CutOff, "cut_off"),
+        (Self::Quorum, "quorum"),
+        (Self::Members, "members"),
+        (Self::Data, "data"),
+    ];
+}
+
+impl Obstacle {
+    pub fn new(kind: ObstacleKind, words: impl Into<String>) -> Self {
+        Self { kind, words: words.into() }
+    }
+
+    pub fn stalled_disk() -> Self {
+        Self::new(ObstacleKind::Disk, "the disk does not answer; check the volume of --data-dir")
+    }
+}
+
+impl Readiness {
+    /// `state` is the reason of a node without an obstacle.
+    pub(crate) fn new(
+        obstacle: Option<Obstacle>,
+        state: &str,
+        seeds_reachable: usize,
+        of: usize,
+    ) -> Self {
+        let ready = obstacle.is_none();
+        Self {
+            ready,
+            reason: obstacle.map_or_else(|| state.to_owned(), |it| it.words),
+            seeds_reachable,
+            of,
+        }
+    }
+}

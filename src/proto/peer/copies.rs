@@ -1,0 +1,182 @@
+//! Which writes other replicas have on disk, and the clients that wait for such copies.
+//!
+//! Each neighbour announces its context a moment after a write, once that is on its disk. A client that waits
+//! has the neighbours confirm the write at once.
+
+use std::time::Duration;
+
+use super::context::Context;
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
+use crate::proto::base::version_vector::{Dot, VersionVector};
+use crate::proto::kv::replica::Replication;
+use crate::proto::kv::store::StoreState;
+use crate::proto::machine::commands::ToHost;
+use crate::proto::machine::{Conn, Remote, RequestId};
+use crate::proto::message::custody::Custody;
+
+/// Maximum number of former neighbours whose writes are remembered. A peer that is cut off then still knows
+/// which writes are elsewhere.
+const MAX_FORMER: usize = 8;
+
+/// The writes on the disk of another replica.
+#[derive(Debug)]
+struct Held {
+    /// The link over which they were reported. The replica may have lost its disk before a later one.
+    conn: Conn,
+    writes: VersionVector,
+    reported: Time,
+}
+
+/// A write of a neighbour that this replica confirms when it is on disk.
+#[derive(Debug)]
+struct Requested {
+    dot: Dot,
+    confirmed: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    held: SortedMap<Addr, Held>,
+    /// The clients that wait, each with its last write and the number of copies that it wants.
+    waiting: SortedMap<RequestId, (Dot, usize)>,
+    deadlines: Timers<RequestId>,
+    requested: SortedMap<Conn, Requested>,
+}
+
+impl Copies {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.deadlines.next()
+    }
+
+    /// The writes that a member is known to have.
+    pub fn at(&self, peer: &Addr) -> Option<&VersionVector> {
+        self.held.get(peer).map(|held| &held.writes)
+    }
+
+    /// The members whose writes are known.
+    pub fn holders(&self) -> impl Iterator<Item = &Addr> {
+        self.held.keys()
+    }
+
+    /// The writes that any other replica is known to have.
+    pub fn anywhere(&self) -> VersionVector {
+        let mut all = VersionVector::new();
+        self.held.values().for_each(|held| all.merge(&held.writes));
+        all
+    }
+
+    /// Notes that a neighbour has these writes on disk.
+    pub fn reported(
+        &mut self,
+        cx: &mut Context,
+        store: &StoreState,
+        link: Remote,
+        writes: &VersionVector,
+    ) {
+        let Remote { conn, addr } = link;
+        match self.held.get_mut(&addr).filter(|held| held.conn == conn) {
+            Some(held) => {
+                held.writes.merge(writes);
+                store.compact(&mut held.writes);
+                held.reported = cx.now();
+            }
+            None => {
+                self.held.insert(addr, Held { conn, writes: writes.clone(), reported: cx.now() });
+                self.forget_oldest(cx);
+            }
+        }
+        let is_copied = |(_, (dot, copies)): &(_, &(Dot, usize))| self.count(store, dot) >= *copies;
+        let done: Vec<RequestId> =
+            self.waiting.iter().filter(is_copied).map(|(id, _)| *id).collect();
+        done.into_iter().for_each(|request| self.answer(cx, store, request));
+    }
+
+    fn forget_oldest(&mut self, cx: &Context) {
+        let former = || self.held.iter().filter(|(peer, _)| !cx.neighbours.contains_key(*peer));
+        let oldest = former().min_by_key(|(_, held)| held.reported).map(|(peer, _)| *peer);
+        if let Some(oldest) = oldest.filter(|_| former().count() > MAX_FORMER) {
+            self.held.remove(&oldest);
+        }
+    }
+
+    /// Forgets the writes of a member that stops or is gone.
+    pub fn forget(&mut self, peer: &Addr) {
+        self.held.remove(peer);
+    }
+
+    // Clients that wait.
+
+    /// Number of replicas that have an own write on disk, this one included.
+    fn count(&self, store: &StoreState, dot: &Dot) -> usize {
+        1 + self.held.values().filter(|held| store.is_known_with(&held.writes, dot)).count()
+    }
+
+    /// Answers once `copies` replicas have an own write on disk, or the time has passed.
+    pub fn wait(
+        &mut self,
+        cx: &mut Context,
+        store: &StoreState,
+        request: RequestId,
+        (dot, copies): (Dot, usize),
+        within: Duration,
+    ) {
+        let is_over = self.count(store, &dot) >= copies;
+        self.waiting.insert(request, (dot.clone(), copies));
+        if is_over {
+            return self.answer(cx, store, request);
+        }
+        self.deadlines.set(request, cx.now() + within);
+        let links = cx.links();
+        cx.turn().send_many(links, Custody::AwaitCopy(dot));
+    }
+
+    /// Answers the client whose time has passed first.
+    pub fn wake(&mut self, cx: &mut Context, store: &StoreState) {
+        if let Some((_, request)) = self.deadlines.due(cx.now()) {
+            self.answer(cx, store, request);
+        }
+    }
+
+    /// Answers all clients, because this peer stops.
+    pub fn stop(&mut self, cx: &mut Context, store: &StoreState) {
+        while let Some(request) = self.waiting.keys().next().copied() {
+            self.answer(cx, store, request);
+        }
+    }
+
+    fn answer(&mut self, cx: &mut Context, store: &StoreState, request: RequestId) {
+        self.deadlines.cancel(&request);
+        if let Some((dot, _)) = self.waiting.remove(&request) {
+            cx.turn().reply(ToHost::Copied { request, copies: self.count(store, &dot) });
+        }
+    }
+
+    // Neighbours that wait.
+
+    /// Notes that a neighbour waits for this replica to have a write. It replaces an earlier one.
+    pub fn request_received(&mut self, conn: Conn, dot: Dot) {
+        let earlier = self.requested.get(&conn).filter(|it| it.dot.replica == dot.replica);
+        let (count, confirmed) = earlier.map_or((0, 0), |it| (it.dot.count, it.confirmed));
+        let dot = Dot { count: count.max(dot.count), ..dot };
+        self.requested.insert(conn, Requested { dot, confirmed });
+    }
+
+    pub fn link_down(&mut self, conn: Conn) {
+        self.requested.remove(&conn);
+    }
+
+    /// Confirms the requested writes that have arrived, once they are on disk.
+    pub fn confirm(&mut self, cx: &mut Context, replica: &mut Replication) {
+        self.requested.retain(|conn, Requested { dot, confirmed }| {
+            let count = replica.store().count(&dot.replica);
+            if count > std::mem::replace(confirmed, count) {
+                let copied = Custody::Copied(Dot { replica: dot.replica.clone(), count });
+                replica.send_when_durable(&mut cx.turn(), *conn, copied.into());
+            }
+            count < dot.count
+        });
+    }
+}

@@ -1,0 +1,195 @@
+//! Connects the parts that keep data safe while members come and go: `peer_states`, `copies`, `hand_over` and
+//! `data_check` (docs/design/turnover.md).
+
+use super::PeerMachine;
+use super::context::{Authority, Context};
+use super::hand_over::{HandOver, Holdings, warn_of_loss};
+use super::membership::seedless::Seedless;
+use crate::proto::base::address::Addr;
+use crate::proto::base::replica_name;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::machine::commands::ToHost;
+use crate::proto::machine::{Conn, Remote};
+use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
+use crate::proto::message::{Breach, Parting};
+
+impl PeerMachine {
+    /// Number of writes at this peer's address that no other replica is known to have on disk.
+    pub fn writes_only_here(&self) -> u64 {
+        let store = self.replica.store();
+        let is_own =
+            |name: &str| replica_name::parse(name).is_some_and(|(at, _)| self.cx.me() == at.into());
+        store.count_unseen(store.context(), &self.copies.anywhere(), is_own)
+    }
+
+    /// Whether this replica has the data of the network.
+    fn is_synced(&self) -> bool {
+        self.data_check.has_passed()
+            && (self.cx.authority() != Authority::Peers || self.seedless.has_caught_up())
+    }
+
+    pub(super) fn send_state(&mut self, conns: Vec<Conn>) {
+        let replica = match self.is_synced() {
+            _ if !self.cx.config.store.replicates => ReplicaState::Absent,
+            true => ReplicaState::Synced(self.replica.store().context().clone()),
+            false => ReplicaState::Fetching,
+        };
+        let state = PeerState { is_stopping: self.cx.own.is_stopping(), replica };
+        self.cx.turn().send_many(conns, Custody::State(state));
+    }
+
+    /// Ends a turn for the parts that follow the store.
+    pub(super) fn tick_custody(&mut self) {
+        let may_pass = !self.data_check.has_passed()
+            && self.initial_sync.is_complete()
+            && self.has_member_list();
+        self.data_check.check(&mut self.cx, self.replica.store(), may_pass);
+        self.copies.confirm(&mut self.cx, &mut self.replica);
+        if self.states.update(self.cx.own.is_stopping(), self.is_synced()) {
+            self.send_state(self.cx.links());
+        }
+    }
+
+    /// Handles the state of a member, from a link or before the answer to a question.
+    pub(super) fn state_received(&mut self, peer: Addr, state: &PeerState) -> Result<(), Breach> {
+        if matches!(&state.replica, ReplicaState::Synced(writes) if !writes.is_sane()) {
+            return Err(Breach);
+        }
+        self.data_check.state_reported(self.cx.now(), peer, &state.replica);
+        Ok(())
+    }
+
+    pub(super) fn custody_received(
+        &mut self,
+        link: Remote,
+        message: Custody,
+    ) -> Result<(), Breach> {
+        let conn = link.conn;
+        match message {
+            Custody::State(state) => {
+                self.states.set_stopping(conn, state.is_stopping);
+                self.hand_over.iter_mut().for_each(|it| it.state_reported(conn));
+                if state.is_stopping {
+                    self.member_stops(link.addr);
+                }
+                return self.state_received(link.addr, &state);
+            }
+            Custody::Question { .. } if self.cx.own.is_stopping() => self.send_state(vec![conn]),
+            Custody::Question { serial, messages } => {
+                let lacking = self.gossip.lacking_of(&messages)?;
+                self.replica.announce_to(&mut self.cx.turn(), conn);
+                self.cx.turn().send(conn, Custody::Answer { serial, lacking });
+            }
+            Custody::Answer { serial, lacking } => {
+                let answered = |it: &mut HandOver, cx: &mut Context, own: &mut Holdings<'_>| {
+                    it.answered(cx, own, link, serial, &lacking)
+                };
+                return self.with_hand_over(answered).unwrap_or(Ok(()));
+            }
+            Custody::AwaitCopy(dot) | Custody::Copied(dot) if !dot.is_sane() => return Err(Breach),
+            Custody::AwaitCopy(dot) => {
+                if self.cx.config.store.replicates {
+                    self.copies.request_received(conn, dot);
+                }
+            }
+            Custody::Copied(dot) => {
+                self.writes_reported(link, &[(dot.replica, dot.count)].into_iter().collect())
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles the context that a neighbour has on its disk.
+    pub(super) fn context_announced(&mut self, link: Remote, context: &VersionVector) {
+        self.data_check.announced(&mut self.cx, &self.replica, link.addr, context);
+        self.writes_reported(link, context);
+    }
+
+    fn writes_reported(&mut self, link: Remote, writes: &VersionVector) {
+        if !self.states.is_stopping(link.conn) {
+            self.copies.reported(&mut self.cx, self.replica.store(), link, writes);
+        }
+    }
+
+    /// Stops relying on a member that stops or no longer runs.
+    pub(super) fn member_stops(&mut self, peer: Addr) {
+        self.copies.forget(&peer);
+        self.hand_over.iter_mut().for_each(|it| it.member_stops(peer));
+    }
+
+    /// Notes any message of a neighbour.
+    pub(super) fn neighbour_heard(&mut self, conn: Conn) {
+        if let Some(hand_over) = &mut self.hand_over
+            && self.gossip.uplink.awaits_receipt(conn)
+            && !self.states.is_stopping(conn)
+        {
+            hand_over.transfer_moves(self.cx.now());
+        }
+    }
+
+    // The stop.
+
+    /// Whether a message may be published: before the stop, or if the program has posted it before.
+    pub(super) fn takes_messages(&self) -> bool {
+        !self.cx.own.is_stopping() || self.hand_over.as_ref().is_some_and(HandOver::awaits_posted)
+    }
+
+    /// Refuses new work, and begins to hand over.
+    pub(super) fn begin_stop(&mut self, posted: u64) {
+        let (knows_members, cx) = (self.has_member_list(), &mut self.cx);
+        if let Some(hand_over) = &mut self.hand_over {
+            return hand_over.add_posted(posted);
+        } else if cx.own.is_stopping() {
+            return warn_of_loss(
+                cx,
+                "gossip may be lost",
+                posted,
+                "it was posted during the leave",
+            );
+        }
+        self.lifecycle.begin_stop(cx);
+        self.claims.leave(cx);
+        self.replica.begin_stop(&mut cx.turn());
+        self.hand_over = Some(HandOver::begin(
+            cx,
+            &mut self.gossip,
+            self.replica.store(),
+            posted,
+            knows_members,
+        ));
+    }
+
+    pub(super) fn with_hand_over<T>(
+        &mut self,
+        act: impl FnOnce(&mut HandOver, &mut Context, &mut Holdings<'_>) -> T,
+    ) -> Option<T> {
+        let (store, copies, states) = (self.replica.store(), &self.copies, &self.states);
+        let mut own = Holdings { gossip: &mut self.gossip, store, copies, states };
+        Some(act(self.hand_over.as_mut()?, &mut self.cx, &mut own))
+    }
+
+    /// Reports the result of the hand-over, and announces the leave.
+    pub(super) fn leave(&mut self, is_cut_off: bool) {
+        let Some(report) = self.with_hand_over(|it, cx, own| it.end(cx, own)) else { return };
+        self.hand_over = None;
+        let cx = &mut self.cx;
+        self.copies.stop(cx, self.replica.store());
+        cx.turn().reply(ToHost::Left(report));
+        self.lifecycle.begin_leave(cx);
+        let links = cx.links();
+        if cx.authority() == Authority::Peers {
+            Seedless::announce_leave(cx, links.clone());
+        }
+        cx.turn().send_many(links, Parting::Leaving);
+        self.seeds.leave(cx, is_cut_off);
+    }
+
+    /// Closes all connections, and ends the machine.
+    pub(super) fn stop(&mut self) {
+        self.calls.stop(&mut self.cx);
+        for conn in self.cx.connections.take_all() {
+            self.cx.turn().close(conn);
+        }
+        self.cx.turn().stopped();
+    }
+}

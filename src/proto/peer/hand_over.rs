@@ -1,0 +1,301 @@
+//! The first part of a stop: this peer passes its writes and messages to members that stay
+//! (docs/design/turnover.md).
+//!
+//! Meanwhile it takes no new work, and is otherwise a normal member, so the data flows as always. This part
+//! only asks the neighbours what they have. An answer counts if the neighbour had not begun its own stop by
+//! then. Its stop will then cover the data, so the last peer of any such chain stays, or warns.
+
+use std::time::Duration;
+
+use super::context::Context;
+use super::copies::Copies;
+use super::event::PeerEvent;
+use super::peer_states::PeerStates;
+use super::pings::ping;
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Alarm;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::gossip::hand_over::AskedMessages;
+use crate::proto::gossip::plumtree::Plumtree;
+use crate::proto::kv::store::StoreState;
+use crate::proto::machine::commands::LeaveReport;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::{Conn, Remote};
+use crate::proto::message::Breach;
+use crate::proto::message::custody::{Custody, MessageNumbers};
+
+/// Interval of the questions to a neighbour that has answered the last one.
+const ASK_INTERVAL: Duration = Duration::from_millis(25);
+/// Time after which an unanswered question is repeated.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// Time without progress after which further members are dialled.
+const SEARCH_AFTER: Duration = Duration::from_millis(300);
+/// Maximum number of links that are being opened at a time, and of members that are tried. If two thirds of
+/// a fleet stop, all of them are stopping once in 10^11 searches.
+const MAX_SEARCH: (usize, usize) = (4, 64);
+/// Time after which a peer gives up if no member that stays has answered at all. It leaves time for the
+/// seeds within 2 s.
+const SILENCE: Duration = Duration::from_millis(1_200);
+/// Time without progress after which a peer gives up otherwise. It allows for a slow disk at the neighbour,
+/// and for several retransmissions.
+const STALL: Duration = Duration::from_secs(5);
+
+/// The last question over a link.
+#[derive(Clone, Copy, Debug)]
+struct Question {
+    serial: u64,
+    messages: AskedMessages,
+    at: Time,
+    is_answered: bool,
+}
+
+/// The parts whose data is handed over.
+pub(super) struct Holdings<'a> {
+    pub gossip: &'a mut Plumtree,
+    pub store: &'a StoreState,
+    pub copies: &'a Copies,
+    pub states: &'a PeerStates,
+}
+
+/// A hand-over under way.
+#[derive(Debug)]
+pub(super) struct HandOver {
+    began: Time,
+    /// The writes of this replica at the stop, and those that members which stay have on disk.
+    writes: VersionVector,
+    passed_writes: VersionVector,
+    /// Number of messages that the program has posted, and that the host has not published yet.
+    posted: u64,
+    questions: SortedMap<Conn, Question>,
+    serial: u64,
+    /// Number of writes and messages that were left at the last answer.
+    left: u64,
+    /// The last sign of progress. None before a member that stays has given one.
+    progress: Option<Time>,
+    /// The members that were dialled, and those that stop or no longer run.
+    tried: SortedSet<Addr>,
+    gone: SortedSet<Addr>,
+    /// Whether the list of members had arrived at the stop.
+    knows_members: bool,
+    is_logged: bool,
+    next_step: Alarm,
+}
+
+impl HandOver {
+    pub fn begin(
+        cx: &Context,
+        gossip: &mut Plumtree,
+        store: &StoreState,
+        posted: u64,
+        knows_members: bool,
+    ) -> Self {
+        gossip.begin_hand_over(cx.now());
+        let mut next_step = Alarm::default();
+        next_step.set(cx.now());
+        let writes = cx.config.store.replicates.then(|| store.context().clone());
+        Self {
+            began: cx.now(),
+            writes: writes.unwrap_or_default(),
+            passed_writes: VersionVector::new(),
+            posted,
+            questions: SortedMap::new(),
+            serial: 0,
+            left: u64::MAX,
+            progress: None,
+            tried: SortedSet::new(),
+            gone: SortedSet::new(),
+            knows_members,
+            is_logged: false,
+            next_step,
+        }
+    }
+
+    pub fn wake_at(&self) -> Option<Time> {
+        self.next_step.next()
+    }
+
+    /// Whether the host still has posted messages, which were accepted before the stop.
+    pub fn awaits_posted(&self) -> bool {
+        self.posted > 0
+    }
+
+    pub fn add_posted(&mut self, count: u64) {
+        self.posted += count;
+    }
+
+    pub fn posted_published(&mut self) {
+        self.posted = self.posted.saturating_sub(1);
+    }
+
+    /// Notes a member that cannot take anything, because it stops too or no longer runs.
+    pub fn member_stops(&mut self, peer: Addr) {
+        self.gone.insert(peer);
+    }
+
+    /// Notes that a neighbour has reported its state, and so answers questions.
+    pub fn state_reported(&mut self, conn: Conn) {
+        self.questions.remove(&conn);
+    }
+
+    /// Notes a message of a neighbour that stays, while payloads are on their way to it. A large one can
+    /// hold up the answers for long.
+    pub fn transfer_moves(&mut self, now: Time) {
+        self.progress = Some(now);
+    }
+
+    /// Asks the neighbours, and looks for further ones. Reports the end of the hand-over.
+    pub fn wake(&mut self, cx: &mut Context, own: &mut Holdings<'_>) {
+        let now = cx.now();
+        self.next_step.set(now + ASK_INTERVAL);
+        let staying = own.states.staying(cx);
+        let allowances = staying.iter().map(|link| cx.limits.allowance(&link.addr));
+        // A search needs a handshake, and then a question.
+        let allowance = 2 * allowances.max().unwrap_or_else(|| cx.limits.least_allowance());
+        let (idle, limit) = match self.progress {
+            Some(at) => (now.since(at), STALL),
+            None => (now.since(self.began), SILENCE),
+        };
+        let is_over = self.count_left(own) == 0
+            || idle >= limit + allowance
+            || now.since(self.began) >= cx.config.drain_timeout
+            || staying.is_empty() && !self.may_find_member(cx);
+        if is_over {
+            self.next_step.cancel();
+            let is_cut_off = self.progress.is_none() && idle >= SILENCE;
+            return cx.report(PeerEvent::HandOverEnded { is_cut_off });
+        }
+        staying.iter().for_each(|link| self.ask(cx, own, link.conn));
+        if staying.is_empty() || idle >= SEARCH_AFTER + allowance {
+            self.search(cx);
+        }
+    }
+
+    fn count_left(&self, own: &Holdings<'_>) -> u64 {
+        let writes = own.store.count_unseen(&self.writes, &self.passed_writes, |_| true);
+        writes.saturating_add(own.gossip.count_open() + self.posted)
+    }
+
+    /// Whether another member may run and stay.
+    fn may_find_member(&self, cx: &Context) -> bool {
+        let mut others = cx.members.members().filter(|(peer, _)| **peer != cx.me());
+        others.any(|(peer, _)| !self.gone.contains(peer)) || !self.knows_members
+    }
+
+    fn search(&mut self, cx: &mut Context) {
+        let is_new = |cx: &Context, tried: &SortedSet<Addr>, peer: &Addr| {
+            !tried.contains(peer) && !self.gone.contains(peer) && !cx.neighbours.contains_key(peer)
+        };
+        while cx.connections.dialled_links() < MAX_SEARCH.0
+            && self.tried.len() < MAX_SEARCH.1
+            && let Some(peer) = cx.draw_member(|cx, peer| is_new(cx, &self.tried, peer))
+        {
+            self.tried.insert(peer);
+            cx.call(peer);
+        }
+    }
+
+    fn ask(&mut self, cx: &mut Context, own: &mut Holdings<'_>, conn: Conn) {
+        let last = self.questions.get(&conn);
+        if last.is_some_and(|it| !it.is_answered && cx.now().since(it.at) < ASK_AGAIN) {
+            return;
+        }
+        let (asked, messages) = own.gossip.open_messages();
+        // A repeated question keeps its number, because the answer to the first one may be on its way.
+        let question = last.copied().filter(|it| !it.is_answered).unwrap_or_else(|| {
+            self.serial += 1;
+            Question { serial: self.serial, messages: asked, at: cx.now(), is_answered: false }
+        });
+        self.questions.insert(conn, Question { at: cx.now(), ..question });
+        if own.states.is_known(conn) {
+            cx.turn().send(conn, Custody::Question { serial: question.serial, messages });
+        } else {
+            // An earlier release closes its links when it begins to stop, so any answer shows that it stays.
+            own.gossip.uplink.request_receipt(&mut cx.turn(), conn);
+            ping(cx, vec![conn]);
+        }
+    }
+
+    /// Handles the answer of a neighbour that stays. Returns a breach if it is malformed.
+    pub fn answered(
+        &mut self,
+        cx: &mut Context,
+        own: &mut Holdings<'_>,
+        link: Remote,
+        serial: u64,
+        lacking: &MessageNumbers,
+    ) -> Result<(), Breach> {
+        if let Some(question) = self.questions.get(&link.conn).filter(|it| it.serial == serial) {
+            own.gossip.pass_on_lacking(&mut cx.turn(), link.conn, question.messages, lacking)?;
+            self.count_answer(cx, own, link);
+        }
+        Ok(())
+    }
+
+    /// Handles the answer of a neighbour to a ping, which has taken this long.
+    pub fn ping_answered(
+        &mut self,
+        cx: &mut Context,
+        own: &mut Holdings<'_>,
+        link: Remote,
+        took: Duration,
+    ) {
+        if took <= cx.now().since(self.began) && !own.states.is_known(link.conn) {
+            own.gossip.pass_on_unconfirmed(&mut cx.turn(), link.conn);
+            self.count_answer(cx, own, link);
+        }
+    }
+
+    fn count_answer(&mut self, cx: &mut Context, own: &Holdings<'_>, link: Remote) {
+        self.questions.entry(link.conn).and_modify(|question| question.is_answered = true);
+        own.copies.at(&link.addr).into_iter().for_each(|writes| self.passed_writes.merge(writes));
+        let left = self.count_left(own);
+        if left < std::mem::replace(&mut self.left, left) {
+            self.progress = Some(cx.now());
+        }
+        if left == 0 {
+            self.next_step.set(cx.now());
+        } else if cx.now().since(self.began) >= SILENCE
+            && !std::mem::replace(&mut self.is_logged, true)
+        {
+            let LeaveReport { writes, messages } = self.report(cx, own);
+            let keys = vec![("writes", writes.to_string()), ("messages", messages.to_string())];
+            cx.turn().note(Severity::Info, "handing over", keys);
+        }
+    }
+
+    /// The writes and messages that may be at no member that stays.
+    fn report(&self, cx: &Context, own: &Holdings<'_>) -> LeaveReport {
+        let mut elsewhere = own.copies.anywhere();
+        elsewhere.merge(&self.passed_writes);
+        let staying: Vec<Conn> = own.states.staying(cx).iter().map(|link| link.conn).collect();
+        // Messages are for the members that run. Writes are also for those that start later.
+        let has_readers = !staying.is_empty() || self.may_find_member(cx);
+        let messages = if has_readers { own.gossip.count_at_risk(&staying) } else { 0 };
+        let writes = own.store.count_unseen(&self.writes, &elsewhere, |_| true);
+        LeaveReport { writes, messages: messages + self.posted }
+    }
+
+    /// Warns of the data that was not passed on, and returns its amount.
+    pub fn end(&self, cx: &mut Context, own: &Holdings<'_>) -> LeaveReport {
+        let report = self.report(cx, own);
+        let reason = match self.progress {
+            _ if cx.now().since(self.began) >= cx.config.drain_timeout => {
+                "--drain-timeout has passed before a member that stays had them"
+            }
+            Some(_) => "no member that stays has taken them",
+            None => "no member that stays has answered",
+        };
+        warn_of_loss(cx, "writes may be lost", report.writes, reason);
+        warn_of_loss(cx, "gossip may be lost", report.messages, reason);
+        report
+    }
+}
+
+pub(super) fn warn_of_loss(cx: &mut Context, what: &'static str, count: u64, reason: &str) {
+    if count > 0 {
+        let keys = vec![("count", count.to_string()), ("reason", reason.to_owned())];
+        cx.turn().note(Severity::Warn, what, keys);
+    }
+}

@@ -1,0 +1,72 @@
+//! The conditions under which a peer is ready.
+
+use super::PeerMachine;
+use super::context::Authority;
+use super::data_check::Lack;
+use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
+
+impl PeerMachine {
+    /// Whether the peer is ready for use: it is a member, knows the others and their tags, and has their
+    /// data.
+    pub fn is_ready(&self) -> bool {
+        self.obstacle().is_none()
+    }
+
+    /// Whether the peer is ready for use, and why.
+    pub fn readiness(&self) -> Readiness {
+        let (reachable, of) = (self.seeds_reachable(), self.cx.config.network.seeds().len());
+        let state = match self.cx.authority() {
+            Authority::Peers => "caught up with the other replicas",
+            _ if reachable < self.cx.quorum() && of > 0 => {
+                "registered; a quorum of seeds cannot be reached at the moment"
+            }
+            _ => "registered with a quorum of seeds",
+        };
+        Readiness::new(self.obstacle(), state, reachable, of)
+    }
+
+    /// The first condition that this peer does not meet.
+    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+        let (cx, is_open) = (&self.cx, self.cx.authority() == Authority::Peers);
+        let fetching = match is_open {
+            true => "not caught up with an existing replica yet",
+            false => "registered; fetching what the other replicas hold",
+        };
+        Some(if cx.own.is_stopping() {
+            Obstacle::new(ObstacleKind::Stopping, "leaving the network")
+        } else if self.replica.is_disk_stalled() {
+            Obstacle::stalled_disk()
+        } else if let Some(absence) = self.seedless.absence() {
+            Obstacle::new(ObstacleKind::Membership, absence.words())
+        } else if let Some((contact, reason)) = self.seedless.refusing_contact() {
+            Obstacle::new(
+                ObstacleKind::Refused,
+                format!("refused by {contact}: {}", reason.words()),
+            )
+        } else if let Some(rejection) = self.seeds.rejection(cx).filter(|_| !is_open) {
+            Obstacle::new(
+                ObstacleKind::Refused,
+                format!("refused by a quorum of seeds: {rejection}"),
+            )
+        } else if !is_open && !self.seeds.registration.is_member(cx) {
+            let (accepted, of) =
+                (self.seeds.registration.accepted(), cx.config.network.seeds().len());
+            Obstacle::new(
+                ObstacleKind::Membership,
+                format!("not registered with a quorum of seeds ({accepted} of {of})"),
+            )
+        } else if let Some(silent) = self.contact.silent() {
+            Obstacle::new(ObstacleKind::CutOff, silent.words())
+        } else if !self.initial_sync.is_complete() || is_open && !self.seedless.has_caught_up() {
+            Obstacle::new(ObstacleKind::Data, fetching)
+        } else if !self.knows_members() {
+            Obstacle::new(ObstacleKind::Members, "fetching the members and their tags")
+        } else {
+            let lack = match self.data_check.lack(self.replica.store())? {
+                Lack::Writes(count, peer) => format!("{count} writes of {peer} have not arrived"),
+                Lack::Answer => "no replica that has the data has answered".to_owned(),
+            };
+            Obstacle::new(ObstacleKind::Data, format!("{fetching}: {lack}"))
+        })
+    }
+}
