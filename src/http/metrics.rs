@@ -8,10 +8,11 @@ use axum::response::{IntoResponse, Response};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
 use crate::proto::base::limits::Limit;
+use crate::proto::machine::readiness::{Obstacle, ObstacleKind};
 use crate::proto::membership::registry::Status;
 use crate::proto::peer::PeerMachine;
 use crate::proto::seed::SeedMachine;
@@ -24,6 +25,8 @@ type Metric = (&'static str, &'static str, u64);
 pub struct Sample {
     gauges: Vec<Metric>,
     counters: Vec<Metric>,
+    /// Why the node is not ready. None if it is.
+    obstacle: Option<Obstacle>,
 }
 
 fn number(count: usize) -> u64 {
@@ -34,6 +37,7 @@ pub fn of_peer(peer: &PeerMachine) -> Sample {
     let (gossip, store) = (peer.counters(), peer.replica().counters());
     Sample {
         gauges: gauges_of_peer(peer),
+        obstacle: peer.obstacle(),
         counters: vec![
             ("gossip_received", "Messages accepted from others", gossip.received),
             ("gossip_duplicates", "Payloads that came again", gossip.duplicates),
@@ -74,6 +78,11 @@ fn gauges_of_peer(peer: &PeerMachine) -> Vec<Metric> {
         ),
         ("claims_held", "Names that this peer holds", number(held)),
         ("claims_waiting", "Claims of this peer that wait for their name", number(waiting)),
+        (
+            "store_writes_only_here",
+            "Writes of this peer that no other replica is known to have",
+            peer.writes_only_here(),
+        ),
         ("store_keys", "Keys of the store", number(store.keys().len())),
         (
             "store_bytes",
@@ -104,7 +113,11 @@ pub fn of_seed(seed: &SeedMachine) -> Sample {
     Sample {
         gauges: vec![
             ("voting", "Whether this seed votes", seed.is_voting().into()),
-            ("quorum", "Whether a quorum of seeds is connected", seed.has_quorum().into()),
+            (
+                "quorum",
+                "Whether a quorum of seeds with working disks is connected",
+                seed.has_quorum().into(),
+            ),
             ("members", "Members", number(seed.registry().size())),
             (
                 "clock_skew_seconds",
@@ -117,6 +130,7 @@ pub fn of_seed(seed: &SeedMachine) -> Sample {
             ("members_left", "Records of members that left", number(of(Status::Left))),
         ],
         counters: Vec::new(),
+        obstacle: seed.obstacle(),
     }
 }
 
@@ -130,6 +144,15 @@ fn dropped(all: &[(Limit, u64)]) -> Family<[(&'static str, &'static str); 1], Co
     family
 }
 
+/// One gauge for each reason, so that all are present from the start.
+fn not_ready(obstacle: Option<ObstacleKind>) -> Family<[(&'static str, &'static str); 1], Gauge> {
+    let family = Family::<_, Gauge>::default();
+    for (kind, label) in ObstacleKind::LABELS {
+        family.get_or_create(&[("reason", label)]).set(i64::from(obstacle == Some(kind)));
+    }
+    family
+}
+
 /// Answers a scrape.
 pub fn answer(sample: &Sample, drops: &[(Limit, u64)]) -> Response {
     let mut registry = Registry::with_prefix("rumormill");
@@ -139,6 +162,17 @@ pub fn answer(sample: &Sample, drops: &[(Limit, u64)]) -> Response {
     for (name, help, value) in &sample.counters {
         registry.register(*name, *help, ConstCounter::new(*value));
     }
+    let obstacle = sample.obstacle.as_ref().map(|it| it.kind);
+    registry.register(
+        "ready",
+        "Whether the node is ready",
+        ConstGauge::new(u64::from(obstacle.is_none())),
+    );
+    registry.register(
+        "not_ready",
+        "1 for the reason for which the node is not ready",
+        not_ready(obstacle),
+    );
     registry.register("dropped", "What was dropped because of a limit, by limit", dropped(drops));
     let mut text = String::new();
     // Writing into a string cannot fail.
