@@ -19,15 +19,6 @@ const ROUND: Duration = Duration::from_secs(2);
 /// Maximum number of neighbours that are asked in one round.
 const MAX_ASKED: usize = 16;
 
-/// The write or the message that another peer has to confirm.
-#[derive(Clone)]
-enum Left {
-    /// The client's metadata after the write.
-    Write(Value),
-    /// The id of the message.
-    Message(String),
-}
-
 /// Runs the command and prints its answer. With `wait` it fails unless another peer has the result in time.
 pub(super) async fn run(
     mut client: Client,
@@ -43,12 +34,13 @@ pub(super) async fn run(
     if wait.is_some() && !is_write && !is_message {
         return Err(Failure::mistake("--wait goes only with put, delete, publish and lock"));
     }
+    if let Some(wait) = wait {
+        client = client.copies(2, wait);
+    }
     let answer = console::run_any(&mut client, command, style).await?;
-    let left = match answer["id"].as_str() {
-        Some(id) if is_message => Left::Message(id.to_owned()),
-        _ if is_write => Left::Write(client.metadata().clone()),
-        _ => return Ok(()),
-    };
+    if !is_write && !is_message {
+        return Ok(());
+    }
     let Some(wait) = wait else {
         if timeout(ROUND, neighbours(&mut client)).await == Ok(Some(Vec::new())) {
             warn(
@@ -58,8 +50,9 @@ pub(super) async fn run(
         }
         return Ok(());
     };
+    let Some(id) = answer["id"].as_str().filter(|_| is_message) else { return Ok(()) };
     let confirmed = async {
-        while !timeout(ROUND, is_elsewhere(&mut client, &left)).await.unwrap_or(Ok(false))? {
+        while !timeout(ROUND, is_elsewhere(&mut client, id)).await.unwrap_or(Ok(false))? {
             sleep(PAUSE).await;
         }
         Ok(())
@@ -79,11 +72,11 @@ async fn neighbours(client: &mut Client) -> Option<Vec<String>> {
     links.map(|link| link["address"].as_str().map(str::to_owned)).collect()
 }
 
-/// Whether a neighbour says that it has the write or the message.
-async fn is_elsewhere(client: &mut Client, left: &Left) -> Result<bool, Failure> {
+/// Whether a neighbour says that it has the message.
+async fn is_elsewhere(client: &mut Client, id: &str) -> Result<bool, Failure> {
     let mut asking = Tasks::new();
     for neighbour in neighbours(client).await.into_iter().flatten().take(MAX_ASKED) {
-        asking.spawn(has(client.clone(), neighbour, left.clone()));
+        asking.spawn(has(client.clone(), neighbour, id.to_owned()));
     }
     while let Some(Ok(answer)) = asking.join_next().await {
         match answer {
@@ -95,20 +88,7 @@ async fn is_elsewhere(client: &mut Client, left: &Left) -> Result<bool, Failure>
     Ok(false)
 }
 
-async fn has(mut client: Client, neighbour: String, left: Left) -> Result<bool, ClientError> {
-    let neighbour = crate::client::encoded(&neighbour);
-    match left {
-        Left::Message(id) => {
-            let path = format!("/gossip/{id}/spread?member={neighbour}");
-            Ok(client.ask("GET", &path, &Value::Null).await?["arrivals"].get(0).is_some())
-        }
-        Left::Write(seen) => {
-            let answer = client.ask("GET", &format!("/view/{neighbour}"), &Value::Null).await?;
-            // A name may end with the mark of a single write or of a minimum.
-            let theirs =
-                |name: &str| answer["causal-metadata"][name.split(['#', '^']).next()?].as_u64();
-            let mut writes = seen.as_object().into_iter().flatten();
-            Ok(writes.all(|(name, count)| theirs(name) >= count.as_u64()))
-        }
-    }
+async fn has(mut client: Client, neighbour: String, id: String) -> Result<bool, ClientError> {
+    let path = format!("/gossip/{id}/spread?member={}", crate::client::encoded(&neighbour));
+    Ok(client.ask("GET", &path, &Value::Null).await?["arrivals"].get(0).is_some())
 }

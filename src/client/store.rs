@@ -129,6 +129,8 @@ pub struct Client {
     pub(super) servers: Servers,
     /// The metadata of the last answer.
     seen: Value,
+    /// The number of replicas that need a write, and the time to wait for them.
+    copies: Option<(usize, Duration)>,
     /// Whether errors include the server's advice. Off by default, because programs match on the
     /// exact error text.
     explains: bool,
@@ -139,7 +141,12 @@ impl Client {
     /// The client starts with the first replica and fails over to the others.
     pub fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
         let servers = addresses.into_iter().map(|address| Server::Tcp(address.into()));
-        Self { servers: Servers::new(servers.collect()), seen: Value::Null, explains: false }
+        Self {
+            servers: Servers::new(servers.collect()),
+            seen: Value::Null,
+            copies: None,
+            explains: false,
+        }
     }
 
     /// Creates a client of a node in this process.
@@ -148,7 +155,7 @@ impl Client {
         let server = Server::Within(std::sync::Arc::new(connect));
         // There is only one node, so there is no other one to try.
         let servers = Servers::new(vec![server]);
-        Self { servers, seen: Value::Null, explains: true }.retry_for(Duration::ZERO)
+        Self { servers, seen: Value::Null, copies: None, explains: true }.retry_for(Duration::ZERO)
     }
 
     /// Makes errors include the advice of the server.
@@ -182,10 +189,12 @@ impl Client {
         self.seen = Value::Null;
     }
 
-    /// The causal metadata of the last answers.
-    #[cfg(feature = "programs")]
-    pub(crate) fn metadata(&self) -> &Value {
-        &self.seen
+    /// Lets each write and delete end only once `copies` replicas have it on disk: 2 or 3. After `within` it
+    /// fails with the status 504, and is not taken back.
+    #[must_use]
+    pub fn copies(mut self, copies: usize, within: Duration) -> Self {
+        self.copies = Some((copies, within));
+        self
     }
 
     /// Reads a key. `None` if there is no such key.
@@ -413,12 +422,26 @@ impl Client {
             body.insert(METADATA.to_owned(), self.seen.clone());
         }
         let body = if body.is_empty() { String::new() } else { Value::Object(body).to_string() };
-        let mut answer =
-            self.send(ApiRequest { method: &method, path, body: &body, header }).await?;
-        // Keep metadata only from a success, 404 or 412. Other errors may cover values that the
+        let (query, delay) = match self.copies.filter(|_| method != Method::GET) {
+            Some((copies, within)) => {
+                (format!("?copies={copies}&timeout={}ms", within.as_millis()), within)
+            }
+            None => Default::default(),
+        };
+        let path = &format!("{path}{query}");
+        self.servers.delay = delay;
+        let answer = self.send(ApiRequest { method: &method, path, body: &body, header }).await;
+        self.servers.delay = Duration::ZERO;
+        let mut answer = answer?;
+        // Keep metadata only from a success, 404, 412, or a write with too few copies. Other errors may cover values that the
         // caller never receives. If those counted as seen, the next write would replace them.
         let is_told = answer.status.is_success()
-            || matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED);
+            || matches!(
+                answer.status,
+                StatusCode::NOT_FOUND
+                    | StatusCode::PRECONDITION_FAILED
+                    | StatusCode::GATEWAY_TIMEOUT
+            );
         let seen = answer.body.get_mut(METADATA);
         if let Some(seen) = seen.filter(|seen| is_told && seen.is_object()) {
             self.seen = seen.take();

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::answer::{ApiError, Served, bad, flag_of, parameters_of};
 use super::condition::condition_of;
+use super::copies::store_for;
 use super::dump;
 use super::event_stream::{self, Followers, last_of, numbered};
 use super::metadata::{
@@ -173,6 +174,7 @@ fn edit_of(write: &Value) -> Result<(Edit, Condition), String> {
 /// Makes all writes of a request, or none.
 pub async fn write(
     State(peer): State<PeerHandle>,
+    uri: Uri,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
@@ -186,7 +188,7 @@ pub async fn write(
         |(index, write)| edit_of(&write).map_err(|why| bad(format!("writes[{index}] {why}")));
     let edits = writes.into_iter().enumerate().map(edit).collect::<Result<Vec<_>, _>>()?;
     let seen = seen_of(&peer, &body).await?;
-    let done = match peer.store().ask(Request::AllIf(edits), seen).await {
+    let done = match store_for(&peer, &uri)?.ask(Request::AllIf(edits), seen).await {
         Ok(done) => done,
         Err(error) => return Err(explained(&peer, error, "").await),
     };

@@ -42,6 +42,7 @@ mod client_reader;
 mod client_stream;
 mod condition;
 mod connection_limits;
+mod copies;
 mod cors;
 mod cross_site;
 mod dashboard;

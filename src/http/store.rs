@@ -17,6 +17,7 @@ use super::answer::{
     is_of_key, ok, parameters_of, path_of, wrong_method,
 };
 use super::condition::condition_of;
+use super::copies::store_for;
 use super::event_stream::Followers;
 use super::export::{EXPORT, export};
 use super::metadata::{
@@ -25,7 +26,7 @@ use super::metadata::{
 use super::routing::{delete, get, post, put};
 use super::{accept, dump, import, keys};
 use crate::json::{self, TTL, parse_value};
-use crate::node::PeerHandle;
+use crate::node::{PeerHandle, Store};
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::condition::{Condition, ETag};
 use crate::proto::kv::request::{KeyError, StoreError, check_key, check_new_key};
@@ -99,6 +100,7 @@ fn tagged(mut response: Response, tag: ETag) -> Response {
 
 async fn write(
     State(peer): State<PeerHandle>,
+    uri: Uri,
     headers: HeaderMap,
     key: KeyPath,
     brought: RequestMetadata,
@@ -113,7 +115,7 @@ async fn write(
         return Err(explained(&peer, error, &key).await);
     }
     let seen = seen_of(&peer, &body).await?;
-    let written = match peer.store().put_if(condition, key.as_str(), value, seen).await {
+    let written = match store_for(&peer, &uri)?.put_if(condition, key.as_str(), value, seen).await {
         Ok(written) => written,
         Err(error) => return Err(explained(&peer, error, &key).await),
     };
@@ -186,6 +188,7 @@ async fn import(
 
 async fn delete_key(
     State(peer): State<PeerHandle>,
+    uri: Uri,
     headers: HeaderMap,
     key: KeyPath,
     brought: RequestMetadata,
@@ -193,17 +196,12 @@ async fn delete_key(
 ) -> Served {
     let condition = condition_of(&headers)?;
     let seen = seen_of(&peer, &brought.with_body(&body, &[METADATA])?).await?;
-    delete_if(&peer, condition, path_of(key)?, seen).await
+    delete_if(store_for(&peer, &uri)?, condition, path_of(key)?, seen).await
 }
 
-async fn delete_if(
-    peer: &PeerHandle,
-    condition: Condition,
-    key: String,
-    seen: Option<Seen>,
-) -> Served {
+async fn delete_if(store: Store, condition: Condition, key: String, seen: Option<Seen>) -> Served {
     let edit = Edit { key: key.into(), value: None };
-    let done = peer.store().ask(request::Request::Edit(edit, condition), seen).await?;
+    let done = store.ask(request::Request::Edit(edit, condition), seen).await?;
     let mut body = json!({ "result": "deleted", METADATA: done.seen.to_json() });
     if !done.beside.is_empty() {
         body["siblings"] = true.into();
@@ -224,7 +222,8 @@ async fn delete_reserved(
     body: Bytes,
 ) -> Served {
     let seen = seen_of(&peer, &brought.with_body(&body, &[METADATA])?).await?;
-    let deleted = delete_if(&peer, Condition::default(), RESERVED_KEY.to_owned(), seen).await;
+    let deleted =
+        delete_if(peer.store(), Condition::default(), RESERVED_KEY.to_owned(), seen).await;
     match deleted {
         Err(failure) if failure.status() == StatusCode::NOT_FOUND => Err(reserved().await),
         deleted => deleted,
