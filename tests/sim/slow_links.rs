@@ -19,6 +19,8 @@ const MB: usize = 1_000_000;
 
 /// Numbers over which the median of a timing goal is taken.
 const TIMED_RUNS: u64 = 3;
+/// The same for a p99, which is between 130 and 700 ms in single runs. Any new message changes each run.
+const SCATTERED_RUNS: (u64, u64) = (21, 31);
 /// Numbers of a test with a flood. Each peer hashes tens of megabytes in one.
 const FLOOD_RUNS: u64 = 1;
 /// Time after which a delivery counts as never happening.
@@ -212,7 +214,7 @@ fn a_large_message_reaches_all_in_six_link_times_and_about_once() {
 
 #[test]
 fn a_stream_at_a_quarter_of_the_rate_arrives_in_300_ms_and_about_once() {
-    judge("stream", TIMED_RUNS, |number| stream(number, None));
+    judge("stream", SCATTERED_RUNS, |number| stream(number, None));
 }
 
 fn large_message_to_slow_member(name: &str, rates: Rates) {
@@ -245,7 +247,7 @@ fn a_large_message_reaches_a_very_slow_member_in_time_and_without_suspicions() {
 
 #[test]
 fn a_slow_oldest_member_does_not_delay_the_others() {
-    judge("slow oldest member", TIMED_RUNS, |number| {
+    judge("slow oldest member", SCATTERED_RUNS, |number| {
         let (load, mut figures) = stream(number, Some(Rates::mbit(0.25)));
         figures.push(suspicions(&load));
         figures.push(("clock warnings", load.logged("clock skew") as f64, ZERO));
