@@ -16,6 +16,7 @@
 //! - [`chaos`] injects faults and lets the network heal, [`open`] does so without seeds.
 //! - [`faultless`] has bursts of work without faults. [`partial`] drops the packets between some nodes.
 //! - [`addresses`] reuses and changes the addresses of networks without seeds.
+//! - [`turnover`] replaces all peers several times.
 //! - [`planted`] shows that the checkers find planted bugs.
 //! - [`heal`] partitions a network for a minute, or loses a fifth of its messages.
 //! - [`forged`] has malicious peers, [`member_lists`] seeds that lose their data or lie.
@@ -92,6 +93,8 @@ mod stores;
 mod support;
 mod tally;
 mod trace;
+#[cfg(test)]
+mod turnover;
 mod versions;
 pub(crate) mod watch;
 pub(crate) mod wire;

@@ -76,7 +76,7 @@ struct Run {
 }
 
 /// Spreads nodes over three regions that are 10 to 150 ms apart one way.
-fn draw_regions(rng: &mut SmallRng, nodes: usize) -> Regions {
+pub fn draw_regions(rng: &mut SmallRng, nodes: usize) -> Regions {
     let [a, b, c] = [(); 3].map(|()| Duration::from_millis(rng.random_range(10..=150)));
     let one_way = [[Duration::ZERO, a, b], [a, Duration::ZERO, c], [b, c, Duration::ZERO]];
     let of = (0..nodes).map(|_| rng.random_range(0..3)).collect();

@@ -1,16 +1,21 @@
 //! Networks in the middle of an upgrade. In every second checked run, some nodes speak only protocol
-//! version 10. All that crosses their links is encoded in that version, and decoded again.
+//! version 10, or only 11. All that crosses their links is encoded in that version, and decoded again.
 //!
 //! `.ci/mixed` runs the machines and the programs of earlier releases.
 
-use rumormill::net::codec::{self, EncodeError, HEADER, VERSION_10, VersionRange};
+use rumormill::net::codec::{
+    self, EncodeError, HEADER, ProtocolVersion, VERSION_10, VERSION_11, VersionRange,
+};
 use rumormill::proto::message::{Envelope, Greeting, Response};
 
 use super::check::Side;
 use super::node::NodeId;
 use super::world::World;
 
-const OLD: VersionRange = VersionRange::new(VERSION_10.number(), VERSION_10.number());
+/// The version that the old nodes of a run speak.
+pub fn old_version(number: u64) -> ProtocolVersion {
+    if number % 4 == 1 { VERSION_10 } else { VERSION_11 }
+}
 
 /// The old nodes of a run, as bits. It takes no random number from the run, so the faults of a run do
 /// not depend on its versions.
@@ -23,6 +28,10 @@ pub fn old_nodes(number: u64) -> u64 {
 }
 
 impl World {
+    fn old_range(&self) -> VersionRange {
+        VersionRange::new(self.old_version.number(), self.old_version.number())
+    }
+
     fn is_old(&self, node: NodeId) -> bool {
         self.checks.is_some() && (self.old_nodes >> (node % 64)) & 1 == 1
     }
@@ -37,7 +46,7 @@ impl World {
             return hello;
         }
         let mut bytes = Vec::new();
-        codec::encode_greeting(&hello, OLD, &mut bytes).unwrap();
+        codec::encode_greeting(&hello, self.old_range(), &mut bytes).unwrap();
         let mut read = codec::decode_opening(&bytes[HEADER..]).unwrap().greeting().unwrap();
         read.base.identity = hello.identity; // the encryption carries it
         read
@@ -49,8 +58,8 @@ impl World {
             return answer;
         }
         let mut bytes = Vec::new();
-        codec::encode_response(&answer, VERSION_10, &mut bytes).unwrap();
-        codec::decode_response(&bytes[HEADER..], OLD).unwrap().1
+        codec::encode_response(&answer, self.old_version, &mut bytes).unwrap();
+        codec::decode_response(&bytes[HEADER..], self.old_range()).unwrap().1
     }
 
     /// None if the version of the link has no form for the message.
@@ -58,13 +67,13 @@ impl World {
         if !self.has_old_end(side) {
             return Some(message);
         }
-        self.tally.one("frames of version 10");
+        self.tally.one("frames of an earlier version");
         let mut bytes = Vec::new();
-        match codec::encode_envelope(&message, VERSION_10, &mut bytes) {
+        match codec::encode_envelope(&message, self.old_version, &mut bytes) {
             Err(EncodeError::Version(_)) => return None,
             result => result.unwrap(),
         }
         let sender = self.nodes[self.nodes_of(side).0].addr;
-        Some(codec::decode_envelope(&bytes[HEADER..], VERSION_10, Some(sender)).unwrap())
+        Some(codec::decode_envelope(&bytes[HEADER..], self.old_version, Some(sender)).unwrap())
     }
 }

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use rand::RngExt;
+use rumormill::net::codec;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::interface::{Input, OpenFailure};
@@ -48,6 +49,9 @@ pub struct Conditions {
     /// Cuts in one direction, each with the senders and the receivers as bits. They block handshakes,
     /// and the messages of orderly connections.
     pub one_way: Vec<(u64, u64)>,
+    /// The nodes, as bits, that get no packet above [`SMALL_PACKET`] from the others. TCP then delivers nothing
+    /// after such a packet either.
+    pub black_hole: u64,
     /// A node that accepts no new connections, and the error that its callers get.
     pub unaccepting: Option<(NodeId, OpenError)>,
     /// The nodes whose new connections get no answer, as bits. Their open ones work.
@@ -68,6 +72,7 @@ impl Default for Conditions {
             overtaken: 0.0,
             cuts: Vec::new(),
             one_way: Vec::new(),
+            black_hole: 0,
             unaccepting: None,
             undialling: 0,
         }
@@ -87,6 +92,9 @@ impl Conditions {
             || self.one_way.iter().any(blocks)
     }
 }
+
+/// Bytes of the largest message that passes a black hole.
+const SMALL_PACKET: usize = 1_400;
 
 /// The longest delay of a message that others overtake.
 pub const HELD_BACK: Duration = Duration::from_secs(1);
@@ -345,9 +353,26 @@ impl World {
     pub(super) fn part_arrives(&mut self, link: usize, end: usize) {
         let End { node, conn, phase } = self.links[link].ends[end];
         let is_held = self.is_blocked(link, end) || !self.links[link].held[end].is_empty();
-        if phase == Phase::Open && self.nodes[node].is_up() && !is_held {
+        if phase == Phase::Open
+            && self.nodes[node].is_up()
+            && !is_held
+            && !self.has_black_hole(link, end)
+        {
             self.give(node, Input::Arriving { conn });
         }
+    }
+
+    fn has_black_hole(&self, link: usize, end: usize) -> bool {
+        let (from, to) = self.nodes_of((link, 1 - end));
+        let is_behind = |node: NodeId| (self.conditions.black_hole >> (node % 64)) & 1 == 1;
+        is_behind(to) && !is_behind(from) && self.nodes[from].is_peer()
+    }
+
+    fn is_too_large(&self, link: usize, end: usize, message: &Envelope) -> bool {
+        let mut frame = Vec::new();
+        self.has_black_hole(link, end)
+            && codec::encode_envelope(message, codec::HIGHEST, &mut frame).is_ok()
+            && frame.len() > SMALL_PACKET
     }
 
     /// The sender and the receiver of one direction of a link.
@@ -389,7 +414,8 @@ impl World {
 
     pub(super) fn arrive(&mut self, link: usize, end: usize, message: Envelope) {
         let is_behind = !self.links[link].held[end].is_empty();
-        if is_behind || self.conditions.is_orderly && self.is_blocked(link, end) {
+        let is_blocked = self.is_blocked(link, end) || self.is_too_large(link, end, &message);
+        if is_behind || self.conditions.is_orderly && is_blocked {
             self.links[link].held[end].push(message);
             if !is_behind {
                 self.schedule(self.now + RESENT, Action::Resend { link, end });

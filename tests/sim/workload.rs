@@ -5,10 +5,11 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::gossip::MAX_PAYLOAD;
-use rumormill::proto::kv::request::Request;
+use rumormill::proto::kv::request::{Request, StoreError};
 use rumormill::proto::kv::value::Value;
 use rumormill::proto::machine::commands::{PeerCommand, PeerReply, PublishError, ToHost};
 use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
@@ -74,6 +75,10 @@ pub struct Workload {
     pub accepted: SortedMap<MessageId, (NodeId, Time)>,
     /// When each peer delivered each message.
     pub delivered: SortedMap<NodeId, SortedMap<MessageId, Time>>,
+    /// The keys of the confirmed writes.
+    pub written: Vec<String>,
+    /// The replies that are for none of these clients, if a test wants them.
+    pub other_replies: Option<Vec<(NodeId, ToHost)>>,
     network: Network,
     clients: SortedMap<NodeId, Client>,
     tokens: u64,
@@ -100,9 +105,18 @@ impl Workload {
             world.start(id);
         }
         world.run_for(Duration::from_secs(1));
-        let (accepted, delivered, clients) = Default::default();
-        let mut load =
-            Self { world, peers: Vec::new(), accepted, delivered, network, clients, tokens: 0 };
+        let (accepted, delivered, written, other_replies, clients) = Default::default();
+        let mut load = Self {
+            world,
+            peers: Vec::new(),
+            accepted,
+            delivered,
+            written,
+            other_replies,
+            network,
+            clients,
+            tokens: 0,
+        };
         for _ in 0..peers {
             load.add_peer();
             load.world.run_for(Duration::from_millis(20));
@@ -127,10 +141,15 @@ impl Workload {
 
     /// Adds and starts a peer.
     pub fn add_peer(&mut self) -> NodeId {
+        self.add_peer_with(vec![peer_addr(0), peer_addr(1)])
+    }
+
+    /// Adds and starts a peer, which has these contacts if there are no seeds.
+    pub fn add_peer_with(&mut self, contacts: Vec<Addr>) -> NodeId {
         let me = peer_addr(u8::try_from(self.peers.len()).unwrap());
         let mut config = PeerConfig::new(me, self.network.clone()).gossip_count(0);
         if self.network.seeds().is_empty() {
-            config = config.membership(Membership::Open(vec![peer_addr(0), peer_addr(1)]));
+            config = config.membership(Membership::Open(contacts));
         }
         let id = self.world.add(me, Kind::Peer(config));
         self.world.start(id);
@@ -159,6 +178,14 @@ impl Workload {
     pub fn crash(&mut self, id: NodeId) {
         self.world.crash(id);
         self.clients.remove(&id);
+    }
+
+    /// Tells a peer to stop. Its client makes no further request.
+    pub fn stop(&mut self, id: NodeId) {
+        self.clients
+            .entry(id)
+            .and_modify(|client| client.jobs.truncate(client.waiting.iter().count()));
+        self.world.command(id, PeerCommand::Leave);
     }
 
     /// The number of accepted messages that these peers have not delivered, summed over the peers.
@@ -220,18 +247,26 @@ impl Workload {
 
     fn read_replies(&mut self) {
         for (at, id, reply) in self.world.replies.replace(Vec::new()).unwrap_or_default() {
-            let ToHost::Base(reply) = reply else { continue };
             let (token, is_accepted, message) = match reply {
-                PeerReply::Deliver(delivery) => {
+                ToHost::Base(PeerReply::Deliver(delivery)) => {
                     self.delivered.entry(id).or_default().entry(delivery.id).or_insert(at);
                     continue;
                 }
-                PeerReply::Published { token, result } => {
+                ToHost::Base(PeerReply::Published { token, result }) => {
                     assert!(matches!(result, Ok(_) | Err(PublishError::Busy)), "{result:?}");
                     (token, result.is_ok(), result.ok())
                 }
-                PeerReply::Stored { token, reply } => (token, reply.is_ok(), None),
-                _ => continue,
+                ToHost::Base(PeerReply::Stored { token, reply }) if token <= self.tokens => {
+                    self.written.extend(reply.is_ok().then(|| format!("key {token}")));
+                    if reply == Err(StoreError::Stopped) {
+                        self.clients.remove(&id);
+                    }
+                    (token, reply.is_ok(), None)
+                }
+                reply => {
+                    self.other_replies.iter_mut().for_each(|all| all.push((id, reply.clone())));
+                    continue;
+                }
             };
             let Some(client) = self.clients.get_mut(&id) else { continue };
             assert_eq!(client.waiting.take(), Some(token), "an answer to no request");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use rumormill::net::codec::ProtocolVersion;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::identity::Identity;
 use rumormill::proto::base::sorted::SortedMap;
@@ -28,7 +29,7 @@ use super::queue::Queue;
 use super::stores::ReplicaDisk;
 use super::tally::Tally;
 use super::trace::{Trace, shortened};
-use super::versions::old_nodes;
+use super::versions::{old_nodes, old_version};
 use super::watch::Watch;
 use super::wire::{Conditions, Link};
 use rumormill::proto::base::planted::ClaimFlaw;
@@ -97,8 +98,9 @@ pub struct World {
     pub conditions: Conditions,
     /// The limits of the links, or `None` if messages take no time to send.
     pub(super) bandwidth: Option<Box<Bandwidth>>,
-    /// The nodes that speak only protocol version 10, as bits.
+    /// The nodes that speak only an earlier protocol version, as bits, and that version.
     pub old_nodes: u64,
+    pub old_version: ProtocolVersion,
     pub rng: SmallRng,
     /// The checker of every step, or `None` where only the shape of the network matters.
     pub checks: Option<Box<Checks>>,
@@ -139,6 +141,7 @@ impl World {
             conditions: Conditions::default(),
             bandwidth: None,
             old_nodes: old_nodes(number),
+            old_version: old_version(number),
             rng: SmallRng::seed_from_u64(number),
             checks: None,
             trace: Trace::new(START),
