@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill::net::codec::{
-    self, EncodeError, HEADER, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12, VersionRange,
+    self, EncodeError, HEADER, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12,
+    VersionRange,
 };
 use rumormill::proto::base::time::Time;
+use rumormill::proto::base::version_vector::Dot;
 use rumormill::proto::message::call::{Call, CallKind, Undelivered};
 use rumormill::proto::message::claims::{
     ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
     VoteRequest,
 };
-use rumormill::proto::base::version_vector::Dot;
 use rumormill::proto::message::custody::{Custody, PeerState, ReplicaState};
 use rumormill::proto::message::inquiry::{Inquiry, Sighting};
 use rumormill::proto::message::lineage::{Founding, Introduction, Origin};

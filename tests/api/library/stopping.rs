@@ -43,3 +43,33 @@ async fn set_tags_fails_at_a_peer_that_has_stopped() {
     let error = handle.set_tags([("role".into(), "web".into())].into()).await.unwrap_err();
     assert!(error.to_string().contains("stopped"), "{error}");
 }
+
+#[tokio::test]
+async fn a_leave_passes_on_the_messages_that_were_posted_before_it() {
+    let (network, _seeds) = start_seeds(1).await;
+    let peers = [start_peer(&network).await, start_peer(&network).await];
+    registered(&peers).await;
+    let [leaving, staying] = peers;
+    let (publisher, mut messages) = (leaving.publisher(), staying.messages().await.unwrap());
+    // A peer keeps only 16 MiB of one origin, so some of these have to wait for room.
+    (0..30).for_each(|_| publisher.post(vec![0; 1_000_000]).unwrap());
+    assert!(leaving.leave_with_report().await.unwrap().is_complete());
+    assert_eq!(publisher.post("late"), Err(rumormill::PublishError::Leaving));
+    let mut received = Vec::new();
+    messages.next_many(&mut received, 100).await;
+    assert_eq!(
+        received.iter().filter(|it| matches!(it, rumormill::Received::Message(_))).count(),
+        30
+    );
+}
+
+#[tokio::test]
+async fn the_last_peer_reports_the_writes_that_nobody_has_taken() {
+    let peer = start_alone().await;
+    peer.ready().await.unwrap();
+    for key in ["a", "b"] {
+        peer.store().put(key, value(1.into()), None).await.unwrap();
+    }
+    let report = peer.leave_with_report().await.unwrap();
+    assert_eq!((report.writes, report.messages), (2, 0));
+}
