@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::log::{Line, Log, PAGE};
@@ -36,7 +36,11 @@ pub struct Network {
 impl Network {
     /// A network in which nothing runs yet.
     pub fn of_seeds(count: usize) -> Self {
-        let host = own_host();
+        Self::of_seeds_on(own_host(), count)
+    }
+
+    /// The same, with the seeds at this IP.
+    pub fn of_seeds_on(host: Ipv4Addr, count: usize) -> Self {
         let seeds: Vec<Reserved> = (0..count).map(|_| Reserved::on(host)).collect();
         let dir = tempfile::tempdir().unwrap();
         let lines: Vec<String> = seeds.iter().map(|seed| format!("{}\n", seed.addr)).collect();
@@ -116,11 +120,25 @@ impl Network {
         assert_eq!(self.wait_for_address(console), addr);
     }
 
+    /// Starts a peer with a command that runs the program, for example on another host.
+    pub fn start_peer_by(&mut self, command: Command, addr: SocketAddr, options: &[&str]) {
+        let console = self.spawn_by(command, addr, options);
+        assert_eq!(self.wait_for_address(console), addr);
+    }
+
     fn spawn(&mut self, program: &str, addr: SocketAddr, options: &[&str]) -> (Child, PathBuf) {
+        self.spawn_by(clean_command(program), addr, options)
+    }
+
+    fn spawn_by(
+        &mut self,
+        mut command: Command,
+        addr: SocketAddr,
+        options: &[&str],
+    ) -> (Child, PathBuf) {
         self.started += 1;
         let console = self.path(&format!("console-{}", self.started));
         let stderr = OpenOptions::new().create(true).append(true).open(self.path("stderr"));
-        let mut command = clean_command(program);
         command
             .args([&addr.ip().to_string(), &addr.port().to_string(), "config.txt"])
             .args(options)
@@ -291,4 +309,26 @@ pub fn ask(to: SocketAddr, request: &str, body: &str) -> (String, String) {
     let response = http::send(to, request, &headers, body.as_bytes(), TIMEOUT).unwrap();
     assert!(response.is_complete, "{request}: no whole answer from {to}");
     (response.head, response.body)
+}
+
+/// Sends an HTTP request, and returns the status and the JSON of the answer.
+pub fn ask_json(to: SocketAddr, request: &str, body: &str) -> (u16, serde_json::Value) {
+    let (head, body) = ask(to, request, body);
+    (
+        head.split(' ').nth(1).unwrap().parse().unwrap(),
+        serde_json::from_str(&body).unwrap_or_default(),
+    )
+}
+
+/// The value of a metric, by its name without the prefix and with its labels.
+pub fn metric(http: SocketAddr, name: &str) -> usize {
+    let (_, text) = ask(http, "GET /metrics", "");
+    let value = text.lines().find_map(|line| line.strip_prefix(&format!("rumormill_{name} ")));
+    value.unwrap_or_else(|| panic!("no metric {name}")).parse().unwrap()
+}
+
+/// Waits until a process is ready.
+pub fn wait_until_ready(http: SocketAddr) {
+    let is_ready = poll(|| (ask_json(http, "GET /ready", "").0 == 200).then_some(()));
+    assert!(is_ready.is_some(), "{http}: {}", ask_json(http, "GET /ready", "").1);
 }

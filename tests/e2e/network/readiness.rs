@@ -1,0 +1,88 @@
+//! A node that cannot do its job is not ready, and says why.
+
+use std::fs;
+use std::net::SocketAddr;
+
+use nix::sys::ptrace;
+use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::unistd::Pid;
+
+use super::harness::{Network, ask_json, metric, wait_until_ready};
+use crate::support::ports::Reserved;
+use crate::support::wait::until;
+
+/// Holds the thread that writes a node's data, as a disk that does not answer would.
+struct StalledDisk(Pid);
+
+impl StalledDisk {
+    fn of(pid: u32, thread: &str) -> Self {
+        let mut threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|it| it.unwrap());
+        let writer = threads.find(|it| {
+            fs::read_to_string(it.path().join("comm")).is_ok_and(|it| it.trim() == thread)
+        });
+        let writer = Pid::from_raw(writer.unwrap().file_name().to_str().unwrap().parse().unwrap());
+        ptrace::seize(writer, ptrace::Options::empty()).unwrap();
+        ptrace::interrupt(writer).unwrap();
+        waitpid(writer, Some(WaitPidFlag::__WALL)).unwrap();
+        Self(writer)
+    }
+}
+
+impl Drop for StalledDisk {
+    fn drop(&mut self) {
+        let _ = ptrace::detach(self.0, None);
+    }
+}
+
+fn wait_until_unready(http: SocketAddr, words: &str, label: &str) {
+    until(words, || {
+        let (status, answer) = ask_json(http, "GET /ready", "");
+        (status == 503 && answer["reason"].as_str()?.contains(words)).then_some(())
+    });
+    assert_eq!(
+        (metric(http, "ready"), metric(http, &format!("not_ready{{reason=\"{label}\"}}"))),
+        (0, 1)
+    );
+}
+
+#[test]
+fn a_peer_whose_disk_stalls_ends_its_requests_and_is_not_ready() {
+    let mut network = Network::with_three_seeds();
+    let port = Reserved::on(network.host);
+    network.start_peer_on(port.addr, &["--http", &port.addr.to_string()]);
+    let (peer, body) = (port.addr, r#"{"value": 1}"#);
+    wait_until_ready(peer);
+    let disk = StalledDisk::of(network.pid(peer), "store");
+    for request in ["PUT /kvs/waits", "PUT /kvs/refused", "GET /kvs/waits"] {
+        let (status, answer) =
+            ask_json(peer, request, if request.starts_with("PUT") { body } else { "" });
+        assert!(status == 503 && answer["error"].as_str().unwrap().contains("disk"), "{answer}");
+    }
+    wait_until_unready(peer, "the disk does not answer", "disk");
+    drop(disk);
+    wait_until_ready(peer);
+    assert_eq!(ask_json(peer, "GET /kvs/refused", "").0, 404);
+    assert_eq!(ask_json(peer, "PUT /kvs/later", body).0, 201);
+    for event in ["disk stalled", "disk answers again"] {
+        network.wait_for(event, |log| log.events(event).next().map(drop));
+    }
+}
+
+#[test]
+fn seeds_whose_disks_stall_are_no_quorum() {
+    let mut network = Network::of_seeds(3);
+    network.env.push(("RUMORMILL_HTTP", "127.0.0.1:0".to_owned()));
+    network.start_three_seeds();
+    let (seeds, peer) = (network.seeds(), network.start_peer(&[]));
+    let http: Vec<SocketAddr> =
+        seeds.iter().chain([&peer]).map(|it| network.http_of(*it)).collect();
+    http.iter().copied().for_each(wait_until_ready);
+    let disks = [0, 1].map(|seed| StalledDisk::of(network.pid(seeds[seed]), "registry"));
+    assert_eq!(ask_json(http[3], "PUT /claims/job", "").0, 503);
+    http[..2].iter().for_each(|seed| wait_until_unready(*seed, "the disk does not answer", "disk"));
+    wait_until_unready(http[2], "no quorum of seeds has a disk that answers", "quorum");
+    assert!(http[..3].iter().all(|seed| metric(*seed, "quorum") == 0));
+    drop(disks);
+    http.iter().copied().for_each(wait_until_ready);
+    assert_eq!(ask_json(http[3], "PUT /claims/job?wait=20s", "").0, 200);
+}
