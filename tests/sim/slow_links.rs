@@ -20,7 +20,7 @@ const MB: usize = 1_000_000;
 /// Numbers over which the median of a timing goal is taken.
 const TIMED_RUNS: u64 = 3;
 /// The same for a p99, which is between 130 and 700 ms in single runs. Any new message changes each run.
-const SCATTERED_RUNS: (u64, u64) = (21, 31);
+const SCATTERED_RUNS: u64 = 21;
 /// Numbers of a test with a flood. Each peer hashes tens of megabytes in one.
 const FLOOD_RUNS: u64 = 1;
 /// Time after which a delivery counts as never happening.
