@@ -50,13 +50,11 @@ impl Feed {
                 return Ok((CONNECTED.to_owned(), Value::Null));
             };
             let Ok(Some(event)) = events.next().await else {
+                self.last_id = Some(events.resume_id());
                 self.events = None;
                 sleep(RETRY).await;
                 continue;
             };
-            if !event.id.is_empty() {
-                self.last_id = Some(event.id);
-            }
             if let Ok(data) = serde_json::from_str(&event.data) {
                 return Ok((event.kind, data));
             }

@@ -45,11 +45,27 @@ pub struct Events {
     silence: Option<Pin<Box<Sleep>>>,
     /// Whether the `Stream` has yielded an error.
     has_failed: bool,
+    /// The id after which a new stream continues this one.
+    last_id: Option<String>,
+    /// Whether the stream is resumed, and has had no event yet.
+    is_resuming: bool,
 }
 
 impl Events {
     pub(super) fn new(body: Incoming) -> Self {
-        Self { body, reader: Reader::default(), silence: None, has_failed: false }
+        let (reader, silence, has_failed, last_id, is_resuming) = Default::default();
+        Self { body, reader, silence, has_failed, last_id, is_resuming }
+    }
+
+    /// Marks the stream as resumed after this id.
+    pub(super) fn after(self, last: Option<&str>) -> Self {
+        Self { last_id: last.map(str::to_owned), is_resuming: last.is_some(), ..self }
+    }
+
+    /// The id with which to resume after the events that were taken. Before the first id it is one that
+    /// no server knows, so the next stream begins with `missed`.
+    pub(crate) fn resume_id(&self) -> String {
+        self.last_id.as_deref().unwrap_or("0").to_owned()
     }
 
     /// Waits for the next event. `None` if the server has ended the stream. No event is lost if the
@@ -68,6 +84,11 @@ impl Events {
     ) -> Poll<Result<Option<Event>, String>> {
         loop {
             if let Some(event) = self.reader.events.pop_front() {
+                // Release 0.1.1 begins a resumed stream with a new id, and reports the gap only then.
+                let is_early = std::mem::take(&mut self.is_resuming) && event.data.is_empty();
+                if !event.id.is_empty() && !is_early {
+                    self.last_id = Some(event.id.clone());
+                }
                 return Poll::Ready(Ok(Some(event)));
             }
             let Poll::Ready(bytes) = poll_bytes(&mut self.body, cx)? else {

@@ -383,7 +383,7 @@ impl Client {
         }
         // The stream keeps this connection.
         self.servers.drop_connection();
-        Ok(Events::new(answer.into_body()))
+        Ok(Events::new(answer.into_body()).after(last))
     }
 
     /// Adds metadata to what this client has seen.

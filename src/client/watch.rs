@@ -36,7 +36,7 @@ pub struct Watch {
     path: String,
     /// `None` once the replica is lost.
     events: Option<Events>,
-    /// The index of the followed replica, and the id of its last event.
+    /// The index of the followed replica, and the id at which its stream was lost.
     last: (usize, String),
     /// The reconnect in progress. It runs as a separate task, so that it survives a cancelled
     /// [`Watch::next`].
@@ -95,13 +95,11 @@ impl Watch {
                 return Poll::Ready(Ok(None));
             };
             let Ok(Some(event)) = ready!(events.poll_event(cx)) else {
+                self.last.1 = events.resume_id();
                 self.events = None;
                 continue;
             };
-            let Event { id, kind, data } = event;
-            if !id.is_empty() {
-                self.last.1 = id;
-            }
+            let Event { kind, data, .. } = event;
             if kind == "missed" {
                 return Poll::Ready(Ok(None));
             }
@@ -120,9 +118,7 @@ impl Watch {
         let resumed =
             ready!(self.resuming.poll_join_next(cx)).and_then(Result::ok).ok_or_else(stopped)?;
         let Resumed { client, events, is_whole } = resumed?;
-        if !is_whole {
-            self.last = (client.servers.current, String::new());
-        }
+        self.last.0 = client.servers.current;
         (self.client, self.events) = (client, Some(events));
         Poll::Ready(Ok(is_whole))
     }
@@ -145,12 +141,11 @@ async fn resumed(
     position: (usize, String),
 ) -> Result<Resumed, ClientError> {
     let (replica, last) = position;
-    if !last.is_empty() {
-        let events = client.follow(&path, Some(&last)).await?;
-        if client.servers.current == replica {
-            return Ok(Resumed { client, events, is_whole: true });
-        }
+    let events = client.follow(&path, Some(&last)).await?;
+    if client.servers.current == replica {
+        return Ok(Resumed { client, events, is_whole: true });
     }
+    drop(events);
     // Omit the id. A different replica would not recognise it and would replay its whole buffer.
     let events = client.follow(&path, None).await?;
     Ok(Resumed { client, events, is_whole: false })
@@ -177,15 +172,20 @@ mod tests {
     async fn watch_stream_yields_changes_and_reports_missed_ones() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = Client::new([listener.local_addr().unwrap().to_string()]);
-        let answer = async |events: &str| {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            assert!(stream.read(&mut [0; 1_024]).await.unwrap() > 0);
+        let answer = async |last: Option<&str>, events: &str| {
+            let ((mut stream, _), mut head) = (listener.accept().await.unwrap(), [0; 1_024]);
+            assert!(stream.read(&mut head).await.unwrap() > 0);
+            let head = String::from_utf8_lossy(&head);
+            assert_eq!(head.lines().find_map(|it| it.strip_prefix("last-event-id: ")), last);
             stream.write_all(format!("HTTP/1.1 200 OK\r\n\r\n{events}").as_bytes()).await.unwrap();
         };
         // The server closes each connection, so the second change arrives after a resumption.
         let serve = async {
-            answer("id: 1\ndata: {\"key\": \"a\"}\n\nevent: missed\n\n").await;
-            answer("id: 2\ndata: {\"key\": \"b\"}\n\n").await;
+            answer(None, "").await;
+            answer(Some("0"), "id: 1\ndata: {\"key\": \"a\"}\n\n").await;
+            // The connection breaks between an early id and the report of its gap.
+            answer(Some("1"), "id: 7\n\n").await;
+            answer(Some("1"), "event: missed\n\nid: 2\ndata: {\"key\": \"b\"}\n\n").await;
         };
         let follow = async {
             let (mut changes, mut keys) = (client.watch("").await.unwrap(), Vec::new());

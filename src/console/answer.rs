@@ -245,15 +245,13 @@ async fn follow(
     loop {
         let mut events = client.follow(path, last.as_deref()).await?;
         while let Ok(Some(event)) = events.next().await {
-            if !event.id.is_empty() {
-                last = Some(event.id);
-            }
             if let Ok(data) = serde_json::from_str(&event.data)
                 && !show(data)
             {
                 return Ok(());
             }
         }
+        last = Some(events.resume_id());
         tokio::time::sleep(AGAIN).await;
     }
 }

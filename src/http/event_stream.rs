@@ -1,6 +1,9 @@
 //! Server-sent events for clients that follow the log, the store or members. Events are numbered, so that a
 //! client can resume after it lost its connection.
 //!
+//! A connection may break after any event. So an id is sent only once the client has all before it, or
+//! was told of the gap.
+//!
 //! A slow client delays neither the node nor other clients.
 
 use std::convert::Infallible;
@@ -82,18 +85,25 @@ pub fn last_id_of(headers: &HeaderMap) -> Option<&str> {
     Some(id.to_str().unwrap_or_default())
 }
 
-/// Builds a `missed` event. `count` is `None` if the number of missed events is unknown.
-pub fn missed_event(count: Option<u64>) -> Event {
-    Event::default().event("missed").data(json!({ "missed": count }).to_string())
+/// The `missed` event for a gap, if there is one. Its count is null if that is unknown.
+pub fn missed_event_of(missed: Missed) -> Option<Event> {
+    let count = match missed {
+        Missed::Nothing => return None,
+        Missed::Some(count) => Some(count),
+        Missed::Unknown => None,
+    };
+    Some(Event::default().event("missed").data(json!({ "missed": count }).to_string()))
 }
 
-/// The `missed` event for a gap, if there is one.
-pub fn missed_event_of(missed: Missed) -> Option<Event> {
-    match missed {
-        Missed::Nothing => None,
-        Missed::Some(count) => Some(missed_event(Some(count))),
-        Missed::Unknown => Some(missed_event(None)),
-    }
+/// An event that has only the id with which a client resumes at the item `next`.
+pub fn position(next: u64) -> Event {
+    Event::default().id((next - 1).to_string())
+}
+
+/// The first event of a stream, with which a client can resume before the first item. None if the
+/// client has to be told of a gap first.
+pub fn opening<T>(follower: &Follower<T>) -> Option<Event> {
+    (!follower.is_lost()).then(|| position(follower.number()))
 }
 
 pub fn numbered(number: u64, data: &Value) -> Event {
@@ -113,16 +123,16 @@ impl Followers {
         })
     }
 
-    /// Answers with a stream of the follower's events, which `tell` formats. `first` is sent before
-    /// them.
+    /// Answers with a stream of the follower's gaps and items. `show` formats an item, or leaves it
+    /// out. `first` is sent before them.
     pub fn answer<T: Send + Sync + 'static>(
         &self,
         follower: Follower<T>,
         first: impl IntoIterator<Item = Event, IntoIter: Send + 'static>,
-        tell: impl FnMut(News<T>) -> Vec<Event> + Send + 'static,
+        show: impl Fn(&T) -> Option<Value> + Send + 'static,
     ) -> Served {
         let first = first.into_iter();
-        self.stream(|client| pass_on(follower, first, tell, client))
+        self.stream(|client| pass_on(follower, first, show, client))
     }
 
     /// Answers with a stream of the events that `send` produces, until the client is gone.
@@ -150,14 +160,17 @@ impl Followers {
 async fn pass_on<T>(
     mut follower: Follower<T>,
     first: impl Iterator<Item = Event>,
-    mut tell: impl FnMut(News<T>) -> Vec<Event>,
+    show: impl Fn(&T) -> Option<Value>,
     client: EventSender,
 ) -> Ended {
     for event in first {
         client.send_timeout(Ok(event), SLOW).await?;
     }
-    while let Some(news) = follower.next().await {
-        for event in tell(news) {
+    while let Some(News { missed, items }) = follower.next().await {
+        let next = items.first().map_or(follower.number(), |(number, _)| *number);
+        let gap = missed_event_of(missed).into_iter().flat_map(|missed| [missed, position(next)]);
+        let items = items.iter().filter_map(|(number, item)| Some(numbered(*number, &show(item)?)));
+        for event in gap.chain(items).collect::<Vec<_>>() {
             client.send_timeout(Ok(event), SLOW).await?;
         }
     }
@@ -179,16 +192,8 @@ async fn events(log: EventLog, followers: Followers, uri: Uri, headers: HeaderMa
         (None, Some(many)) => log.follow_newest(many),
         (last, _) => log.follow(last),
     };
-    followers.answer(follower, None, |News { missed, items }| {
-        // `Unknown` means that the client's id is from another run. It gets all buffered lines of
-        // this run, without a `missed` event.
-        let missed = match missed {
-            Missed::Some(count) => Some(missed_event(Some(count))),
-            Missed::Nothing | Missed::Unknown => None,
-        };
-        let lines = items.iter().map(|(number, line)| numbered(*number, &to_json(line)));
-        missed.into_iter().chain(lines).collect()
-    })
+    let first = opening(&follower);
+    followers.answer(follower, first, |line| Some(to_json(line)))
 }
 
 /// Formats a line of the log as JSON: the event and each of its fields.

@@ -10,12 +10,12 @@ use super::answer::{ApiError, Served, bad, flag_of, parameters_of};
 use super::condition::condition_of;
 use super::copies::store_for;
 use super::dump;
-use super::event_stream::{self, Followers, last_of, numbered};
+use super::event_stream::{Followers, last_of, missed_event_of, opening, position};
 use super::metadata::{
     METADATA, RequestMetadata, answer, explained, seen_of, shown, told, wait_for_past,
 };
 use crate::json::{TTL, parse_value};
-use crate::node::{News, PeerHandle, Store};
+use crate::node::{Missed, PeerHandle, Store};
 use crate::proto::kv::condition::Condition;
 use crate::proto::kv::request::{KeyChange, Request};
 use crate::proto::kv::store::Listing;
@@ -23,6 +23,8 @@ use crate::proto::kv::write::{Edit, Edited};
 
 /// The kind of the event that follows the initial keys of a watch.
 const SYNCED: &str = "synced";
+/// The id of a client that has only a part of the initial keys. No change has this number.
+const UNSYNCED: u64 = 0;
 
 /// The query of `GET /kvs`.
 struct ListQuery {
@@ -87,7 +89,7 @@ pub async fn read(
 }
 
 /// Answers with an event for each change of a key with this prefix. If `initial` is set, the keys
-/// that exist come first. They are skipped for a resuming client, which already has them.
+/// that exist come first. They are skipped for a resuming client that has had them all.
 async fn watch(
     peer: &PeerHandle,
     followers: &Followers,
@@ -95,33 +97,30 @@ async fn watch(
     initial: bool,
     last: Option<u64>,
 ) -> Served {
-    let follower = peer.store().changes(last).await?;
-    // Send an event id now, so that a client can resume even if it disconnects before the first
-    // change.
-    let mut start = Event::default().id((follower.number() - 1).to_string());
-    let (mut first, mut listed) = (None, None);
-    if initial && last.is_none() {
-        let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
-        let view = peer.store().view(None).await?;
-        let seen = Store::seen_with(&view, &listing, None).await?;
-        // Browsers deliver no event without data.
-        start = start.event(SYNCED).data(json!({ METADATA: seen.to_json() }).to_string());
-        listed = Some(view.context().clone());
-        first = Some(view.entries(&listing).map(move |(key, versions)| {
-            let change = KeyChange { key, versions, seen: seen.clone() };
-            Event::default().data(change_json(&change).to_string())
-        }));
+    let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
+    let show = move |change: &KeyChange| change.key.starts_with(&prefix).then(|| change_json(change));
+    if !initial || last.is_some_and(|id| id != UNSYNCED) {
+        let follower = peer.store().changes(last).await?;
+        let first = opening(&follower);
+        return followers.answer(follower, first, show);
     }
-    let first = first.into_iter().flatten().chain([start]);
-    followers.answer(follower, first, move |News { missed, items }| {
-        let missed = event_stream::missed_event_of(missed);
-        let changes = items.iter().filter(|(_, change)| change.key.starts_with(&prefix));
+    let follower = peer.store().changes(None).await?;
+    let view = peer.store().view(None).await?;
+    let seen = Store::seen_with(&view, &listing, None).await?;
+    // Keys of an interrupted listing may have been deleted since.
+    let gap = last.and_then(|_| missed_event_of(Missed::Unknown));
+    // Browsers deliver no event without data.
+    let synced = json!({ METADATA: seen.to_json() }).to_string();
+    let synced = position(follower.number()).event(SYNCED).data(synced);
+    let keys = view.entries(&listing).enumerate().map(move |(index, (key, versions))| {
+        let change = change_json(&KeyChange { key, versions, seen: seen.clone() });
+        let event = if index == 0 { position(UNSYNCED + 1) } else { Event::default() };
+        event.data(change.to_string())
+    });
+    let listed = view.context().clone();
+    followers.answer(follower, gap.into_iter().chain(keys).chain([synced]), move |change| {
         // The first changes may be older than the initial keys.
-        let is_listed =
-            |change: &KeyChange| listed.as_ref().is_some_and(|it| change.seen.is_within(it));
-        let changes = changes.filter(|(_, change)| !is_listed(change));
-        let changes = changes.map(|(number, change)| numbered(*number, &change_json(change)));
-        missed.into_iter().chain(changes).collect()
+        if change.seen.is_within(&listed) { None } else { show(change) }
     })
 }
 

@@ -37,17 +37,22 @@ const FIRST_NUMBER_LIMIT: u64 = 1 << 52;
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
 impl<T> RecentItems<T> {
-    /// Returns items from number `first` on, up to `most_bytes` in total. The first item is
-    /// included even if it is larger.
-    fn from(&self, first: u64, most_bytes: usize) -> Vec<(u64, Arc<T>)> {
-        let start = self.items.partition_point(|(number, ..)| *number < first);
-        let mut bytes = 0;
-        let fits = |(_, size, _): &&(u64, usize, Arc<T>)| {
+    /// The items from number `first` on.
+    fn from(&self, first: u64) -> impl Iterator<Item = &(u64, usize, Arc<T>)> {
+        self.items.range(self.items.partition_point(|(number, ..)| *number < first)..)
+    }
+
+    /// The next batch for a follower. It ends before a gap, so that each gap is reported.
+    fn batch(&self, first: u64) -> Vec<(u64, Arc<T>)> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for (number, size, item) in self.from(first) {
             bytes += size;
-            bytes <= most_bytes || bytes == *size
-        };
-        let some = self.items.range(start..).take_while(fits);
-        some.map(|(number, _, item)| (*number, item.clone())).collect()
+            if batch.last().is_some_and(|(last, _)| last + 1 < *number || bytes > MAX_BATCH_BYTES) {
+                break;
+            }
+            batch.push((*number, Arc::clone(item)));
+        }
+        batch
     }
 }
 
@@ -97,8 +102,7 @@ impl<T> Recent<T> {
         self.newest.send_replace(number);
     }
 
-    /// Skips `count` sequence numbers for items that were never stored. Followers see the gap when
-    /// the next item arrives.
+    /// Skips `count` sequence numbers for items that were never stored. Followers see a gap.
     pub fn skip(&self, count: u64) {
         let _kept = lock(&self.kept);
         self.newest.send_modify(|newest| *newest += count);
@@ -111,7 +115,7 @@ impl<T> Recent<T> {
 
     /// The items that are still kept, from this number on.
     pub fn from(&self, first: u64) -> Vec<(u64, Arc<T>)> {
-        lock(&self.kept).from(first, usize::MAX)
+        lock(&self.kept).from(first).map(|(number, _, item)| (*number, Arc::clone(item))).collect()
     }
 
     /// Follows the items from now on, or from after the one with the number `last`. If that number
@@ -186,6 +190,12 @@ impl<T> Follower<T> {
         self.next
     }
 
+    /// Whether the follower has resumed with a number from another run, and has not been told yet.
+    #[cfg(feature = "http")]
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
     /// Waits for new items. None once the node has stopped. Cancel safe: dropping the future loses
     /// nothing.
     pub async fn next(&mut self) -> Option<News<T>> {
@@ -205,14 +215,16 @@ impl<T> Stream for Follower<T> {
         if !*is_lost && !ready!(arrival.poll(cx, wait)) {
             return Poll::Ready(None);
         }
-        let items = lock(&self.kept).from(self.next, MAX_BATCH_BYTES);
-        let gap = items.first().map_or(0, |(first, _)| first - self.next);
+        let kept = lock(&self.kept);
+        let (items, end) = (kept.batch(self.next), *self.newest.borrow() + 1);
+        drop(kept);
+        let gap = items.first().map_or(end, |(first, _)| *first) - self.next;
         let missed = match (std::mem::take(&mut self.is_lost), gap) {
             (true, _) => Missed::Unknown,
             (false, 0) => Missed::Nothing,
             (false, gap) => Missed::Some(gap),
         };
-        self.next = items.last().map_or(self.next, |(last, _)| last + 1);
+        self.next = items.last().map_or(end, |(last, _)| last + 1);
         Poll::Ready(Some(News { missed, items }))
     }
 }
@@ -245,6 +257,20 @@ mod tests {
         let number = follower.number();
         drop(recent);
         assert!(follower.next().await.is_none() && follower.number() == number);
+    }
+
+    #[tokio::test]
+    async fn a_gap_between_unread_items_or_after_the_last_one_is_reported() {
+        let recent = Recent::new(9, 100);
+        let mut follower = recent.follow(None);
+        for item in 0..2 {
+            recent.add(item, 0);
+            recent.skip(5);
+        }
+        assert_eq!(told(&mut follower).await, (Missed::Nothing, vec![0]));
+        assert_eq!(told(&mut follower).await, (Missed::Some(5), vec![1]));
+        assert_eq!(told(&mut follower).await, (Missed::Some(5), vec![]));
+        assert_eq!(follower.number(), recent.next());
     }
 
     #[tokio::test]
