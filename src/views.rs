@@ -92,10 +92,15 @@ pub fn members(machine: &PeerMachine) -> Vec<MemberView> {
     machine.members().iter().map(|entry| MemberView::at_peer(machine, &neighbours, entry)).collect()
 }
 
-/// Copies a peer's record of one member.
-pub(crate) fn member(machine: &PeerMachine, address: &Addr) -> Option<MemberView> {
-    let record = machine.members().get(address)?;
-    Some(MemberView::at_peer(machine, &machine.neighbours(), (address, record)))
+/// A member as the list shows it, except for its link. None if there is no record.
+#[cfg(feature = "http")]
+pub(crate) fn member(
+    address: &Addr,
+    state: &crate::proto::machine::members::MemberState,
+) -> Option<MemberView> {
+    let tags = if state.alive().is_some() { &state.tags } else { &state.former_tags };
+    let view = MemberView::of_record((address, state.record.as_ref()?));
+    Some(MemberView { suspected: state.is_suspected, tags: tags.clone(), ..view })
 }
 
 /// Copies the newest messages of a peer, at most `most`, oldest first.

@@ -1,17 +1,18 @@
-//! The recent changes of members and their tags, which all clients of a peer's stream share.
+//! The recent changes of members, which all clients of a peer's stream share.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep_until};
 
-use super::tags::TagFilter;
-use crate::node::{MemberEvents, PeerHandle, Recent, Stopped, TagChanges};
+use crate::node::{MemberDiffs, PeerHandle, Recent, Stopped};
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::registry::Status;
-use crate::proto::membership::tags::{TagMap, size_of};
+use crate::proto::membership::tags::size_of;
 use crate::views::{self, MemberView};
 use crate::{json, task};
 
@@ -19,27 +20,53 @@ use crate::{json, task};
 const MAX_MEMBER_CHANGES: (usize, usize) = (4_096, 4 << 20);
 /// Estimated bytes that a change takes without its tags.
 const CHANGE_BYTES: usize = 256;
+/// The kind of a change that has none of its own, such as the beginning or end of a suspicion.
+const UPDATE: &str = "update";
+/// Time for which an update is held back. Most suspicions end in a join or death before that, and
+/// then run no handler of their own.
+const UPDATE_DELAY: Duration = Duration::from_secs(1);
 
 /// One change of a member.
 #[derive(Debug)]
 pub struct MemberChange {
     kind: &'static str,
     address: Addr,
-    /// The member afterwards. None if its record is gone.
-    member: Option<MemberView>,
-    tags_before: TagMap,
+    /// The member before and after the change. None without a record.
+    before: Option<MemberView>,
+    after: Option<MemberView>,
 }
 
 impl MemberChange {
-    /// Whether the member matches the filter, before or after the change.
-    pub fn concerns(&self, filter: &TagFilter) -> bool {
-        filter.matches(&self.tags_before)
-            || self.member.as_ref().is_some_and(|member| filter.matches(&member.tags))
+    /// None if the list of members shows no difference.
+    fn of(MemberDiff { address, before, after, .. }: &MemberDiff) -> Option<Self> {
+        let (before, after) = (views::member(address, before), views::member(address, after));
+        let kind = match (&before, &after) {
+            (None, None) => return None,
+            (_, None) => "forgotten",
+            (Some(old), Some(new)) if old.record.same_transition(&new.record) => {
+                match old.tags == new.tags {
+                    true if json::member(old) == json::member(new) => return None,
+                    true => UPDATE,
+                    false => "tags",
+                }
+            }
+            (_, Some(new)) => match new.record.status {
+                Status::Alive => "join",
+                Status::Left => "leave",
+                Status::Dead => "death",
+            },
+        };
+        Some(Self { kind, address: *address, before, after })
+    }
+
+    /// The member before and after the change, where it has a record.
+    pub fn sides(&self) -> impl Iterator<Item = &MemberView> {
+        self.before.iter().chain(&self.after)
     }
 
     pub fn to_json(&self) -> Value {
         let mut shown =
-            self.member.as_ref().map_or(json!({ "address": self.address }), json::member);
+            self.after.as_ref().map_or(json!({ "address": self.address }), json::member);
         shown["change"] = self.kind.into();
         shown
     }
@@ -53,54 +80,40 @@ impl MemberFeed {
     pub async fn changes(&self, peer: &PeerHandle) -> Result<&Recent<MemberChange>, Stopped> {
         self.0
             .get_or_try_init(async || {
-                // Subscribe first, so that no change is lost after the look at the members.
-                let (events, tag_changes) =
-                    (peer.member_events().await?, peer.tag_changes().await?);
-                let members = peer.look(views::members).await?.into_iter();
-                let tags = members.map(|member| (member.address, member.tags)).collect();
                 let changes = Recent::new(MAX_MEMBER_CHANGES.0, MAX_MEMBER_CHANGES.1);
-                task::spawn(record(peer.clone(), events, tag_changes, tags, changes.clone()));
+                task::spawn(record(peer.member_diffs().await?, changes.clone()));
                 Ok(changes)
             })
             .await
     }
 }
 
-/// Records changes until the peer stops. `tags` has those that clients know of each member.
-async fn record(
-    peer: PeerHandle,
-    mut events: MemberEvents,
-    mut tag_changes: TagChanges,
-    mut tags: SortedMap<Addr, TagMap>,
-    changes: Recent<MemberChange>,
-) -> Option<()> {
-    let mut missed = 0;
+/// Records changes until the peer stops.
+async fn record(mut diffs: MemberDiffs, changes: Recent<MemberChange>) -> Option<()> {
+    let mut updates: SortedMap<Addr, (Instant, MemberChange)> = SortedMap::new();
+    let add = |change: MemberChange| {
+        let tags: usize = change.sides().map(|member| size_of(&member.tags)).sum();
+        changes.add(change, CHANGE_BYTES + tags);
+    };
     loop {
-        let (kind, address) = tokio::select! {
-            biased;
-            event = events.next() => match event? {
-                MemberEvent::Joined(address, _) => ("join", address),
-                MemberEvent::Left(address) => ("leave", address),
-                MemberEvent::Dead(address) => ("death", address),
-                MemberEvent::Forgotten(address) => ("forgotten", address),
-                _ => continue,
+        let next = updates.iter().map(|(address, (due, _))| (*due, *address)).min();
+        let diff = tokio::select! {
+            diff = diffs.next() => diff?,
+            () = sleep_until(next.map_or_else(Instant::now, |it| it.0)), if next.is_some() => {
+                add(updates.remove(&next?.1)?.1);
+                continue;
+            }
+        };
+        match diff.map(|diff| MemberChange::of(&diff)) {
+            Ok(None) => {}
+            Ok(Some(change)) => match (change.kind, updates.remove(&change.address)) {
+                (UPDATE, held) => {
+                    let due = held.map_or_else(|| Instant::now() + UPDATE_DELAY, |it| it.0);
+                    updates.insert(change.address, (due, change));
+                }
+                _ => add(change),
             },
-            change = tag_changes.next() => ("tags", change?.0),
-        };
-        let member = peer.look(move |machine| views::member(machine, &address)).await.ok()?;
-        let present = member.as_ref().filter(|member| member.record.status == Status::Alive);
-        // Tags may arrive before the member's record. Its join then has them.
-        if kind == "tags" && present.is_none_or(|it| tags.get(&address) == Some(&it.tags)) {
-            continue;
+            Err(missed) => changes.skip(missed + std::mem::take(&mut updates).len() as u64),
         }
-        let tags_before = match present {
-            Some(member) => tags.insert(address, member.tags.clone()),
-            None => tags.remove(&address),
-        };
-        let tags_before = tags_before.unwrap_or_default();
-        let all_missed = events.missed() + tag_changes.missed();
-        changes.skip(all_missed - std::mem::replace(&mut missed, all_missed));
-        let bytes = size_of(&tags_before) + member.as_ref().map_or(0, |it| size_of(&it.tags));
-        changes.add(MemberChange { kind, address, member, tags_before }, CHANGE_BYTES + bytes);
     }
 }

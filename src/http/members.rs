@@ -50,11 +50,12 @@ pub struct Selection {
 impl Selection {
     pub async fn members(&self, peer: &PeerHandle) -> Result<Vec<MemberView>, Stopped> {
         let mut members = peer.look(views::members).await?;
-        members.retain(|member| {
-            (self.former || member.record.status == Status::Alive)
-                && self.tags.matches(&member.tags)
-        });
+        members.retain(|member| self.has(member));
         Ok(members)
+    }
+
+    fn has(&self, member: &MemberView) -> bool {
+        (self.former || member.record.status == Status::Alive) && self.tags.matches(&member.tags)
     }
 }
 
@@ -160,7 +161,7 @@ async fn watch(
                 client.send_timeout(Ok(event), SLOW).await?;
                 continue;
             }
-            for (number, change) in items.iter().filter(|(_, it)| it.concerns(&selection.tags)) {
+            for (number, change) in items.iter().filter(|(_, it)| it.sides().any(|it| selection.has(it))) {
                 client.send_timeout(Ok(numbered(*number, &change.to_json())), SLOW).await?;
             }
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -9,6 +10,7 @@ use tokio::time::Instant;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::{Delivery, MemberEvent};
+use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::{self, TagMap};
 
 /// Maximum number of messages queued for a subscriber. Further messages are dropped and counted.
@@ -134,8 +136,25 @@ impl Change for (Addr, TagMap) {
     }
 
     fn bytes(&self) -> usize {
-        CHANGE_BYTES + self.1.len() * TAG_BYTES + tags::size_of(&self.1)
+        CHANGE_BYTES + bytes_of(&self.1)
     }
+}
+
+impl Change for Arc<MemberDiff> {
+    type Subject = Addr;
+
+    fn subject(&self) -> Addr {
+        self.address
+    }
+
+    fn bytes(&self) -> usize {
+        let states = [&self.before, &self.after];
+        states.map(|it| CHANGE_BYTES + bytes_of(&it.tags) + bytes_of(&it.former_tags)).iter().sum()
+    }
+}
+
+fn bytes_of(tags: &TagMap) -> usize {
+    tags.len() * TAG_BYTES + tags::size_of(tags)
 }
 
 /// Unread changes. A long backlog drops obsolete changes, so its reader still arrives at the present

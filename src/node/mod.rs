@@ -60,6 +60,8 @@ pub use listener::Port;
 pub(crate) use log::{Log, NodeLog};
 pub use peer::{Peer, PeerHandle};
 pub use peer_status::PeerStatus;
+#[cfg(feature = "http")]
+pub(crate) use peer_subscriptions::MemberDiffs;
 pub use peer_subscriptions::{MemberEvents, Messages, TagChanges};
 pub use publisher::Publisher;
 #[cfg(feature = "http")]

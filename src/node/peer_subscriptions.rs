@@ -13,8 +13,11 @@ use super::backlog::{Backlog, ChangeBacklog, MessageBacklog, Received};
 use super::handle::{Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
 use super::subscription::Subscription;
+use super::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::commands::MemberEvent;
+use crate::proto::machine::commands::{MemberEvent, ToPeerMachine};
+#[cfg(feature = "http")]
+use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::TagMap;
 
 /// A [`Stream`] of the messages that a peer delivers.
@@ -64,6 +67,10 @@ impl Stream for Messages {
 }
 
 /// A [`Stream`] of the membership events of a peer.
+///
+/// They follow the changes of the members in [`Peer::status`]. The peer's own first join is
+/// [`MemberEvent::Registered`]. If it is later listed as gone and returns, it gets the same events as for
+/// another member.
 ///
 /// Once 4,096 events are unread, a new one replaces the previous one of its kind about the same
 /// member. So the last events still show the present state. Beyond 32 MiB the oldest are dropped.
@@ -125,8 +132,8 @@ impl Stream for MemberEvents {
 pub struct TagChanges(Subscription<ChangeBacklog<(Addr, TagMap)>>);
 
 impl TagChanges {
-    /// The next member whose tags have changed, with its present tags. It may be this peer. None once
-    /// the peer has stopped.
+    /// The next member whose tags have changed, with its present tags. It may be this peer. A member
+    /// that has left or died has no tags. None once the peer has stopped.
     pub async fn next(&mut self) -> Option<(Addr, TagMap)> {
         self.0.next().await
     }
@@ -143,6 +150,23 @@ impl Stream for TagChanges {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.0.poll_next(cx)
+    }
+}
+
+/// The changes of members, for the HTTP API.
+#[cfg(feature = "http")]
+pub(crate) struct MemberDiffs(Subscription<ChangeBacklog<Arc<MemberDiff>>>);
+
+#[cfg(feature = "http")]
+impl MemberDiffs {
+    /// The next change, or the number of changes in a gap. The changes after a gap are all newer than
+    /// it. None once the peer has stopped. Cancel safe.
+    pub async fn next(&mut self) -> Option<Result<Arc<MemberDiff>, u64>> {
+        let diff = self.0.next().await?;
+        self.0.with_backlog(|backlog| match std::mem::take(&mut backlog.missed) {
+            0 => Some(Ok(diff)),
+            missed => Some(Err(missed + 1 + from_fn(|| backlog.pop()).count() as u64)),
+        })
     }
 }
 
@@ -196,7 +220,7 @@ also_on_node!(
         ///
         /// If the peer has stopped.
         pub async fn member_events(&self) -> Result<MemberEvents, Stopped> {
-            self.with_waiters(|waiting| MemberEvents(waiting.watchers.subscribe(None))).await
+            self.follow_members(|waiting| MemberEvents(waiting.watchers.subscribe(None))).await
         }
 
         /// Short for [`Peer::member_events`].
@@ -214,12 +238,29 @@ also_on_node!(
         ///
         /// If the peer has stopped.
         pub async fn tag_changes(&self) -> Result<TagChanges, Stopped> {
-            self.with_waiters(|waiting| TagChanges(waiting.tag_watchers.subscribe(None))).await
+            self.follow_members(|waiting| TagChanges(waiting.tag_watchers.subscribe(None))).await
         }
     }
 );
 
 impl PeerHandle {
+    #[cfg(feature = "http")]
+    pub(crate) async fn member_diffs(&self) -> Result<MemberDiffs, Stopped> {
+        self.follow_members(|waiting| MemberDiffs(waiting.diff_watchers.subscribe(None))).await
+    }
+
+    /// Subscribes, and makes the machine report the changes of members.
+    async fn follow_members<T: Send + 'static>(
+        &self,
+        subscribe: fn(&mut PeerWaiters) -> T,
+    ) -> Result<T, Stopped> {
+        self.ask(move |waiting, answer| {
+            let _ = answer.send(subscribe(waiting));
+            Some(ToPeerMachine::FollowMembers)
+        })
+        .await
+    }
+
     async fn subscribe_to_new(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
         self.with_waiters(|waiting| {
             let subscription = waiting.subscribers.subscribe(topic);

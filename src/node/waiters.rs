@@ -5,6 +5,7 @@
 //! that does not take its messages delays no other.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
@@ -26,6 +27,7 @@ use crate::proto::machine::commands::{
     ConfiguredSeeds, LeaveReport, MemberEvent, PeerCommand, PeerReply, PublishError, ToHost,
     ToPeerMachine,
 };
+use crate::proto::machine::members::MemberDiff;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Role;
@@ -68,9 +70,10 @@ pub struct PeerWaiters {
     /// Wakes the streams that read messages from the peer's list.
     pub arrivals: watch::Sender<()>,
     #[cfg(feature = "http")]
-    pub(super) tag_keeper: std::sync::Arc<tokio::sync::Mutex<super::tag_keeper::TagKeeper>>,
+    pub(super) tag_keeper: Arc<tokio::sync::Mutex<super::tag_keeper::TagKeeper>>,
     pub watchers: Subscribers<ChangeBacklog<MemberEvent>>,
     pub tag_watchers: Subscribers<ChangeBacklog<(Addr, TagMap)>>,
+    pub diff_watchers: Subscribers<ChangeBacklog<Arc<MemberDiff>>>,
     /// The latest changes of the store, since it was first followed.
     pub(super) changes: Option<Recent<KeyChange>>,
 }
@@ -110,18 +113,13 @@ fn answer<T>(
     }
 }
 
-/// Sends events to those that watch the members, but none about `but`.
-fn notify_watchers(
-    watchers: &Subscribers<ChangeBacklog<MemberEvent>>,
-    log: &mut HostLog,
-    events: &[MemberEvent],
-    but: Option<Addr>,
-) {
-    if !watchers.is_empty() {
-        log.flush();
-        let events = events.iter().filter(|event| but.is_none() || event.peer() != but);
-        events.for_each(|event| watchers.send(None, event));
+/// Sends a change of a member to each kind of subscriber.
+fn notify_watchers(waiting: &PeerWaiters, diff: &Arc<MemberDiff>) {
+    diff.events().for_each(|event| waiting.watchers.send(None, &event));
+    if diff.before.tags != diff.after.tags {
+        waiting.tag_watchers.send(None, &(diff.address, diff.after.tags.clone()));
     }
+    waiting.diff_watchers.send(None, diff);
 }
 
 impl Hosted for PeerMachine {
@@ -168,6 +166,10 @@ impl Hosted for PeerMachine {
             }
             ToHost::Copied { request, copies } => answer(&mut waiting.copied, log, request, copies),
             ToHost::Left(report) => _ = waiting.left.take().map(|left| left.send(report)),
+            ToHost::Member(diff) => {
+                log.flush();
+                notify_watchers(waiting, &diff);
+            }
             ToHost::Missed(count) => {
                 waiting.wake_streams();
                 waiting.subscribers.update_all(|backlog| backlog.add_missed(count));
@@ -208,13 +210,19 @@ fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply)
             });
             waiting.subscribers.send(topic, &delivery);
         }
-        PeerReply::Tagged(member, tags) => waiting.tag_watchers.send(None, &(member, tags)),
-        PeerReply::Member(event) => notify_watchers(&waiting.watchers, log, &[event], None),
-        PeerReply::Members { events, but } => {
-            notify_watchers(&waiting.watchers, log, &events, Some(but));
+        PeerReply::Member(
+            event @ (MemberEvent::Registered
+            | MemberEvent::NeighbourUp(_)
+            | MemberEvent::NeighbourDown(_)),
+        ) if !waiting.watchers.is_empty() => {
+            log.flush();
+            waiting.watchers.send(None, &event);
         }
         // The machine sends their successors.
-        PeerReply::Claimed { .. }
+        PeerReply::Tagged(..)
+        | PeerReply::Member(_)
+        | PeerReply::Members { .. }
+        | PeerReply::Claimed { .. }
         | PeerReply::ClaimLost { .. }
         | PeerReply::Claims { .. }
         | PeerReply::Replied { .. }

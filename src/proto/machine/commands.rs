@@ -10,6 +10,7 @@ use super::RequestId;
 pub use super::calls::ReplyTo;
 use super::calls::{CallCommand, CallReply};
 use super::claims::{ClaimCommand, ClaimError, ClaimReply, ClaimRequest, StoredClaim};
+use super::members::MemberDiff;
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::version_vector::{Dot, Seen};
@@ -42,6 +43,8 @@ pub enum ToPeerMachine {
         copies: usize,
         within: Duration,
     },
+    /// Report each change of a member from now on, as [`ToHost::Member`].
+    FollowMembers,
 }
 
 /// A command to a seed. Unlike [`SeedCommand`] it may gain variants.
@@ -62,6 +65,8 @@ pub enum ToHost {
     Call(CallReply),
     /// This many messages were dropped before this peer could fetch them.
     Missed(u64),
+    /// A change of a member, after [`ToPeerMachine::FollowMembers`].
+    Member(Arc<MemberDiff>),
     /// This many replicas have the write of the request on disk, this one included.
     Copied {
         request: RequestId,

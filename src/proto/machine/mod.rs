@@ -14,6 +14,8 @@ pub mod event;
 #[doc(hidden)]
 pub mod interface;
 pub(crate) mod log_dedup;
+#[doc(hidden)]
+pub mod members;
 pub mod network;
 pub mod operator;
 pub(crate) mod readiness;

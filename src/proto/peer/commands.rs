@@ -60,6 +60,7 @@ impl PeerMachine {
                     within,
                 );
             }
+            ToPeerMachine::FollowMembers => _ = self.member_watch.get_or_insert_default(),
         }
     }
 

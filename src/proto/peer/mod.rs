@@ -15,6 +15,7 @@
 //! | `peer_states`, `copies`, `hand_over` | which neighbours stay, and which writes they have; what a stop passes on |
 //! | `inspect` | requests for the data of other peers |
 //! | `tag_table`, `tag_fetch` | the tags of all members; when a starting peer has them |
+//! | `member_watch` | the changes of members, for a host that follows them |
 //! | `claims` | the names that this peer holds or waits for |
 //! | `calls` | direct requests between programs |
 //!
@@ -40,6 +41,7 @@ mod hand_over;
 mod initial_sync;
 mod inputs;
 mod inspect;
+mod member_watch;
 mod membership;
 mod overlay;
 mod own_messages;
@@ -70,6 +72,8 @@ use self::hand_over::HandOver;
 use self::initial_sync::InitialSync;
 use self::inspect::Inspector;
 use self::membership::contact::Contact;
+use self::member_watch::MemberWatch;
+use self::membership::contact::{Contact, Silent};
 use self::membership::lifecycle::Lifecycle;
 use self::membership::lineage::Lineage;
 use self::membership::reachability::Reachability;
@@ -141,6 +145,7 @@ pub struct PeerMachine {
     inspector: Inspector,
     claims: PeerClaims,
     tags: TagTable,
+    member_watch: Option<MemberWatch>,
     calls: DirectCalls,
 }
 
@@ -244,6 +249,7 @@ impl PeerMachine {
             inspector: Inspector::default(),
             claims: PeerClaims::default(),
             tags: TagTable::default(),
+            member_watch: None,
             calls: DirectCalls::default(),
             cx: Context::new(config, SmallRng::seed_from_u64(rng_seed)),
         }
@@ -638,6 +644,9 @@ impl StateMachine for PeerMachine {
         match input {
             Input::ClockSet { ahead } => self.step(|peer| peer.clock_set(ahead)),
             input => self.run_turn(input),
+        }
+        if let Some(watch) = &mut self.member_watch {
+            watch.report(&mut self.cx, &mut self.tags, &self.detector, self.lifecycle.started());
         }
         self.cx.end_turn(effects);
     }

@@ -11,7 +11,7 @@ use super::membership::seed_reports::{Changes, MemberChange};
 use super::tag_fetch::TagFetch;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::frames;
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::PeerReply;
@@ -45,6 +45,8 @@ pub(super) struct TagTable {
     /// The last tags of former members, each with the incarnation that ended. They are not sent to
     /// other peers, and are not part of the sum.
     former: SortedMap<Addr, (Incarnation, TagMap)>,
+    /// The members whose entries have changed since `take_changed`. None before its first call.
+    changed: Option<SortedSet<Addr>>,
 }
 
 impl TagTable {
@@ -83,6 +85,12 @@ impl TagTable {
         };
         let (incarnation, tags) = self.former.get(member)?;
         (*incarnation == record.incarnation).then_some(tags)
+    }
+
+    /// The members whose entries may have changed since the last call. The first call names all.
+    pub fn take_changed(&mut self) -> SortedSet<Addr> {
+        let changed = self.changed.replace(SortedSet::new());
+        changed.unwrap_or_else(|| self.members.keys().copied().collect())
     }
 
     /// Checks whether a starting peer has the tags of all members. Call it once they are known.
@@ -254,7 +262,11 @@ impl TagTable {
         }
     }
 
+    /// Removes an entry. Each change of the table calls this.
     fn remove(&mut self, member: &Addr) {
+        if let Some(changed) = &mut self.changed {
+            changed.insert(*member);
+        }
         if let Some(tagged) = self.members.remove(member) {
             self.sum = self.sum.wrapping_sub(hash_of(&tagged));
         }

@@ -190,6 +190,11 @@ impl FailureDetector {
         self.suspicions.get(&peer).is_some_and(|suspicion| suspicion.incarnation == incarnation)
     }
 
+    /// The suspected members, by address.
+    pub fn suspects(&self) -> impl Iterator<Item = &Addr> {
+        self.suspicions.keys()
+    }
+
     pub fn has_suspects(&self) -> bool {
         !self.suspicions.is_empty()
     }

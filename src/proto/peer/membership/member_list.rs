@@ -19,11 +19,18 @@ const MAX_PREVIOUS_IDENTITIES: usize = 1_024;
 pub struct MemberList {
     records: Registry,
     previous: PreviousIdentities,
+    revision: u64,
 }
 
 impl MemberList {
     pub(super) fn edit(&mut self) -> &mut Registry {
+        self.revision += 1;
         &mut self.records
+    }
+
+    /// A number that rises whenever the records may have changed.
+    pub fn revision(&self) -> u64 {
+        self.revision
     }
 
     /// Adds the identity that a member had up to an incarnation.
