@@ -41,6 +41,7 @@ use crate::{maelstrom, os};
 mod data_dir;
 mod exit_reason;
 mod feed;
+mod followed_state;
 mod handlers;
 mod job;
 mod lock;

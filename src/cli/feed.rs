@@ -13,9 +13,6 @@ use crate::console::fleet::failure_of;
 /// Pause before a request to a peer that is not running or not ready is repeated.
 pub(super) const RETRY: Duration = Duration::from_millis(100);
 
-/// The type of the event without data that begins each connection.
-pub(super) const CONNECTED: &str = "connected";
-
 pub(super) fn text_of<'a>(event: &'a Value, field: &str) -> &'a str {
     event[field].as_str().unwrap_or_default()
 }
@@ -42,12 +39,17 @@ impl Feed {
         Self { client, path, notice, events: None, last_id: None }
     }
 
-    /// Waits for the next event with data, or a new connection. Returns its type and its data.
+    /// Ends the stream. The next one does not resume it.
+    pub fn begin_anew(&mut self) {
+        (self.events, self.last_id) = (None, None);
+    }
+
+    /// Waits for the next event with data. Returns its type and its data.
     pub async fn next(&mut self) -> Result<(String, Value), ExitReason> {
         loop {
             let Some(events) = &mut self.events else {
                 self.events = Some(self.connect().await?);
-                return Ok((CONNECTED.to_owned(), Value::Null));
+                continue;
             };
             let Ok(Some(event)) = events.next().await else {
                 self.last_id = Some(events.resume_id());

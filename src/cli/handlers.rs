@@ -12,9 +12,10 @@ use tokio::time::timeout;
 
 use super::exit_reason::{ExitReason, warn};
 use super::feed::{Feed, text_of};
+use super::followed_state::Subject;
 use super::job::{self, Event, Job};
 use super::one_command;
-use super::state_handlers::{self, Subject};
+use super::state_handlers;
 use crate::client::{Client, encoded};
 use crate::config::fleet_args::{FleetArgs, Program, ShellCommand, Trigger};
 use crate::console::{AnyCommand, Style};
@@ -102,13 +103,15 @@ async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), 
     let mut handled = Handled::default();
     loop {
         let (kind, message) = feed.next().await?;
-        if let Some(count) = message["missed"].as_u64() {
-            warn(
-                "peer",
-                &format!(
+        if kind == "missed" {
+            let text = match message["missed"].as_u64() {
+                Some(count) => format!(
                     "missed {count} messages, of any topic: the peer was down, or it or the command was too slow"
                 ),
-            );
+                None => "messages may be lost: the peer has restarted, or another one answers"
+                    .to_owned(),
+            };
+            warn("peer", &text);
         }
         if !kind.is_empty() || !handled.insert(text_of(&message, "id")) {
             continue;

@@ -386,8 +386,26 @@ impl Client {
         Ok(Events::new(answer.into_body()).after(last))
     }
 
+    /// Reads the versions of a key. None if there is no such key. Short metadata goes in the header,
+    /// because some balancers refuse a GET with a body.
+    #[cfg(feature = "programs")]
+    pub(crate) async fn versions(&mut self, key: &str) -> Result<Option<Value>, ClientError> {
+        const MAX_HEADER: usize = 3_000;
+        let (path, text) = (format!("{}?versions=true", path_of(key)), self.seen.to_string());
+        let (name, mut body) = (HeaderName::from_static(METADATA), String::new());
+        let header = (text.is_ascii() && text.len() <= MAX_HEADER).then_some((&name, &*text));
+        if header.is_none() {
+            body = json!({ METADATA: self.seen }).to_string();
+        }
+        let asked = ApiRequest { method: &Method::GET, path: &path, body: &body, header };
+        match self.send_in_session(asked).await? {
+            answer if answer.status == StatusCode::NOT_FOUND => Ok(None),
+            answer => Ok(answer.done()?.body.get_mut("versions").map(Value::take)),
+        }
+    }
+
     /// Adds metadata to what this client has seen.
-    pub(super) fn learn(&mut self, change: &Value) {
+    pub(crate) fn learn(&mut self, change: &Value) {
         let seen = std::mem::take(&mut self.seen);
         let mut seen = if let Value::Object(seen) = seen { seen } else { Map::new() };
         for (name, count) in change.as_object().into_iter().flatten() {
@@ -430,9 +448,14 @@ impl Client {
         };
         let path = &format!("{path}{query}");
         self.servers.delay = delay;
-        let answer = self.send(ApiRequest { method: &method, path, body: &body, header }).await;
+        let answer = self.send_in_session(ApiRequest { method: &method, path, body: &body, header }).await;
         self.servers.delay = Duration::ZERO;
-        let mut answer = answer?;
+        answer
+    }
+
+    /// Sends a request, and keeps the metadata of its answer.
+    async fn send_in_session(&mut self, asked: ApiRequest<'_>) -> Result<HttpAnswer, ClientError> {
+        let mut answer = self.send(asked).await?;
         // Keep metadata only from a success, 404, 412, or a write with too few copies. Other errors may cover values that the
         // caller never receives. If those counted as seen, the next write would replace them.
         let is_told = answer.status.is_success()

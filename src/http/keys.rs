@@ -98,7 +98,8 @@ async fn watch(
     last: Option<u64>,
 ) -> Served {
     let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
-    let show = move |change: &KeyChange| change.key.starts_with(&prefix).then(|| change_json(change));
+    let show =
+        move |change: &KeyChange| change.key.starts_with(&prefix).then(|| change_json(change));
     if !initial || last.is_some_and(|id| id != UNSYNCED) {
         let follower = peer.store().changes(last).await?;
         let first = opening(&follower);

@@ -161,7 +161,9 @@ async fn watch(
                 client.send_timeout(Ok(event), SLOW).await?;
                 continue;
             }
-            for (number, change) in items.iter().filter(|(_, it)| it.sides().any(|it| selection.has(it))) {
+            for (number, change) in
+                items.iter().filter(|(_, it)| it.sides().any(|it| selection.has(it)))
+            {
                 client.send_timeout(Ok(numbered(*number, &change.to_json())), SLOW).await?;
             }
         }

@@ -91,6 +91,10 @@ fn state_of(
         record: record.cloned(),
         is_suspected: members.alive(address).is_some() && detector.is_suspected(address),
         tags: tags.of(members, address).cloned().unwrap_or_default(),
-        former_tags: tags.last_of(members, address).filter(|_| is_former).cloned().unwrap_or_default(),
+        former_tags: tags
+            .last_of(members, address)
+            .filter(|_| is_former)
+            .cloned()
+            .unwrap_or_default(),
     }
 }

@@ -1,0 +1,180 @@
+//! The state that `on members` or `on key` follows, as its stream has shown it.
+//!
+//! Behind a balancer a read may reach another peer than the stream does. That peer may lag, and the stream
+//! would not show when it catches up. So the members come from the stream itself, and a read of the key
+//! carries the stream's metadata.
+
+use std::net::SocketAddr;
+
+use serde_json::Value;
+use tokio::sync::watch;
+
+use super::exit_reason::ExitReason;
+use super::feed::{Feed, text_of};
+use crate::client::{Client, ClientError, encoded};
+use crate::config::fleet_args::Filter;
+use crate::console::fleet::parameters_of;
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
+
+/// The state that a handler follows.
+pub(super) enum Subject<'a> {
+    Members(&'a Filter),
+    Key(&'a str),
+}
+
+/// What the stream has shown so far.
+#[derive(Default)]
+pub(super) struct Streamed {
+    /// The last change of a member, or the last event that concerns the key.
+    pub last: Value,
+    members: SortedMap<Addr, Value>,
+}
+
+/// The state as a command gets it.
+#[derive(PartialEq)]
+pub(super) struct State {
+    /// The part whose change calls for a run. None if there is no such key.
+    pub essence: Option<String>,
+    pub input: String,
+    /// The line for stderr, if the key has several values.
+    pub conflict: Option<String>,
+}
+
+impl Streamed {
+    /// Applies an event of the stream of members.
+    fn apply(&mut self, filter: &Filter, mut event: Value) {
+        if let Some(Value::Array(list)) = event.get_mut("members").map(Value::take) {
+            self.members.clear();
+            list.into_iter().for_each(|member| self.set(filter, member));
+        } else {
+            self.set(filter, event.clone());
+        }
+        self.last = event;
+    }
+
+    /// Lists a member or removes it, as `GET /members` would.
+    fn set(&mut self, Filter { tags }: &Filter, mut member: Value) {
+        let Ok(address) = text_of(&member, "address").parse::<SocketAddr>() else { return };
+        let is_listed = match text_of(&member, "status") {
+            "" => false,
+            "left" | "dead" => tags.is_empty(),
+            _ => tags.iter().all(|(name, value)| member["tags"][name] == *value),
+        };
+        member.as_object_mut().map(|fields| fields.remove("change"));
+        match is_listed {
+            true => self.members.insert(address.into(), member),
+            false => self.members.remove(&address.into()),
+        };
+    }
+}
+
+impl Subject<'_> {
+    /// Reads the stream, and passes on each event that may have changed the state.
+    pub async fn follow(
+        &self,
+        client: Client,
+        streamed: watch::Sender<Streamed>,
+    ) -> Result<(), ExitReason> {
+        let (path, what) = match self {
+            Self::Members(filter) => {
+                (format!("/members?watch=true{}", parameters_of(filter)), "members".to_owned())
+            }
+            Self::Key(key) => (
+                format!("/kvs?watch=true&initial=true&prefix={}", encoded(key)),
+                format!("key {key}"),
+            ),
+        };
+        let mut feed = Feed::new(client, path, format!("following the {what}"));
+        loop {
+            let (kind, event) = feed.next().await?;
+            match (self, kind.as_str()) {
+                // A list follows each gap.
+                (Self::Members(_), "missed") => {}
+                (Self::Members(filter), _) => streamed.send_modify(|it| it.apply(filter, event)),
+                // Only `synced` has metadata that covers the changes in the gap.
+                (Self::Key(_), "missed") => feed.begin_anew(),
+                (Self::Key(key), "") if event["key"] != **key => {}
+                (Self::Key(_), _) => streamed.send_modify(|it| it.last = event),
+            }
+        }
+    }
+
+    /// Reads a state that is no older than the stream's.
+    pub async fn read(
+        &self,
+        client: &mut Client,
+        streamed: &watch::Receiver<Streamed>,
+    ) -> Result<State, ClientError> {
+        match self {
+            Self::Members(filter) => {
+                // Only the neighbours and their round trips are taken from this answer.
+                let path = format!("/members?watch=false{}", parameters_of(filter));
+                let answer = client.ask("GET", &path, &Value::Null).await?;
+                let mut list = answer.as_object().cloned().unwrap_or_default();
+                let members: Value = streamed.borrow().members.values().cloned().collect();
+                let essence = Some(members.to_string());
+                list.insert("members".to_owned(), members);
+                Ok(State { essence, input: format!("{}\n", Value::from(list)), conflict: None })
+            }
+            Self::Key(key) => {
+                client.learn(&streamed.borrow().last["causal-metadata"]);
+                let versions = versions_of(key, client).await;
+                if versions.as_ref().is_err_and(|error| error.status() == Some(503)) {
+                    // Writes that an earlier stream or answer has shown may be lost for good.
+                    client.forget();
+                }
+                Ok(latest(key, &versions?.unwrap_or_default()))
+            }
+        }
+    }
+}
+
+async fn versions_of(key: &str, client: &mut Client) -> Result<Option<Value>, ClientError> {
+    if let Some(versions) = client.versions(key).await? {
+        return Ok(Some(versions));
+    }
+    // A peer that is not ready may only lack the data of the others.
+    client.ask("GET", "/ready", &Value::Null).await?;
+    client.versions(key).await
+}
+
+/// Chooses the version that was written last. Its time travels with it, so all replicas choose the same.
+fn latest(key: &str, versions: &Value) -> State {
+    let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
+    let micros = |version: &&Value| text_of(version, "ts").replace('.', "").parse::<u64>().ok();
+    let chosen = versions.iter().rev().max_by_key(micros).map(|version| &version["value"]);
+    let conflict = chosen.filter(|_| versions.len() > 1).map(|chosen| {
+        let short = |value: &Value| format!("{:.60}", value.to_string());
+        let all: Vec<String> = versions.iter().map(|version| short(&version["value"])).collect();
+        format!(
+            "conflict: the key {key} has the concurrent values {}; using the one written last, {}; \
+             the next put replaces them all",
+            all.join(", "),
+            short(chosen)
+        )
+    });
+    let essence =
+        chosen.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+    State { input: essence.clone().unwrap_or_default(), essence, conflict }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_value_written_last_wins_whichever_is_shown_first() {
+        let version = |value: Value, ts| json!({ "value": value, "ts": ts });
+        let both = json!([version("v1".into(), "9.000002"), version("v2".into(), "10.000001")]);
+        let State { input, conflict, .. } = latest("version", &both);
+        assert_eq!(input, "v2");
+        assert!(
+            conflict.unwrap().contains(r#"values "v1", "v2"; using the one written last, "v2""#)
+        );
+        let one = latest("config", &json!([version(json!({"a": "b"}), "1.000000")]));
+        assert_eq!((one.input, one.conflict), (r#"{"a":"b"}"#.to_owned(), None));
+    }
+}
