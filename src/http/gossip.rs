@@ -75,13 +75,19 @@ fn watch(followers: &Followers, mut feed: MessageFeed) -> Served {
         (MessageView::of(machine, message), message.published())
     };
     followers.stream(|client| async move {
+        let position = |cursor: &Cursor| Event::default().id(cursor.to_string());
         // With this id a client can resume even if it disconnects before the first message.
-        client.send_timeout(Ok(Event::default().id(feed.cursor().to_string())), SLOW).await?;
+        if let Some(event) = feed.cursor().map(position) {
+            client.send_timeout(Ok(event), SLOW).await?;
+        }
         while let Ok(Batch { missed, messages }) = feed.next(copy).await {
+            let missed = missed_event_of(missed);
+            let after_gap = feed.cursor().filter(|_| missed.is_some() && messages.is_empty());
+            let after_gap = after_gap.map(position);
             let messages = messages.into_iter().map(|(cursor, (message, published))| {
-                Event::default().id(cursor.to_string()).data(whole(&message, published).to_string())
+                position(&cursor).data(whole(&message, published).to_string())
             });
-            for event in missed_event_of(missed).into_iter().chain(messages) {
+            for event in missed.into_iter().chain(after_gap).chain(messages) {
                 client.send_timeout(Ok(event), SLOW).await?;
             }
         }

@@ -11,9 +11,11 @@ use tokio::sync::watch;
 
 use super::handle::Stopped;
 use super::peer::PeerHandle;
+use super::read_marks::{ReadMarks, WasRead, hex};
 use super::recent::Missed;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::list::HeldMessage;
+use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
 
@@ -22,7 +24,7 @@ use crate::proto::peer::PeerMachine;
 const MAX_BATCH: (u64, usize) = (4_096, 256 << 10);
 
 /// How far a reader has come. As text it is the id of an event.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
     /// Identifies the run of the peer, because positions begin anew at each start.
     run: u64,
@@ -30,24 +32,29 @@ pub struct Cursor {
     position: u64,
     /// When the reader began. Messages that were published earlier are left out.
     began: Time,
-    /// When the reader first reached this run of the peer. All messages since then are new to it.
+    /// When the reader first reached this run of the peer.
     reached: Time,
-    /// The latest time of publication among the messages read so far, by their origins' clocks.
-    latest: Time,
+    /// The messages read so far.
+    read: ReadMarks,
+    /// Those read before the reader reached this run. The peer may fetch them again.
+    read_before: ReadMarks,
+    /// Number of messages that had not reached the peer, when the reader was last told.
+    unfetched: u64,
 }
 
 impl Cursor {
     /// For a reader that recognises messages by their ids. After a restart of the peer it gets all
-    /// messages since it began, so that it misses none whose origin has a slow clock.
+    /// messages since it began, so that it misses none that arrive out of order.
     pub fn with_repeats(self) -> Self {
-        Self { latest: Time::default(), ..self }
+        Self { read: ReadMarks::default(), read_before: ReadMarks::default(), ..self }
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [began, reached, latest] = [self.began, self.reached, self.latest].map(Time::micros);
-        write!(f, "{:x}-{:x}-{began:x}-{reached:x}-{latest:x}", self.run, self.position)
+        let Self { run, position, read, read_before, unfetched, .. } = self;
+        let [began, reached] = [self.began, self.reached].map(Time::micros);
+        write!(f, "{run:x}-{position:x}-{began:x}-{reached:x}-{read}-{read_before}-{unfetched:x}")
     }
 }
 
@@ -55,16 +62,23 @@ impl FromStr for Cursor {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let numbers = text.split('-').map(|number| u64::from_str_radix(number, 16).map_err(drop));
-        let numbers: Vec<u64> = numbers.collect::<Result<_, _>>()?;
-        let [run, position, began, reached, latest] = numbers.try_into().map_err(drop)?;
-        let [began, reached, latest] = [began, reached, latest].map(Time::from_micros);
-        Ok(Self { run, position, began, reached, latest })
+        // The ids of earlier releases have only the first five parts.
+        let mut parts = text.split('-');
+        let mut next = |default| parts.next().unwrap_or(default);
+        Ok(Self {
+            run: hex(next(""))?,
+            position: hex(next(""))?,
+            began: Time::from_micros(hex(next(""))?),
+            reached: Time::from_micros(hex(next(""))?),
+            read: next("").parse()?,
+            read_before: next("0").parse()?,
+            unfetched: hex(next("0"))?,
+        })
     }
 }
 
 /// Where a reader begins.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub enum Start {
     /// With the messages that are published from now on.
     Now,
@@ -85,12 +99,8 @@ pub struct Batch<T> {
 struct Reader {
     cursor: Cursor,
     topic: Option<Arc<str>>,
-    /// The `latest` of the cursor with which the reader has resumed.
-    read_before: Time,
     /// Gaps before this position are older than the reader.
     counts_from: u64,
-    /// Number of messages that had not reached the peer, at the last batch.
-    unfetched: u64,
 }
 
 impl Reader {
@@ -103,29 +113,38 @@ impl Reader {
     ) -> (Self, bool) {
         let (run, list) = (machine.started().micros(), machine.rumors().list());
         let (first, next) = (list.first_position(), list.next_position());
-        let fresh =
-            Cursor { run, position: next, began: now, reached: now, latest: Time::default() };
+        let oldest = Cursor {
+            run,
+            position: first,
+            unfetched: machine.rumors().missed(),
+            ..Cursor::default()
+        };
+        let fresh = Cursor { position: next, began: now, reached: now, ..oldest.clone() };
         let (cursor, counts_from, is_lost) = match start {
             Start::Now => (fresh, next, false),
-            Start::Oldest => (Cursor { run, position: first, ..Cursor::default() }, next, false),
+            Start::Oldest => (oldest, next, false),
             Start::After(Some(it)) if it.run == run && it.position <= next => {
-                (it, it.position, false)
+                let position = it.position;
+                (it, position, false)
             }
-            Start::After(Some(it)) => {
-                (Cursor { run, position: first, reached: now, ..it }, next, true)
+            Start::After(Some(Cursor { began, read, .. })) => {
+                let (began, read_before) = (began.min(now), read.clone());
+                (Cursor { began, reached: now, read, read_before, ..oldest }, next, true)
             }
             Start::After(None) => (fresh, next, true),
         };
-        let unfetched = machine.rumors().missed();
-        (Self { cursor, topic, read_before: cursor.latest, counts_from, unfetched }, is_lost)
+        (Self { cursor, topic, counts_from }, is_lost)
     }
 
-    /// Whether the reader wants this message. After a restart the peer fetches messages again that the
-    /// reader has had. None of them is later than `read_before`.
+    /// Whether the reader wants this message. Its age alone does not show that it is new, because a copy
+    /// may have waited on a link.
     fn wants(&self, message: &HeldMessage<'_>) -> bool {
-        let published = message.published_by_age();
-        let is_new = published >= self.cursor.reached
-            || published >= self.cursor.began && message.published() > self.read_before;
+        let Cursor { began, reached, read_before, .. } = &self.cursor;
+        let is_new = match read_before.was_read(&message.origin.tag, message.published()) {
+            WasRead::No => message.published_by_age() >= *began,
+            WasRead::Yes => false,
+            WasRead::Unknown => message.published_by_age() >= *reached,
+        };
         let has_topic =
             |wanted: &str| topic_of(&message.payload()).is_some_and(|it| it.0 == wanted);
         is_new && self.topic.as_deref().is_none_or(has_topic)
@@ -137,7 +156,7 @@ impl Reader {
         let first = self.cursor.position.max(list.first_position());
         let unfetched = machine.rumors().missed();
         let mut missed = first.saturating_sub(self.cursor.position.max(self.counts_from))
-            + (unfetched - std::mem::replace(&mut self.unfetched, unfetched));
+            + unfetched.saturating_sub(std::mem::replace(&mut self.cursor.unfetched, unfetched));
         let (mut messages, mut bytes) = (Vec::new(), 0);
         self.cursor.position = first;
         for position in first..list.next_position().min(first + MAX_BATCH.0) {
@@ -146,9 +165,13 @@ impl Reader {
                 missed += u64::from(position >= self.counts_from);
                 continue;
             };
+            if message.received().since(self.cursor.reached) > MAX_AGE + AGE_ERROR {
+                // Those messages are too old to come again, and the ids get shorter.
+                self.cursor.read_before = ReadMarks::default();
+            }
             if self.wants(&message) {
-                self.cursor.latest = self.cursor.latest.max(message.published());
-                messages.push((self.cursor, copy(machine, message)));
+                self.cursor.read.add(&message.origin.tag, message.published());
+                messages.push((self.cursor.clone(), copy(machine, message)));
                 bytes += message.bytes();
             }
             if bytes >= MAX_BATCH.1 {
@@ -185,8 +208,10 @@ impl MessageFeed {
         Ok(Self { peer, reader, arrivals, is_lost })
     }
 
-    pub fn cursor(&self) -> Cursor {
-        self.reader.cursor
+    /// The cursor behind the last batch. None while the reader has yet to be told that it has lost its
+    /// position.
+    pub fn cursor(&self) -> Option<&Cursor> {
+        (!self.is_lost).then_some(&self.reader.cursor)
     }
 
     /// Waits until messages may have arrived, and reads them. The batch may be empty.

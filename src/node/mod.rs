@@ -29,6 +29,8 @@ mod peer_status;
 mod peer_subscriptions;
 mod publisher;
 mod queue;
+#[cfg(feature = "http")]
+mod read_marks;
 mod recent;
 mod request_queue;
 mod requests;

@@ -280,11 +280,17 @@ impl UnverifiedMessages {
         old
     }
 
-    /// Removes and returns all waiting messages.
-    pub fn take_waiting(&mut self) -> impl Iterator<Item = (MessageId, Remote, Gossip)> + use<> {
+    /// Removes and returns all waiting messages. Their ages include the wait.
+    pub fn take_waiting(
+        &mut self,
+        now: Time,
+    ) -> impl Iterator<Item = (MessageId, Remote, Gossip)> + use<> {
         self.bytes = 0;
         let waiting = std::mem::take(&mut self.waiting).into_iter();
-        waiting.map(|(_, id, from, gossip)| (id, from, gossip))
+        waiting.map(move |(at, id, from, gossip)| {
+            let waited = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
+            (id, from, Gossip { age: gossip.age.saturating_add(waited), ..gossip })
+        })
     }
 }
 
@@ -405,7 +411,8 @@ mod tests {
         let dropped: usize = (0..9).map(|number| push(start, number, 1 << 20)).sum();
         assert_eq!(dropped, MAX_WAITING + 5);
         assert_eq!(push(start + ORIGIN_TIMEOUT * 2, 1, 1), 4, "they have waited too long");
-        let left: Vec<u64> = early.take_waiting().map(|(_, _, gossip)| gossip.number).collect();
+        let left: Vec<u64> =
+            early.take_waiting(Time::default()).map(|(_, _, gossip)| gossip.number).collect();
         assert_eq!((left, early.is_empty(), early.bytes), (vec![1], true, 0));
     }
 
@@ -447,7 +454,8 @@ mod tests {
             let gossip = signed(byte);
             early.push(start, message_id(&gossip), Remote { conn: 1, addr: gossip.origin }, gossip);
         }
-        let waited: Vec<_> = early.take_waiting().map(|(_, _, gossip)| gossip).collect();
+        let waited: Vec<_> =
+            early.take_waiting(Time::default()).map(|(_, _, gossip)| gossip).collect();
         assert_eq!(waited, [signed(1), signed(2)]);
     }
 }

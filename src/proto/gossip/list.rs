@@ -101,7 +101,7 @@ impl HeldMessage<'_> {
     }
 
     /// Time of publication, counted back from the arrival by the message's age. No other clock
-    /// influences it. It is late by the time that the message has spent on links.
+    /// influences it. It is late by the time on links that the age lacks.
     pub fn published_by_age(&self) -> Time {
         let header = self.arrival.header;
         Time::from_micros(header.received.micros().saturating_sub(u64::from(header.age) * 1_000))
@@ -205,6 +205,15 @@ impl MessageList {
         is_member: impl Fn(&Addr, Incarnation) -> bool,
     ) -> Offer {
         self.offer_checked(now, gossip, is_member, |_, _| Ok(None))
+    }
+
+    /// Adds to the age of an arriving message the time that it is known to have waited on links. The
+    /// origin's own clock shows that: the message was published that long after a prompter one.
+    pub(super) fn add_delay(&self, now: Time, gossip: &mut Gossip) {
+        let index = self.origins.by_name((gossip.origin, gossip.life));
+        if let Some(origin) = index.and_then(|index| self.origin(index)) {
+            gossip.age = origin.age_with_delay(now, gossip);
+        }
     }
 
     /// Like [`MessageList::offer`], but `check` has to verify the origin of the message. `check`

@@ -59,6 +59,10 @@ const OUTLIERS_BELIEVED: u8 = 3;
 /// Bound on the drift between two monotonic clocks: 1 part in 5,000, or 200 ppm.
 const DRIFT_DIVISOR: i64 = 5_000;
 
+/// Time for which a prompt message shows how late the next ones are, and the longest delay that it can
+/// show. A forged age, or an origin's clock that has stood still, does no harm beyond it.
+const TRANSIT_HORIZON: Duration = Duration::from_secs(60);
+
 /// Milliseconds of publication that one new group of evicted messages spans.
 const GROUP_MILLIS: u64 = 100;
 /// Maximum number of groups of one origin. Older ones are merged, so a report may count too many.
@@ -124,6 +128,8 @@ pub struct OriginState {
     pub(super) in_order: Range<u64>,
     newest: Time,
     clock: ClockEstimate,
+    /// The `clock_ahead` of the recent message that has spent the least time on links, and its arrival.
+    promptest: Option<(i64, Time)>,
     /// Whether the peer had [`MAX_LIVES`] other incarnations when this one was added.
     is_excess_incarnation: bool,
     /// Anti-entropy skips messages published before this time, by the origin's clock.
@@ -149,11 +155,30 @@ impl OriginState {
         Time::from_micros(published(self.life, offset).micros().saturating_add_signed(ahead))
     }
 
+    /// The microseconds by which a message has spent longer on links than the promptest recent one. None
+    /// if it is the promptest itself.
+    fn delay_of(&self, now: Time, gossip: &Gossip) -> Option<u64> {
+        let (ahead, at) = self.promptest.filter(|(_, at)| now.since(*at) < TRANSIT_HORIZON)?;
+        let drifted = i64::try_from(now.since(at).as_micros()).ok()? / DRIFT_DIVISOR;
+        let delay = ahead.saturating_sub(drifted).saturating_sub(clock_ahead(now, gossip));
+        u64::try_from(delay).ok().filter(|delay| Duration::from_micros(*delay) < TRANSIT_HORIZON)
+    }
+
+    /// The age of a message with its delay on links, as far as that is certain.
+    pub(super) fn age_with_delay(&self, now: Time, gossip: &Gossip) -> u64 {
+        // The time of publication is rounded down to a millisecond.
+        let delay = (self.delay_of(now, gossip).unwrap_or(0) / 1_000).saturating_sub(1);
+        gossip.age.saturating_add(delay)
+    }
+
     /// Corrects the estimated clock with a message that arrived at `now`. A message's age omits its
     /// time in transit, so each sample underestimates the origin's clock. The highest sample is
     /// therefore the most accurate.
     pub(super) fn observe_clock(&mut self, now: Time, gossip: &Gossip) {
         let ahead = clock_ahead(now, gossip);
+        if self.delay_of(now, gossip).is_none() {
+            self.promptest = Some((ahead, now));
+        }
         let is_first = self.newest == Time::default();
         let since = if is_first { Duration::ZERO } else { now.since(self.newest) };
         let drifted = i64::try_from(since.as_micros()).unwrap_or(0) / DRIFT_DIVISOR;
@@ -403,6 +428,7 @@ impl OriginTable {
             in_order: 0..0,
             newest: Time::default(),
             clock: ClockEstimate { ahead, outliers: 0 },
+            promptest: None,
             is_excess_incarnation: surplus,
             compared_from: Time::default(),
             evictions: Evictions::default(),

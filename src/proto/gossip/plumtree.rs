@@ -762,9 +762,10 @@ impl Plumtree {
         &mut self,
         turn: &mut PeerTurn<'_>,
         Remote { conn, addr: peer }: Remote,
-        gossip: Gossip,
+        mut gossip: Gossip,
         census: &impl KnownMembers,
     ) -> Result<(), Breach> {
+        self.list.add_delay(turn.now, &mut gossip);
         let (author, early) = (&self.author, &self.unverified);
         let former = self.links.get(&conn).map_or(0, |link| link.former);
         let is_member = |peer: &Addr, incarnation| census.is_member(peer, incarnation);
@@ -877,7 +878,7 @@ impl Plumtree {
         if self.unverified.is_empty() {
             return;
         }
-        for (id, from, gossip) in self.unverified.take_waiting() {
+        for (id, from, gossip) in self.unverified.take_waiting(turn.now) {
             self.list.remove_placeholder(&id);
             // Ignore a violation here. The next badly signed message will close the link.
             let _ = self.receive(turn, from, gossip, census);

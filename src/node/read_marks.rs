@@ -1,0 +1,112 @@
+//! Which messages a reader may have had, in a form that fits the id of an event.
+//!
+//! A time of publication is by the origin's clock, so it is the same at every peer and after every delay.
+//! It orders only the messages of one origin.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::proto::base::time::Time;
+use crate::proto::message::Tag;
+
+/// Maximum number of origins with a mark of their own. Each takes about 13 bytes in every id.
+const MAX_MARKS: usize = 16;
+
+/// The latest time of publication among the messages that were read, for each origin.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReadMarks {
+    /// The latest marks, in ascending order, each with the start of its origin's tag.
+    latest: Vec<(Time, u32)>,
+    /// The latest mark of all other origins.
+    others: Time,
+}
+
+/// Whether a reader has had a message.
+#[derive(Debug, PartialEq, Eq)]
+pub enum WasRead {
+    No,
+    /// It has had this message, or a later one of its origin.
+    Yes,
+    /// It has had a later message of an origin without a mark.
+    Unknown,
+}
+
+fn short(&[a, b, c, d, ..]: &Tag) -> u32 {
+    u32::from_le_bytes([a, b, c, d])
+}
+
+impl ReadMarks {
+    pub fn add(&mut self, origin: &Tag, published: Time) {
+        let origin = short(origin);
+        let old = self.latest.iter().position(|(_, of)| *of == origin);
+        let mark = (old.map_or(published, |at| self.latest.remove(at).0.max(published)), origin);
+        self.latest.insert(self.latest.partition_point(|other| *other < mark), mark);
+        if self.latest.len() > MAX_MARKS {
+            self.others = self.others.max(self.latest.remove(0).0);
+        }
+    }
+
+    pub fn was_read(&self, origin: &Tag, published: Time) -> WasRead {
+        match self.latest.iter().find(|(_, of)| *of == short(origin)) {
+            Some((mark, _)) if published <= *mark => WasRead::Yes,
+            _ if published <= self.others => WasRead::Unknown,
+            _ => WasRead::No,
+        }
+    }
+}
+
+/// Writes `others`, and then each origin with the milliseconds since the mark before it.
+impl fmt::Display for ReadMarks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}", self.others.micros())?;
+        let mut before = 0;
+        for (mark, origin) in &self.latest {
+            write!(f, ".{origin:x}_{:x}", mark.millis() - before)?;
+            before = mark.millis();
+        }
+        Ok(())
+    }
+}
+
+impl FromStr for ReadMarks {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let mut parts = text.split('.');
+        let others = Time::from_micros(hex(parts.next().ok_or(())?)?);
+        let (mut latest, mut micros) = (Vec::new(), 0_u64);
+        for part in parts.take(MAX_MARKS) {
+            let (origin, step) = part.split_once('_').ok_or(())?;
+            micros = micros.saturating_add(hex(step)?.saturating_mul(1_000));
+            latest.push((Time::from_micros(micros), hex(origin)?.try_into().map_err(drop)?));
+        }
+        Ok(Self { latest, others })
+    }
+}
+
+pub fn hex(text: &str) -> Result<u64, ()> {
+    u64::from_str_radix(text, 16).map_err(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_origin_is_judged_by_its_own_clock_and_the_earliest_marks_are_merged() {
+        let at = |millis: u8| Time::from_millis(1_800_000_000_000 + u64::from(millis));
+        let mut marks = ReadMarks::default();
+        (1..=18).rev().for_each(|origin| marks.add(&[origin; 8], at(origin * 10)));
+        marks.add(&[5; 8], at(45));
+        let marks: ReadMarks = marks.to_string().parse().unwrap();
+        for (origin, millis, read) in [
+            (5, 50, WasRead::Yes),
+            (5, 51, WasRead::No),
+            (1, 10, WasRead::Unknown),
+            (99, 20, WasRead::Unknown),
+            (99, 21, WasRead::No),
+        ] {
+            assert_eq!(marks.was_read(&[origin; 8], at(millis)), read, "{origin} {millis}");
+        }
+    }
+}
