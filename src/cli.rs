@@ -43,6 +43,7 @@ mod exit_reason;
 mod feed;
 mod followed_state;
 mod handlers;
+mod input_check;
 mod job;
 mod lock;
 mod one_command;

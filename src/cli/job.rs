@@ -21,7 +21,7 @@ pub(super) const GUARD_FLAG: &str = "--guard-job";
 const GRACE: Duration = Duration::from_secs(10);
 /// Time in which a stop still reaches the background processes of a command that has ended. Ctrl-C may
 /// end the command before its guard learns of it.
-const LINGER: Duration = Duration::from_millis(100);
+pub(super) const LINGER: Duration = Duration::from_millis(100);
 /// Time for reading the rest of the output, if a background process keeps the pipe open.
 const LAST_OUTPUT: Duration = Duration::from_millis(50);
 

@@ -7,6 +7,7 @@
 
 use std::ffi::OsString;
 use std::net::Shutdown;
+use std::pin::pin;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -16,6 +17,7 @@ use super::exit_reason::{ExitReason, warn};
 use super::supervisor::{
     CHECK, End, Guard, INTERRUPTED, Permit, RARE_CHECK, Rules, exit_with, guard_command,
 };
+use super::{input_check, job};
 use crate::client::{Client, ClientError, Event, Events, encoded};
 use crate::clock::Clock;
 use crate::config::{CLAIM_TOKEN, LockArgs};
@@ -90,7 +92,7 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
 async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<u8, ExitReason> {
     let path = format!("/claims/{}", encoded(&args.name));
     let hangs = until_silent(client.clone(), args.wait);
-    let (mut grant, socket) = tokio::select! {
+    let (mut grant, socket, is_outdated) = tokio::select! {
         granted = take(args, &path, &mut client) => granted?,
         () = hangs => {
             let text = format!("cannot lock {:?}: the peer does not answer", args.name);
@@ -98,9 +100,23 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
         }
         code = guard.cancelled() => return Ok(code),
     };
+    let token = grant.token;
+    let release = async |client: &mut Client, limit| {
+        let path = format!("{path}?token={token}");
+        let _ = timeout(limit, client.ask("DELETE", &path, &Value::Null)).await;
+    };
+    if is_outdated {
+        release(&mut client, ANSWER).await;
+        let what =
+            "the command was not run, because the handler's state has changed during the wait";
+        return Err(ExitReason::running(format!("{what} for {:?}", args.name)));
+    }
     guard.parent.pass_on(&socket)?;
-    let rules = Rules { grace: GRACE, passes_signals: true, linger: LINGER, ends_leftovers: true };
-    let variables = [(CLAIM_TOKEN, grant.token.to_string())];
+    let (linger, ends_leftovers) =
+        if args.keep_children { (job::LINGER, false) } else { (LINGER, true) };
+    let rules = Rules { grace: GRACE, passes_signals: true, linger, ends_leftovers };
+    // A lock inside the command is a part of a run that has begun.
+    let variables = [(CLAIM_TOKEN, token.to_string()), (&input_check::variable(), String::new())];
     let End { code, was_revoked } = guard.run(&args.command, &variables, &rules, &mut grant).await;
     // A time to live keeps the name without this process, but only for as long as a lease.
     let (clock, kept_until) = (grant.clock, grant.since + args.at_least);
@@ -111,7 +127,6 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
             _ = guard.signalled() => break,
         }
     }
-    let token = grant.token;
     if grant.loss.is_none() && !rest().is_zero() {
         let ttl = rest().clamp(LEASES.0, LEASES.1).as_millis() + 1;
         let ttl = ttl.min(LEASES.1.as_millis());
@@ -121,9 +136,7 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
             warn("peer", &format!("{:?} is not kept for --at-least: {error}", args.name));
         }
     } else if rest().is_zero() {
-        let (path, limit) =
-            (format!("{path}?token={token}"), grant.loss.map_or(ANSWER, |_| LAST_RELEASE));
-        let _ = timeout(limit, client.ask("DELETE", &path, &Value::Null)).await;
+        release(&mut client, grant.loss.map_or(ANSWER, |_| LAST_RELEASE)).await;
     }
     let _ = socket.shutdown(Shutdown::Both);
     match grant.loss.filter(|_| was_revoked) {
@@ -151,12 +164,12 @@ async fn until_silent(mut client: Client, wait: Duration) {
     let _ = timeout(LATE_ANSWER, is_silent).await;
 }
 
-/// Waits for the name.
+/// Waits for the name. Also returns whether the input from a handler is outdated by then.
 async fn take(
     args: &LockArgs,
     path: &str,
     client: &mut Client,
-) -> Result<(Grant, std::net::TcpStream), ExitReason> {
+) -> Result<(Grant, std::net::TcpStream, bool), ExitReason> {
     let refused = |error: ClientError| {
         let Failure { text, is_mistake } = Failure::from(&error);
         let is_held = error.status() == Some(409) && !text.contains("no seeds");
@@ -186,6 +199,13 @@ async fn take(
     while grant.token == 0 && grant.loss.is_none() {
         grant.follow().await;
     }
+    let mut check = pin!(input_check::is_outdated());
+    let is_outdated = loop {
+        tokio::select! {
+            is_outdated = &mut check => break is_outdated,
+            () = grant.follow() => {}
+        }
+    };
     // This process may have been stopped while the grant waited in its socket.
     if grant.loss.is_some()
         || client.ask("GET", path, &Value::Null).await.map_err(refused)?["token"] != grant.token
@@ -195,7 +215,7 @@ async fn take(
             args.name
         )));
     }
-    Ok((grant, socket))
+    Ok((grant, socket, is_outdated))
 }
 
 /// The claim, as its stream of events shows it.

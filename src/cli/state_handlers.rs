@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::exit_reason::{ExitReason, warn};
 use super::feed::{RETRY, fail_if_lasting, text_of};
 use super::followed_state::{State, Streamed, Subject};
+use super::input_check::{self, InputCheck};
 use super::job::{self, Event};
 use crate::client::Client;
 use crate::config::fleet_args::StateRun;
@@ -71,7 +72,7 @@ async fn converge(
             continue;
         }
         failures = if is_same { failures + 1 } else { 0 };
-        retry_at = run_once(subject, run, state, &changes).await.err().map(|error| {
+        retry_at = run_once(&mut client, subject, run, state, &changes).await.err().map(|error| {
             let pause = backoff(PAUSES, failures);
             warn("peer", &format!("{error}; it runs again in {pause:?}"));
             Instant::now() + pause
@@ -80,6 +81,7 @@ async fn converge(
 }
 
 async fn run_once(
+    client: &mut Client,
     subject: &Subject<'_>,
     run: &StateRun,
     state: &State,
@@ -94,5 +96,29 @@ async fn run_once(
             (if state.essence.is_some() { "value" } else { "absent" }, ("KEY", *key))
         }
     };
-    job::run(&run.program, &Event { kind, details: &[detail] }, state.input.as_bytes()).await
+    let input = state.input.as_bytes();
+    let Some(check) = InputCheck::for_command(&run.program).await? else {
+        return job::run(&run.program, &Event { kind, details: &[detail] }, input).await;
+    };
+    let address = check.address()?;
+    let event = Event { kind, details: &[detail, (input_check::DETAIL, &address)] };
+    let mut was_outdated = false;
+    let answer = async {
+        loop {
+            let is_outdated = async {
+                let now = subject.read(client, changes).await;
+                !now.is_ok_and(|now| now.essence == state.essence)
+            };
+            match check.answer(is_outdated).await {
+                Ok(is_outdated) => was_outdated |= is_outdated,
+                Err(_) => sleep(RETRY).await,
+            }
+        }
+    };
+    tokio::select! {
+        ended = job::run(&run.program, &event, input) => ended?,
+        () = answer => {}
+    }
+    // A shell around `lock` may hide its exit code.
+    if was_outdated { Err(std::io::Error::other("its input was outdated")) } else { Ok(()) }
 }

@@ -26,6 +26,8 @@ pub(super) const RARE_CHECK: Duration =
 const HUNG_UP: u8 = 129;
 pub(super) const INTERRUPTED: u8 = 130;
 const TERMINATED: u8 = 143;
+const LEFTOVERS_ENDED: &str =
+    "ending the processes that the command has left behind; --keep-children lets them go on";
 
 /// How a guard treats its command.
 pub(super) struct Rules {
@@ -148,6 +150,9 @@ impl Guard {
             if kill_at.is_none() && (must_end || has_lingered) {
                 if !(must_end || rules.ends_leftovers || running.was_killed) {
                     break;
+                }
+                if !(must_end || running.was_killed) {
+                    warn("peer", LEFTOVERS_ENDED);
                 }
                 was_revoked = due.is_some() && running.code.is_none();
                 kill_at = Some(now + rules.grace);

@@ -57,6 +57,10 @@ pub(crate) struct LockArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub conflict_exit_code: u8,
 
+    /// Let the processes that COMMAND leaves behind go on, such as a server that it has started
+    #[arg(long)]
+    pub keep_children: bool,
+
     /// The program and its arguments; no shell reads them
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
