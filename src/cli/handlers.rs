@@ -56,8 +56,10 @@ async fn until_stopped(
     handler: impl Future<Output = Result<(), ExitReason>>,
 ) -> Result<(), ExitReason> {
     job::check(program)?;
-    let (mut interrupt, mut terminate) =
-        (SignalListener::new(Signal::Interrupt)?, SignalListener::new(Signal::Terminate)?);
+    let (mut interrupt, mut terminate) = (
+        SignalListener::unless_ignored(Signal::Interrupt)?,
+        SignalListener::new(Signal::Terminate)?,
+    );
     // As process 1 of a container, a handler gets the orphans of its commands.
     let mut children = SignalListener::new(Signal::ChildEnded)?;
     let collect = async {

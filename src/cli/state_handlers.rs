@@ -32,7 +32,6 @@ pub(super) async fn follow(
 ) -> Result<(), ExitReason> {
     let (streamed, changes) = watch::channel(Streamed::default());
     tokio::select! {
-        biased;
         ended = subject.follow(client.clone(), streamed) => ended,
         ended = converge(client, subject, run, changes) => ended,
     }

@@ -67,7 +67,7 @@ pub(super) struct End {
 /// The guard's side.
 pub(super) struct Guard {
     pub parent: GuardedParent,
-    listeners: [SignalListener; 4],
+    listeners: [SignalListener; 5],
 }
 
 impl Guard {
@@ -75,7 +75,8 @@ impl Guard {
         let listen = SignalListener::new;
         let listeners = [
             listen(Signal::Terminate)?,
-            listen(Signal::Interrupt)?,
+            listen(Signal::TerminateAll)?,
+            SignalListener::unless_ignored(Signal::Interrupt)?,
             listen(Signal::TerminalInterrupt)?,
             listen(Signal::ChildEnded)?,
         ];
@@ -84,9 +85,10 @@ impl Guard {
 
     /// Waits for a signal of the parent. None if a child has ended, or it is time for a check.
     async fn next_signal(&mut self, check: Duration) -> Option<Signal> {
-        let [terminate, interrupt, key, child] = &mut self.listeners;
+        let [terminate, all, interrupt, key, child] = &mut self.listeners;
         tokio::select! {
             _ = terminate.recv() => Some(Signal::Terminate),
+            _ = all.recv() => Some(Signal::TerminateAll),
             _ = interrupt.recv() => Some(Signal::Interrupt),
             _ = key.recv() => Some(Signal::TerminalInterrupt),
             _ = child.recv() => None,
@@ -107,7 +109,7 @@ impl Guard {
     async fn stopped(&mut self, with_parent: bool) -> u8 {
         loop {
             match self.next_signal(RARE_CHECK).await {
-                Some(Signal::Terminate) => return TERMINATED,
+                Some(Signal::Terminate | Signal::TerminateAll) => return TERMINATED,
                 Some(_) => return INTERRUPTED,
                 None if with_parent && self.parent.has_ended() => return HUNG_UP,
                 None => {}
@@ -141,7 +143,7 @@ impl Guard {
             }
         };
         let (clock, mut is_stopped, mut was_revoked) = (Clock::start(), false, false);
-        let (mut linger_until, mut kill_at) = (None, None);
+        let (mut linger_until, mut kill_at, mut are_all_told) = (None, None, false);
         while running.reap() {
             let (now, due) = (clock.now(), permit.check());
             let has_lingered = running.code.is_some()
@@ -151,12 +153,14 @@ impl Guard {
                 if !(must_end || rules.ends_leftovers || running.was_killed) {
                     break;
                 }
-                if !(must_end || running.was_killed) {
+                if !(must_end || running.was_killed || are_all_told) {
                     warn("peer", LEFTOVERS_ENDED);
                 }
                 was_revoked = due.is_some() && running.code.is_none();
                 kill_at = Some(now + rules.grace);
-                running.signal_all(Signal::Terminate);
+                if !std::mem::replace(&mut are_all_told, true) {
+                    running.signal_all(Signal::Terminate);
+                }
             }
             if kill_at.is_some_and(|at| at <= now) || due == Some(Signal::Kill) {
                 running.signal_all(Signal::Kill);
@@ -164,6 +168,10 @@ impl Guard {
             tokio::select! {
                 () = permit.follow() => {}
                 signal = self.next_signal(CHECK) => match signal {
+                    // The outer guard sets the time until SIGKILL.
+                    Some(Signal::TerminateAll) => if !std::mem::replace(&mut are_all_told, true) {
+                        running.signal_all(Signal::Terminate);
+                    },
                     Some(signal) if rules.passes_signals => running.signal_child(signal),
                     signal => is_stopped |= signal.is_some(),
                 },

@@ -9,6 +9,9 @@ pub enum Signal {
     TerminalInterrupt,
     /// SIGTERM. On Windows it is Ctrl-Break, a closed console or a shutdown.
     Terminate,
+    /// The request of an outer guard to pass SIGTERM to all processes. It is SIGURG, which a guard
+    /// ignores until it has its handlers.
+    TerminateAll,
     /// SIGHUP.
     Hangup,
     /// SIGUSR1.

@@ -6,15 +6,16 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, ChildStdout, Command};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::{SigSet, Signal as UnixSignal, kill, raise};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{AccessFlags, Pid, access, getpgid, getppid};
+use rustix::process::{WaitOptions, WaitStatus, wait};
 use tokio::sync::mpsc;
 
-use super::terminal::number_of;
+use super::terminal::{is_ignored, number_of};
 use crate::os::signal::Signal;
 
 /// Whether a signal reports that a child has ended.
@@ -23,6 +24,10 @@ pub const SIGNALS_CHILD_END: bool = true;
 /// Least number of the descriptor by which a command inherits a connection. Scripts redirect lower
 /// ones, which would close it.
 const INHERITED_FD: i32 = 100;
+/// Time in which a guard sends a process no second SIGTERM. One stop may reach a guard on several ways.
+const SAME_STOP: Duration = Duration::from_secs(1);
+/// The start of the first argument of each guard.
+const GUARD_ARGUMENT: &[u8] = b"--guard-";
 
 /// Whether a file is a program that this user may run.
 pub fn is_runnable(file: &Path) -> bool {
@@ -46,10 +51,13 @@ pub struct Interrupts(mpsc::UnboundedReceiver<Signal>);
 
 impl Interrupts {
     /// Must be called before other threads are started. A guard inherits the blocked signals, so none
-    /// ends it before it has its handlers.
+    /// ends it before it has its handlers. Nothing is received if the caller ignores SIGINT.
     pub fn new() -> io::Result<Self> {
         interrupts().thread_block()?;
         let (sender, received) = mpsc::unbounded_channel();
+        if is_ignored(Signal::Interrupt) == Some(true) {
+            return Ok(Self(received));
+        }
         let receive = move || while next_interrupt().is_ok_and(|it| sender.send(it).is_ok()) {};
         std::thread::Builder::new().name("interrupts".to_owned()).spawn(receive)?;
         Ok(Self(received))
@@ -100,7 +108,7 @@ fn next_interrupt() -> nix::Result<Signal> {
 /// process `adopts`, it gets the processes that a killed guard leaves behind.
 pub fn start_guard(command: &mut Command, adopts: bool) -> io::Result<Descendants> {
     // A shell may have left children to this process, as for `> >(gzip)`.
-    let foreign = if adopts { below(&[]) } else { Vec::new() };
+    let foreign = if adopts { below(&[], &|_| false) } else { Vec::new() };
     let mut guard = Descendants::spawn(command.process_group(0), adopts, true)?;
     guard.foreign = foreign;
     Ok(guard)
@@ -170,17 +178,13 @@ fn started() -> MutexGuard<'static, Vec<Started>> {
 pub fn collect_children() -> bool {
     let mut started = started();
     loop {
-        let status = match waitpid(None, Some(WaitPidFlag::WNOHANG | WaitPidFlag::WUNTRACED)) {
-            Err(Errno::ECHILD) => return false,
-            Ok(WaitStatus::StillAlive) | Err(_) => return true,
-            Ok(status) => status,
+        let (pid, status) = match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+            Ok(Some((pid, status))) => (Pid::from_raw(pid.as_raw_pid()), status),
+            none => return none.err() != Some(rustix::io::Errno::CHILD),
         };
-        let child = started.iter_mut().find(|it| it.end.is_none() && Some(it.pid) == status.pid());
-        match (child, status) {
-            (Some(child), WaitStatus::Exited(..) | WaitStatus::Signaled(..)) => {
-                child.end = Some(status)
-            }
-            (Some(Started { pid, is_guard: true, .. }), _) => _ = kill(*pid, UnixSignal::SIGCONT),
+        match started.iter_mut().find(|it| it.end.is_none() && it.pid == pid) {
+            Some(child) if !status.stopped() => child.end = Some(status),
+            Some(Started { is_guard: true, .. }) => _ = kill(pid, UnixSignal::SIGCONT),
             _ => {}
         }
     }
@@ -201,6 +205,8 @@ pub struct Descendants {
     shared_group: Option<Pid>,
     /// The processes that were below this one before the child.
     foreign: Vec<Pid>,
+    /// When the child last got SIGTERM.
+    terminated: Option<Instant>,
 }
 
 impl Descendants {
@@ -216,22 +222,28 @@ impl Descendants {
             spawned.stdout.take(),
         );
         started.push(Started { pid: child, is_guard, end: None });
-        let (code, was_killed, shared_group, foreign) = Default::default();
-        Ok(Self { child, code, was_killed, stdin, stdout, is_guard, shared_group, foreign })
+        let (code, was_killed, shared_group, foreign, terminated) = Default::default();
+        Ok(Self {
+            child,
+            code,
+            was_killed,
+            stdin,
+            stdout,
+            is_guard,
+            shared_group,
+            foreign,
+            terminated,
+        })
     }
 
     /// Collects the processes that have ended. Returns whether this process has any child left.
     pub fn reap(&mut self) -> bool {
         let is_any_left = collect_children();
-        let code = match started().iter().find(|it| it.pid == self.child).and_then(|it| it.end) {
-            Some(WaitStatus::Exited(_, code)) => code,
-            Some(WaitStatus::Signaled(_, signal, _)) => {
-                self.was_killed = true;
-                128 + signal as i32
-            }
-            _ => return is_any_left,
-        };
-        self.code = Some(u8::try_from(code).unwrap_or(u8::MAX));
+        if let Some(end) = started().iter().find(|it| it.pid == self.child).and_then(|it| it.end) {
+            self.was_killed = end.signaled();
+            let code = end.exit_status().or(end.terminating_signal().map(|signal| 128 + signal));
+            self.code = Some(code.and_then(|code| code.try_into().ok()).unwrap_or(u8::MAX));
+        }
         is_any_left
     }
 
@@ -244,23 +256,41 @@ impl Descendants {
             }
             signal = Signal::Interrupt;
         }
-        if self.code.is_none() {
+        if self.code.is_none() && !self.is_repeated(signal) {
             let _ = kill(self.child, number_of(signal));
         }
     }
 
-    /// Sends a signal to each process, parents first. Returns whether there was any.
+    /// Whether the command has just had this SIGTERM.
+    fn is_repeated(&mut self, signal: Signal) -> bool {
+        if signal != Signal::Terminate || self.is_guard {
+            return false;
+        }
+        let is_repeated = self.terminated.is_some_and(|at| at.elapsed() < SAME_STOP);
+        if !is_repeated {
+            self.terminated = Some(Instant::now());
+        }
+        is_repeated
+    }
+
+    /// Sends a signal to each process, parents first. Returns whether there was any. A nested guard passes
+    /// SIGTERM to its own processes, so each gets it once.
     pub fn signal_all(&mut self, signal: Signal) -> bool {
-        let mut all = below(&self.foreign);
+        let is_nested = |pid: Pid| signal == Signal::Terminate && is_guard(pid);
+        let mut all = below(&self.foreign, &is_nested);
         if all.is_empty() && self.code.is_none() {
             let is_leader = getpgid(Some(self.child)) == Ok(self.child);
             all.push(if is_leader { Pid::from_raw(-self.child.as_raw()) } else { self.child });
         }
-        for pid in &all {
-            let _ = kill(*pid, number_of(signal));
+        for &pid in &all {
+            if is_nested(pid) {
+                let _ = kill(pid, number_of(Signal::TerminateAll));
+            } else if pid != self.child || !self.is_repeated(signal) {
+                let _ = kill(pid, number_of(signal));
+            }
             // A stopped process acts on no request to end.
             if signal == Signal::Terminate {
-                let _ = kill(*pid, UnixSignal::SIGCONT);
+                let _ = kill(pid, UnixSignal::SIGCONT);
             }
         }
         !all.is_empty()
@@ -273,12 +303,20 @@ impl Drop for Descendants {
     }
 }
 
-/// The processes below this one, parents first, without those in and below `except`.
-fn below(except: &[Pid]) -> Vec<Pid> {
+fn is_guard(pid: Pid) -> bool {
+    let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    words.split(|byte| *byte == 0).nth(1).is_some_and(|word| word.starts_with(GUARD_ARGUMENT))
+}
+
+/// The processes below this one, parents first, without those in and below `except`, and without those
+/// below a leaf.
+fn below(except: &[Pid], is_leaf: &dyn Fn(Pid) -> bool) -> Vec<Pid> {
     let (mut found, all, mut next) = (vec![Pid::this()], processes(), 0);
     while let Some(&parent) = found.get(next) {
         let children = all.iter().filter(|(pid, of)| *of == parent && !except.contains(pid));
-        found.extend(children.map(|(pid, _)| *pid));
+        if next == 0 || !is_leaf(parent) {
+            found.extend(children.map(|(pid, _)| *pid));
+        }
         next += 1;
     }
     found.split_off(1)

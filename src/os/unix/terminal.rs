@@ -16,6 +16,7 @@ pub(super) fn number_of(signal: Signal) -> UnixSignal {
         Signal::Interrupt => UnixSignal::SIGINT,
         Signal::TerminalInterrupt => UnixSignal::SIGUSR2,
         Signal::Terminate => UnixSignal::SIGTERM,
+        Signal::TerminateAll => UnixSignal::SIGURG,
         Signal::Hangup => UnixSignal::SIGHUP,
         Signal::Reopen => UnixSignal::SIGUSR1,
         Signal::ChildEnded => UnixSignal::SIGCHLD,
@@ -24,17 +25,24 @@ pub(super) fn number_of(signal: Signal) -> UnixSignal {
 }
 
 /// The handler of one signal.
-pub struct SignalListener(unix::Signal);
+pub struct SignalListener(Option<unix::Signal>);
 
 impl SignalListener {
     /// Installs the handler. The signal no longer ends the process.
     pub fn new(signal: Signal) -> io::Result<Self> {
-        unix::signal(SignalKind::from_raw(number_of(signal) as i32)).map(Self)
+        unix::signal(SignalKind::from_raw(number_of(signal) as i32)).map(Some).map(Self)
+    }
+
+    /// As [`SignalListener::new`], but a signal that the caller ignores stays ignored, also for the
+    /// children of this process. A shell ignores SIGINT for its background jobs.
+    pub fn unless_ignored(signal: Signal) -> io::Result<Self> {
+        if is_ignored(signal) == Some(true) { Ok(Self(None)) } else { Self::new(signal) }
     }
 
     /// Waits for the signal. None once the runtime has ended. Cancel safe.
     pub async fn recv(&mut self) -> Option<()> {
-        self.0.recv().await
+        let Some(signals) = &mut self.0 else { return std::future::pending().await };
+        signals.recv().await
     }
 }
 
@@ -46,12 +54,16 @@ pub fn controlling_streams() -> [bool; 3] {
 /// Whether this process was started to outlive its terminal, as by `nohup`. A handler of SIGHUP hides
 /// that.
 pub fn outlives_terminal() -> bool {
-    let Ok(status) = fs::read_to_string("/proc/self/status") else {
-        // Only Linux shows the ignored signals. `nohup` also redirects both output streams.
-        return !io::stdout().is_terminal() && !io::stderr().is_terminal();
-    };
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|it| it & 1 == 1)
+    // `nohup` also redirects both output streams.
+    is_ignored(Signal::Hangup)
+        .unwrap_or_else(|| !io::stdout().is_terminal() && !io::stderr().is_terminal())
+}
+
+/// Whether this process ignores a signal. Only Linux shows that.
+pub(super) fn is_ignored(signal: Signal) -> Option<bool> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    Some(u64::from_str_radix(mask.trim(), 16).ok()? >> (number_of(signal) as i32 - 1) & 1 == 1)
 }
 
 /// Whether this process may read from its terminal. A background process would be stopped if it

@@ -23,11 +23,16 @@ impl SignalListener {
                 windows::ctrl_shutdown()?,
             ),
             Signal::TerminalInterrupt
+            | Signal::TerminateAll
             | Signal::Hangup
             | Signal::Reopen
             | Signal::ChildEnded
             | Signal::Kill => Self::Never,
         })
+    }
+
+    pub fn unless_ignored(signal: Signal) -> io::Result<Self> {
+        Self::new(signal)
     }
 
     pub async fn recv(&mut self) -> Option<()> {
