@@ -17,7 +17,7 @@ pub async fn keep_lineage(peer: Handle<PeerMachine>, mut file: LineageFile) -> R
     let mut events = peer.member_events().await?;
     loop {
         let text = peer.look(PeerMachine::lineage).await?;
-        if text == file.text() {
+        if file.has(&text) {
             events.next().await.ok_or(Stopped)?;
             // A list of many members brings many events at once.
             events.skip_unread();

@@ -26,9 +26,14 @@ impl LineageFile {
         Ok(Self { file, text: text.unwrap_or_default() })
     }
 
-    /// The text that is on disk.
+    /// The text that was read or stored last.
     pub fn text(&self) -> &str {
         &self.text
+    }
+
+    /// Whether this text is certain to be on disk.
+    pub fn has(&self, text: &str) -> bool {
+        self.text == text && !self.file.is_in_doubt()
     }
 
     /// Stores this text, and returns once it is on disk.

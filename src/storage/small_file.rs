@@ -3,6 +3,8 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{StorageError, UNFINISHED};
 use crate::os;
@@ -18,11 +20,18 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 pub(super) struct SmallFile {
     dir: PathBuf,
     name: &'static str,
+    is_in_doubt: Arc<AtomicBool>,
 }
 
 impl SmallFile {
     pub fn new(dir: &Path, name: &'static str) -> Self {
-        Self { dir: dir.to_owned(), name }
+        Self { dir: dir.to_owned(), name, is_in_doubt: Arc::default() }
+    }
+
+    /// Whether a replacement has failed so late that the file may have its content. Until the next one
+    /// succeeds, no write may be skipped because the content seems unchanged.
+    pub fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt.load(Ordering::Relaxed)
     }
 
     /// Reads the file with `parse`, whose error describes the damage. None if there is no file.
@@ -73,8 +82,11 @@ impl SmallFile {
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         drop(file);
+        self.is_in_doubt.store(true, Ordering::Relaxed);
         fs::rename(&unfinished, self.dir.join(self.name))?;
-        os::sync_dir(&self.dir)
+        os::sync_dir(&self.dir)?;
+        self.is_in_doubt.store(false, Ordering::Relaxed);
+        Ok(())
     }
 }
 

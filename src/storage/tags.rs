@@ -75,12 +75,18 @@ impl TagsFile {
 
     /// Stores these tags, and returns once they are on disk.
     #[cfg(any(test, feature = "http"))]
-    pub fn replaced(mut self, tags: TagMap) -> io::Result<Self> {
-        if self.kept.tags != tags {
-            self.kept.tags = tags;
-            self.write()?;
+    pub fn replaced(self, tags: TagMap) -> io::Result<Self> {
+        let mut new = self.clone();
+        new.kept.tags = tags;
+        if new.kept != self.kept || self.file.is_in_doubt() {
+            new.write().inspect_err(|_| {
+                // The next start must not bring back a change that was refused.
+                if self.file.is_in_doubt() {
+                    let _ = self.write();
+                }
+            })?;
         }
-        Ok(self)
+        Ok(new)
     }
 
     fn write(&self) -> io::Result<()> {
