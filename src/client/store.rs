@@ -19,6 +19,9 @@ use super::servers::{ApiRequest, Servers};
 
 /// Number of keys in one page.
 const PAGE: usize = 10_000;
+/// Bytes of metadata that proxies accept in a header.
+#[cfg(feature = "programs")]
+const HEADER_ROOM: usize = 3_000;
 /// Name of the JSON field that holds the causal metadata.
 pub(super) const METADATA: &str = "causal-metadata";
 
@@ -390,10 +393,9 @@ impl Client {
     /// because some balancers refuse a GET with a body.
     #[cfg(feature = "programs")]
     pub(crate) async fn versions(&mut self, key: &str) -> Result<Option<Value>, ClientError> {
-        const MAX_HEADER: usize = 3_000;
         let (path, text) = (format!("{}?versions=true", path_of(key)), self.seen.to_string());
         let (name, mut body) = (HeaderName::from_static(METADATA), String::new());
-        let header = (text.is_ascii() && text.len() <= MAX_HEADER).then_some((&name, &*text));
+        let header = (text.is_ascii() && text.len() <= HEADER_ROOM).then_some((&name, &*text));
         if header.is_none() {
             body = json!({ METADATA: self.seen }).to_string();
         }

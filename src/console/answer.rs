@@ -422,6 +422,10 @@ pub fn topology(topology: Value) -> Output {
 
 /// Formats a line of the log from a stream of events.
 pub fn event(event: Value) -> Output {
+    if let Some(missed) = event.get("missed").filter(|_| event.get("event").is_none()) {
+        let count = missed.as_u64().map_or("some".to_owned(), |count| count.to_string());
+        return Output::data(event, format!("({count} lines were missed)"));
+    }
     let head = ["time", "level", "who", "address", "event"];
     let first = head.map(|field| plain(&event[field])).join(" ");
     let rest =
@@ -562,6 +566,7 @@ ADDRESS      STATUS      NEIGHBOUR  GONE
             "time": "t", "level": "INFO", "who": "peer", "address": "a:1", "event": "gossip sent",
             "message": "two words", "id": "7",
         });
+        assert_eq!(event(json!({"missed": null})).text, "(some lines were missed)");
         assert_eq!(event(line).text, "t INFO peer a:1 gossip sent id=7 message=\"two words\"");
     }
 }

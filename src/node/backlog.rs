@@ -5,10 +5,9 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
 use crate::proto::machine::commands::{Delivery, MemberEvent};
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::{self, TagMap};
@@ -51,13 +50,13 @@ pub struct MessageBacklog {
     items: VecDeque<Received>,
     bytes: usize,
     /// If set, messages that were published before this time are left out.
-    since: Option<Instant>,
+    since: Option<Time>,
 }
 
 impl MessageBacklog {
-    /// Leaves out the messages that were published before now.
-    pub fn skip_old(&mut self) {
-        self.since = Some(Instant::now());
+    /// Leaves out the messages that were published before `now`.
+    pub fn skip_old(&mut self, now: Time) {
+        self.since = Some(now);
     }
 
     pub fn add_missed(&mut self, more: u64) {
@@ -69,11 +68,12 @@ impl MessageBacklog {
 }
 
 impl Backlog for MessageBacklog {
-    type In = Delivery;
+    /// A message, and the time at which it had its age.
+    type In = (Delivery, Time);
     type Out = Received;
 
-    fn push(&mut self, delivery: Delivery) {
-        if self.since.is_some_and(|it| it.elapsed() < Duration::from_millis(delivery.gossip.age)) {
+    fn push(&mut self, (delivery, at): Self::In) {
+        if self.since.is_some_and(|it| at.since(it) < Duration::from_millis(delivery.gossip.age)) {
             return;
         }
         let bytes = self.bytes + delivery.gossip.payload.len();

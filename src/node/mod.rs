@@ -23,6 +23,7 @@ mod kept_lineage;
 mod kept_neighbours;
 mod listener;
 mod log;
+mod member_events;
 #[cfg(feature = "http")]
 pub(crate) mod message_feed;
 mod peer_status;

@@ -193,7 +193,8 @@ also_on_node!(
         }
 
         /// As [`Peer::messages`], but only for messages that are published from now on. No two clocks
-        /// have to agree for that.
+        /// have to agree for that. So a message may count as new if it was published earlier by less than
+        /// the time that its origin's quickest recent message has taken to this peer.
         ///
         /// # Errors
         ///
@@ -262,9 +263,10 @@ impl PeerHandle {
     }
 
     async fn subscribe_to_new(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
-        self.with_waiters(|waiting| {
+        let now = self.look_now(|_, now| now).await?;
+        self.with_waiters(move |waiting| {
             let subscription = waiting.subscribers.subscribe(topic);
-            subscription.with_backlog(MessageBacklog::skip_old);
+            subscription.with_backlog(|backlog| backlog.skip_old(now));
             Messages(subscription)
         })
         .await

@@ -14,6 +14,7 @@ use super::backlog::{ChangeBacklog, MessageBacklog};
 use super::claim_waiters::ClaimWaiters;
 use super::inbox::Hosted;
 use super::log::HostLog;
+use super::member_events::events_of;
 use super::recent::Recent;
 use super::request_queue::RequestQueue;
 use super::subscription::Subscribers;
@@ -63,6 +64,7 @@ pub struct PeerWaiters {
     pub replied: HashMap<RequestId, oneshot::Sender<Result<Bytes, CallError>>>,
     pub claims: ClaimWaiters,
     pub subscribers: Subscribers<MessageBacklog>,
+    deliveries_at: Time,
     /// The program that takes requests of other programs.
     calls: Option<RequestQueue>,
     /// The part of the HTTP API that takes queries.
@@ -115,7 +117,7 @@ fn answer<T>(
 
 /// Sends a change of a member to each kind of subscriber.
 fn notify_watchers(waiting: &PeerWaiters, diff: &Arc<MemberDiff>) {
-    diff.events().for_each(|event| waiting.watchers.send(None, &event));
+    events_of(diff).for_each(|event| waiting.watchers.send(None, &event));
     if diff.before.tags != diff.after.tags {
         waiting.tag_watchers.send(None, &(diff.address, diff.after.tags.clone()));
     }
@@ -166,6 +168,7 @@ impl Hosted for PeerMachine {
             }
             ToHost::Copied { request, copies } => answer(&mut waiting.copied, log, request, copies),
             ToHost::Left(report) => _ = waiting.left.take().map(|left| left.send(report)),
+            ToHost::DeliveriesAt(now) => waiting.deliveries_at = now,
             ToHost::Member(diff) => {
                 log.flush();
                 notify_watchers(waiting, &diff);
@@ -208,7 +211,7 @@ fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply)
                 delivery.gossip.payload = payload;
                 topic
             });
-            waiting.subscribers.send(topic, &delivery);
+            waiting.subscribers.send(topic, &(delivery, waiting.deliveries_at));
         }
         PeerReply::Member(
             event @ (MemberEvent::Registered

@@ -44,7 +44,7 @@ use crate::proto::base::signature::Signing;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::machine::commands::{Delivery, PeerReply, PublishError};
+use crate::proto::machine::commands::{Delivery, PeerReply, PublishError, ToHost};
 use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::turn::PeerTurn;
@@ -303,6 +303,8 @@ pub struct Plumtree {
     pub(crate) sent: Payloads,
     pub(super) timers: Timers<PlumtreeTimer>,
     pub(super) counters: Counters,
+    /// The time of the last delivery.
+    delivered_at: Time,
 }
 
 impl Plumtree {
@@ -327,6 +329,7 @@ impl Plumtree {
             sent: Payloads::default(),
             timers: Timers::default(),
             counters: Counters::default(),
+            delivered_at: Time::default(),
         }
     }
 
@@ -643,6 +646,9 @@ impl Plumtree {
             Some(from) => Event::GossipReceived { message: gossip.payload.clone(), from },
             None => Event::GossipSent { message: gossip.payload.clone() },
         });
+        if std::mem::replace(&mut self.delivered_at, turn.now) != turn.now {
+            turn.reply(ToHost::DeliveriesAt(turn.now));
+        }
         let delivery = Delivery { id, gossip: gossip.clone(), from: peer };
         turn.reply(PeerReply::Deliver(delivery));
         self.sent.send_gossip(turn, push, gossip);

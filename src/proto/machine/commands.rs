@@ -13,6 +13,7 @@ use super::claims::{ClaimCommand, ClaimError, ClaimReply, ClaimRequest, StoredCl
 use super::members::MemberDiff;
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, Seen};
 use crate::proto::kv::request::{KeyChange, Reply, Request};
 use crate::proto::membership::change::BootstrapStage;
@@ -67,6 +68,8 @@ pub enum ToHost {
     Missed(u64),
     /// A change of a member, after [`ToPeerMachine::FollowMembers`].
     Member(Arc<MemberDiff>),
+    /// The ages of the next deliveries are those of this time.
+    DeliveriesAt(Time),
     /// This many replicas have the write of the request on disk, this one included.
     Copied {
         request: RequestId,

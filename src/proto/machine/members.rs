@@ -1,7 +1,6 @@
 //! What a peer shows of a member, and the changes of that. All events about members that a host gives
 //! to programs are derived from these changes.
 
-use super::commands::MemberEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::membership::tags::TagMap;
@@ -33,27 +32,4 @@ pub struct MemberDiff {
     /// Whether this is the peer's own start, or a rise of its own incarnation. Neither is a join for
     /// its program.
     pub is_own_start: bool,
-}
-
-impl MemberDiff {
-    /// The events of the library for this change.
-    pub fn events(&self) -> impl Iterator<Item = MemberEvent> {
-        let Self { address, before, after, is_own_start } = self;
-        let membership = match (before.alive(), &after.record) {
-            (Some(old), Some(new)) if old.same_transition(new) => None,
-            (_, Some(new)) if new.status == Status::Alive => {
-                Some(MemberEvent::Joined(*address, new.incarnation))
-            }
-            (None, _) => None,
-            (_, Some(new)) if new.status == Status::Left => Some(MemberEvent::Left(*address)),
-            (_, Some(_)) => Some(MemberEvent::Dead(*address)),
-            (_, None) => Some(MemberEvent::Forgotten(*address)),
-        };
-        let suspicion = match (before.is_suspected, after.is_suspected) {
-            (false, true) => Some(MemberEvent::Suspected(*address)),
-            (true, false) => after.alive().map(|_| MemberEvent::Refuted(*address)),
-            _ => None,
-        };
-        membership.filter(|_| !is_own_start).into_iter().chain(suspicion)
-    }
 }

@@ -35,6 +35,23 @@ fn a_message_is_held_once() {
 }
 
 #[test]
+fn a_prompt_message_shows_for_a_minute_how_long_later_ones_have_waited() {
+    let mut list = MessageList::default();
+    // The origin's clock is an hour behind, and it publishes a message every second.
+    let mut age_at = |number: u64, arrival: u64| {
+        let offset = (number * 1_000).cast_signed() - 3_600_000;
+        let mut gossip = Gossip { offset, ..gossip(number, "a") };
+        let now = START + Duration::from_millis(arrival);
+        list.add_delay(now, &mut gossip);
+        assert!(matches!(list.offer(now, &gossip, anybody), Offer::New(_)));
+        gossip.age
+    };
+    assert_eq!([age_at(1, 1_300), age_at(2, 2_000), age_at(3, 3_000)], [0; 3]);
+    assert_eq!([age_at(4, 8_000), age_at(5, 8_000)], [3_998, 2_998]);
+    assert_eq!(age_at(60, 64_000), 0, "the origin's clock may have stood still");
+}
+
+#[test]
 fn a_forger_cannot_keep_the_honest_message_out() {
     let mut list = MessageList::default();
     assert_eq!(list.offer(START, &gossip(1, "forged"), anybody), Offer::New(0));
