@@ -390,7 +390,8 @@ async fn seed(
     let (listen, seeds) = (args.common.listen(), config.network.seeds().len());
     let starting = Starting { role: Role::Seed, me: config.me, seeds, has_console: false };
     let (mut startup, port) =
-        Startup::begin(&args.common, bind(listen).await?, starting, gate, &log).await?;
+        Startup::begin(&args.common, bind(&args.common, listen).await?, starting, gate, &log)
+            .await?;
     config.me = loop {
         let find = async {
             let me = own_address::find(advertise, listen, config.network.seeds(), &startup).await?;
@@ -518,7 +519,7 @@ async fn bind_peer(
 ) -> Result<TcpListener, ExitReason> {
     let mut of_seeds = Vec::new(); // kept bound, so that the next bind picks another port
     loop {
-        let listener = bind(common.listen()).await?;
+        let listener = bind(common, common.listen()).await?;
         let me = advertise.address(listener.local_addr()?);
         let is_chosen = common.port != 0 || advertise.port.is_some();
         if is_chosen || !may_list(&config.network, me) {

@@ -8,6 +8,8 @@
 #   docker build -f contrib/docker/Dockerfile -t rumormill:0.1.1 .
 #
 # Pods get new addresses. Seeds are found by name, and a peer is known by the identity in its volume.
+# In an IPv6 pod, --advertise makes 0.0.0.0 stand for the addresses of both families.
+# The pods of each kind run on different nodes if the cluster has enough of them.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -53,6 +55,14 @@ spec:
     metadata:
       labels: { app: rumormill-seed }
     spec:
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app: rumormill-seed }
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -107,9 +117,22 @@ kind: Service
 metadata:
   name: store
 spec:
+  # A claim is renewed and released at the peer that has granted it, and a query is answered at the peer
+  # that has passed it on. So a client has to stay with one peer. A day is the longest time allowed.
+  sessionAffinity: ClientIP
+  sessionAffinityConfig: { clientIP: { timeoutSeconds: 86400 } }
   selector: { app: rumormill-peer }
   ports:
     - { name: http, port: 8000 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: peer
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app: rumormill-peer }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -125,6 +148,16 @@ spec:
     metadata:
       labels: { app: rumormill-peer }
     spec:
+      # 5 s of pause, 25 s of --drain-timeout, 5 s to leave, and 10 s to spare.
+      terminationGracePeriodSeconds: 45
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app: rumormill-peer }
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -160,7 +193,12 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 10
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
-          resources: { requests: { cpu: 50m, memory: 32Mi }, limits: { memory: 2Gi } }
+          lifecycle:
+            # The Service still sends new connections for a moment after a pod has begun to stop.
+            preStop: { exec: { command: [sleep, "5"] } }
+          # Room for a full store of small values while it is fetched (docs/operating.md). Raise the request
+          # to the size of your store.
+          resources: { requests: { cpu: 50m, memory: 32Mi }, limits: { memory: 4Gi } }
           volumeMounts:
             - { name: config, mountPath: /config }
             - { name: secret, mountPath: /secret, readOnly: true }

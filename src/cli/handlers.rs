@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
 use super::exit_reason::{ExitReason, warn};
@@ -136,27 +136,46 @@ async fn answer(client: Client, name: &str, program: &Program) -> Result<(), Exi
     let path = format!("/queries/{}", encoded(name));
     let mut feed = Feed::new(client.clone(), path, format!("answering the query {name}"));
     let (mut running, places) = (Tasks::new(), Arc::new(Semaphore::new(MAX_ANSWERING)));
+    let refused = Arc::new(Notify::new());
     loop {
-        let (kind, query) = feed.next().await?;
+        let (kind, query) = tokio::select! {
+            event = feed.next() => event?,
+            // A balancer has moved this client to another peer than that of its stream.
+            () = refused.notified() => {
+                feed.begin_anew();
+                continue;
+            }
+        };
         if !kind.is_empty() {
             continue;
         }
         running.forget_ended();
         let (program, name, places) = (program.clone(), name.to_owned(), Arc::clone(&places));
-        running.spawn(answer_one(client.clone(), query, move |query| async move {
-            let _place = places.acquire().await;
-            let details = [("QUERY", name.as_str()), ("ORIGIN", text_of(&query, "from"))];
-            let job = Job::start(&program, &Event { kind: "query", details: &details }, true)?;
-            job.finish(text_of(&query, "payload").as_bytes(), MAX_PAYLOAD).await
-        }));
+        running.spawn(answer_one(
+            client.clone(),
+            query,
+            Arc::clone(&refused),
+            move |query| async move {
+                let _place = places.acquire().await;
+                let details = [("QUERY", name.as_str()), ("ORIGIN", text_of(&query, "from"))];
+                let job = Job::start(&program, &Event { kind: "query", details: &details }, true)?;
+                job.finish(text_of(&query, "payload").as_bytes(), MAX_PAYLOAD).await
+            },
+        ));
     }
 }
 
-async fn answer_one<F>(mut client: Client, query: Value, run: impl FnOnce(Value) -> F)
-where
+/// Notifies `refused` if the peer does not know the query although its time is not over.
+async fn answer_one<F>(
+    mut client: Client,
+    query: Value,
+    refused: Arc<Notify>,
+    run: impl FnOnce(Value) -> F,
+) where
     F: Future<Output = std::io::Result<Vec<u8>>>,
 {
     let left = Duration::from_millis(query["left_ms"].as_u64().unwrap_or_default());
+    let began = Instant::now();
     let path = format!("/answers/{}", encoded(text_of(&query, "id")));
     let mut body = match timeout(left, run(query)).await {
         Ok(Ok(output)) => json!({ "answer": String::from_utf8_lossy(&output) }),
@@ -171,5 +190,8 @@ where
     }
     if let Err(error) = client.ask("PUT", &path, &body).await {
         warn("peer", &format!("an answer was not sent: {error}"));
+        if error.status() == Some(404) && began.elapsed() < left / 2 {
+            refused.notify_one();
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! pings the watchdog, so that no supervisor kills it.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use axum::Router;
@@ -69,7 +69,7 @@ impl Startup {
                 (port, Some((at, Source::Shared(streams))))
             }
             Some(at) => {
-                let http = bind(at).await?;
+                let http = bind(common, at).await?;
                 (Port::from(listener), Some((http.local_addr()?, Source::Own(http))))
             }
         };
@@ -154,7 +154,15 @@ impl Api {
     }
 }
 
-pub(super) async fn bind(listen: SocketAddr) -> Result<TcpListener, ExitReason> {
+/// Listens at an address of the options. With an advertised IPv6 address, `0.0.0.0` stands for the
+/// addresses of both families. So one command line serves every network, and keeps its data directory.
+pub(super) async fn bind(common: &Common, listen: SocketAddr) -> Result<TcpListener, ExitReason> {
+    if listen.ip() == Ipv4Addr::UNSPECIFIED
+        && common.advertise.is_some_and(|ip| ip.is_ipv6())
+        && let Ok(listener) = node::bind_both_families(listen.port())
+    {
+        return Ok(listener);
+    }
     node::bind(listen).await.map_err(|error| {
         let hint = match error.kind() {
             io::ErrorKind::AddrInUse => "stop the process that uses the port, or choose another",

@@ -84,6 +84,18 @@ const BACKLOG: u32 = 1_024;
 /// If the address cannot be used, for example because the port is taken.
 pub async fn bind(listen: SocketAddr) -> io::Result<TcpListener> {
     let socket = if listen.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    listen_at(socket, listen)
+}
+
+/// Listens on all IPv4 and IPv6 addresses, whatever the system's default for `::` is.
+#[cfg(feature = "programs")]
+pub(crate) fn bind_both_families(port: u16) -> io::Result<TcpListener> {
+    let socket = TcpSocket::new_v6()?;
+    socket2::SockRef::from(&socket).set_only_v6(false)?;
+    listen_at(socket, (std::net::Ipv6Addr::UNSPECIFIED, port).into())
+}
+
+fn listen_at(socket: TcpSocket, listen: SocketAddr) -> io::Result<TcpListener> {
     crate::os::allow_rebinding(&socket)?;
     socket.bind(listen)?;
     socket.listen(BACKLOG)

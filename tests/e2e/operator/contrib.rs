@@ -4,10 +4,12 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use super::follow::{ask, http_of};
 use super::sandbox::{Running, Sandbox, free_address};
+use crate::support::namespaces::Namespaces;
 use crate::support::process::{PEER, SEED, clean_command};
 use crate::support::require::require;
 use crate::support::wait::until;
@@ -154,6 +156,33 @@ fn images_have_a_tag_and_are_not_pulled_anew() {
     assert_eq!(of("imagePullPolicy:"), vec!["IfNotPresent"; images.len()]);
     assert!(read("docker/compose.yaml").contains(&format!("image: {}\n", images[0])));
     assert!(read("docker/Dockerfile").contains(&format!("-t {} .", images[0])));
+}
+
+#[test]
+fn the_pods_of_the_manifest_get_ready_with_either_kind_of_address() {
+    require!(Namespaces, Program("curl"));
+    let manifest = read("kubernetes/rumormill.yaml");
+    let lines = manifest.lines().filter_map(|line| line.trim().strip_prefix("args: ["));
+    let lines: Vec<String> = lines.map(|args| args.replace([',', ']'], "")).collect();
+    let http = in_cargo_toml(&manifest, "RUMORMILL_HTTP, value: \"", "\"");
+    let programs = Path::new(PEER).parent().unwrap().display();
+    for (ip, host) in [("127.0.0.2", "127.0.0.2"), ("::1", "[::1]")] {
+        let (sandbox, spaces) = (Sandbox::new(), Namespaces::make(1).unwrap());
+        fs::write(sandbox.path("c"), format!("{host}:5000")).unwrap();
+        let shell = |line: &str| {
+            let mut command = spaces.command(0, "sh");
+            command.args(["-c", line]).current_dir(sandbox.path("")).stdout(Stdio::null());
+            command
+        };
+        let start = |args: &str, more: &str| {
+            let args = args.replace("$(IP)", ip).replace("/config/config.txt", "c");
+            Running(shell(&format!("exec {programs}/{args} --insecure {more}")).spawn().unwrap())
+        };
+        let _pods = [start(&lines[0], ""), start(&lines[1], &format!("--http {http}"))];
+        let probes = format!("curl -sfg {host}:8000/ready && {PEER} --attach 127.0.0.1:8000 ready");
+        until(ip, || shell(&probes).status().unwrap().success().then_some(()));
+        assert!(sandbox.path("data/peer-0.0.0.0-6000").is_dir(), "a volume keeps its directory");
+    }
 }
 
 /// The permissions that the kubelet sets on a volume at each start of a pod with `fsGroup`, and
