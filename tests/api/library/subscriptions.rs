@@ -54,3 +54,25 @@ async fn new_messages_leave_out_those_that_a_newcomer_fetches() {
     first.publish("new").await.unwrap();
     assert_eq!(payload(new.unwrap().next().await), "new");
 }
+
+#[tokio::test]
+async fn events_and_tag_changes_end_with_a_member_and_show_the_peers_own_removal() {
+    use rumormill::MemberEvent::{Joined, Left};
+    use rumormill::proto::machine::operator::OperatorCommand::{Admit, Remove};
+
+    let (network, _seeds) = super::start_seeds(1).await;
+    let (peer, other) = (super::start_peer(&network).await, super::start_peer(&network).await);
+    let (mut changes, address) = (peer.tag_changes().await.unwrap(), other.address());
+    other.set_tags([("role".into(), "web".into())].into()).await.unwrap();
+    assert_eq!(changes.next().await.map(|(at, tags)| (at, tags.len())), Some((address, 1)));
+    other.leave().await;
+    assert_eq!(timeout(TIMEOUT, changes.next()).await, Ok(Some((address, [].into()))));
+
+    let alone = start_alone().await;
+    alone.ready().await.unwrap();
+    let (mut events, me) = (alone.member_events().await.unwrap(), alone.address());
+    alone.operate(Remove(me)).await.unwrap();
+    assert_eq!(timeout(TIMEOUT, events.next()).await, Ok(Some(Left(me))));
+    alone.operate(Admit(me)).await.unwrap();
+    assert!(matches!(timeout(TIMEOUT, events.next()).await, Ok(Some(Joined(at, _))) if at == me));
+}

@@ -205,3 +205,53 @@ fn the_end_of_a_proxy_frees_the_name_only_after_the_command() {
     assert!(!runs());
     assert_eq!(first.end().0, Some(1));
 }
+
+#[test]
+fn one_stop_gives_each_process_of_a_nested_command_one_sigterm() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    // The loops call no program, so that the shell counts signals that follow each other closely.
+    let count =
+        "trap 'echo $1 >> terms; n=1' TERM; echo $1 >> runs; n=0; while [ $n = 0 ]; do :; done
+        while [ $n -lt 50000 ]; do n=$((n + 1)); done";
+    fs::write(fleet.sandbox.path("count"), count).unwrap();
+    fs::write(fleet.sandbox.path("both"), "sh count child & exec sh count command").unwrap();
+    let inner = lock(&peer).replace("job", "inner");
+    for nested in [lock(&peer), format!("{} {inner}", lock(&peer))] {
+        fleet.sandbox.sh("rm -f runs terms").status().unwrap();
+        let mut handler = fleet.handler(&peer, "log", &format!("on key v -- {nested} sh both"));
+        fleet.until_file("runs", |text| text.lines().count() == 2);
+        handler.signal(&["TERM"]);
+        assert_eq!(handler.end().0, Some(0));
+        let terms = fleet.until_file("terms", |_| true);
+        assert!(["child\ncommand\n", "command\nchild\n"].contains(&&*terms), "{nested}: {terms}");
+    }
+}
+
+#[test]
+fn an_ignored_interrupt_stays_ignored_and_a_real_time_signal_is_reported() {
+    require!(Program("flock"));
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let script = "trap '' INT; $RUN sh -c 'kill -INT $$; echo $PPID > pid; until [ -e go ]; do sleep 0.01; done' &
+        until [ -s pid ] || ! kill -0 $!; do sleep 0.01; done; kill -INT $!; touch go; wait $!; echo $?; rm go pid
+        $RUN sh -c 'kill -40 $$'; echo $?";
+    for run in ["flock file", &lock(&peer)] {
+        let output = fleet.sandbox.sh(script).env("RUN", run).stdout(Stdio::piped()).output();
+        assert_eq!(String::from_utf8(output.unwrap().stdout).unwrap(), "0\n168\n", "{run}");
+    }
+    let words = "on key v -- sh -c 'kill -INT $$; kill -40 $$' 2> log";
+    let line = format!("trap '' INT; exec {PEER} --attach {} {words}", peer.addr);
+    let _handler = Running(fleet.sandbox.sh(&line).spawn().unwrap());
+    let log = fleet.until_file("log", |text| text.contains("runs again"));
+    assert!(log.contains("exit status: 168"), "{log}");
+}
+
+#[test]
+fn lock_says_that_it_ends_a_process_that_the_command_has_left() {
+    let fleet = Fleet::new();
+    let words = "lock job --wait 20s -- sh -c 'sleep 60 & echo $! > pid'";
+    let (code, _, error) = fleet.attach(&fleet.start(""), words);
+    assert!(code == 0 && error.contains("--keep-children"), "{error}");
+    assert!(!process_in(&fleet, "pid")());
+}

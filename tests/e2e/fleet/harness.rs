@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Stdio;
 
 use serde_json::Value;
@@ -41,9 +41,16 @@ impl Fleet {
     /// Starts a peer, and waits until it answers this request with 200.
     pub fn start_until(&self, request: &str, addr: SocketAddr, options: &str) -> Member {
         let process = self.sandbox.start_peer(addr, &format!("--http {addr} {options}"));
-        let answer = || send(addr, request, &["Host: localhost"], b"", TIMEOUT).ok();
-        until(request, || answer().filter(|answer| answer.status == 200));
-        Member { addr, process }
+        Member { addr, process }.once_it_serves(request)
+    }
+
+    /// Starts a peer without seeds, and waits until it is ready. Without a contact it is a network of its own.
+    pub fn start_seedless(&self, contact: Option<&Member>, options: &str) -> Member {
+        let addr = free_address();
+        let (port, contact) = (addr.port(), contact.map_or(addr, |it| it.addr));
+        let line = format!("exec {PEER} --port {port} --peers {contact} --http {addr} {options}");
+        let process = Running(self.sandbox.sh(&line).spawn().unwrap());
+        Member { addr, process }.once_it_serves("GET /ready")
     }
 
     /// Runs `peer --attach` to its end. Returns the exit code, stdout and stderr.
@@ -56,7 +63,11 @@ impl Fleet {
 
     /// Starts a handler with its stderr in the file `log`, and waits until it has connected.
     pub fn handler(&self, member: &Member, log: &str, words: &str) -> Running {
-        let line = format!("exec {PEER} --attach {} {words} 2> {log}", member.addr);
+        self.handler_at(member.addr, log, words)
+    }
+
+    pub fn handler_at(&self, addr: SocketAddr, log: &str, words: &str) -> Running {
+        let line = format!("exec {PEER} --attach {addr} {words} 2> {log}");
         let running = Running(self.sandbox.sh(&line).spawn().unwrap());
         self.until_file(log, |text| text.contains("following") || text.contains("answering"));
         running
@@ -75,6 +86,12 @@ impl Fleet {
 }
 
 impl Member {
+    pub fn once_it_serves(self, request: &str) -> Self {
+        let answer = || send(self.addr, request, &["Host: localhost"], b"", TIMEOUT).ok();
+        until(request, || answer().filter(|answer| answer.status == 200));
+        self
+    }
+
     /// Sends a request such as "GET /tags". Returns the status and the JSON of the answer.
     pub fn ask(&self, request: &str, body: &Value) -> (u16, Value) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
@@ -112,9 +129,10 @@ impl Member {
     pub fn follow(&self, path: &str, last: Option<&str>) -> Stream {
         let mut socket = TcpStream::connect(self.addr).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let last_id = last.unwrap_or_default().to_owned();
         let last = last.map(|id| format!("Last-Event-ID: {id}\r\n")).unwrap_or_default();
         write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n{last}\r\n").unwrap();
-        let mut stream = Stream { reader: BufReader::new(socket), last_id: String::new() };
+        let mut stream = Stream { reader: BufReader::new(socket), last_id };
         let status = stream.line();
         assert!(status.contains(" 200 "), "{status}");
         while !stream.line().is_empty() {}
@@ -136,17 +154,45 @@ impl Stream {
 
     /// The type and the data of the next event that has data.
     pub fn event(&mut self) -> (String, Value) {
-        let (mut kind, mut data) = (String::new(), Value::Null);
+        std::iter::repeat_with(|| self.any_event()).find(|(_, data)| !data.is_null()).unwrap()
+    }
+
+    /// As `event`, but the data is null if the event has only an id.
+    pub fn any_event(&mut self) -> (String, Value) {
+        let (mut kind, mut data, mut has_id) = (String::new(), Value::Null, false);
         let start = std::time::Instant::now();
         loop {
             assert!(start.elapsed() < TIMEOUT, "no event arrives");
             match self.line().split_once(": ") {
-                Some(("id", id)) => id.clone_into(&mut self.last_id),
+                Some(("id", id)) => (self.last_id, has_id) = (id.to_owned(), true),
                 Some(("event", name)) => name.clone_into(&mut kind),
                 Some(("data", json)) => data = serde_json::from_str(json).unwrap(),
-                None if !data.is_null() => return (kind, data),
+                None if has_id || !data.is_null() => return (kind, data),
                 _ => {}
             }
         }
     }
+}
+
+/// Starts a proxy that chooses the peer for each connection by the start of its first request.
+pub fn balancer(choose: impl Fn(&str) -> SocketAddr + Send + 'static) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for near in listener.incoming().map(Result::unwrap) {
+            let mut head = [0; 64];
+            let _ = near.peek(&mut head);
+            let Ok(far) = TcpStream::connect(choose(&String::from_utf8_lossy(&head))) else {
+                continue;
+            };
+            for ends in [[&near, &far], [&far, &near]] {
+                let [mut from, mut to] = ends.map(|end| end.try_clone().unwrap());
+                std::thread::spawn(move || {
+                    let _ = std::io::copy(&mut from, &mut to);
+                    to.shutdown(Shutdown::Both)
+                });
+            }
+        }
+    });
+    address
 }

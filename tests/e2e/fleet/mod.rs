@@ -1,6 +1,7 @@
 //! A fleet that is run from the shell: streams, handlers, queries, tags and the recipes.
 
 mod commands;
+mod followers;
 mod handlers;
 mod harness;
 mod long_requests;

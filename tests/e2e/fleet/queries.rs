@@ -1,10 +1,12 @@
 //! `answer` and `query`, and their routes.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::harness::Fleet;
+use super::harness::{Fleet, balancer};
+use crate::support::wait::until;
 
 #[test]
 fn a_query_prints_the_answers_of_matching_members_and_names_the_silent_ones() {
@@ -77,4 +79,16 @@ fn a_query_does_not_wait_for_a_program_that_has_ended() {
         asking.join().unwrap()
     });
     assert_eq!(results["unanswered"][0]["reason"], "its program has ended");
+}
+
+#[test]
+fn an_answerer_follows_a_balancer_that_has_moved_it_to_another_peer() {
+    let fleet = Fleet::new();
+    let (old, new) = (fleet.start(""), fleet.start(""));
+    let (ends, is_first) = ([new.addr, old.addr], AtomicBool::new(true));
+    let via = balancer(move |_| ends[usize::from(is_first.swap(false, Ordering::Relaxed))]);
+    let _answer = fleet.handler_at(via, "log", "answer load -- echo 7");
+    until("an answer arrives", || {
+        fleet.attach(&new, "query load --timeout 5s").1.contains(": 7").then_some(())
+    });
 }

@@ -195,6 +195,26 @@ fn a_rolling_deploy_a_query_and_a_cron_job_run_where_they_should() {
 }
 
 #[test]
+fn a_rolling_deploy_skips_a_version_that_was_rolled_back_and_keeps_its_server() {
+    require!(Namespaces, Program("curl"));
+    let mut hosts = Hosts::new();
+    hosts.write_deploy("sleep 600 & echo $! > server; echo $version >> deployed");
+    let put = |version| blocks("A deploy")[2].replace("v1.4.2", version);
+    let claim = |method| format!("curl -s -X {method} 127.0.0.1:8000/claims/deploy");
+    hosts.until(BALANCER, &claim("PUT"), "token");
+    hosts.run(WEB, &put("bad")).unwrap();
+    hosts.start(WEB, &blocks("One machine at a time")[0]);
+    hosts.until(WEB, "curl -s 127.0.0.1:8000/metrics", "rumormill_claims_waiting 1");
+    hosts.run(WEB, &put("good")).unwrap();
+    hosts.run(BALANCER, &claim("DELETE")).unwrap();
+    assert_eq!(hosts.until(WEB, "cat deployed", "good"), "good\n");
+    hosts.until(BALANCER, &claim("PUT"), "token");
+    assert!(
+        hosts.run(WEB, "grep -v ') Z ' /proc/$(cat server)/stat && kill $(cat server)").is_some()
+    );
+}
+
+#[test]
 fn prometheus_discovers_and_scrapes_the_web_servers() {
     require!(Namespaces, Program("nginx"), Program("prometheus"), Program("curl"));
     let mut hosts = Hosts::new();

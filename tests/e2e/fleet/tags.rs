@@ -4,8 +4,10 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::harness::Fleet;
+use super::harness::{Fleet, Member};
+use crate::operator::sandbox::{Running, free_address};
 use crate::support::process::PEER;
+use crate::support::require::require;
 use crate::support::wait::until;
 
 #[test]
@@ -39,6 +41,34 @@ fn tags_that_cannot_be_stored_are_refused() {
 }
 
 #[test]
+fn a_failed_sync_of_the_directory_loses_no_confirmed_tag_and_keeps_no_refused_one() {
+    require!(Root);
+    let (fleet, addr) = (Fleet::new(), free_address());
+    let run = |line: &str| assert!(fleet.sandbox.sh(line).status().unwrap().success(), "{line}");
+    run("chmod 755 .; install -d -o 10001 own");
+    let start = || {
+        let user = "setpriv --reuid 10001 --regid 10001 --clear-groups";
+        let options = format!("--http {addr} --data-dir own --log-file /dev/null");
+        let line = format!("exec {user} {PEER} 127.0.0.1 {} c {options}", addr.port());
+        let process = Running(fleet.sandbox.sh(&line).spawn().unwrap());
+        Member { addr, process }.once_it_serves("GET /tags")
+    };
+    let (mut peer, drained) = (start(), json!({ "state": "drained" }));
+    assert_eq!(peer.ask("PUT /tags", &drained).0, 200);
+    for is_set_again in [true, false] {
+        // A directory that cannot be read cannot be synced, but its files can be renamed.
+        run("chmod 300 own/peer-*");
+        assert_eq!(peer.ask("PUT /tags", &json!({ "state": "up" })).0, 507);
+        assert_eq!(peer.ask("PUT /tags", &drained).0, 507, "it is not known to be on disk");
+        run("chmod 700 own/peer-*");
+        assert!(!is_set_again || peer.ask("PUT /tags", &drained).0 == 200);
+        drop(peer);
+        peer = start();
+        assert_eq!(peer.get("/tags")["tags"], drained);
+    }
+}
+
+#[test]
 fn a_dead_member_keeps_its_tags_and_is_no_target() {
     let fleet = Fleet::new();
     let peer = fleet.start("--tag metrics=none");
@@ -63,13 +93,13 @@ fn fingerprints_follow_the_key_file() {
     let fleet = Fleet::new();
     let generate = format!("umask 077; {PEER} --generate-key > key; {PEER} --generate-key > new");
     assert!(fleet.sandbox.sh(&generate).status().unwrap().success());
-    let addr = crate::operator::sandbox::free_address();
+    let addr = free_address();
     let line = format!(
         "exec {PEER} 127.0.0.1 {} --peers {addr} --http {addr} --key-file key",
         addr.port()
     );
-    let process = crate::operator::sandbox::Running(fleet.sandbox.sh(&line).spawn().unwrap());
-    let peer = super::harness::Member { addr, process };
+    let process = Running(fleet.sandbox.sh(&line).spawn().unwrap());
+    let peer = Member { addr, process };
     let log = fleet.until_file("outputfile.txt", |log| log.contains("caught up"));
     let old = peer.get("/fingerprints")["keys"][0]["fingerprint"].as_str().unwrap().to_owned();
     let [key, new] =
