@@ -40,6 +40,8 @@ const OVER_LIMIT: &str = "too many follow the log or the store already; streams,
 /// Interval of keep-alive comments, which stop proxies from closing an idle stream. They also show
 /// that a client has vanished.
 const COMMENT: Duration = Duration::from_secs(5);
+/// The id with which a client of the log requests all lines that are kept. It reports no gap.
+const FROM_START: u64 = 1;
 /// nginx buffers an answer unless it has this header.
 pub const UNBUFFERED: [(HeaderName, HeaderValue); 1] =
     [(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"))];
@@ -190,6 +192,7 @@ async fn events(log: EventLog, followers: Followers, uri: Uri, headers: HeaderMa
     // Subscribe before responding, so that the client gets every line logged after the response.
     let follower = match (last_of(&headers), earlier) {
         (None, Some(many)) => log.follow_newest(many),
+        (Some(FROM_START), _) => log.follow_newest(u64::MAX),
         (last, _) => log.follow(last),
     };
     let first = opening(&follower);
