@@ -450,7 +450,8 @@ impl Client {
         };
         let path = &format!("{path}{query}");
         self.servers.delay = delay;
-        let answer = self.send_in_session(ApiRequest { method: &method, path, body: &body, header }).await;
+        let answer =
+            self.send_in_session(ApiRequest { method: &method, path, body: &body, header }).await;
         self.servers.delay = Duration::ZERO;
         answer
     }
