@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::handle::{Handle, Stopped};
+use super::host::DISK_STALL;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::config::{InvalidConfig, check_tags};
 use crate::proto::membership::tags::TagMap;
@@ -20,6 +21,9 @@ pub struct TagKeeper {
     /// The file of the tags, if the peer has a data directory.
     #[cfg(feature = "durable")]
     file: Option<crate::storage::TagsFile>,
+    /// The write of that file, until the disk has answered.
+    #[cfg(feature = "durable")]
+    writing: Option<Task<std::io::Result<crate::storage::TagsFile>>>,
     ends: Ends,
     /// The task that waits for the first of those ends.
     expiry: Option<AbortOnDrop>,
@@ -33,10 +37,20 @@ impl TagKeeper {
 
     #[cfg(feature = "durable")]
     async fn store(&mut self, tags: &TagMap) -> std::io::Result<()> {
+        // The caller of an earlier write has its answer already.
+        let _ = self.written().await;
         if let Some((file, tags)) = self.file.clone().zip(Some(tags.clone())) {
-            let written = task::spawn_blocking(|| file.replaced(tags)).await;
-            self.file = Some(written.map_err(std::io::Error::other)??);
+            self.writing = Some(task::spawn_blocking(|| file.replaced(tags)));
         }
+        self.written().await
+    }
+
+    #[cfg(feature = "durable")]
+    async fn written(&mut self) -> std::io::Result<()> {
+        let Some(writing) = &mut self.writing else { return Ok(()) };
+        let written = writing.await;
+        self.writing = None;
+        self.file = Some(written.map_err(std::io::Error::other)??);
         Ok(())
     }
 
@@ -55,6 +69,10 @@ pub enum TagError {
         "the tags are unchanged, because they cannot be stored: {0}; free some space in the data directory"
     )]
     Disk(#[from] std::io::Error),
+    #[error(
+        "the tags are unchanged, because the disk does not answer; repeat or undo the change later, or the next start may apply it"
+    )]
+    Stalled,
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
@@ -99,7 +117,7 @@ impl Handle<PeerMachine> {
 
     /// A caller that gives up must not leave the tags on disk and unpublished, so this is a task.
     fn spawn_edit(&self, edit: TagEdit) -> Task<Result<TagMap, TagError>> {
-        let peer = self.clone();
+        let (peer, stalls_at) = (self.clone(), Instant::now() + DISK_STALL);
         task::spawn(async move {
             let keeper = peer.with_waiters(|waiting| Arc::clone(&waiting.tag_keeper)).await?;
             let mut keeper = keeper.lock().await;
@@ -110,7 +128,8 @@ impl Handle<PeerMachine> {
             if !is_expiry {
                 let mut lasting = tags.clone();
                 lasting.retain(|name, _| !ends.contains_key(name));
-                keeper.store(&lasting).await?;
+                let stored = timeout_at(stalls_at, keeper.store(&lasting)).await;
+                stored.map_err(|_| TagError::Stalled)??;
             }
             peer.set_tags(tags.clone()).await.map_err(|_| Stopped)?;
             keeper.expiry = ends.values().min().copied().map(|end| {

@@ -86,3 +86,19 @@ fn seeds_whose_disks_stall_are_no_quorum() {
     http.iter().copied().for_each(wait_until_ready);
     assert_eq!(ask_json(http[3], "PUT /claims/job?wait=20s", "").0, 200);
 }
+
+#[test]
+fn a_change_of_tags_ends_although_its_file_hangs_and_so_does_the_peer() {
+    let mut network = Network::with_three_seeds();
+    let port = Reserved::on(network.host);
+    let peer = port.addr;
+    network.start_peer_on(peer, &["--http", &peer.to_string()]);
+    wait_until_ready(peer);
+    // Opening a pipe without a reader blocks for good.
+    let file = network.path(&format!("data/peer-{}-{}/tags.json.new", peer.ip(), peer.port()));
+    nix::unistd::mkfifo(&file, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    let (status, answer) = ask_json(peer, "PATCH /tags", r#"{"state": "drained"}"#);
+    assert!(status == 503 && answer["error"].as_str().unwrap().contains("disk"), "{answer}");
+    assert_eq!(ask_json(peer, "GET /tags", "").1, serde_json::json!({"tags": {}}));
+    assert_eq!(network.stop(peer, "TERM").0, Some(0));
+}
