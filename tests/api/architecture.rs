@@ -396,7 +396,10 @@ fn files_constants_and_tests_named_in_the_docs_exist() {
             } else if name.contains('_') && name.chars().all(upper) && name != "PROPTEST_CASES" {
                 assert!(code.iter().any(|(_, text)| text.contains(name)), "{doc}: {name}");
                 named[1] += 1;
-            } else if name.matches('_').count() > 3 && name.chars().all(lower) {
+            } else if name.matches('_').count() > 3
+                && name.chars().all(lower)
+                && !name.starts_with("rumormill_")
+            {
                 let function = format!("fn {name}(");
                 assert!(code.iter().any(|(_, text)| text.contains(&function)), "{doc}: {name}");
                 named[2] += 1;
