@@ -75,7 +75,7 @@ pub use seed::{Seed, SeedHandle, SeedStatus};
 pub use store::{Found, Store, Written};
 
 /// Maximum number of connections that wait to be accepted.
-const BACKLOG: u32 = 1_024;
+const BACKLOG: u32 = 4_096;
 
 /// Listens on an address. Port 0 takes any free port.
 ///
