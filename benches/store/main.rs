@@ -7,7 +7,7 @@
 //! namespace, so that no other traffic is counted.
 //!
 //! `-- rates` measures only writes a second. etcd and Redis take turns with the replica, if they are
-//! installed.
+//! installed. `-- writers 10 100` measures fleets of these sizes in which every member writes.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
@@ -17,6 +17,7 @@ mod rivals;
 #[allow(dead_code)] // other benchmarks use the rest
 #[path = "../registry/usage.rs"]
 mod usage;
+mod writers;
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -56,9 +57,14 @@ fn main() {
             println!("{}", runtime.unwrap().block_on(load));
         }
         ["rates"] => Runtime::new().unwrap().block_on(rates()),
+        ["writers", sizes @ ..] => {
+            assert!(be_alone(), "this needs a network namespace, so run it as root");
+            let runtime = Runtime::new().unwrap();
+            sizes.iter().for_each(|size| runtime.block_on(writers::measure(size.parse().unwrap())));
+        }
         [] => all(),
         // `cargo test --benches` and name filters end up here. There is nothing to do.
-        _ => println!("usage: cargo bench --bench store [-- rates]"),
+        _ => println!("usage: cargo bench --bench store [-- rates | writers SIZE...]"),
     }
 }
 
