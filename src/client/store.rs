@@ -3,6 +3,7 @@
 //! The causal metadata of each response is sent with the next request. Among error responses, only
 //! 404 and 412 update the metadata.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use hyper::body::Incoming;
@@ -16,6 +17,9 @@ use super::connection::{Server, whole};
 use super::error::ClientError;
 use super::events::Events;
 use super::servers::{ApiRequest, Servers};
+
+/// Maximum number of single writes that changes add to the metadata between two requests.
+const MAX_LEARNT: usize = 256;
 
 /// Number of keys in one page.
 const PAGE: usize = 10_000;
@@ -132,6 +136,8 @@ pub struct Client {
     pub(super) servers: Servers,
     /// The metadata of the last answer.
     seen: Value,
+    /// The single writes that changes have added to it since, oldest first.
+    learnt: VecDeque<String>,
     /// The number of replicas that need a write, and the time to wait for them.
     copies: Option<(usize, Duration)>,
     /// Whether errors include the server's advice. Off by default, because programs match on the
@@ -147,6 +153,7 @@ impl Client {
         Self {
             servers: Servers::new(servers.collect()),
             seen: Value::Null,
+            learnt: VecDeque::new(),
             copies: None,
             explains: false,
         }
@@ -158,7 +165,8 @@ impl Client {
         let server = Server::Within(std::sync::Arc::new(connect));
         // There is only one node, so there is no other one to try.
         let servers = Servers::new(vec![server]);
-        Self { servers, seen: Value::Null, copies: None, explains: true }.retry_for(Duration::ZERO)
+        Self { servers, seen: Value::Null, learnt: VecDeque::new(), copies: None, explains: true }
+            .retry_for(Duration::ZERO)
     }
 
     /// Makes errors include the advice of the server.
@@ -413,6 +421,17 @@ impl Client {
         for (name, count) in change.as_object().into_iter().flatten() {
             if seen.get(name).and_then(Value::as_u64) < count.as_u64() {
                 seen.insert(name.clone(), count.clone());
+                self.learnt.extend(name.contains('#').then(|| name.clone()));
+            }
+        }
+        // The next replica still needs the oldest ones, but a write no longer replaces them.
+        for name in self.learnt.drain(..self.learnt.len().saturating_sub(MAX_LEARNT)) {
+            let Some(((replica, _), count)) = name.split_once('#').zip(seen.remove(&name)) else {
+                continue;
+            };
+            let floor = seen.entry(format!("{replica}^")).or_insert(Value::Null);
+            if floor.as_u64() < count.as_u64() {
+                *floor = count;
             }
         }
         // A field with `#` names a single write (`Seen::extra`), and one with `^` a required
@@ -425,7 +444,8 @@ impl Client {
             .collect();
         seen.retain(|name, count| {
             let all = name.split(['#', '^']).next().filter(|replica| replica.len() < name.len());
-            all.and_then(|replica| counts.get(replica)?.as_u64()) < count.as_u64()
+            count.is_string()
+                || all.and_then(|replica| counts.get(replica)?.as_u64()) < count.as_u64()
         });
         self.seen = Value::Object(seen);
     }
@@ -471,6 +491,7 @@ impl Client {
         let seen = answer.body.get_mut(METADATA);
         if let Some(seen) = seen.filter(|seen| is_told && seen.is_object()) {
             self.seen = seen.take();
+            self.learnt.clear();
         }
         Ok(answer)
     }

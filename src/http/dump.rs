@@ -51,7 +51,7 @@ pub fn answer_list<I: Iterator<Item = Entry> + Send + 'static>(
             .chain(once(",\"siblings\":".to_owned()))
             .chain(joined(entries(), ["{", "}"], siblings))
     });
-    let seen = seen.map(|seen| format!(",\"{METADATA}\":{}", seen.to_json()));
+    let seen = seen.map(|seen| format!(",\"{METADATA}\":{}", seen.to_metadata()));
     let parts = once("{\"keys\":".to_owned())
         .chain(joined(entries(), ["[", "]"], |(key, _)| Some(quoted(key))))
         .chain(with_values.into_iter().flatten())

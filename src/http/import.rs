@@ -284,7 +284,7 @@ pub async fn import(peer: &PeerHandle, brought: &RequestMetadata, body: Body) ->
     }
     // An import replaces all that this replica has, like a write without metadata. So its client has
     // seen the replica's context, which covers the import and the client's past.
-    let seen = peer.store().view(None).await.map(|view| Seen::of(view.context().clone()).to_json());
+    let seen = peer.store().view(None).await.map(|view| view.seen_with_all(None).to_metadata());
     match (result, seen) {
         (Ok(()), seen) => {
             Ok(answer(StatusCode::OK, &json!({ "written": import.written, METADATA: seen? })))

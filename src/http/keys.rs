@@ -78,13 +78,13 @@ pub async fn read(
     if let Some((entries, seen)) = peer.store().short_list(&listing, seen.clone()).await? {
         let answer =
             dump::answer_list(|| entries.clone().into_iter(), values, is_shown.then_some(&seen));
-        return Ok(told(answer, seen.to_json()));
+        return Ok(told(answer, seen.to_metadata()));
     }
     let view = peer.store().view(seen.clone()).await?;
     let seen = Store::seen_with(&view, &listing, seen).await?;
     Ok(told(
         dump::answer_list(|| view.entries(&listing), values, is_shown.then_some(&seen)),
-        seen.to_json(),
+        seen.to_metadata(),
     ))
 }
 
@@ -111,7 +111,7 @@ async fn watch(
     // Keys of an interrupted listing may have been deleted since.
     let gap = last.and_then(|_| missed_event_of(Missed::Unknown));
     // Browsers deliver no event without data.
-    let synced = json!({ METADATA: seen.to_json() }).to_string();
+    let synced = json!({ METADATA: seen.to_metadata() }).to_string();
     let synced = position(follower.number()).event(SYNCED).data(synced);
     let keys = view.entries(&listing).enumerate().map(move |(index, (key, versions))| {
         let change = change_json(&KeyChange { key, versions, seen: seen.clone() });
@@ -199,7 +199,7 @@ pub async fn write(
         Edited::Absent => "absent",
     });
     let results: Vec<&str> = results.collect();
-    let mut body = json!({ "results": results, METADATA: done.seen.to_json() });
+    let mut body = json!({ "results": results, METADATA: done.seen.to_metadata() });
     if !done.beside.is_empty() {
         body["siblings"] = done.beside.iter().map(|key| Value::from(&**key)).collect();
     }

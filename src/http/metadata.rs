@@ -19,8 +19,9 @@ use super::answer::{
 };
 use crate::json;
 use crate::node::PeerHandle;
-use crate::proto::base::version_vector::{Seen, is_name};
+use crate::proto::base::version_vector::{MetadataError, Seen, is_name};
 use crate::proto::kv::condition::ETag;
+use crate::proto::kv::metadata::{MAX_METADATA, PACKED, Packed};
 use crate::proto::kv::request::{KeyError, StoreError};
 use crate::proto::kv::write::Version;
 use crate::proto::peer::PeerMachine;
@@ -28,12 +29,6 @@ use crate::proto::peer::PeerMachine;
 /// The field, header and query parameter with the metadata.
 pub const METADATA: &str = "causal-metadata";
 const HEADER: HeaderName = HeaderName::from_static(METADATA);
-/// Maximum length in bytes of the metadata in a header. By default nginx refuses an answer with
-/// more than 4,096 bytes of headers.
-const MAX_HEADER: usize = 3_000;
-/// The header of an answer whose metadata cannot be shortened enough. A request with it is refused.
-const TOO_LONG: &str = r#"{"too-long":true}"#;
-
 /// The metadata in the header or the query of a request.
 pub struct RequestMetadata(Option<Value>);
 
@@ -45,12 +40,6 @@ impl RequestMetadata {
         }
         let mut brought = Self(None);
         for text in texts.iter().filter(|text| !text.trim().is_empty()) {
-            if text == TOO_LONG {
-                return Err(bad(format!(
-                    "the {METADATA} of the last answer did not fit a header, because clients write at too \
-                     many replicas; send the one from its body, in the body"
-                )));
-            }
             let json = json::exactly(text.as_bytes());
             let json = json.map_err(|error| {
                 bad(format!("{METADATA} {error}; send it as the last answer had it"))
@@ -97,10 +86,14 @@ impl RequestMetadata {
 }
 
 /// Removes what clients of similar stores send before they have metadata: the string `"null"`, or a key
-/// `null`. Metadata with no other key counts as none.
+/// `null` without a packed list. Metadata with no other key counts as none.
 fn without_null(mut metadata: Value) -> Value {
     let is_none = match &mut metadata {
-        Value::Object(counts) => counts.remove("null").is_some() && counts.is_empty(),
+        Value::Object(counts) => {
+            !counts.get(PACKED).is_some_and(Packed::is_one)
+                && counts.remove(PACKED).is_some()
+                && counts.is_empty()
+        }
         other => *other == "null",
     };
     if is_none { Value::Null } else { metadata }
@@ -129,7 +122,7 @@ pub fn answer(status: StatusCode, body: &Value) -> Response {
     told(json_of(status, body), body.get(METADATA).cloned().unwrap_or_default())
 }
 
-/// Formats metadata for a header. `None` if it is too long.
+/// Formats metadata for a header. `None` if it is too long, as that of an earlier release may be.
 fn header_of(metadata: &Value) -> Option<HeaderValue> {
     let json = serde_json::to_string(metadata).ok()?;
     let mut text = String::with_capacity(json.len());
@@ -144,25 +137,12 @@ fn header_of(metadata: &Value) -> Option<HeaderValue> {
                 .for_each(|unit| _ = write!(text, "\\u{unit:04x}")),
         }
     }
-    (text.len() <= MAX_HEADER).then(|| HeaderValue::try_from(text).ok())?
-}
-
-/// A header with a shorter form of metadata that is too long for one. `None` if there is no such form.
-async fn short_header_of(
-    peer: &PeerHandle,
-    metadata: &Value,
-    brought: &Value,
-) -> Option<HeaderValue> {
-    let parse = |json| Seen::from_json(json, |_| true).ok().flatten();
-    let (seen, before) = (parse(metadata)?, parse(brought).unwrap_or_default());
-    let fits = |seen: &Seen| header_of(&seen.to_json()).is_some();
-    let short = peer.look(move |machine| machine.replica().store().shortened(&seen, &before, fits));
-    header_of(&short.await.ok()??.to_json())
+    (text.len() <= MAX_METADATA).then(|| HeaderValue::try_from(text).ok())?
 }
 
 /// Parses the causal metadata in a request body.
 pub async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Seen>, ApiError> {
-    let metadata = match body {
+    let mut metadata = match body {
         Value::Null => return Ok(None),
         Value::Object(body) => body.get(METADATA).cloned().unwrap_or_default(),
         _ => return Err(bad("the body has to be a JSON object")),
@@ -170,14 +150,35 @@ pub async fn seen_of(peer: &PeerHandle, body: &Value) -> Result<Option<Seen>, Ap
     if metadata.is_null() {
         return Ok(None);
     }
+    let packed = metadata.as_object_mut().and_then(|counts| counts.remove(PACKED));
+    let damaged = || bad(format!("{METADATA} is damaged; send it as the last answer had it"));
+    let packed = packed.map(|text| Packed::read(&text).ok_or_else(damaged)).transpose()?;
     // The metadata may name an unknown replica, whose writes the client has seen elsewhere. The
     // request then waits for those writes.
     let read = move |machine: &PeerMachine| {
         let store = machine.replica().store();
-        Seen::from_json(&metadata, |name| is_name(name) || store.count(name) > 0)
+        let mut seen = Seen::from_json(&metadata, |name| is_name(name) || store.count(name) > 0)?;
+        let unread = match (&mut seen, packed) {
+            (Some(seen), Some(packed)) if store.is_as_far_as(seen) => {
+                store.unpack(&packed, seen);
+                None
+            }
+            (_, packed) => packed,
+        };
+        Ok((seen, unread))
     };
-    let seen = peer.look(read).await?;
-    seen.map_err(|error| bad(error.to_string()))
+    match peer.look(read).await?.map_err(|error: MetadataError| bad(error.to_string()))? {
+        (Some(mut seen), Some(packed)) => {
+            // Only a replica that has the writes knows the names of their replicas.
+            peer.store().settle(Some(seen.clone())).await?;
+            let read = move |machine: &PeerMachine| {
+                machine.replica().store().unpack(&packed, &mut seen);
+                Some(seen)
+            };
+            Ok(peer.look(read).await?)
+        }
+        (seen, _) => Ok(seen),
+    }
 }
 
 impl From<StoreError> for ApiError {
@@ -207,10 +208,10 @@ impl From<StoreError> for ApiError {
         };
         let failure = ApiError::new(status, error.to_string());
         match error {
-            StoreError::NotFound(seen) => failure.with(METADATA, seen.to_json()),
-            StoreError::FewCopies { copies, seen, .. } => failure.with("copies", copies).with(METADATA, seen.to_json()),
+            StoreError::NotFound(seen) => failure.with(METADATA, seen.to_metadata()),
+            StoreError::FewCopies { copies, seen, .. } => failure.with("copies", copies).with(METADATA, seen.to_metadata()),
             StoreError::Changed { versions, seen } if versions.is_empty() => {
-                failure.with(METADATA, seen.to_json())
+                failure.with(METADATA, seen.to_metadata())
             }
             StoreError::Unseen { versions, seen } | StoreError::Changed { versions, seen } => {
                 let mut shown = shown(&versions, &seen);
@@ -238,7 +239,7 @@ fn values_of(versions: &[Version]) -> Value {
 
 /// Waits until this replica serves clients, and has everything that the client has seen.
 pub async fn wait_for_past(peer: &PeerHandle, body: &Value) -> Result<(), ApiError> {
-    Ok(peer.store().settle(seen_of(peer, body).await?).await?)
+    Ok(peer.store().settle(seen_of(peer, body).await?).await.map(drop)?)
 }
 
 /// Converts an error of the store. For a key that is too long it adds the length, the limit and the
@@ -270,14 +271,13 @@ pub fn shown(versions: &[Version], seen: &Seen) -> Map<String, Value> {
         shown.insert("siblings".to_owned(), values_of(versions));
     }
     shown.extend(versions.first().into_iter().flat_map(|first| json::lifetime(&first.value)));
-    shown.insert(METADATA.to_owned(), seen.to_json());
+    shown.insert(METADATA.to_owned(), seen.to_metadata());
     shown
 }
 
 /// Adds `causal-metadata` to each answer as a header, and to each error as a field. If the handler
 /// sets none, the request's metadata is echoed, because clients send back what they last received.
 pub async fn with_metadata<F: Future<Output = Response>>(
-    peer: PeerHandle,
     request: Request,
     next: impl FnOnce(Request) -> F,
 ) -> Response {
@@ -292,8 +292,6 @@ pub async fn with_metadata<F: Future<Output = Response>>(
     };
     let (parts, rest) = request.into_parts();
     let elsewhere = RequestMetadata::read(&parts).ok().and_then(|brought| brought.0);
-    let has_marker = parts.headers.get(HEADER).is_some_and(|header| header == TOO_LONG);
-    let uses_header = parts.headers.contains_key(HEADER);
     let mut response = next(Request::from_parts(parts, rest)).await;
     let brought = || {
         let body: Option<Value> = serde_json::from_slice(without_mark(&body)).ok();
@@ -314,13 +312,7 @@ pub async fn with_metadata<F: Future<Output = Response>>(
         }
         None => told.map_or_else(brought, |AnswerMetadata(seen)| seen),
     };
-    let header = match header_of(&metadata) {
-        // A client that sent the marker would otherwise go on without any metadata.
-        _ if has_marker => None,
-        None => short_header_of(&peer, &metadata, &brought()).await,
-        fitting => fitting,
-    };
-    if let Some(header) = header.or(uses_header.then(|| HeaderValue::from_static(TOO_LONG))) {
+    if let Some(header) = header_of(&metadata) {
         response.headers_mut().insert(HEADER, header);
     }
     response

@@ -55,7 +55,7 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
         .merge(gossip::routes(followers.clone()))
         .merge(queries::routes(followers.clone()))
         .merge(claims::routes(followers.clone()))
-        .merge(store::routes(peer.clone(), followers.clone()))
+        .merge(store::routes(followers.clone()))
         .with_state(peer)
         .merge(event_stream::routes(log, followers))
         .merge(page)

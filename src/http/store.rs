@@ -42,7 +42,7 @@ type KeyPath = Result<Path<String>, PathRejection>;
 /// 9110, sections 13.1.3 and 13.1.4).
 const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_RANGE];
 
-pub fn routes(peer: PeerHandle, followers: Followers) -> Router<PeerHandle> {
+pub fn routes(followers: Followers) -> Router<PeerHandle> {
     let list = move |peer, uri, headers, brought, body| {
         keys::read(peer, followers, uri, headers, brought, body)
     };
@@ -53,7 +53,7 @@ pub fn routes(peer: PeerHandle, followers: Followers) -> Router<PeerHandle> {
         .route("/kvs/{*key}", key)
         .route("/replica/kvs/{*key}", put(relayed_write).merge(delete(relayed_delete)))
         .route_layer(from_fn(move |request, next| {
-            with_metadata(peer.clone(), request, |it| unconditional(it, next))
+            with_metadata(request, |it| unconditional(it, next))
         }))
 }
 
@@ -123,7 +123,7 @@ async fn write(
         true => (StatusCode::CREATED, "created"),
         false => (StatusCode::OK, "replaced"),
     };
-    let mut body = json!({ "result": result, METADATA: written.seen.to_json() });
+    let mut body = json!({ "result": result, METADATA: written.seen.to_metadata() });
     if written.siblings {
         body["siblings"] = true.into();
     }
@@ -162,7 +162,7 @@ async fn read(
         return Err(StoreError::Changed { versions, seen }.into());
     }
     if !condition.holds(&versions) {
-        return Ok(tagged(told(StatusCode::NOT_MODIFIED.into_response(), seen.to_json()), tag));
+        return Ok(tagged(told(StatusCode::NOT_MODIFIED.into_response(), seen.to_metadata()), tag));
     }
     let mut body = shown(&versions, &seen);
     body.insert("result".to_owned(), "found".into());
@@ -202,7 +202,7 @@ async fn delete_key(
 async fn delete_if(store: Store, condition: Condition, key: String, seen: Option<Seen>) -> Served {
     let edit = Edit { key: key.into(), value: None };
     let done = store.ask(request::Request::Edit(edit, condition), seen).await?;
-    let mut body = json!({ "result": "deleted", METADATA: done.seen.to_json() });
+    let mut body = json!({ "result": "deleted", METADATA: done.seen.to_metadata() });
     if !done.beside.is_empty() {
         body["siblings"] = true.into();
     }
@@ -310,5 +310,5 @@ async fn relayed_delete(
 async fn whole(State(peer): State<PeerHandle>, brought: RequestMetadata, body: Bytes) -> Served {
     let seen = seen_of(&peer, &brought.with_body(&body, &[METADATA])?).await?;
     let view = peer.store().view(seen).await?;
-    Ok(told(dump::answer_all(&view), json::clock(view.context())))
+    Ok(told(dump::answer_all(&view), view.seen_with_all(None).to_metadata()))
 }

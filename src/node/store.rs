@@ -290,18 +290,17 @@ impl Store {
     }
 
     /// Waits until this replica serves clients, has everything in `seen`, and has its present state
-    /// on disk.
-    pub(crate) async fn settle(&self, seen: Option<Seen>) -> Result<(), StoreError> {
+    /// on disk. Returns metadata that requires that state.
+    pub(crate) async fn settle(&self, seen: Option<Seen>) -> Result<Seen, StoreError> {
         let nothing = Listing { limit: Some(0), ..Listing::default() };
-        self.ask(Request::List(nothing), seen).await.map(drop)
+        self.ask(Request::List(nothing), seen).await.map(|done| done.seen)
     }
 
     /// The whole store at one moment, with everything in `seen`. It is on disk, like any answer.
     pub(crate) async fn view(&self, seen: Option<Seen>) -> Result<View, StoreError> {
         self.settle(seen).await?;
         let view = self.0.look(|peer| peer.replica().view()).await;
-        self.settle(None).await?;
-        view.map_err(|Stopped| StoreError::Stopped)
+        Ok(view.map_err(|Stopped| StoreError::Stopped)?.covered_by(&self.settle(None).await?))
     }
 
     /// The metadata of a client after it was shown a list from a view.

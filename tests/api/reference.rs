@@ -42,7 +42,7 @@ enum Unit {
 const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("members of a network with seeds", Count, "MAX_MEMBERS", ""),
     ("members at one IPv4 address or IPv6 /64", Count, "MAX_MEMBERS_PER_SOURCE", ""),
-    ("members of a network without seeds, former", Count, "MAX_RECORDS", "without seeds"),
+    ("members of a network without seeds", Count, "MAX_RECORDS", "without seeds"),
     ("links of a peer", Count, "--max-links", ""),
     ("tags of a member, names and values together", Bytes, "MAX_TAGS", ""),
     ("decisions that a seed shows for a member", Count, "MAX_OF_MEMBER", ""),
@@ -87,7 +87,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("long requests: streams", Count, "MAX_LONG_REQUESTS", ""),
     ("streams that wait until", Count, "MAX_WAITING_STREAMS", ""),
     ("time for which the client of a stream", Time, "SLOW", "disconnected"),
-    ("metadata in the header of an answer", Bytes, "MAX_HEADER", ""),
+    ("metadata of an answer", Bytes, "MAX_METADATA", ""),
     ("changes of members kept for a stream", Count, "MAX_MEMBER_CHANGES.0", ""),
     ("text of a query, and each answer", Bytes, "MAX_PAYLOAD", ""),
     ("all answers to one query", Bytes, "MAX_ANSWERS_BYTES", ""),

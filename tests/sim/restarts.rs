@@ -175,9 +175,12 @@ fn the_metadata_of_a_client_stays_bounded_while_replicas_restart() {
             let key = format!("key {}", if has_new_keys { life } else { 0 });
             let after = ask(&mut world, id, Request::put(key.clone(), value(life)), seen);
             assert_eq!(store(&world, id).get(&key).len(), 1, "a sibling in run {life}");
-            longest = longest.max(after.to_json().as_object().unwrap().len());
+            longest = longest.max(after.to_metadata().to_string().len());
             seen = Some(after);
         }
-        assert!(longest <= if number == 3 { 60 } else { 22 }, "{longest} entries in case {number}");
+        assert!(
+            longest <= if has_new_keys { 3_000 } else { 1_200 },
+            "{longest} bytes in case {number}"
+        );
     });
 }

@@ -53,3 +53,21 @@ pub enum ClaimFlaw {
     /// A lookup reports each vote of any seed.
     ListsCandidates,
 }
+
+/// A defect in the metadata of the store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(not(feature = "planted"), allow(dead_code))]
+#[non_exhaustive]
+pub enum StoreFlaw {
+    /// No defect, as in every real process.
+    #[default]
+    None,
+    /// Long metadata forgets its newest writes first.
+    ForgetsNewest,
+    /// Forgotten writes are not required of the next replica either.
+    LowersFloor,
+    /// A single write in long metadata stands for all earlier ones of its replica.
+    ClaimsUnseen,
+    /// The deletes are forgotten when they are too many.
+    ForgetsDeletes,
+}

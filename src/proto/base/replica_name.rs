@@ -55,6 +55,17 @@ pub fn is_seal_name(name: &str) -> bool {
     name.strip_suffix(SEAL_SIGN).is_some_and(is_usual)
 }
 
+/// A short form of a name. With 10,000 writers, one in 10^10 of a client's entries is taken for another's.
+pub(crate) type Fingerprint = [u8; 6];
+
+/// FNV-1a, with its high bits folded in. Clients keep it, so it must not change.
+pub(crate) fn fingerprint(replica: &str) -> Fingerprint {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    let hash = replica.bytes().fold(0xcbf2_9ce4_8422_2325, step);
+    let [bytes @ .., _, _] = (hash ^ hash >> 32).to_le_bytes();
+    bytes
+}
+
 pub(crate) fn format_name(addr: SocketAddr, incarnation: u64) -> String {
     format!("{addr}@{incarnation}")
 }
@@ -82,7 +93,7 @@ pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Replica, D::Err
     })
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Name(#[serde(with = "self")] pub Replica);
 

@@ -122,15 +122,39 @@ impl VersionVector {
         &'a self,
         other: &'a VersionVector,
     ) -> impl Iterator<Item = (&'a Replica, u64, u64)> {
-        // Both vectors usually hold the same interned names, so compare pointers first.
-        let mut mine = self.0.iter().peekable();
+        let mut mine = &self.0[..];
         other.0.iter().map(move |(replica, count)| {
-            let is_before =
-                |(name, _): &&(Replica, u64)| !Arc::ptr_eq(name, replica) && name < replica;
-            while mine.next_if(is_before).is_some() {}
-            let here = mine.peek().filter(|(name, _)| name == replica).map_or(0, |(_, here)| *here);
-            (replica, *count, here)
+            // Both vectors often have the same entries. Otherwise a short one costs little against a long one.
+            if mine.first().is_some_and(|(name, _)| !is_same(name, replica)) {
+                mine = &mine[mine.partition_point(|(name, _)| name < replica)..];
+            }
+            let found = mine.split_first().filter(|((name, _), _)| is_same(name, replica));
+            mine = found.map_or(mine, |(_, rest)| rest);
+            (replica, *count, found.map_or(0, |((_, here), _)| *here))
         })
+    }
+
+    /// Sets the counts of replicas, also to lower ones. 0 removes an entry.
+    pub(crate) fn set_all(&mut self, counts: Vec<Dot>) {
+        let mut new = Vec::new();
+        for Dot { replica, count } in counts {
+            match self.index_of(&replica) {
+                Ok(index) => self.0[index].1 = count,
+                Err(_) => new.push((replica, count)),
+            }
+        }
+        if !new.is_empty() {
+            *self = self.with_entries(new.into_iter());
+            self.0.dedup_by(|one, other| one.0 == other.0);
+        }
+        self.0.retain(|(_, count)| *count > 0);
+    }
+
+    /// Removes the entry of a replica if its count is at most `count`.
+    pub(crate) fn remove_up_to(&mut self, replica: &str, count: u64) {
+        if let Some(index) = self.index_of(replica).ok().filter(|index| self.0[*index].1 <= count) {
+            self.0.remove(index);
+        }
     }
 
     /// Whether this version vector has seen everything that the other one has.
@@ -206,7 +230,8 @@ impl FromIterator<(Replica, u64)> for VersionVector {
 pub struct Seen {
     /// The writes seen in order.
     pub clock: VersionVector,
-    /// Single writes beyond the version vector.
+    /// Single writes beyond the version vector. In long metadata they are in the order of their last use,
+    /// and an entry of `clock` may be repeated here to give it a place in that order.
     pub extra: Vec<Dot>,
     /// Further writes that a replica must have before it may serve this client. For example, a
     /// client that found a key deleted must not read from a replica that lacks the delete. The
@@ -222,8 +247,7 @@ pub(crate) const MAX_COUNT: u64 = (1 << 53) - 1;
 /// Maximum number of single writes (`Seen::extra`) in a write's past. Every replica stores them.
 pub const MAX_EXTRA: usize = 64;
 /// Maximum number of single writes (`Seen::extra`) in a client's metadata. It fits one batch of
-/// writes or one page of keys. The store trims any excess, since only it can tell which dots still
-/// matter.
+/// writes or one page of keys.
 pub const MAX_SHOWN: usize = 1_024;
 /// Longest name of a replica in bytes: an address and an incarnation, with room for the names that
 /// other implementations use.
@@ -270,6 +294,10 @@ pub fn is_name(name: &str) -> bool {
         || name.parse::<SocketAddr>().is_ok()
 }
 
+fn is_same(one: &Replica, other: &Replica) -> bool {
+    Arc::ptr_eq(one, other) || one == other
+}
+
 fn is_sane_name(name: &str) -> bool {
     // These characters are separators in client metadata. Two single-character searches are much
     // faster than one search for both, and each version vector has many names.
@@ -309,17 +337,6 @@ impl Seen {
             && self.extra.iter().all(|single| context.contains(single))
     }
 
-    /// Adds `floor` to the writes that a replica must have before it may serve this client.
-    pub(crate) fn raise_floor(&mut self, floor: &VersionVector) {
-        self.floor.merge(floor);
-        self.normalize();
-    }
-
-    pub(crate) fn add(&mut self, dots: impl IntoIterator<Item = Dot>) {
-        self.extra.extend(dots);
-        self.normalize();
-    }
-
     /// Upper bound on the size of this metadata in bytes.
     pub(crate) fn size(&self) -> usize {
         let extra = self.extra.iter().map(|single| single.replica.len() + ENTRY_OVERHEAD);
@@ -335,7 +352,7 @@ impl Seen {
 
     /// Folds contiguous single writes into `clock`: count 3 plus dot 4 becomes count 4. Then drops
     /// the entries of the floor that the version vector covers.
-    fn normalize(&mut self) {
+    pub(crate) fn normalize(&mut self) {
         sort(&mut self.extra);
         self.extra.dedup();
         self.absorb(|clock, single| clock.get(&single.replica) + 1 >= single.count);
@@ -471,7 +488,7 @@ mod tests {
     fn metadata_round_trips() {
         let mut seen = Seen::default();
         seen.clock.add(&dot("127.0.0.1:6000@7", 2));
-        seen.add([dot("127.0.0.1:6000@7", 5)]);
+        seen.extra.push(dot("127.0.0.1:6000@7", 5));
         let json = seen.to_json();
         assert_eq!(json, json!({"127.0.0.1:6000@7": 2, "127.0.0.1:6000@7#5": 5}));
         assert_eq!(Seen::from_json(&json, |_| true), Ok(Some(seen.clone())));
@@ -479,13 +496,14 @@ mod tests {
         assert!(!seen.contains(&dot("127.0.0.1:6000@7", 4)));
         assert_eq!(seen.bound().get("127.0.0.1:6000@7"), 5);
         let floor = [("127.0.0.1:6000@7".into(), 9), ("127.0.0.1:6001@7".into(), 1)];
-        seen.raise_floor(&floor.into_iter().collect());
+        seen.floor = floor.into_iter().collect();
         let json = seen.to_json();
         assert_eq!(json["127.0.0.1:6000@7^"], 9);
         assert_eq!(Seen::from_json(&json, |name| !name.ends_with('^')), Ok(Some(seen.clone())));
         assert_eq!(seen.bound().get("127.0.0.1:6000@7"), 9);
         assert!(!seen.contains(&dot("127.0.0.1:6000@7", 9)), "it was not shown");
-        seen.add([dot("127.0.0.1:6001@7", 1)]);
+        seen.extra.push(dot("127.0.0.1:6001@7", 1));
+        seen.normalize();
         assert_eq!(seen.floor.get("127.0.0.1:6001@7"), 0, "what was shown is above it");
         assert_eq!(Seen::from_json(&json!(null), |_| true), Ok(None));
     }

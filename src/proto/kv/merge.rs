@@ -123,7 +123,7 @@ impl Merge {
                 self.merged.apply(&write);
             }
             // This holds for a write that the snapshot has, too: it may have a later one.
-            changed.extend((!write.is_seal()).then(|| write.key.clone()));
+            changed.extend(write.has_key().then(|| write.key.clone()));
             work += CHANGE + write.size() / BYTES_PER_VISIT;
         }
         Ok(false)
@@ -216,7 +216,7 @@ impl StoreState {
         for write in self.apply_all_ready() {
             match write.is_seal() {
                 true => seals.push(write),
-                false => changed.push(write.key.clone()),
+                false => changed.extend(write.has_key().then(|| write.key.clone())),
             }
         }
         changed.sort();

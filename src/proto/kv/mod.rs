@@ -5,7 +5,9 @@
 //!   that arrive before their causal past wait in `causal_buffer`.
 //! - `replica` keeps replicas up to date with each other, and serves the clients. `request` has
 //!   their requests and answers, and `condition` their conditions on versions.
-//! - `clock_compaction` keeps the version vectors short with the seals in `seal`.
+//! - `session` decides what a client has seen, and `metadata` has the JSON of that.
+//! - `heads` lets few dots stand for a whole context. `clock_compaction` removes ended runs from the context,
+//!   with the seals in `seal`.
 //! - `snapshot` sends a replica what it lacks, if that is more than the log holds, and `merge`
 //!   takes it in.
 //! - `write` and `value` are what is stored. `table` holds the current versions, and a `view` is a
@@ -23,12 +25,16 @@ mod causal_buffer;
 mod clock_compaction;
 pub mod condition;
 mod durability;
+pub(crate) mod heads;
 mod merge;
 pub mod message;
+#[doc(hidden)]
+pub mod metadata;
 mod neighbour_limits;
 pub mod replica;
 pub mod request;
 pub mod seal;
+mod session;
 pub mod snapshot;
 pub mod store;
 mod table;

@@ -80,6 +80,8 @@ pub(super) enum ReplicaTimer {
     Repair(Conn),
     /// Check for ended incarnations of replicas.
     CompactClocks,
+    /// Replace the heads by one write.
+    Join,
     /// Delete expired values.
     Expire,
     /// Continue the long jobs.
@@ -119,6 +121,8 @@ pub struct Replication {
     /// Whether client requests are blocked until the initial sync ends.
     is_on_hold: bool,
     is_stopping: bool,
+    /// Number of older members, as far as it matters for joins and seals.
+    pub(super) rank: usize,
     /// Time at which a snapshot last made progress: a part arrived, or was merged.
     last_part: Time,
     /// Whether the application has subscribed to the changes of the store.
@@ -167,6 +171,7 @@ impl Replication {
             limits: Limits::default(),
             is_on_hold: false,
             is_stopping: false,
+            rank: 0,
             last_part: Time::default(),
             is_followed: false,
             timers: Timers::default(),
@@ -338,19 +343,37 @@ impl Replication {
         });
     }
 
-    /// Persists writes that were just applied, and reports them to the application if it
-    /// subscribed.
-    fn persist_applied(&mut self, turn: &mut PeerTurn<'_>, applied: &[Arc<Write>]) {
+    /// Persists writes that were just applied. Returns the keys that they change.
+    fn persist_applied(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        applied: &[Arc<Write>],
+    ) -> SortedSet<Arc<str>> {
         self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
-        let keys = applied.iter().filter(|write| !write.is_seal()).map(|write| write.key.clone());
+        let keys = applied.iter().filter(|write| write.has_key()).map(|write| write.key.clone());
         let keys: SortedSet<Arc<str>> = keys.collect();
         let writes = applied.iter().cloned().map(StoreChange::Write);
         let changes = writes.chain(self.versions_of(keys.iter().cloned())).collect();
         self.durability.persist(turn, changes);
         self.note_for_merge(applied);
-        self.schedule_expiry();
-        self.notify_follower(turn, (keys, 0));
+        self.schedule_expiry_of(applied);
+        self.schedule_join(turn.now);
         self.schedule_compaction(turn);
+        keys
+    }
+
+    /// Whether this replica may make writes that no client has requested.
+    pub(super) fn may_write_unasked(&self) -> bool {
+        !self.is_on_hold
+            && !self.is_stopping
+            && !self.store.name().is_empty()
+            && self.store.has_room_to_write()
+    }
+
+    /// Persists a seal or a join of this replica, and pushes it once it is durable.
+    pub(super) fn push_keyless(&mut self, turn: &mut PeerTurn<'_>, write: Arc<Write>) {
+        self.persist_applied(turn, std::slice::from_ref(&write));
+        self.durability.when_durable(turn, DeferredAction::PushWrites(vec![write]));
     }
 
     pub(super) fn versions_of(
@@ -639,7 +662,8 @@ impl Replication {
         paths: &Paths,
     ) {
         self.counters.received += applied.len() as u64;
-        self.persist_applied(turn, &applied);
+        let keys = self.persist_applied(turn, &applied);
+        self.notify_follower(turn, (keys, 0));
         // The replica that made the writes has them on disk, so they can be forwarded at once.
         // Repaired writes are forwarded as well, because neighbours further down the tree may lack
         // them. A neighbour that has them drops them.
@@ -803,6 +827,7 @@ impl Replication {
                     }
                 }
                 ReplicaTimer::CompactClocks => self.compact_clocks(turn, &is_member),
+                ReplicaTimer::Join => self.join(turn),
                 ReplicaTimer::Expire => self.delete_expired(turn),
                 ReplicaTimer::Step => self.step(turn, paths),
                 // Each turn ends with the offers that are due.

@@ -232,7 +232,12 @@ impl Seals {
         let Ok(number) = u32::try_from(self.records.len()) else { return false };
         let Some(tops) = self.newest_before(write) else { return false };
         let is_beside = |other: &u32| !tops.iter().any(|top| self.covers(*top, *other));
-        let beside = (0..number).filter(is_beside).collect();
+        // The newest of them covers all earlier seals but a few.
+        let newest =
+            tops.iter().max().and_then(|top| Some((top + 1, self.records.get(*top as usize)?)));
+        let (later, earlier) =
+            newest.map_or((0, &[][..]), |(later, top)| (later, &top.not_covered));
+        let beside = earlier.iter().copied().chain(later..number).filter(is_beside).collect();
         let depths = tops.iter().filter_map(|top| Some(self.records.get(*top as usize)?.depth));
         let depth = depths.max().map_or(0, |deepest| deepest.saturating_add(1));
         let (dot, past) = (dot.clone(), past.clock.clone());

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::causal_buffer::CausalBuffer;
+use super::metadata::Bounds;
 use super::seal::Seals;
 use super::table::Table;
 use super::value::{Value, ValueError};
@@ -21,8 +22,9 @@ pub use crate::compat::proto::kv_store::*;
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name;
 use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_SHOWN, Seen, VersionVector};
+use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_EXTRA, Seen, VersionVector};
 
 /// Longest key in characters that replicas accept from each other. A peer may set a lower limit,
 /// which applies only to its own clients.
@@ -94,10 +96,14 @@ pub struct StoreState {
     pub(super) table: Arc<Table>,
     buffer: CausalBuffer,
     log: WriteLog,
-    /// A version vector that covers each delete that was seen, and perhaps more. It is not kept on
+    /// Writes that stand for each delete that was seen, and perhaps for more. It is not kept on
     /// disk. After a start or a snapshot, deletes cannot be distinguished from other writes, so it
     /// then covers all writes that were seen.
     pub(super) deletes: VersionVector,
+    /// The writes on which no other one is known to depend (`heads`). After a start or a snapshot, these are
+    /// the last ones of all replicas.
+    pub(super) heads: VersionVector,
+    pub(super) bounds: Bounds,
 }
 
 impl StoreState {
@@ -131,11 +137,21 @@ impl StoreState {
             lamport,
             log: WriteLog { writes: VecDeque::new(), size: 0, starts_after: context.clone() },
             deletes: context.clone(),
+            heads: context.clone(),
+            bounds: Bounds::default(),
             context,
             seals: kept,
             table: Arc::new(table),
             buffer: CausalBuffer::default(),
         }
+    }
+
+    /// The same store with other bounds or a planted defect.
+    #[cfg(feature = "planted")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_bounds(self, bounds: Bounds) -> Self {
+        Self { bounds, ..self }
     }
 
     /// A copy without the log and the waiting writes. It shares the versions, so it is cheap.
@@ -149,6 +165,8 @@ impl StoreState {
             buffer: CausalBuffer::default(),
             log: WriteLog { writes: VecDeque::new(), size: 0, starts_after: self.context.clone() },
             deletes: self.deletes.clone(),
+            heads: self.heads.clone(),
+            bounds: self.bounds,
         }
     }
 
@@ -257,31 +275,6 @@ impl StoreState {
         self.table.get(key)
     }
 
-    /// The metadata of a client after it was shown all versions of a key. The client has now seen
-    /// these versions and their causal past. No replica may later show it a version that was
-    /// overwritten or deleted here. The current versions rule out the overwritten ones. To rule out
-    /// deleted ones, `seen.floor` requires all of `deletes` from any replica that serves the
-    /// client. That makes per-key tombstones unnecessary.
-    pub fn seen_with(&self, key: &str, before: Option<&Seen>) -> Seen {
-        let mut seen = before.cloned().unwrap_or_default();
-        self.get(key).iter().for_each(|version| version.add_to_seen(&mut seen));
-        seen.raise_floor(&self.deletes);
-        self.limit_extra(&mut seen, |dot| self.get(key).iter().any(|version| version.dot == *dot));
-        self.compact_seen(&mut seen);
-        seen
-    }
-
-    /// The metadata of a client after it was shown all versions of several keys. The result is not
-    /// trimmed to `MAX_SHOWN`. Each write later picks the dots for its own key.
-    pub fn seen_with_keys<'a>(&self, keys: impl Iterator<Item = &'a str>, before: &Seen) -> Seen {
-        let mut seen = before.clone();
-        let versions = keys.flat_map(|key| self.get(key));
-        versions.for_each(|version| version.add_to_seen(&mut seen));
-        seen.raise_floor(&self.deletes);
-        self.compact_seen(&mut seen);
-        seen
-    }
-
     /// Writes a value for a client that has seen `seen`. Without `seen`, the client counts as
     /// having seen everything that this replica has. Returns the write, which is already applied,
     /// and the new metadata of the client.
@@ -292,8 +285,7 @@ impl StoreState {
         value: Value,
         seen: Option<&Seen>,
     ) -> (Arc<Write>, Seen) {
-        let (write, seen) = self.draft(now, key, Some(value), seen);
-        self.commit(write, seen)
+        self.write_one(now, Edit { key: key.into(), value: Some(value) }, seen)
     }
 
     /// Whether this replica may write. The number of replicas in a version vector is limited.
@@ -318,10 +310,8 @@ impl StoreState {
         key: &str,
         seen: Option<&Seen>,
     ) -> Option<(Arc<Write>, Seen)> {
-        self.has_seen_any(key, seen).then(|| {
-            let (write, seen) = self.draft(now, key, None, seen);
-            self.commit(write, seen)
-        })
+        self.has_seen_any(key, seen)
+            .then(|| self.write_one(now, Edit { key: key.into(), value: None }, seen))
     }
 
     /// Whether a client has seen any version that a key has.
@@ -380,63 +370,87 @@ impl StoreState {
         Some(write)
     }
 
-    /// Builds this replica's next write without applying it. Also returns the client's metadata.
-    pub(super) fn draft(
+    /// Builds a write of this replica without applying it. `before` is the number of earlier writes of the
+    /// request that are not applied either. `told` is the client's metadata in normal form.
+    fn draft(
         &self,
         now: Time,
-        key: &str,
-        value: Option<Value>,
-        seen: Option<&Seen>,
-    ) -> (Write, Seen) {
-        let all = || Seen::of(self.context.clone());
-        let mut seen = seen.cloned().unwrap_or_else(all);
-        self.compact_seen(&mut seen);
-        let told = self.seen_for_write(key, &seen);
-        let view = self.seals.view(&told.clock);
-        let is_seen = |dot: &Dot| view.contains(dot) || told.extra.contains(dot);
-        let replaced = self.get(key).iter().filter(|version| is_seen(&version.dot));
-        let replaces: Vec<Dot> = replaced.map(|version| version.dot.clone()).collect();
-        let own = view.count(&self.me);
-        let past = Seen {
-            clock: told.clock.without(&self.me),
-            // `floor` lists further writes that must be applied before this one. This replica's own
-            // writes can be omitted, since every replica applies them in order anyway.
-            floor: told.floor.without(&self.me),
-            extra: told.extra.clone(),
+        Edit { key, value }: Edit,
+        told: Option<&Seen>,
+        before: u64,
+    ) -> Write {
+        let view = told.map(|told| (self.seals.view(&told.clock), &told.extra));
+        let is_seen = |dot: &&Dot| {
+            view.as_ref()
+                .is_none_or(|(view, extra)| view.contains(dot) || extra.binary_search(dot).is_ok())
         };
-        let count = self.count(&self.me) + 1;
-        let write = Write {
-            dot: Dot { replica: self.me.clone(), count },
+        let versions = self.get(&key).iter().map(|version| &version.dot);
+        let mut replaces: Vec<Dot> = versions.filter(is_seen).cloned().collect();
+        let mut past = match told {
+            None if !self.is_large() => Seen::of(self.context.clone()),
+            Some(told)
+                if !self.is_large()
+                    && told.clock.len().max(told.floor.len()) <= self.bounds.entries
+                    && told.extra.len() <= MAX_EXTRA =>
+            {
+                told.clone()
+            }
+            _ => self.short_past(&key, &replaces, told, before),
+        };
+        let view = self.seals.view(&past.clock);
+        replaces.retain(|dot| view.contains(dot) || past.extra.contains(dot));
+        let own = view.count(&self.me);
+        // Every replica applies this replica's writes in order anyway.
+        past.clock.remove_up_to(&self.me, MAX_COUNT);
+        past.floor.remove_up_to(&self.me, MAX_COUNT);
+        Write {
+            dot: Dot { replica: self.me.clone(), count: self.count(&self.me) + 1 + before },
             past,
             own,
             // Other replicas refuse times above `MAX_COUNT`. Hitting the cap only affects the
             // display order of siblings.
-            lamport: self.lamport.saturating_add(1).min(MAX_COUNT),
+            lamport: self.lamport.saturating_add(1 + before).min(MAX_COUNT),
             at: now,
-            key: key.into(),
+            key,
             replaces,
             value,
+        }
+    }
+
+    /// The past of a write that cannot list all that its client has seen. It names only the versions that it
+    /// replaces. It depends on the client's past, and on each write that has removed a version of the key here.
+    fn short_past(&self, key: &str, replaces: &[Dot], told: Option<&Seen>, before: u64) -> Seen {
+        let mut past = Seen::default();
+        let runs = self.seals.view(told.map_or(&self.context, |told| &told.clock));
+        for dot in replaces {
+            if replaces.len() > MAX_EXTRA && runs.contains(dot) {
+                past.clock.add(dot);
+            } else if past.extra.len() < MAX_EXTRA {
+                past.extra.push(dot.clone());
+            }
+        }
+        let needed = told.filter(|_| self.heads.len() > self.bounds.entries).map(|told| {
+            let mut needed = told.bound();
+            needed.merge(&self.deletes);
+            self.get(key).iter().for_each(|version| needed.add(&version.dot));
+            needed
+        });
+        past.floor = match needed.filter(|needed| needed.len() < self.heads.len()) {
+            Some(needed) => needed,
+            // The first write of the request has the heads.
+            None if before > 0 && told.is_none() => VersionVector::new(),
+            None => self.heads.clone(),
         };
-        (write, seen)
+        past
     }
 
-    /// Applies a write built by `draft`. Returns the write and the client's new metadata.
-    fn commit(&mut self, write: Write, mut seen: Seen) -> (Arc<Write>, Seen) {
-        let write = Arc::new(write);
+    fn write_one(&mut self, now: Time, edit: Edit, seen: Option<&Seen>) -> (Arc<Write>, Seen) {
+        let told = seen.map(|seen| self.normal(seen.clone()));
+        let write = Arc::new(self.draft(now, edit, told.as_ref(), 0));
         self.apply(&write);
-        self.add_own(&mut seen, std::slice::from_ref(&write));
+        let replaced = |dot: &Dot| write.replaces.contains(dot);
+        let seen = self.seen_after((seen, told), std::slice::from_ref(&write.dot), replaced, false);
         (write, seen)
-    }
-
-    /// Adds the writes that a client has just made to its metadata.
-    pub(super) fn add_own(&self, seen: &mut Seen, writes: &[Arc<Write>]) {
-        let Some(first) = writes.first() else { return };
-        // Drop the dots of the replaced versions. They are in the causal past of the new writes, so
-        // the new dots imply them.
-        seen.extra.retain(|single| !writes.iter().any(|write| write.replaces.contains(single)));
-        seen.add(writes.iter().map(|write| write.dot.clone()));
-        let Dot { replica, count } = &first.dot;
-        self.limit_extra(seen, |dot| dot.replica == *replica && dot.count >= *count);
     }
 
     /// Receives a write from another replica.
@@ -568,9 +582,10 @@ impl StoreState {
         self.context.add(&write.dot);
         if write.is_seal() {
             self.apply_seal(write);
-        } else {
+        } else if write.has_key() {
             self.apply_to_key(write);
         }
+        self.advance_heads(write);
         self.follow_lamport(write.lamport, 0);
         self.log.size += write.size();
         self.log.writes.push_back(write.clone());
@@ -654,8 +669,9 @@ impl StoreState {
     }
 
     /// Raises `deletes` to the context, because any write of a snapshot that was just merged may be
-    /// a delete.
+    /// a delete. Any may be a head too.
     pub(super) fn raise_deletes(&mut self) {
+        self.heads = self.context.clone();
         self.deletes = self.context.clone();
     }
 
@@ -710,18 +726,27 @@ impl StoreState {
         edits: Vec<Edit>,
         seen: Option<&Seen>,
     ) -> Option<EditResult> {
-        let (mut drafts, mut edited, mut known) = (Vec::new(), Vec::new(), None);
-        for Edit { key, value } in edits {
-            let (is_new, is_delete) = (self.get(&key).is_empty(), value.is_none());
+        self.edit_shown(most, now, edits, seen, seen.map(|seen| self.normal(seen.clone())))
+    }
+
+    /// As [`edit_within`](Self::edit_within), for a client that has brought `seen`, and counts as having seen
+    /// `told`, which is in normal form.
+    pub(super) fn edit_shown(
+        &mut self,
+        most: usize,
+        now: Time,
+        edits: Vec<Edit>,
+        seen: Option<&Seen>,
+        told: Option<Seen>,
+    ) -> Option<EditResult> {
+        let (mut drafts, mut edited) = (Vec::new(), Vec::new());
+        for edit in edits {
+            let (is_new, is_delete) = (self.get(&edit.key).is_empty(), edit.value.is_none());
             if is_new && is_delete {
                 edited.push(Edited::Absent);
                 continue;
             }
-            let (mut write, seen) = self.draft(now, &key, value, seen);
-            // No draft is applied yet, so all get the same dot. Offset it by the draft's index.
-            let before = drafts.len() as u64;
-            write.dot.count += before;
-            write.lamport = write.lamport.saturating_add(before).min(MAX_COUNT);
+            let write = self.draft(now, edit, told.as_ref(), drafts.len() as u64);
             let dot = write.dot.clone();
             edited.push(match (is_delete, is_new) {
                 (true, _) => Edited::Deleted(dot),
@@ -729,22 +754,17 @@ impl StoreState {
                 (false, false) => Edited::Replaced(dot),
             });
             drafts.push(write);
-            known = Some(seen);
         }
         if !self.has_room_for_writes(&drafts, most) {
             return None;
         }
-        // `known` is the metadata from the last draft. There is no draft if every edit deleted a
-        // missing key. Then start from the metadata that the client sent, or from nothing.
-        let mut seen = known.or_else(|| seen.cloned()).unwrap_or_default();
         let writes: Vec<Arc<Write>> = drafts.into_iter().map(Arc::new).collect();
         writes.iter().for_each(|write| self.apply(write));
-        self.add_own(&mut seen, &writes);
-        if edited.contains(&Edited::Absent) {
-            // The client has now seen that a key is gone, so it must not read from a replica where
-            // the key still exists.
-            seen.raise_floor(&self.deletes);
-        }
+        let dots: Vec<Dot> = writes.iter().map(|write| write.dot.clone()).collect();
+        let replaced: SortedSet<&Dot> = writes.iter().flat_map(|write| &write.replaces).collect();
+        let is_replaced = |dot: &Dot| replaced.contains(&dot);
+        let seen =
+            self.seen_after((seen, told), &dots, is_replaced, edited.contains(&Edited::Absent));
         Some(EditResult { writes, edited, seen })
     }
 }
@@ -797,35 +817,6 @@ impl StoreState {
             (key.clone(), if listing.values { versions.to_vec() } else { Vec::new() })
         };
         std::iter::from_fn(|| cursor.next(&self.table)).map(entry).collect()
-    }
-
-    /// The metadata of a client after it was shown this list. The list also shows which keys are
-    /// absent, and any write here may have caused that. So from now on, only replicas with all of
-    /// this replica's writes may serve the client.
-    pub fn seen_with_list(&self, entries: &[Entry], before: Option<&Seen>) -> Seen {
-        self.seen_with_listed(entries.iter().flat_map(|(_, versions)| versions), before)
-    }
-
-    /// The metadata of a client after it was shown a list with these versions.
-    pub(super) fn seen_with_listed<'a>(
-        &self,
-        versions: impl Iterator<Item = &'a Version>,
-        before: Option<&Seen>,
-    ) -> Seen {
-        let mut seen = before.cloned().unwrap_or_default();
-        let mut distinct = MAX_SHOWN;
-        for version in versions {
-            version.add_to_seen(&mut seen);
-            // Many versions may have the same single writes in their past.
-            if seen.extra.len() > 2 * distinct {
-                seen.add([]);
-                distinct = distinct.max(seen.extra.len());
-            }
-        }
-        seen.raise_floor(self.context());
-        self.limit_extra(&mut seen, |_| true);
-        self.compact_seen(&mut seen);
-        seen
     }
 }
 

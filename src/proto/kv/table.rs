@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::write::{Version, size_of};
 use crate::proto::base::cow_map::{CowMap, Cursor};
-use crate::proto::base::replica_name::Replica;
+use crate::proto::base::replica_name::{Fingerprint, Replica, fingerprint};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::Dot;
@@ -31,6 +31,8 @@ pub(super) struct Table {
     /// The dots of all current versions, by replica. Clients can read only these versions, so
     /// client metadata can omit all other dots.
     live: SortedMap<Replica, CowMap<u64, ()>>,
+    /// The replicas in `live`.
+    live_writers: CowMap<Fingerprint, Replica>,
     /// By the replica that wrote the value.
     deadlines: SortedMap<Replica, Deadlines>,
     /// Number of versions with a time to live but no deadline.
@@ -90,7 +92,11 @@ impl Table {
     }
 
     fn index(&mut self, key: &Arc<str>, Version { dot, value, .. }: &Version) {
-        self.live.entry(dot.replica.clone()).or_default().insert(dot.count, ());
+        let live = self.live.entry(dot.replica.clone()).or_default();
+        if live.len() == 0 {
+            self.live_writers.insert(fingerprint(&dot.replica), dot.replica.clone());
+        }
+        live.insert(dot.count, ());
         match value.deadline() {
             Some(deadline) => {
                 let deadlines = self.deadlines.entry(dot.replica.clone()).or_default();
@@ -102,6 +108,9 @@ impl Table {
 
     fn unindex(&mut self, Version { dot, value, .. }: &Version) {
         remove(&mut self.live, &dot.replica, &dot.count);
+        if !self.live.contains_key(&dot.replica) {
+            self.live_writers.remove(&fingerprint(&dot.replica));
+        }
         match value.deadline() {
             Some(deadline) => remove(&mut self.deadlines, &dot.replica, &(deadline, dot.count)),
             None => self.undated -= usize::from(value.ttl().is_some()),
@@ -113,9 +122,15 @@ impl Table {
         self.live.get(&dot.replica).is_some_and(|counts| counts.contains_key(&dot.count))
     }
 
-    /// The replicas that have written a current version.
-    pub fn live_writers(&self) -> impl Iterator<Item = &Replica> {
-        self.live.keys()
+    /// The replica with this fingerprint, if it has written a current version.
+    pub fn live_writer(&self, fingerprint: &Fingerprint) -> Option<&Replica> {
+        self.live_writers.get(fingerprint)
+    }
+
+    /// Whether one of the first `count` writes of a replica is a current version.
+    pub fn has_live_up_to(&self, replica: &str, count: u64) -> bool {
+        let first = self.live.get(replica).and_then(|counts| counts.at(Cursor::default()));
+        first.is_some_and(|(first, ())| *first <= count)
     }
 
     /// Whether `before.replica` has a live dot strictly between `after` and `before.count`.

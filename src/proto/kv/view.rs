@@ -47,14 +47,22 @@ impl View {
     /// listed key.
     pub fn seen_with(&self, listing: &Listing, before: Option<&Seen>) -> Seen {
         let Listing { prefix, after, limit, values } = listing;
-        let is_all = prefix.is_empty() && after.is_none() && limit.is_none();
-        let mut before = before.cloned().unwrap_or_default();
-        if is_all && *values {
-            before.clock.merge(self.store.context());
+        if *values && prefix.is_empty() && after.is_none() && limit.is_none() {
+            return self.seen_with_all(before);
         }
         let mut cursor = ListCursor::new(&self.store.table, listing);
-        let listed = std::iter::from_fn(|| cursor.next(&self.store.table));
-        let listed = listed.take_while(|_| *values && !is_all);
-        self.store.seen_with_listed(listed.flat_map(|(_, versions)| versions), Some(&before))
+        let listed = std::iter::from_fn(|| cursor.next(&self.store.table)).take_while(|_| *values);
+        self.store.seen_with_listed(listed.flat_map(|(_, versions)| versions), before)
+    }
+
+    /// The metadata of a client after it was shown all values.
+    pub fn seen_with_all(&self, before: Option<&Seen>) -> Seen {
+        self.store.seen_with_all(before)
+    }
+
+    /// Lets a few later writes stand for all of this view: the floor of a client that has listed keys since.
+    pub fn covered_by(mut self, later: &Seen) -> Self {
+        Arc::make_mut(&mut self.store).heads = later.bound();
+        self
     }
 }

@@ -61,7 +61,6 @@ impl Version {
     pub(super) fn add_to_seen(&self, seen: &mut Seen) {
         seen.clock.merge(&self.past.clock);
         seen.clock.raise(&self.dot.replica, self.own);
-        seen.floor.merge(&self.past.floor);
         seen.extra.extend(self.past.extra.iter().chain([&self.dot]).cloned());
     }
 }
@@ -109,7 +108,10 @@ impl Write {
     pub fn version(&self) -> Option<Version> {
         self.value.as_ref().map(|value| Version {
             dot: self.dot.clone(),
-            past: self.past.clone(),
+            past: match self.keeps_floor() {
+                true => self.past.clone(),
+                false => Seen { extra: self.past.extra.clone(), ..Seen::default() },
+            },
             own: self.own,
             lamport: self.lamport,
             at: self.at,
@@ -117,9 +119,16 @@ impl Write {
         })
     }
 
+    /// Whether its version has the floor. The dot stands for that anyway, so only a write that shows a whole
+    /// vector clock keeps it.
+    fn keeps_floor(&self) -> bool {
+        self.own > 0 || !self.past.clock.is_empty()
+    }
+
     /// Approximate size in bytes of the version that this write creates.
     pub(super) fn version_size(&self) -> usize {
-        let of = |value: &Value| OVERHEAD + self.past.size() + value.text().len();
+        let left_out = if self.keeps_floor() { 0 } else { self.past.floor.size() };
+        let of = |value: &Value| OVERHEAD + self.past.size() - left_out + value.text().len();
         self.value.as_ref().map_or(0, of)
     }
 
@@ -131,6 +140,14 @@ impl Write {
 
     pub fn is_seal(&self) -> bool {
         replica_name::is_seal_name(&self.dot.replica)
+    }
+
+    /// Whether it may change a key, which neither a seal nor a join does (`heads`).
+    pub(super) fn has_key(&self) -> bool {
+        let Self { past, own, replaces, value, .. } = self;
+        let has_seen_any =
+            *own > 0 || !(replaces.is_empty() && past.clock.is_empty() && past.extra.is_empty());
+        !self.is_seal() && (value.is_some() || has_seen_any)
     }
 
     /// Whether the writer had seen `dot`. `in_past` tests whether `past.clock` includes a dot, even

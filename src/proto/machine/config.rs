@@ -315,8 +315,7 @@ pub struct StoreConfig {
     /// timeouts.
     pub causal_wait: Duration,
     /// Number of ended replica incarnations that triggers a seal: a write that removes their
-    /// entries from version vectors. By default 64. That keeps a version vector below 2 KiB. It
-    /// also keeps seals rare, which matters because every replica must receive them.
+    /// entries from version vectors. By default 4, because each replica keeps all seals.
     pub seal_from: usize,
     /// Maximum bytes of keys, values and metadata in the store. Client writes that would grow the
     /// store beyond this are refused. By default 1 GiB. A process holds all of it in memory, and a
@@ -333,7 +332,7 @@ impl Default for StoreConfig {
         Self {
             replicates: true,
             causal_wait: Duration::from_secs(1),
-            seal_from: 64,
+            seal_from: 4,
             max_bytes: 1 << 30,
             max_key: 50,
         }

@@ -80,7 +80,10 @@ impl Copies {
         match self.held.get_mut(&addr).filter(|held| held.conn == conn) {
             Some(held) => {
                 held.writes.merge(writes);
-                store.compact(&mut held.writes);
+                // The entries of ended runs add up over the life of a link.
+                if held.writes.len() > 2 * store.context().len() {
+                    store.compact(&mut held.writes);
+                }
                 held.reported = cx.now();
             }
             None => {

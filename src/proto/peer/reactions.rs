@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use super::PeerMachine;
-use super::context::Authority;
+use super::context::{Authority, older};
 use super::event::PeerEvent;
 use super::failure_detector::FailureDetector;
 use super::membership::seed_reports::{Changes, MemberChange};
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::sorted::SortedSet;
+use crate::proto::kv::heads::JOINERS;
 use crate::proto::machine::Remote;
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::machine::event::Severity;
@@ -272,6 +273,7 @@ impl PeerMachine {
 
     /// Updates what depends on the list of members after a change.
     fn members_changed(&mut self) {
+        self.replica.set_rank(older(&self.cx.members, &self.cx.me(), JOINERS));
         self.detector.check_all(&mut self.cx);
         self.fill_links();
         self.check_caught_up();

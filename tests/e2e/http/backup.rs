@@ -177,27 +177,28 @@ fn open_exports_and_watches_share_the_memory_of_the_store() {
 }
 
 #[test]
-fn metadata_that_is_too_long_for_a_header_is_shortened_and_never_left_out() {
+fn long_metadata_is_the_same_in_header_and_body_and_replaces_what_it_has_listed() {
     let network = Network::with_peers(1);
     let peer = &network.peers[0];
     for number in 0..200 {
         let write = json!({"value": 1, "causal-metadata": {}});
         assert_eq!(ask(peer, "PUT", &format!("/kvs/{}-{number}", number % 2), &write).0, 201);
     }
-    let ask = |path, seen: &str| {
+    let ask = |method, path: &str, seen: &str| {
         let header = format!("Causal-Metadata: {seen}");
         let (status, head, _) =
-            super::raw_with(peer, ("GET", path), &["Host: localhost", &header], b"");
+            super::raw_with(peer, (method, path), &["Host: localhost", &header], b"");
         let seen = head.lines().find_map(|line| line.strip_prefix("causal-metadata: "));
         (status, seen.expect("each answer has the header").to_owned())
     };
     let (_, list) = get(peer, "/kvs?values=true&prefix=0-");
-    assert!(list["causal-metadata"].to_string().len() > 3_000);
-    let (_, seen) = ask("/kvs?values=true&prefix=0-", "{}");
+    let (_, seen) = ask("GET", "/kvs?values=true&prefix=0-", "{}");
+    assert_eq!(list["causal-metadata"].to_string(), seen);
     assert!(seen.len() <= 3_000 && seen.contains("^\":200"), "it requires all writes: {seen}");
-    assert_eq!(ask("/kvs/1-1", &seen).0, 200);
-    let marker = r#"{"too-long":true}"#;
-    assert_eq!(ask("/kvs/1-1", marker), (400, marker.to_owned()));
+    for (key, status) in [("0-2", 200), ("0-100", 200), ("0-198", 200), ("1-101", 409)] {
+        assert_eq!(ask("DELETE", &format!("/kvs/{key}"), &seen).0, status, "{key}");
+    }
+    assert_eq!(ask("GET", "/kvs/1-1", &seen.replace("p1.", "p1.*")).0, 400);
 }
 
 #[test]

@@ -33,12 +33,6 @@ impl Replication {
         seen: Option<&Seen>,
     ) {
         self.now = turn.now;
-        let short = seen.map(|seen| self.store.compacted(seen));
-        let seen = short.as_ref();
-        let key = match &request {
-            Request::Get(key) | Request::Edit(Edit { key, .. }, _) => Some(key.clone()),
-            _ => None,
-        };
         let mut reply = match request {
             Request::Get(key) => match self.versions_and_seen(&key, seen) {
                 (versions, seen) if versions.is_empty() => Err(StoreError::NotFound(seen)),
@@ -46,14 +40,25 @@ impl Replication {
             },
             Request::List(listing) => Ok(self.list(&listing, seen)),
             Request::Edit(edit, condition) => self.edit(turn, edit, &condition, seen),
-            Request::All(edits) => self.edit_all(turn, edits, seen),
+            Request::All(edits) => self.edit_all(turn, edits, seen, &[]),
             Request::AllIf(edits) => self.edit_all_if(turn, edits, seen),
             Request::Relayed(key, value, clock) => self.relay(turn, (key, value), &clock),
         };
-        if let (Some(before), Some(after)) = (seen, seen_in(&mut reply)) {
-            self.bound_seen(turn, key.as_deref(), before, after);
+        if seen_in(&mut reply).is_some_and(|seen| !self.fit(turn, seen)) {
+            reply = Err(StoreError::Stopped);
         }
         self.durability.when_durable(turn, DeferredAction::Answer(token, reply));
+    }
+
+    /// Makes a client's new metadata fit a header. Returns false if that needs a join, and this peer stops.
+    fn fit(&mut self, turn: &mut PeerTurn<'_>, seen: &mut Seen) -> bool {
+        if self.is_stopping {
+            return self.store.bounds.fits(seen);
+        }
+        if let Some(join) = self.store.join_for(turn.wall(), seen) {
+            self.push_keyless(turn, join);
+        }
+        true
     }
 
     /// The versions of a key, possibly none, and the client's metadata after reading them.
@@ -70,13 +75,18 @@ impl Replication {
     }
 
     /// Checks whether a write can be made, apart from the size of the store.
-    fn check(&self, Edit { key, value }: &Edit, seen: Option<&Seen>) -> Result<(), StoreError> {
+    fn check(
+        &self,
+        Edit { key, value }: &Edit,
+        seen: Option<&Seen>,
+        told: Option<&Seen>,
+    ) -> Result<(), StoreError> {
         let is_delete = value.is_none();
-        if is_delete && !self.store.get(key).is_empty() && !self.store.has_seen_any(key, seen) {
+        if is_delete && !self.store.get(key).is_empty() && !self.store.has_seen_any(key, told) {
             let (versions, seen) = self.versions_and_seen(key, seen);
             return Err(StoreError::Unseen { versions, seen });
         }
-        if !is_delete && !self.store.has_room_for_sibling(key, seen) {
+        if !is_delete && !self.store.has_room_for_sibling(key, told) {
             return Err(StoreError::TooManySiblings);
         }
         Ok(())
@@ -94,12 +104,9 @@ impl Replication {
             let (versions, seen) = self.versions_and_seen(&edit.key, seen);
             return Err(StoreError::Changed { versions, seen });
         }
-        // A client that sends a matching ETag has seen the key's current versions. Its write
-        // replaces them, even if its metadata lacks them.
-        let told = condition.names_versions().then(|| self.store.seen_with(&edit.key, seen));
-        let seen = seen.map(|seen| told.as_ref().unwrap_or(seen));
-        self.check(&edit, seen)?;
-        match self.write(turn, vec![edit], seen)? {
+        let told = self.told(seen, condition.names_versions().then_some(&*edit.key));
+        self.check(&edit, seen, told.as_ref())?;
+        match self.write(turn, vec![edit], seen, told)? {
             Done { edited, seen, .. } if edited == [Edited::Absent] => {
                 Err(StoreError::NotFound(seen))
             }
@@ -120,12 +127,23 @@ impl Replication {
                 return Err(StoreError::Changed { versions, seen }.of(key));
             }
         }
-        // As in `edit`, a matching ETag shows that the client has seen the key's current versions.
         let shown = edits.iter().filter(|(_, condition)| condition.names_versions());
-        let shown = shown.map(|(edit, _)| &*edit.key);
-        let told = seen.map(|seen| self.store.seen_with_keys(shown, seen));
-        let edits = edits.into_iter().map(|(edit, _)| edit).collect();
-        self.edit_all(turn, edits, told.as_ref())
+        let shown: Vec<Arc<str>> = shown.map(|(edit, _)| edit.key.clone()).collect();
+        self.edit_all(turn, edits.into_iter().map(|(edit, _)| edit).collect(), seen, &shown)
+    }
+
+    /// What the writes of a client count as having seen. A client that sends a matching ETag has seen the
+    /// current versions of that key, even if its metadata lacks them.
+    fn told<'a>(
+        &self,
+        seen: Option<&Seen>,
+        shown: impl IntoIterator<Item = &'a str>,
+    ) -> Option<Seen> {
+        let mut shown = shown.into_iter().peekable();
+        Some(match shown.peek() {
+            Some(_) => self.store.seen_with_keys(shown, seen?),
+            None => self.store.normal(seen?.clone()),
+        })
     }
 
     /// Makes several writes, or none.
@@ -134,11 +152,13 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         edits: Vec<Edit>,
         seen: Option<&Seen>,
+        shown: &[Arc<str>],
     ) -> Reply {
+        let told = self.told(seen, shown.iter().map(|key| &**key));
         for edit in &edits {
-            self.check(edit, seen).map_err(|error| error.of(&edit.key))?;
+            self.check(edit, seen, told.as_ref()).map_err(|error| error.of(&edit.key))?;
         }
-        self.write(turn, edits, seen)
+        self.write(turn, edits, seen, told)
     }
 
     /// Makes writes that have been checked, if there is room for all of them.
@@ -147,6 +167,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         mut edits: Vec<Edit>,
         seen: Option<&Seen>,
+        told: Option<Seen>,
     ) -> Reply {
         if !self.store.has_room_to_write() {
             return Err(StoreError::TooManyReplicas);
@@ -157,7 +178,7 @@ impl Replication {
         let own: Vec<(Arc<str>, usize)> = own.collect();
         let most = self.config.max_bytes;
         let Some(EditResult { writes, edited, seen }) =
-            self.store.edit_within(most, turn.wall(), edits, seen)
+            self.store.edit_shown(most, turn.wall(), edits, seen, told)
         else {
             turn.over_limit(Limit::StoreBytes, None);
             return Err(StoreError::Full);
@@ -210,8 +231,9 @@ impl Replication {
     pub(super) fn push_own(&mut self, turn: &mut PeerTurn<'_>, writes: Vec<Arc<Write>>) {
         if !writes.is_empty() {
             self.counters.written += writes.len() as u64;
-            self.persist_applied(turn, &writes);
+            let keys = self.persist_applied(turn, &writes);
             self.durability.when_durable(turn, DeferredAction::PushWrites(writes));
+            self.notify_follower(turn, (keys, 0));
         }
     }
 }
@@ -240,7 +262,9 @@ impl Replication {
         let missed = keys.len().saturating_sub(MAX_CHANGES);
         let change = |key: Arc<str>| {
             let versions = exported(self.store.get(&key), turn.now);
-            KeyChange { versions, seen: self.store.seen_with(&key, None), key }
+            let mut seen = self.store.seen_with(&key, None);
+            self.fit(turn, &mut seen);
+            KeyChange { versions, seen, key }
         };
         let changes = keys.skip(missed).map(change).collect();
         self.durability

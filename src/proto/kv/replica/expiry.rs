@@ -9,13 +9,13 @@
 //! receives such deletes from one that comes before it. So one replica makes nearly all deletes,
 //! however many values expire at once.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{PeerTurn, Replica, ReplicaTimer, Replication, STEP_PAUSE, Seen, Time, Write};
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::sorted::SortedMap;
+use crate::proto::kv::clock_compaction::spread_of;
 use crate::proto::kv::write::Edit;
 
 /// How long other replicas wait for the writer of an expired value to delete it.
@@ -57,9 +57,7 @@ fn delay(replica: &str, writer: &str) -> Duration {
     if replica.split('@').next() == writer.split('@').next() {
         return Duration::ZERO;
     }
-    let mut hasher = DefaultHasher::new();
-    (replica, writer).hash(&mut hasher);
-    GRACE + SPREAD.mul_f64(f64::from(hasher.finish() as u32) / f64::from(u32::MAX))
+    GRACE + SPREAD.mul_f64(spread_of((replica, writer)))
 }
 
 /// Gives the value of a received write its deadline. It has none, or one of the sender's clock.
@@ -126,17 +124,33 @@ impl Replication {
         }
     }
 
+    /// The time of this replica's next delete of a writer's value.
+    fn next_expiry_of(&self, writer: &Replica) -> Option<Time> {
+        let (&(deadline, _), _) = self.store.table.deadlines().get(writer)?.at(Cursor::default())?;
+        let elsewhere = self.expiries.deleted_elsewhere.get(writer).copied().unwrap_or_default();
+        // A snapshot under way may bring the deletes.
+        let from = deadline.max(self.expiries.serving_since).max(self.last_part).max(elsewhere);
+        Some(from + delay(self.store.name(), writer))
+    }
+
     /// The time of this replica's next delete, and the writer of that value.
     fn next_expiry(&self) -> Option<(Time, &Replica)> {
-        // A snapshot under way may bring the deletes.
-        let since = self.expiries.serving_since.max(self.last_part);
-        let first = self.store.table.deadlines().iter().filter_map(|(writer, deadlines)| {
-            let (&(deadline, _), _) = deadlines.at(Cursor::default())?;
-            let elsewhere = self.expiries.deleted_elsewhere.get(writer).copied();
-            let from = deadline.max(since).max(elsewhere.unwrap_or_default());
-            Some((from + delay(self.store.name(), writer), writer))
-        });
-        first.min()
+        let writers = self.store.table.deadlines().keys();
+        writers.filter_map(|writer| Some((self.next_expiry_of(writer)?, writer))).min()
+    }
+
+    /// Brings the timer forward for the values of new writes. If they have replaced the next value to expire,
+    /// it fires in vain once.
+    pub(super) fn schedule_expiry_of(&mut self, writes: &[Arc<Write>]) {
+        let expires =
+            |write: &&Arc<Write>| write.value.as_ref().is_some_and(|it| it.ttl().is_some());
+        let next = writes
+            .iter()
+            .filter(expires)
+            .filter_map(|write| self.next_expiry_of(&write.dot.replica));
+        if let Some(at) = next.min() {
+            self.timers.set_earlier(ReplicaTimer::Expire, at.max(self.expiries.next_step));
+        }
     }
 
     /// Sets the timer for the next value that expires.
@@ -151,7 +165,7 @@ impl Replication {
 
     /// Deletes some expired values.
     pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>) {
-        let can_write = !self.is_on_hold() && !self.is_stopping && self.store.has_room_to_write();
+        let can_write = self.may_write_unasked();
         self.expiries.next_step = turn.now + if can_write { STEP_PAUSE } else { TRY_AGAIN };
         if can_write && self.durability.is_durable(self.expiries.batch) {
             let mut writes = Vec::new();
@@ -183,7 +197,6 @@ impl Replication {
             let expired = versions.find(|it| it.dot.count == count && it.dot.replica == writer);
             let Some(expired) = expired else { continue };
             expired.add_to_seen(&mut seen);
-            self.store.compact_seen(&mut seen);
             let edit = Edit { key, value: None };
             let edited = self.store.edit_within(usize::MAX, turn.wall(), vec![edit], Some(&seen));
             writes.extend(edited.into_iter().flat_map(|edited| edited.writes));

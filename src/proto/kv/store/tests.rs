@@ -1,5 +1,6 @@
 //! Tests of one replica, and of several whose messages are lost, delayed and reordered.
 
+mod fleets;
 mod lists;
 mod quota;
 mod stories;
@@ -10,7 +11,7 @@ use serde_json::json;
 use super::*;
 use crate::proto::base::version_vector::{MAX_EXTRA, MAX_SHOWN};
 use crate::proto::kv::causal_buffer::MAX_BUFFERED;
-use crate::proto::kv::clock_compaction::MAX_SEEN;
+use crate::proto::kv::metadata::MAX_METADATA;
 use crate::proto::kv::snapshot::Snapshot;
 
 const NOW: Time = Time::from_millis(1_800_000_000_000);
@@ -336,14 +337,14 @@ fn metadata_of_a_client_that_reads_sealed_writes_is_bounded() {
     let mut longest = 0;
     for incarnation in 1..=5_000 {
         seen = store.seen_with(&format!("k{incarnation}"), Some(&seen));
-        longest = longest.max(seen.size());
+        longest = longest.max(seen.to_metadata().to_string().len());
     }
-    assert!(longest > MAX_SEEN / 2 && longest <= MAX_SEEN, "{longest}");
+    assert!(longest > MAX_METADATA / 2 && longest <= MAX_METADATA, "{longest}");
     // The client's write replaces the value that it read last. A replica that lacks the first value
     // read must still not serve the client.
     let (write, after) = store.put(NOW, "k5000", value(json!("mine")), Some(&seen));
     assert_eq!(shown(&store, "k5000"), [json!("mine")]);
-    assert!(write.is_sane() && after.size() <= MAX_SEEN);
+    assert!(write.is_sane() && after.to_metadata().to_string().len() <= MAX_METADATA);
     let mut other = replica(3);
     assert!(!other.is_as_far_as(&seen));
     other.merge(store.snapshot(&VersionVector::new())).unwrap();
@@ -431,16 +432,4 @@ fn a_sealed_replica_that_writes_again_counts_towards_the_limit() {
 fn crowd_of(bytes: usize) -> VersionVector {
     let names = (0_u64..).map(|number| (format!("{number:0>100}").into(), 1));
     names.take(bytes / 116).collect()
-}
-
-#[test]
-fn older_replicas_are_listed_once_with_or_without_seals() {
-    let context = VersionVector::from_iter([
-        ("127.0.0.1:1@5".into(), 3),
-        ("127.0.0.1:1@5!".into(), 1),
-        ("127.0.0.1:2@6!".into(), 2),
-        ("127.0.0.1:3@9".into(), 1),
-    ]);
-    let store = StoreState::recovered("127.0.0.1:4@8".into(), context, 9, [], []);
-    assert_eq!(store.older_replicas().collect::<Vec<_>>(), ["127.0.0.1:1@5", "127.0.0.1:2@6"]);
 }

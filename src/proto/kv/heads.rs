@@ -1,0 +1,105 @@
+//! Few dots that stand for many writes (docs/design/store.md).
+//!
+//! A replica applies a write only after the writes that it depends on. So to have a write is to have its whole
+//! past. The *heads* of a replica are its writes on which no other one depends, and they stand for its context.
+//! A *join* is a write without an effect that depends on all heads, and so takes their place.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::metadata::Bounds;
+use super::replica::{ReplicaTimer, Replication};
+use super::store::{RESERVED_KEY, StoreState};
+use super::write::Write;
+use crate::proto::base::planted::StoreFlaw;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
+use crate::proto::machine::turn::PeerTurn;
+
+/// Time for which the oldest member has too many heads before it makes a join. The next ones wait longer.
+const JOIN_DELAY: Duration = Duration::from_millis(100);
+/// Number of the oldest members that make joins. Others do so only when a client needs one.
+pub(crate) const JOINERS: usize = 3;
+
+impl StoreState {
+    /// Whether so many replicas have written that no write or client lists them all.
+    pub(super) fn is_large(&self) -> bool {
+        self.context.len() > self.bounds.entries
+    }
+
+    /// Writes that stand for the whole context.
+    pub(super) fn cover(&self) -> &VersionVector {
+        if self.is_large() || !self.bounds.fits_floor(&self.context) {
+            &self.heads
+        } else {
+            &self.context
+        }
+    }
+
+    /// Updates the heads, and the cover of the deletes, after a write was applied.
+    pub(super) fn advance_heads(&mut self, write: &Write) {
+        let Seen { clock, extra, floor } = &write.past;
+        let singles = extra.iter().chain(&write.replaces).map(|dot| (&dot.replica, dot.count));
+        for (replica, count) in clock.iter().chain(floor.iter()).chain(singles) {
+            self.heads.remove_up_to(replica, count);
+        }
+        self.heads.add(&write.dot);
+        let Bounds { entries, flaw, .. } = self.bounds;
+        if self.deletes.len() > entries && self.heads.len() <= entries {
+            let is_right = flaw != StoreFlaw::ForgetsDeletes;
+            self.deletes = if is_right { self.heads.clone() } else { VersionVector::new() };
+        }
+    }
+
+    /// Makes a join. To an earlier release it is a delete that replaces nothing.
+    #[doc(hidden)]
+    pub fn join(&mut self, now: Time) -> Arc<Write> {
+        let write = Arc::new(Write {
+            dot: Dot { replica: self.me.clone(), count: self.count(&self.me) + 1 },
+            past: Seen { floor: self.heads.without(&self.me), ..Seen::default() },
+            own: 0,
+            lamport: self.lamport.saturating_add(1).min(MAX_COUNT),
+            at: now,
+            key: RESERVED_KEY.into(),
+            replaces: Vec::new(),
+            value: None,
+        });
+        self.apply(&write);
+        write
+    }
+
+    /// Makes a join if a client's metadata needs one to fit a header, and puts it in place of the floor.
+    #[doc(hidden)]
+    pub fn join_for(&mut self, now: Time, seen: &mut Seen) -> Option<Arc<Write>> {
+        if self.bounds.fits(seen) {
+            return None;
+        }
+        let needs_join = !self.bounds.fits_floor(&self.heads) && self.has_room_to_write();
+        let join = needs_join.then(|| self.join(now));
+        seen.floor = self.heads.clone();
+        join
+    }
+}
+
+impl Replication {
+    /// Sets the number of older members, up to [`JOINERS`].
+    pub(crate) fn set_rank(&mut self, rank: usize) {
+        self.rank = rank;
+    }
+
+    pub(super) fn schedule_join(&mut self, now: Time) {
+        if self.store.heads.len() <= self.store.bounds.entries {
+            self.timers.cancel(&ReplicaTimer::Join);
+        } else if self.rank < JOINERS {
+            self.timers
+                .set_if_unset(ReplicaTimer::Join, now + JOIN_DELAY * (1 + 4 * self.rank as u32));
+        }
+    }
+
+    pub(super) fn join(&mut self, turn: &mut PeerTurn<'_>) {
+        if self.may_write_unasked() {
+            let join = self.store.join(turn.wall());
+            self.push_keyless(turn, join);
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! The JSON form of a client's metadata, which always fits a header (docs/design/store.md).
+//!
+//! Short metadata names each of its writes. Long metadata names only its floor, which stands for all of them,
+//! and the newest few. The whole list is *packed* into one text, newest first, with fingerprints for names.
+
+use super::table::Table;
+use crate::proto::base::planted::StoreFlaw;
+use crate::proto::base::replica_name::{Fingerprint, Replica, fingerprint};
+use crate::proto::base::sorted::{SortedMap, SortedSet};
+use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_SHOWN, Seen, VersionVector};
+
+/// The key of the packed list. Release 0.1.1 ignores this key, and refuses any other that is no replica.
+pub(crate) const PACKED: &str = "null";
+/// The start of the packed list, which names its format.
+const FORMAT: &str = "p1.";
+/// Maximum bytes of metadata. By default nginx refuses an answer with more than 4,096 bytes of headers.
+pub(crate) const MAX_METADATA: usize = 3_000;
+/// Maximum bytes of the newest writes that long metadata also names, for peers of release 0.1.1.
+const MAX_NEWEST: usize = 350;
+/// Bytes of the key and the format of the packed list, with quotes and braces.
+const PACKED_BYTES: usize = 16;
+/// The digits of the packed list. They have one case, because some clients lower all headers.
+const DIGITS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+
+/// The bounds of vectors and metadata. Only the model of the store has smaller ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Bounds {
+    /// Maximum number of entries of a version vector that a write has in full. That is ten writers, and the
+    /// entries of their ended runs and seals.
+    pub entries: usize,
+    /// Maximum bytes of short metadata, and of the floor of long metadata.
+    pub short: usize,
+    pub floor: usize,
+    /// Maximum number of writes in long metadata.
+    pub writes: usize,
+    pub flaw: StoreFlaw,
+}
+
+impl Default for Bounds {
+    fn default() -> Self {
+        Self { entries: 16, short: 1_000, floor: 700, writes: MAX_SHOWN, flaw: StoreFlaw::None }
+    }
+}
+
+/// Upper bound on the bytes of an entry in a header, which escapes all but ASCII.
+fn entry_bytes(replica: &str, numbers: &[u64]) -> usize {
+    let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"\\".contains(byte);
+    let name = replica.len() + 5 * replica.bytes().filter(|byte| !is_plain(byte)).count();
+    name + 4
+        + numbers
+            .iter()
+            .map(|number| 2 + number.checked_ilog10().unwrap_or(0) as usize)
+            .sum::<usize>()
+}
+
+fn bytes_of(vector: &VersionVector) -> impl Iterator<Item = usize> {
+    vector.iter().map(|(replica, count)| entry_bytes(replica, &[count]))
+}
+
+/// Whether the sum is at most `most`. It ends early, so a long list costs no more than a short one.
+fn is_within(mut bytes: impl Iterator<Item = usize>, most: usize) -> bool {
+    bytes.try_fold(most, usize::checked_sub).is_some()
+}
+
+impl Bounds {
+    pub(super) fn is_short(&self, seen: &Seen) -> bool {
+        let runs = seen
+            .extra
+            .chunk_by(|one, next| one.replica == next.replica && one.count + 1 == next.count);
+        let singles = runs.map(|run| match run {
+            [first, .., last] => {
+                entry_bytes(&first.replica, &[first.count, last.count, last.count])
+            }
+            _ => run.iter().map(|it| entry_bytes(&it.replica, &[it.count, it.count])).sum(),
+        });
+        seen.extra.len() <= self.writes
+            && is_within(
+                bytes_of(&seen.clock).chain(bytes_of(&seen.floor)).chain(singles),
+                self.short,
+            )
+    }
+
+    pub(super) fn fits_floor(&self, floor: &VersionVector) -> bool {
+        is_within(bytes_of(floor), self.floor)
+    }
+
+    /// Whether metadata that a store has made fits a header.
+    pub(super) fn fits(&self, seen: &Seen) -> bool {
+        self.fits_floor(&seen.floor) || self.is_short(seen)
+    }
+
+    /// Number of the first of these writes that long metadata has room for. Each one is a single write, or
+    /// stands for all up to it if it is in `seen.clock`.
+    pub(super) fn room<'a>(
+        &self,
+        seen: &Seen,
+        newest_first: impl Iterator<Item = &'a Dot>,
+    ) -> usize {
+        let floor = bytes_of(&seen.floor).sum::<usize>().min(self.floor);
+        let most = MAX_METADATA.saturating_sub(floor + MAX_NEWEST + PACKED_BYTES) * 5 / 8;
+        let mut packer = Packer::default();
+        let fits = |dot: &&Dot| {
+            packer.push(dot, seen.clock.contains(dot));
+            packer.bytes.len() <= most
+        };
+        newest_first.take(self.writes).take_while(fits).count()
+    }
+}
+
+/// Writes a packed list. An even number `2n` is a single write `n` below the last one, of the same replica. An
+/// odd number has the index of a replica, or 0 if its fingerprint follows, and whether all earlier writes are
+/// meant too. The count follows that.
+#[derive(Default)]
+struct Packer {
+    bytes: Vec<u8>,
+    indexes: SortedMap<Replica, u64>,
+    last: Option<Dot>,
+}
+
+impl Packer {
+    fn number(&mut self, mut number: u64) {
+        while number >= 0x80 {
+            self.bytes.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.bytes.push(number as u8);
+    }
+
+    fn push(&mut self, dot: &Dot, is_run: bool) {
+        let last =
+            self.last.replace(dot.clone()).filter(|last| last.replica == dot.replica && !is_run);
+        if let Some(gap) = last.and_then(|last| last.count.checked_sub(dot.count + 1)) {
+            return self.number(gap << 1);
+        }
+        let index = self.indexes.get(&dot.replica).copied();
+        self.number(index.unwrap_or(0) << 2 | u64::from(is_run) << 1 | 1);
+        if index.is_none() {
+            self.bytes.extend(fingerprint(&dot.replica));
+            self.indexes.insert(dot.replica.clone(), self.indexes.len() as u64 + 1);
+        }
+        self.number(dot.count);
+    }
+}
+
+fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+    let (number, rest) = bytes.split_at(bytes.iter().take(9).position(|byte| *byte < 0x80)? + 1);
+    *bytes = rest;
+    Some(number.iter().rev().fold(0, |all, byte| all << 7 | u64::from(byte & 0x7f)))
+}
+
+/// A write of a packed list: the fingerprint of its replica, its count, and whether it stands for a run.
+type PackedWrite = (Fingerprint, u64, bool);
+
+fn unpack(mut bytes: &[u8]) -> Option<Vec<PackedWrite>> {
+    let (mut writes, mut replicas) = (Vec::<PackedWrite>::new(), Vec::new());
+    while !bytes.is_empty() && writes.len() < MAX_SHOWN {
+        let number = take_number(&mut bytes)?;
+        let write = if number & 1 == 0 {
+            let (replica, count, _) = writes.last()?;
+            (*replica, count.checked_sub((number >> 1) + 1)?, false)
+        } else {
+            let replica = match usize::try_from(number >> 2).ok()?.checked_sub(1) {
+                Some(index) => *replicas.get(index)?,
+                None => {
+                    let (replica, rest) = bytes.split_first_chunk()?;
+                    bytes = rest;
+                    replicas.push(*replica);
+                    *replica
+                }
+            };
+            (replica, take_number(&mut bytes)?, number & 2 != 0)
+        };
+        writes.push(Some(write).filter(|(_, count, _)| (1..=MAX_COUNT).contains(count))?);
+    }
+    bytes.is_empty().then_some(writes)
+}
+
+/// Five bits in a digit, the lowest first.
+fn to_text(bytes: &[u8]) -> String {
+    let digits = bytes.chunks(5).flat_map(|chunk| {
+        let bits = chunk.iter().rev().fold(0, |all, byte| all << 8 | u64::from(*byte));
+        (0..(8 * chunk.len()).div_ceil(5))
+            .map(move |place| DIGITS[(bits >> (5 * place) & 31) as usize])
+    });
+    FORMAT.chars().chain(digits.map(char::from)).collect()
+}
+
+fn from_text(text: &str) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    for chunk in text.as_bytes().chunks(8) {
+        let digit =
+            |all: u64, digit| Some(all << 5 | DIGITS.iter().position(|it| it == digit)? as u64);
+        let bits = chunk.iter().rev().try_fold(0, digit)?;
+        bytes.extend(bits.to_le_bytes().into_iter().take(5 * chunk.len() / 8));
+    }
+    Some(bytes)
+}
+
+/// The packed list of a client's metadata.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct Packed(Vec<PackedWrite>);
+
+impl Packed {
+    /// Whether the value of the key [`PACKED`] is such a list. Clients of similar stores send other values.
+    pub fn is_one(value: &serde_json::Value) -> bool {
+        value.as_str().is_some_and(|text| text.starts_with(FORMAT))
+    }
+
+    /// None if it is damaged.
+    pub fn read(value: &serde_json::Value) -> Option<Self> {
+        unpack(&from_text(value.as_str()?.strip_prefix(FORMAT)?)?).map(Self)
+    }
+
+    /// Adds the list to the rest of the metadata. A replica that is neither in the table nor in the context has no
+    /// current version, so its writes are left out.
+    pub(super) fn add_to(&self, seen: &mut Seen, table: &Table, context: &VersionVector) {
+        let mut names: SortedMap<_, Option<&Replica>> =
+            self.0.iter().map(|(it, ..)| (*it, table.live_writer(it))).collect();
+        if names.values().any(Option::is_none) {
+            for (name, _) in context.iter() {
+                names.entry(fingerprint(name)).and_modify(|found| *found = Some(name));
+            }
+        }
+        let named = std::mem::take(&mut seen.extra);
+        for (replica, count, is_run) in self.0.iter().rev() {
+            let Some(Some(replica)) = names.get(replica) else { continue };
+            let dot = Dot { replica: Replica::clone(replica), count: *count };
+            if *is_run {
+                seen.clock.add(&dot);
+            }
+            seen.extra.push(dot);
+        }
+        let listed: SortedSet<Dot> = seen.extra.iter().cloned().collect();
+        seen.extra.extend(named.into_iter().filter(|dot| !listed.contains(dot)));
+    }
+}
+
+impl Seen {
+    /// The JSON that an HTTP client gets for metadata that a store has made.
+    #[doc(hidden)]
+    pub fn to_metadata(&self) -> serde_json::Value {
+        let mut normal = self.clone();
+        normal.normalize();
+        if Bounds::default().is_short(&normal) {
+            return normal.to_json();
+        }
+        let (mut named, mut packer) =
+            (Seen { floor: self.floor.clone(), ..Seen::default() }, Packer::default());
+        let mut room = Some(MAX_NEWEST);
+        for dot in self.extra.iter().rev() {
+            let is_run = self.clock.contains(dot);
+            packer.push(dot, is_run);
+            room =
+                room.and_then(|room| room.checked_sub(entry_bytes(&dot.replica, &[dot.count; 2])));
+            match is_run {
+                _ if room.is_none() => {}
+                true => named.clock.add(dot),
+                false => named.extra.push(dot.clone()),
+            }
+        }
+        let mut json = named.to_json();
+        json[PACKED] = to_text(&packer.bytes).into();
+        json
+    }
+}

@@ -1,0 +1,201 @@
+//! What a client has seen after each request, within the bounds of `metadata`.
+//!
+//! The metadata has two jobs. Its floor names what a replica needs to serve the client, and is never lowered.
+//! The rest names the versions that the client's next write replaces. When that is too long, the writes that
+//! the client has used least recently are forgotten, so a later write leaves their versions as siblings.
+
+use std::cmp::Reverse;
+
+use super::metadata::Packed;
+use super::store::{Entry, StoreState};
+use super::write::Version;
+use crate::proto::base::planted::StoreFlaw;
+use crate::proto::base::replica_name::{Replica, is_seal_name};
+use crate::proto::base::sorted::{SortedMap, sort_by_key};
+use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Seen};
+
+/// Number of earlier writes that a client keeps if one answer shows more than its metadata can hold.
+const KEPT_BEFORE: usize = 100;
+/// The rank of a write that the present request has used. Earlier ones have their place in the metadata.
+const NOW: usize = usize::MAX - 1;
+
+impl StoreState {
+    /// The metadata of a client after it was shown all versions of a key. No replica may later show it a
+    /// version that was overwritten or deleted here. The current versions rule out the overwritten ones. To
+    /// rule out deleted ones, `seen.floor` requires all deletes from any replica that serves the client. That
+    /// makes per-key tombstones unnecessary.
+    pub fn seen_with(&self, key: &str, before: Option<&Seen>) -> Seen {
+        let (mut seen, shown) = self.with_versions(before, self.get(key).iter());
+        seen.floor.merge(&self.deletes);
+        self.bounded(seen, before, &shown)
+    }
+
+    /// The metadata of a client after it was shown all versions of several keys. The result has no bound,
+    /// so it serves only for the writes of the same request.
+    pub fn seen_with_keys<'a>(&self, keys: impl Iterator<Item = &'a str>, before: &Seen) -> Seen {
+        let (mut seen, _) = self.with_versions(Some(before), keys.flat_map(|key| self.get(key)));
+        seen.floor.merge(&self.deletes);
+        self.normal(seen)
+    }
+
+    /// The metadata of a client after it was shown this list. The list also shows which keys are
+    /// absent, and any write here may have caused that. So from now on, only replicas with all of
+    /// this replica's writes may serve the client.
+    pub fn seen_with_list(&self, entries: &[Entry], before: Option<&Seen>) -> Seen {
+        self.seen_with_listed(entries.iter().flat_map(|(_, versions)| versions), before)
+    }
+
+    /// The metadata of a client after it was shown a list with these versions.
+    pub(super) fn seen_with_listed<'a>(
+        &self,
+        versions: impl Iterator<Item = &'a Version>,
+        before: Option<&Seen>,
+    ) -> Seen {
+        let (mut seen, shown) = self.with_versions(before, versions);
+        seen.floor = self.cover().clone();
+        self.bounded(seen, before, &shown)
+    }
+
+    /// The metadata of a client after it was shown all values.
+    pub(super) fn seen_with_all(&self, before: Option<&Seen>) -> Seen {
+        let last = |(replica, count): (&Replica, u64)| Dot { replica: replica.clone(), count };
+        let shown: Vec<Dot> = self.context.iter().map(last).collect();
+        self.bounded(Seen::of(self.context.clone()), before, &shown)
+    }
+
+    /// The metadata of a client after its writes, which are applied. `told` is what the writes count as
+    /// having seen, and None for a client without metadata. `saw_absence` is set if it has found a key gone.
+    pub(super) fn seen_after(
+        &self,
+        (before, told): (Option<&Seen>, Option<Seen>),
+        writes: &[Dot],
+        replaced: impl Fn(&Dot) -> bool,
+        saw_absence: bool,
+    ) -> Seen {
+        let all = || Seen::of(self.context.clone());
+        let mut seen =
+            told.or_else(|| (!self.is_large() && !writes.is_empty()).then(all)).unwrap_or_default();
+        // The new writes depend on the versions that they have replaced.
+        seen.extra.retain(|single| !replaced(single));
+        seen.extra.extend_from_slice(writes);
+        if saw_absence {
+            seen.floor.merge(&self.deletes);
+        }
+        self.bounded(seen, before, writes)
+    }
+
+    /// Adds versions to a client's metadata, and also returns their dots. In a small store the client has then
+    /// seen what their writers had seen.
+    fn with_versions<'a>(
+        &self,
+        before: Option<&Seen>,
+        versions: impl Iterator<Item = &'a Version>,
+    ) -> (Seen, Vec<Dot>) {
+        let (mut seen, mut shown) = (before.cloned().unwrap_or_default(), Vec::new());
+        let mut distinct = MAX_SHOWN;
+        for version in versions {
+            shown.push(version.dot.clone());
+            if self.is_large() || version.past.clock.len() > self.bounds.entries {
+                seen.extra.push(version.dot.clone());
+            } else {
+                version.add_to_seen(&mut seen);
+            }
+            // Many versions may have the same single writes in their past.
+            if seen.extra.len() > 2 * distinct {
+                seen.normalize();
+                distinct = distinct.max(seen.extra.len());
+            }
+        }
+        (seen, shown)
+    }
+
+    /// Adds the packed list of a client's metadata to the rest, which this replica has to be as far as.
+    #[doc(hidden)]
+    pub fn unpack(&self, packed: &Packed, seen: &mut Seen) {
+        packed.add_to(seen, &self.table, &self.context);
+    }
+
+    /// Metadata with its single writes in order, and without entries that others cover.
+    pub(super) fn normal(&self, mut seen: Seen) -> Seen {
+        seen.normalize();
+        self.seals.compact_seen(&mut seen);
+        seen
+    }
+
+    /// Brings metadata within its bounds. `used` are the writes that the request has shown or made. If the
+    /// floor is still too long then, the caller replaces it (`join_for`).
+    fn bounded(&self, seen: Seen, before: Option<&Seen>, used: &[Dot]) -> Seen {
+        let mut seen = self.normal(seen);
+        let is_crowded = seen.extra.len() > MAX_EXTRA.min(self.bounds.writes);
+        if self.bounds.is_short(&seen) && !is_crowded {
+            return seen;
+        }
+        let mut floor = seen.bound();
+        if is_crowded || !self.bounds.fits_floor(&floor) {
+            floor = self.cover().clone();
+            self.keep_current(&mut seen);
+            seen.floor = floor.clone();
+            seen.normalize();
+            if self.bounds.is_short(&seen) {
+                return seen;
+            }
+        }
+        if self.bounds.flaw != StoreFlaw::LowersFloor {
+            seen.floor = floor;
+        }
+        self.forget_oldest(&mut seen, before, used);
+        seen
+    }
+
+    /// Reduces metadata to what it says about current versions. Only a replica that has all of this one's
+    /// writes may serve the client then, because others may still hold the rest.
+    fn keep_current(&self, seen: &mut Seen) {
+        let has_live = |after, before: &Dot| self.table.is_any_live_between(after, before);
+        let is_wrong = self.bounds.flaw == StoreFlaw::ClaimsUnseen;
+        seen.absorb(|clock, single| is_wrong || !has_live(clock.get(&single.replica), single));
+        seen.extra.retain(|single| self.table.is_live(single));
+        seen.clock.retain(|replica, count| {
+            is_seal_name(replica) || self.table.has_live_up_to(replica, count)
+        });
+    }
+
+    /// Puts the writes of long metadata in the order of their last use, and drops those that do not fit.
+    fn forget_oldest(&self, seen: &mut Seen, before: Option<&Seen>, used: &[Dot]) {
+        let run = |(replica, count): (&Replica, u64)| Dot { replica: replica.clone(), count };
+        let earlier = before
+            .iter()
+            .flat_map(|before| before.clock.iter().map(run).chain(before.extra.iter().cloned()));
+        // A write that the client has only seen through another one has the rank 0.
+        let mut ranks: SortedMap<Dot, usize> = SortedMap::new();
+        for (dot, rank) in earlier.zip(1..).chain(used.iter().map(|dot| (dot.clone(), NOW))) {
+            let count = seen.clock.get(&dot.replica).max(dot.count);
+            ranks.insert(Dot { count, ..dot }, rank);
+        }
+        // A seal stands for many writes.
+        let rank = |dot: &Dot| {
+            if is_seal_name(&dot.replica) {
+                usize::MAX
+            } else {
+                ranks.get(dot).copied().unwrap_or(0)
+            }
+        };
+        let all = seen.clock.iter().map(run).chain(std::mem::take(&mut seen.extra));
+        let mut all: Vec<(usize, Dot)> = all.map(|dot| (rank(&dot), dot)).collect();
+        sort_by_key(&mut all, |it| Reverse(it.clone()));
+        if self.bounds.flaw == StoreFlaw::ForgetsNewest {
+            all.reverse();
+        }
+        let room = |all: &[(usize, Dot)]| self.bounds.room(seen, all.iter().map(|(_, dot)| dot));
+        let [seals, newest] = [usize::MAX, NOW]
+            .map(|least| all.iter().take_while(|(rank, _)| *rank >= least).count());
+        if room(&all) < newest {
+            let earlier =
+                all[newest..].iter().take(KEPT_BEFORE).take_while(|(rank, _)| *rank > 0).count();
+            all[seals..newest + earlier].rotate_right(earlier);
+        }
+        all.truncate(room(&all));
+        seen.extra = all.into_iter().rev().map(|(_, dot)| dot).collect();
+        let runs = seen.extra.iter().filter(|dot| seen.clock.contains(dot));
+        seen.clock = runs.map(|dot| (dot.replica.clone(), dot.count)).collect();
+    }
+}
