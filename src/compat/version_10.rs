@@ -65,10 +65,7 @@ pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
             Detection::SuspectNotice { peer, incarnation }.into()
         }
         Envelope::Call(call) => write_call(call.clone()).into(),
-        Envelope::Inquiry(_)
-        | Envelope::EarlierRun { .. }
-        | Envelope::Custody(_)
-        | Envelope::DiskStalled(_) => return None,
+        _ => return None,
     }))
 }
 

@@ -1,12 +1,13 @@
 //! Converts messages to bytes and back. No module outside of this one depends on the format.
 //!
-//! `frame` has the length prefix and the limits, `opening` the frames of a handshake, and `version`
-//! the protocol versions. The golden vectors in `tests/fixtures` pin the format.
+//! `frame` has the length prefix and the limits, `opening` the frames of a handshake, `numbering` the short
+//! form of the store's messages, and `version` the protocol versions. The golden vectors in `tests/fixtures` pin the format.
 //!
 //! Each link has a [`ProtocolVersion`]. For versions before 11, `compat::version_10` converts each
 //! message.
 
 mod frame;
+mod numbering;
 mod opening;
 mod version;
 
@@ -19,6 +20,8 @@ pub use self::frame::{
     DecodeError, EncodeError, HEADER, MAX_FRAME, MAX_OPENING, frames, next_frame, opening_frames,
 };
 use self::frame::{frame, header, put, take, whole};
+#[doc(hidden)]
+pub use self::numbering::{Naming, Numbering};
 pub use self::opening::{
     MAGIC, NO_VERSION, Opening, SEALED_MAGIC, decode_inner_greeting, decode_opening,
     decode_response, encode_greeting, encode_inner_greeting, encode_response, encode_sealed_hello,
@@ -144,7 +147,13 @@ impl Encoder {
 }
 
 fn is_since_12(envelope: &Envelope) -> bool {
-    matches!(envelope, Envelope::Custody(_) | Envelope::DiskStalled(_))
+    matches!(
+        envelope,
+        Envelope::Custody(_)
+            | Envelope::DiskStalled(_)
+            | Envelope::Progress(_)
+            | Envelope::Numbered(_)
+    )
 }
 
 /// Serialises a message for this protocol version.

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::connection_limits::ConnectionSlots;
 use super::inbox::{Hosted, Inbound};
 use super::queue::{Priority, SendQueue};
-use crate::net::codec::{self, Frame, ProtocolVersion};
+use crate::net::codec::{self, Frame, Naming, Numbering, ProtocolVersion};
 use crate::net::handshake::Opened;
 use crate::net::secure::Opener;
 use crate::proto::base::address::Addr;
@@ -94,6 +94,8 @@ pub(super) struct Connection<M: Hosted> {
     pub peer: Addr,
     /// The protocol version of the connection.
     pub version: ProtocolVersion,
+    /// The numbers of replicas in each direction. Only links use them.
+    pub numbers: Option<Box<(Numbering, Naming)>>,
 }
 
 impl<M: Hosted> Connection<M> {
@@ -129,6 +131,7 @@ impl<M: Hosted> Connection<M> {
             dirty: false,
             peer,
             version,
+            numbers: None,
         }
     }
 

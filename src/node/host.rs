@@ -24,7 +24,9 @@ use super::listener::{self, Port};
 use super::log::{HostLog, NodeLog};
 use super::queue::Priority;
 use crate::clock::Clock;
-use crate::net::codec::{EncodeError, Encoder, ProtocolVersion, VersionRange};
+use crate::net::codec::{
+    DecodeError, EncodeError, Encoder, Numbering, ProtocolVersion, VERSION_12, VersionRange,
+};
 use crate::net::handshake::{self, Opened};
 use crate::net::secure::Security;
 use crate::proto::base::address::Addr;
@@ -384,7 +386,13 @@ impl<M: Hosted> Host<M> {
         // The machine may have closed the connection after these messages arrived.
         if self.conns.is_open(conn) {
             for message in messages {
-                let input = Input::Received { conn, message };
+                let input = match self.conns.restore(conn, message) {
+                    Ok(message) => Input::Received { conn, message },
+                    Err(error) => {
+                        self.perform(now);
+                        return self.on_connection_lost(now, conn, Some(&error.to_string()));
+                    }
+                };
                 self.machine.handle(now, input, &mut self.effects);
             }
             self.perform(now);
@@ -655,14 +663,43 @@ impl<M: Hosted> Conns<M> {
         }
     }
 
-    /// Queues one message for several connections. It is encoded once for each protocol version in
-    /// use, so nearly always just once.
+    /// The message that a numbered one stands for.
+    fn restore(&mut self, conn: Conn, message: Envelope) -> Result<Envelope, DecodeError> {
+        let Envelope::Numbered(_) = message else { return Ok(message) };
+        match self.open.get_mut(&conn) {
+            Some(connection) => connection.numbers.get_or_insert_default().1.restore(message),
+            None => Ok(message),
+        }
+    }
+
+    /// Queues one message for several connections, in its numbered form where there is one.
     ///
     /// # Errors
     ///
     /// If the message cannot be encoded in one of these versions. Then no connection of that
     /// version gets it.
     pub fn send(
+        &mut self,
+        log: &mut HostLog,
+        conns: &[Conn],
+        message: &Envelope,
+    ) -> Result<(), EncodeError> {
+        if !Numbering::applies_to(message) {
+            return self.send_as_it_is(log, conns, message);
+        }
+        conns.iter().try_for_each(|conn| {
+            let link = self.open.get_mut(conn).filter(|it| it.version >= VERSION_12);
+            let short = link.and_then(|it| it.numbers.get_or_insert_default().0.shorten(message));
+            self.send_as_it_is(log, &[*conn], short.as_ref().unwrap_or(message)).inspect_err(|_| {
+                self.open.get_mut(conn).into_iter().flat_map(|it| &mut it.numbers).for_each(|it| {
+                    it.0 = Numbering::default();
+                });
+            })
+        })
+    }
+
+    /// Encodes a message once for each protocol version in use, so nearly always just once.
+    fn send_as_it_is(
         &mut self,
         log: &mut HostLog,
         conns: &[Conn],

@@ -72,7 +72,7 @@ impl Rates {
 }
 
 /// The bytes of a message's frame, without TTLs. No payload is copied to count them.
-fn frame_size(message: &Envelope) -> usize {
+pub(super) fn frame_size(message: &Envelope) -> usize {
     let mut size = SizeWriter::default();
     let encoded =
         bincode::serde::encode_into_writer(message, &mut size, bincode::config::standard());
@@ -269,14 +269,14 @@ impl World {
     }
 
     /// Adds a message to the send queue of a connection.
-    pub(super) fn enqueue(&mut self, side: Side, message: Envelope) {
+    pub(super) fn enqueue(&mut self, side: Side, message: Envelope, size: usize) {
         let ((from, to), now) = (self.nodes_of(side), self.now);
         let Some(bandwidth) = &mut self.bandwidth else { return };
         bandwidth.include(self.nodes.len());
         let new = || Flow { from, to, updated: now, reported: now, ..Flow::default() };
         let flow = bandwidth.flows.entry(side).or_insert_with(new);
         bandwidth.sent[from] += flow.advance(now);
-        let size = frame_size(&message) as f64;
+        let size = size as f64;
         flow.is_overfull |= flow.queued + size > MAX_QUEUE;
         if !flow.is_overfull {
             let lane = if message.goes_ahead() { &mut flow.urgent } else { &mut flow.data };

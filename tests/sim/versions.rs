@@ -36,7 +36,7 @@ impl World {
         self.checks.is_some() && (self.old_nodes >> (node % 64)) & 1 == 1
     }
 
-    fn has_old_end(&self, side: Side) -> bool {
+    pub(super) fn has_old_end(&self, side: Side) -> bool {
         let (from, to) = self.nodes_of(side);
         self.is_old(from) || self.is_old(to)
     }

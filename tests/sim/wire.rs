@@ -7,13 +7,14 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use rumormill::net::codec;
+use rumormill::net::codec::{self, Naming, Numbering};
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::interface::{Input, OpenFailure};
 use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::message::{Answer, Envelope, Greeting, Purpose, Refusal, Refused, Response};
 
+use super::bandwidth::frame_size;
 use super::check::Side;
 use super::distance::{Regions, one_way};
 use super::node::{Kind, NodeId, State};
@@ -139,6 +140,8 @@ pub struct Link {
     disorderly: bool,
     /// The messages for each end that wait for the end of a partition, oldest first.
     held: [Vec<Envelope>; 2],
+    /// The numbers of replicas in the direction from each end, if sizes matter.
+    numbers: [Option<Box<(Numbering, Naming)>>; 2],
 }
 
 impl World {
@@ -166,7 +169,15 @@ impl World {
         let never = Time::default();
         let (floor, last) = ([never; 2], [never; 2]);
         let (ends, held) = ([caller, callee], Default::default());
-        self.links.push(Link { ends, to, floor, last, disorderly: false, held });
+        self.links.push(Link {
+            ends,
+            to,
+            floor,
+            last,
+            disorderly: false,
+            held,
+            numbers: [None, None],
+        });
         // A probe for a near member has a shorter limit, which far members have to miss.
         let is_for_near = matches!(&self.nodes[id].kind, Kind::Peer(config) if within < config.detection.probe_timeout);
         self.schedule(self.now + within, Action::GiveUp { link, is_for_near });
@@ -297,8 +308,9 @@ impl World {
             return;
         }
         let Some(message) = self.message_on_wire((link, from), message) else { return };
+        let short = self.numbered((link, from), &message);
         if let Some(watch) = &mut self.watch {
-            watch.weigh(&message);
+            watch.weigh(short.as_ref().unwrap_or(&message));
         }
         let lost = !self.conditions.is_orderly && (self.is_cut(link) || self.is_lost());
         if let Some(checks) = &mut self.checks {
@@ -313,14 +325,30 @@ impl World {
         if !self.conditions.is_orderly && self.chance(self.conditions.twice) {
             self.tally.one("doubled frames");
             self.links[link].disorderly = true;
-            self.post(link, end, message.clone());
+            self.post(link, end, message.clone(), short.as_ref());
         }
-        self.post(link, end, message);
+        self.post(link, end, message, short.as_ref());
     }
 
-    fn post(&mut self, link: usize, end: usize, message: Envelope) {
+    /// The form in which a host sends a message of the store, if sizes matter in this run.
+    fn numbered(&mut self, side: Side, message: &Envelope) -> Option<Envelope> {
+        let is_weighed = self.watch.as_ref().is_some_and(|watch| watch.sent.is_some());
+        if !(is_weighed || self.bandwidth.is_some())
+            || !Numbering::applies_to(message)
+            || self.has_old_end(side)
+        {
+            return None;
+        }
+        let (sender, receiver) = &mut **self.links[side.0].numbers[side.1].get_or_insert_default();
+        let short = sender.shorten(message)?;
+        assert!(receiver.restore(short.clone()).is_ok_and(|restored| restored == *message));
+        Some(short)
+    }
+
+    fn post(&mut self, link: usize, end: usize, message: Envelope, short: Option<&Envelope>) {
         if self.bandwidth.is_some() {
-            self.enqueue((link, 1 - end), message);
+            let size = frame_size(short.unwrap_or(&message));
+            self.enqueue((link, 1 - end), message, size);
         } else {
             self.propagate(link, end, message);
         }

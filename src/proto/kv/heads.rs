@@ -44,6 +44,28 @@ impl StoreState {
             self.heads.remove_up_to(replica, count);
         }
         self.heads.add(&write.dot);
+        self.shorten_covers();
+    }
+
+    /// Notes the heads of a neighbour's context. After a start or a snapshot, this replica does not know its own.
+    pub(super) fn learn_heads(&mut self, context: VersionVector, heads: VersionVector) {
+        self.learnt = Some((context, heads));
+        self.shorten_covers();
+    }
+
+    /// Uses a neighbour's heads once this replica has them, and lets few heads stand for many deletes.
+    pub(super) fn shorten_covers(&mut self) {
+        if self.learnt.as_ref().is_some_and(|(_, heads)| self.covers(heads))
+            && let Some((context, mut heads)) = self.learnt.take()
+        {
+            let covered = self.seals.view(&context);
+            let beyond =
+                self.heads.iter().filter(|(replica, count)| covered.count(replica) < *count);
+            beyond.for_each(|(replica, count)| heads.raise(replica, count));
+            if heads.len() < self.heads.len() {
+                self.heads = heads;
+            }
+        }
         let Bounds { entries, flaw, .. } = self.bounds;
         if self.deletes.len() > entries && self.heads.len() <= entries {
             let is_right = flaw != StoreFlaw::ForgetsDeletes;

@@ -1,16 +1,19 @@
 //! The messages between replicas of the store, and those of a peer that inspects another one.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use super::numbered::Numbered;
+use super::numbered::ValueTtl;
 use super::value::Value;
 use super::write::{Version, Write};
 use crate::proto::base::frames::frames;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::gossip::Runs;
+use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::Exchange;
 
 /// Approximate bytes of writes or versions in one frame. It is far below the longest frame, so that
@@ -67,6 +70,7 @@ pub enum StoreSync {
 pub(crate) enum ReplicaMessage {
     Sync(StoreSync),
     Exchange(Exchange),
+    Progress(Progress),
 }
 
 impl From<StoreSync> for ReplicaMessage {
@@ -146,10 +150,6 @@ impl StoreSync {
         })
     }
 }
-
-/// `(index, time to live)` of an expiring value. The index counts the writes or versions in one
-/// `StoreSync` message, from 0.
-pub(crate) type ValueTtl = (u32, Duration);
 
 /// Mutable access to a freshly decoded write's value. None if it has no value or the `Arc` is
 /// shared.

@@ -31,6 +31,8 @@ pub mod message;
 #[doc(hidden)]
 pub mod metadata;
 mod neighbour_limits;
+#[doc(hidden)]
+pub mod numbered;
 pub mod replica;
 pub mod request;
 pub mod seal;

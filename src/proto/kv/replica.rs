@@ -50,9 +50,10 @@ mod backlog;
 mod clients;
 mod expiry;
 mod feeds;
+mod progress;
 mod steps;
 
-/// Delay between a write and announcing the context to all neighbours. The announcement lets a
+/// Delay between a write and its announcement to all neighbours. The announcement lets a
 /// neighbour request a write whose push was lost in a tree change.
 pub(super) const ANNOUNCE_DELAY: Duration = Duration::from_millis(100);
 /// Pause between two steps of a long job. Any pause ends the turn, so other inputs come first.
@@ -76,6 +77,10 @@ pub(super) enum ReplicaTimer {
     FetchTimeout,
     /// Send the context to all neighbours.
     Announce,
+    /// Announce the writes that were applied.
+    Progress,
+    /// Check whether the writes that a neighbour has announced have arrived.
+    Missing(Conn),
     /// Send a neighbour the writes that its last context lacks.
     Repair(Conn),
     /// Check for ended incarnations of replicas.
@@ -114,6 +119,7 @@ pub struct Replication {
     jobs: steps::Jobs,
     backlog: backlog::Backlog,
     feeds: feeds::Feeds,
+    announcements: progress::Announcements,
     basis: Basis,
     /// Time of the last request or message.
     now: Time,
@@ -167,6 +173,7 @@ impl Replication {
             jobs: steps::Jobs::default(),
             backlog: backlog::Backlog::default(),
             feeds: feeds::Feeds::default(),
+            announcements: progress::Announcements::default(),
             now: Time::default(),
             limits: Limits::default(),
             is_on_hold: false,
@@ -349,7 +356,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         applied: &[Arc<Write>],
     ) -> SortedSet<Arc<str>> {
-        self.timers.set_if_unset(ReplicaTimer::Announce, turn.now + ANNOUNCE_DELAY);
+        self.announce_soon(turn.now, applied);
         let keys = applied.iter().filter(|write| write.has_key()).map(|write| write.key.clone());
         let keys: SortedSet<Arc<str>> = keys.collect();
         let writes = applied.iter().cloned().map(StoreChange::Write);
@@ -475,6 +482,7 @@ impl Replication {
         }
         self.neighbours.link_down(conn);
         self.backlog.link_down(conn);
+        self.announcements.link_down(conn);
         self.timers.cancel(&ReplicaTimer::Repair(conn));
         if self.transfers.link_down(conn) {
             self.end_fetch(self.now);
@@ -514,6 +522,11 @@ impl Replication {
         let message = match message {
             ReplicaMessage::Sync(message) => message,
             ReplicaMessage::Exchange(step) => return self.on_exchange(turn, conn, &step),
+            ReplicaMessage::Progress(message) if !message.is_sane() => return Err(Breach),
+            ReplicaMessage::Progress(message) => {
+                self.on_progress(turn, conn, message);
+                return Ok(());
+            }
         };
         match message {
             StoreSync::Write(write) => self.on_writes(turn, conn, vec![write], paths),
@@ -833,6 +846,8 @@ impl Replication {
                 // Each turn ends with the offers that are due.
                 ReplicaTimer::Offer => {}
                 ReplicaTimer::SourceSilent => self.check_source(turn),
+                ReplicaTimer::Progress => self.announce_progress(turn, paths),
+                ReplicaTimer::Missing(conn) => self.request_missing(turn, conn),
                 ReplicaTimer::Announce => {
                     for conn in paths.all.clone() {
                         self.send_context(turn, conn, false);

@@ -103,6 +103,8 @@ pub struct StoreState {
     /// The writes on which no other one is known to depend (`heads`). After a start or a snapshot, these are
     /// the last ones of all replicas.
     pub(super) heads: VersionVector,
+    /// The context of a neighbour and its heads, until this replica has those.
+    pub(super) learnt: Option<(VersionVector, VersionVector)>,
     pub(super) bounds: Bounds,
 }
 
@@ -138,6 +140,7 @@ impl StoreState {
             log: WriteLog { writes: VecDeque::new(), size: 0, starts_after: context.clone() },
             deletes: context.clone(),
             heads: context.clone(),
+            learnt: None,
             bounds: Bounds::default(),
             context,
             seals: kept,
@@ -166,6 +169,7 @@ impl StoreState {
             log: WriteLog { writes: VecDeque::new(), size: 0, starts_after: self.context.clone() },
             deletes: self.deletes.clone(),
             heads: self.heads.clone(),
+            learnt: None,
             bounds: self.bounds,
         }
     }
@@ -175,6 +179,8 @@ impl StoreState {
         fork.me = self.me.clone();
         fork.lamport = fork.lamport.max(self.lamport);
         fork.buffer = std::mem::take(&mut self.buffer);
+        fork.learnt = self.learnt.take();
+        fork.shorten_covers();
         std::mem::replace(self, fork)
     }
 

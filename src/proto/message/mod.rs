@@ -17,6 +17,8 @@ pub mod inquiry;
 #[doc(hidden)]
 pub mod lineage;
 pub mod peer;
+#[doc(hidden)]
+pub mod progress;
 pub mod seed;
 #[doc(hidden)]
 pub mod signal;
@@ -41,9 +43,11 @@ pub use self::hello::{
 use self::inquiry::Inquiry;
 use self::lineage::Founding;
 pub use self::peer::{Calls, Detection, Members, Parting};
+use self::progress::Progress;
 pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
 use self::signal::{Exchange, Signal};
 pub use self::tags::Tags;
+use super::kv::message::Numbered;
 pub use super::kv::message::{Inspection, StoreSync};
 pub use crate::compat::proto::message::*;
 use crate::proto::base::address;
@@ -81,6 +85,10 @@ pub enum Envelope {
     Custody(Custody),
     /// Whether the disk of the sending seed has stopped answering. Since protocol version 12.
     DiskStalled(bool),
+    /// Shows which writes the sender has. Since protocol version 12.
+    Progress(Progress),
+    /// A message of the store in its short form. Since protocol version 12.
+    Numbered(Numbered),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -146,7 +154,7 @@ into_envelope! {
     base: Parting Broadcast AntiEntropy Detection ToSeed ToPeer Council StoreSync Members Inspection
         Reconfiguration Claims Calls Tags;
     Base(Message) Flow(Signal) Exchange(Exchange) ToClaimant(ToClaimant) Call(Call)
-        Inquiry(Inquiry) Custody(Custody)
+        Inquiry(Inquiry) Custody(Custody) Progress(Progress)
 }
 
 impl Envelope {
@@ -187,7 +195,8 @@ impl Envelope {
             | Self::EarlierRun { .. }
             | Self::DiskStalled(_) => true,
             Self::Custody(message) => message.goes_ahead(),
-            Self::Call(_) => false,
+            Self::Numbered(message) => message.goes_ahead(),
+            Self::Call(_) | Self::Progress(_) => false,
         }
     }
 }

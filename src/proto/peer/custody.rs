@@ -68,6 +68,7 @@ impl PeerMachine {
         match message {
             Custody::State(state) => {
                 self.states.set_stopping(conn, state.is_stopping);
+                self.replica.report_progress_to(&mut self.cx.turn(), conn);
                 self.hand_over.iter_mut().for_each(|it| it.state_reported(conn));
                 if state.is_stopping {
                     self.member_stops(link.addr);
@@ -99,10 +100,17 @@ impl PeerMachine {
         Ok(())
     }
 
-    /// Handles the context that a neighbour has on its disk.
-    pub(super) fn context_announced(&mut self, link: Remote, context: &VersionVector) {
-        self.data_check.announced(&mut self.cx, &self.replica, link.addr, context);
-        self.writes_reported(link, context);
+    /// Handles the context that a neighbour has on its disk, or a part of it.
+    pub(super) fn writes_announced(
+        &mut self,
+        link: Remote,
+        writes: &VersionVector,
+        is_whole: bool,
+    ) {
+        if is_whole || self.data_check.has_passed() {
+            self.data_check.announced(&mut self.cx, &self.replica, link.addr, writes);
+        }
+        self.writes_reported(link, writes);
     }
 
     fn writes_reported(&mut self, link: Remote, writes: &VersionVector) {

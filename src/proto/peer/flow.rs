@@ -7,6 +7,7 @@ use crate::proto::base::time::Time;
 use crate::proto::gossip::Paths;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
+use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::{Exchange, Signal};
 use crate::proto::message::{AntiEntropy, Breach, Broadcast, Gossip, StoreSync};
 
@@ -107,16 +108,18 @@ impl PeerMachine {
         message: ReplicaMessage,
     ) -> Result<(), Breach> {
         let conn = link.conn;
-        if let ReplicaMessage::Exchange(Exchange::Decline(_)) = message {
-            self.gossip.uplink.end_offer(conn);
-        }
-        if let ReplicaMessage::Exchange(Exchange::Offer(_)) = message {
-            self.replica.set_patience(conn, self.gossip.patience(conn));
-        }
-        if let ReplicaMessage::Sync(StoreSync::Context { context, .. }) = &message
-            && context.is_sane()
-        {
-            self.context_announced(link, context);
+        match &message {
+            ReplicaMessage::Exchange(Exchange::Decline(_)) => self.gossip.uplink.end_offer(conn),
+            ReplicaMessage::Exchange(Exchange::Offer(_)) => {
+                self.replica.set_patience(conn, self.gossip.patience(conn));
+            }
+            ReplicaMessage::Sync(StoreSync::Context { context, .. }) if context.is_sane() => {
+                self.writes_announced(link, context, true);
+            }
+            ReplicaMessage::Progress(Progress::Raised(raised)) if raised.is_sane() => {
+                self.writes_announced(link, raised, false);
+            }
+            _ => {}
         }
         let paths = self.paths();
         let result = self.replica.on_message(&mut self.cx.turn(), conn, message, &paths);

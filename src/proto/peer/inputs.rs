@@ -10,6 +10,7 @@ use super::{PeerMachine, inspect, sync_rounds};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::limits::Limit;
+use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::commands::ToPeerMachine;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{Input, OpenFailure};
@@ -349,9 +350,14 @@ impl PeerMachine {
             Base(Message::Broadcast(message)) => return self.broadcast_received(link, message),
             Envelope::Flow(signal) => return self.signal_received(conn, signal),
             Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
-            Base(Message::Tags(message)) => return self.tags.received(cx, conn, message),
+            Base(Message::Tags(message)) => {
+                return self.tags.received(cx, conn, message);
+            }
             Base(Message::StoreSync(message)) => return self.store_received(link, message.into()),
             Envelope::Exchange(step) => return self.store_received(link, step.into()),
+            Envelope::Progress(message) => {
+                return self.store_received(link, ReplicaMessage::Progress(message));
+            }
             Envelope::Custody(message) => return self.custody_received(link, message),
             Base(Message::Members(message)) => {
                 return self.seedless.received(cx, &self.detector, link, message, Vec::new());
@@ -416,6 +422,7 @@ impl PeerMachine {
             | Envelope::Inquiry(_)
             | Envelope::EarlierRun { .. }
             | Envelope::DiskStalled(_)
+            | Envelope::Numbered(_)
             | Envelope::Call(_) => return Err(Breach),
         }
         Ok(())

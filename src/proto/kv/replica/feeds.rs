@@ -140,6 +140,11 @@ impl Feeds {
         is_known
     }
 
+    /// Whether pushed writes have arrived a moment ago.
+    pub fn is_pushed(&self, now: Time) -> bool {
+        now.since(self.last_push) < ANNOUNCE_DELAY
+    }
+
     /// Returns true if writes were being fetched over the link.
     pub fn link_down(&mut self, conn: Conn) -> bool {
         self.links.remove(&conn);
@@ -322,6 +327,7 @@ impl Replication {
     }
 
     fn accepts(&mut self, now: Time, conn: Conn, theirs: &VersionVector) -> bool {
+        let is_pushed = self.feeds.is_pushed(now);
         let feed = self.feeds.links.entry(conn).or_default();
         let expected = feed.expected.take();
         feed.awaited.take_if(|awaited| self.store.covers(&awaited.context));
@@ -333,7 +339,7 @@ impl Replication {
             return false;
         }
         // While pushes bring what the last offer had, they will bring these writes too.
-        let is_pushed = now.since(self.feeds.last_push) < ANNOUNCE_DELAY
+        let is_pushed = is_pushed
             && self.blocked.is_empty()
             && expected.is_none_or(|expected| self.store.covers(&expected));
         if is_pushed {
