@@ -153,6 +153,7 @@ fn is_since_12(envelope: &Envelope) -> bool {
             | Envelope::DiskStalled(_)
             | Envelope::Progress(_)
             | Envelope::Numbered(_)
+            | Envelope::TagSync(_)
     )
 }
 

@@ -55,6 +55,6 @@ pub enum Origin {
     Founded { founding: Founding, known: Vec<Addr> },
 }
 
-fn fingerprint(address: Addr, time: u64) -> u64 {
+pub(crate) fn fingerprint(address: Addr, time: u64) -> u64 {
     Record::plain(time, Status::Alive, 0, []).summand(&address)
 }

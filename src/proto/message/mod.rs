@@ -46,6 +46,7 @@ pub use self::peer::{Calls, Detection, Members, Parting};
 use self::progress::Progress;
 pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
 use self::signal::{Exchange, Signal};
+use self::tags::TagSync;
 pub use self::tags::Tags;
 use super::kv::message::Numbered;
 pub use super::kv::message::{Inspection, StoreSync};
@@ -89,6 +90,8 @@ pub enum Envelope {
     Progress(Progress),
     /// A message of the store in its short form. Since protocol version 12.
     Numbered(Numbered),
+    /// Announces and compares tags. Since protocol version 12.
+    TagSync(TagSync),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -154,7 +157,7 @@ into_envelope! {
     base: Parting Broadcast AntiEntropy Detection ToSeed ToPeer Council StoreSync Members Inspection
         Reconfiguration Claims Calls Tags;
     Base(Message) Flow(Signal) Exchange(Exchange) ToClaimant(ToClaimant) Call(Call)
-        Inquiry(Inquiry) Custody(Custody) Progress(Progress)
+        Inquiry(Inquiry) Custody(Custody) Progress(Progress) TagSync(TagSync)
 }
 
 impl Envelope {
@@ -196,7 +199,7 @@ impl Envelope {
             | Self::DiskStalled(_) => true,
             Self::Custody(message) => message.goes_ahead(),
             Self::Numbered(message) => message.goes_ahead(),
-            Self::Call(_) | Self::Progress(_) => false,
+            Self::Call(_) | Self::Progress(_) | Self::TagSync(_) => false,
         }
     }
 }

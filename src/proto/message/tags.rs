@@ -23,3 +23,19 @@ pub enum Tags {
     /// Tags that the receiver may lack.
     Changed(Vec<TaggedMember>),
 }
+
+/// Messages that find the few tags which a neighbour lacks. Since protocol version 12.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum TagSync {
+    /// The sender has these members' tags with these numbers, and has not pushed them.
+    Have(Vec<(Addr, u64)>),
+    /// Requests the tags of these members.
+    Want(Vec<Addr>),
+    /// Answers a different `Tags::Sum` with a sum for each part of the sender's table.
+    Parts(Vec<u32>),
+    /// Requests the marked parts.
+    WantParts(Vec<bool>),
+    /// All that a comparison has found was sent.
+    End,
+}

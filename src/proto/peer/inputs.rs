@@ -351,8 +351,10 @@ impl PeerMachine {
             Envelope::Flow(signal) => return self.signal_received(conn, signal),
             Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
             Base(Message::Tags(message)) => {
-                return self.tags.received(cx, conn, message);
+                let paths = self.gossip.paths(cx.now());
+                return self.tags.received(cx, conn, message, &paths, &self.states);
             }
+            Envelope::TagSync(message) => return self.tags.sync_received(cx, conn, message),
             Base(Message::StoreSync(message)) => return self.store_received(link, message.into()),
             Envelope::Exchange(step) => return self.store_received(link, step.into()),
             Envelope::Progress(message) => {

@@ -516,7 +516,7 @@ impl PeerMachine {
             Part::DataCheck => self.data_check.wake(),
             Part::Copies => self.copies.wake(cx, self.replica.store()),
             Part::HandOver => _ = self.with_hand_over(HandOver::wake),
-            Part::Tags => self.tags.wake(),
+            Part::Tags => self.tags.wake(&mut self.cx),
         }
     }
 
@@ -564,7 +564,7 @@ impl PeerMachine {
     /// Ends a turn for the parts whose work any input may have made due: tags, gossip and the store.
     fn tick(&mut self) {
         if !self.knows_members() && self.has_member_list() {
-            self.tags.check_fetch(&mut self.cx);
+            self.tags.check_fetch(&mut self.cx, &self.states);
         }
         let (mut turn, rng) = self.cx.turn_with_rng();
         self.gossip.tick(&mut turn, rng);

@@ -27,6 +27,11 @@ impl PeerStates {
         self.is_stopping.contains_key(&conn)
     }
 
+    /// These links, split into those of version 12 and those of earlier releases.
+    pub fn split(&self, conns: Vec<Conn>) -> (Vec<Conn>, Vec<Conn>) {
+        conns.into_iter().partition(|conn| self.is_known(*conn))
+    }
+
     pub fn is_stopping(&self, conn: Conn) -> bool {
         self.is_stopping.get(&conn) == Some(&true)
     }

@@ -2,12 +2,13 @@
 //!
 //! A neighbour with any tags sends their sum as soon as a link is up, before it answers the first
 //! ping. So a pong without a sum shows that there are none. Otherwise the neighbour sends its table
-//! and an empty message that ends it. This peer waits for all its first links, because one
+//! and marks its end. This peer waits for all its first links, because one
 //! neighbour may have just started, too.
 
 use std::time::Duration;
 
 use super::context::Context;
+use super::peer_states::PeerStates;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -16,6 +17,8 @@ use crate::proto::machine::Conn;
 /// Time after which a responsive neighbour has sent its tags, even without an end mark. Earlier
 /// releases send none. Once one neighbour has answered, it also bounds the wait for the others.
 const TAGS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of those timeouts after which a neighbour that marks the end is asked again.
+const PATIENCE: u32 = 5;
 
 /// A link over which tags may still arrive.
 #[derive(Debug)]
@@ -101,7 +104,7 @@ impl TagFetch {
 
     /// Checks whether the tags have arrived. Call it once the members are known. Returns the links
     /// over which the next part of a long table has to be requested.
-    pub fn check(&mut self, cx: &Context, own_sum: u64) -> Vec<Conn> {
+    pub fn check(&mut self, cx: &Context, own_sum: u64, states: &PeerStates) -> Vec<Conn> {
         let (now, me, timeout) = (cx.now(), cx.me(), TAGS_TIMEOUT + cx.limits.least_allowance());
         self.awaited.retain(|conn, _| cx.connections.is_link(*conn));
         let mut unfinished = Vec::new();
@@ -109,10 +112,12 @@ impl TagFetch {
             let Some(link) = self.awaited.get_mut(&neighbour.conn) else { continue };
             let is_over = now >= link.since + timeout;
             let has_answered = link.sum.is_some() || neighbour.heard > link.since;
-            if is_over && std::mem::take(&mut link.may_have_more) {
+            let marks_end = link.sum.is_some() && states.is_known(neighbour.conn);
+            let is_lost = marks_end && now >= link.since + timeout * PATIENCE;
+            if is_over && std::mem::take(&mut link.may_have_more) || is_lost {
                 link.since = now;
                 unfinished.push(neighbour.conn);
-            } else if link.sum == Some(own_sum) || is_over && has_answered {
+            } else if link.sum == Some(own_sum) || is_over && has_answered && !marks_end {
                 self.table_received(now, neighbour.conn);
             }
         }
@@ -125,7 +130,11 @@ impl TagFetch {
             self.complete();
             return Vec::new();
         }
-        let deadlines = self.awaited.values().map(|link| link.since + timeout).chain(end);
+        let deadlines = self
+            .awaited
+            .values()
+            .flat_map(|link| [1, PATIENCE].map(|it| link.since + timeout * it));
+        let deadlines = deadlines.chain(end);
         if let Some(next) = deadlines.filter(|at| *at > now).min() {
             self.next_check.set(next);
         }

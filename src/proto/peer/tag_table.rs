@@ -1,24 +1,30 @@
 //! The table with the tags of all members.
 //!
-//! A member sends a change to its neighbours, and each neighbour passes it on. When a link comes up,
-//! and with each round of anti-entropy, the two sides compare a sum of their tables. So a change
-//! that was lost arrives later, and a new member gets all tags.
+//! A member sends a change to its neighbours. They push it along the tree of gossip, and announce it over their
+//! other links. When a link comes up, and with each round of anti-entropy, the two sides compare a sum of their
+//! tables, and then the sums of its parts. So a change that was lost arrives later, and a new member gets all tags.
+//! A neighbour of an earlier release gets each change, and the whole table if the sums differ.
 
 use std::ops::Bound;
+use std::time::Duration;
 
 use super::context::Context;
 use super::membership::seed_reports::{Changes, MemberChange};
+use super::peer_states::PeerStates;
 use super::tag_fetch::TagFetch;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::frames;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::Alarm;
+use crate::proto::gossip::Paths;
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::membership::registry::{Registry, Status};
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
 use crate::proto::message::Breach;
-use crate::proto::message::tags::{TaggedMember, Tags};
+use crate::proto::message::lineage::fingerprint;
+use crate::proto::message::tags::{TagSync, TaggedMember, Tags};
 
 /// Maximum number of members whose tags are kept: as many as a network may have members.
 const MAX_TAGGED: usize = 1 << 17;
@@ -27,6 +33,10 @@ const PER_MESSAGE: usize = 1_024;
 /// Maximum number of members whose tags are sent at a time, so that the queue of a link has room for
 /// them. If there are more, the next comparison sends the rest.
 const AT_ONCE: usize = 8 * PER_MESSAGE;
+/// Average number of members in a part of the table.
+const PER_PART: usize = 8;
+/// Time between two announcements. A change waits for the second one, so that its push arrives first.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 /// Rise of a member's incarnation above which it has restarted. A start sets the incarnation to the
 /// time in milliseconds, and a running member raises it only in steps of one.
 const RESTART_RISE: Incarnation = 16;
@@ -47,15 +57,30 @@ pub(super) struct TagTable {
     former: SortedMap<Addr, (Incarnation, TagMap)>,
     /// The members whose entries have changed since `take_changed`. None before its first call.
     changed: Option<SortedSet<Addr>>,
+    /// The changes that were not pushed over each link: for the next announcement, and for the one after it.
+    unannounced: [SortedMap<Conn, Vec<(Addr, u64)>>; 2],
+    next_announcement: Alarm,
 }
 
 impl TagTable {
     pub fn wake_at(&self) -> Option<Time> {
-        self.fetch.wake_at()
+        self.fetch.wake_at().into_iter().chain(self.next_announcement.next()).min()
     }
 
-    pub fn wake(&mut self) {
+    pub fn wake(&mut self, cx: &mut Context) {
         self.fetch.wake();
+        if self.next_announcement.next().is_some_and(|at| at <= cx.now()) {
+            self.next_announcement.cancel();
+            for (conn, changes) in std::mem::take(&mut self.unannounced[0]) {
+                for changes in frames(changes, PER_MESSAGE, |_| 1) {
+                    cx.turn().send(conn, TagSync::Have(changes));
+                }
+            }
+            self.unannounced.swap(0, 1);
+            if !self.unannounced[0].is_empty() {
+                self.next_announcement.set(cx.now() + ANNOUNCE_INTERVAL);
+            }
+        }
     }
 
     /// Whether this peer has received the tags of all members since its start.
@@ -94,8 +119,8 @@ impl TagTable {
     }
 
     /// Checks whether a starting peer has the tags of all members. Call it once they are known.
-    pub fn check_fetch(&mut self, cx: &mut Context) {
-        let unfinished = self.fetch.check(cx, self.sum);
+    pub fn check_fetch(&mut self, cx: &mut Context, states: &PeerStates) {
+        let unfinished = self.fetch.check(cx, self.sum, states);
         self.compare(cx, unfinished);
     }
 
@@ -160,7 +185,14 @@ impl TagTable {
     }
 
     /// Handles a message of a neighbour.
-    pub fn received(&mut self, cx: &mut Context, conn: Conn, message: Tags) -> Result<(), Breach> {
+    pub fn received(
+        &mut self,
+        cx: &mut Context,
+        conn: Conn,
+        message: Tags,
+        paths: &Paths,
+        states: &PeerStates,
+    ) -> Result<(), Breach> {
         if let Tags::Sum(sum) = message
             && self.fetch.sum_received(conn, sum)
             && sum != self.sum
@@ -175,18 +207,17 @@ impl TagTable {
                 self.fetch.sum_sent(conn);
                 cx.turn().send(conn, Tags::Sum(self.sum));
             }
-            Tags::Sum(_) => {
-                let after = self.last_sent.map_or(Bound::Unbounded, Bound::Excluded);
-                let next = self.members.range((after, Bound::Unbounded));
-                let all = next.chain(&self.members).take(AT_ONCE.min(self.members.len()));
-                let all: Vec<TaggedMember> = all.map(|(_, tagged)| tagged.clone()).collect();
-                self.last_sent = all.last().map(|tagged| tagged.member);
-                for tagged in frames(all, PER_MESSAGE, |_| 1) {
-                    cx.turn().send(conn, Tags::Changed(tagged));
-                }
-                if self.members.len() <= AT_ONCE {
+            Tags::Sum(_) if !states.is_known(conn) => {
+                if self.send_table(cx, conn, |_| true) {
                     cx.turn().send(conn, Tags::Changed(Vec::new()));
                 }
+            }
+            Tags::Sum(sum) if sum == 0 || self.members.len() <= PER_PART => {
+                self.send_parts(cx, conn, &[true]);
+            }
+            Tags::Sum(_) => {
+                let parts = self.parts(self.members.len() / PER_PART);
+                cx.turn().send(conn, TagSync::Parts(parts));
             }
             Tags::Changed(tagged) if tagged.is_empty() => self.fetch.table_received(cx.now(), conn),
             Tags::Changed(tagged) => {
@@ -201,18 +232,99 @@ impl TagTable {
                 if is_full && !news.is_empty() {
                     self.fetch.part_received(cx.now(), conn);
                 }
-                let mut links = cx.links();
-                links.retain(|link| *link != conn);
+                let (links, lazy): (Vec<Conn>, Vec<Conn>) = (cx.links().into_iter())
+                    .filter(|link| *link != conn)
+                    .partition(|link| paths.eager.contains(link) || !states.is_known(*link));
                 if news.iter().any(|tagged| tagged.member == cx.me() && tagged.tags != own) {
                     // They are from before this peer's restart.
                     self.set(cx, cx.links(), own);
                 }
                 if !news.is_empty() {
+                    for link in lazy {
+                        let changes = news.iter().map(|tagged| (tagged.member, tagged.number));
+                        self.unannounced[1].entry(link).or_default().extend(changes);
+                        self.next_announcement.set_if_unset(cx.now() + ANNOUNCE_INTERVAL);
+                    }
                     self.pass_on(cx, links, news, was_empty);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Handles an announcement, or a step of a comparison.
+    pub fn sync_received(
+        &mut self,
+        cx: &mut Context,
+        conn: Conn,
+        message: TagSync,
+    ) -> Result<(), Breach> {
+        match message {
+            TagSync::Have(mut changes) if changes.len() <= PER_MESSAGE => {
+                changes.retain(|(member, number)| {
+                    self.members.get(member).is_none_or(|it| it.number < *number)
+                });
+                if !changes.is_empty() {
+                    cx.turn()
+                        .send(conn, TagSync::Want(changes.into_iter().map(|it| it.0).collect()));
+                }
+            }
+            TagSync::Want(members) if members.len() <= PER_MESSAGE => {
+                let tagged: Vec<_> =
+                    members.iter().filter_map(|it| self.members.get(it)).cloned().collect();
+                if !tagged.is_empty() {
+                    cx.turn().send(conn, Tags::Changed(tagged));
+                }
+            }
+            TagSync::Parts(theirs) if (1..=MAX_TAGGED).contains(&theirs.len()) => {
+                let differs = self
+                    .parts(theirs.len())
+                    .into_iter()
+                    .zip(theirs)
+                    .map(|(own, theirs)| own != theirs);
+                cx.turn().send(conn, TagSync::WantParts(differs.collect()));
+            }
+            TagSync::WantParts(wanted) if !wanted.is_empty() => self.send_parts(cx, conn, &wanted),
+            TagSync::End => self.fetch.table_received(cx.now(), conn),
+            _ => return Err(Breach),
+        }
+        Ok(())
+    }
+
+    /// The sums of the table in so many parts.
+    fn parts(&self, count: usize) -> Vec<u32> {
+        let mut sums = vec![0_u32; count];
+        for (member, tagged) in &self.members {
+            let sum = &mut sums[part_of(member, count)];
+            *sum = sum.wrapping_add(fingerprint(*member, tagged.number) as u32);
+        }
+        sums
+    }
+
+    fn send_parts(&mut self, cx: &mut Context, conn: Conn, wanted: &[bool]) {
+        if self.send_table(cx, conn, |member| wanted[part_of(member, wanted.len())]) {
+            cx.turn().send(conn, TagSync::End);
+        }
+    }
+
+    /// Sends the wanted entries, as many as a link takes at once. Returns whether those were all.
+    fn send_table(
+        &mut self,
+        cx: &mut Context,
+        conn: Conn,
+        is_wanted: impl Fn(&Addr) -> bool,
+    ) -> bool {
+        let after = self.last_sent.map_or(Bound::Unbounded, Bound::Excluded);
+        let all = self.members.range((after, Bound::Unbounded)).chain(&self.members);
+        let mut wanted = all.take(self.members.len()).filter(|(member, _)| is_wanted(member));
+        let sent: Vec<TaggedMember> =
+            wanted.by_ref().take(AT_ONCE).map(|(_, it)| it.clone()).collect();
+        let is_whole = wanted.next().is_none();
+        self.last_sent = sent.last().map(|tagged| tagged.member);
+        for tagged in frames(sent, PER_MESSAGE, |_| 1) {
+            cx.turn().send(conn, Tags::Changed(tagged));
+        }
+        is_whole
     }
 
     /// Takes over the tags of a member, if they are later than the known ones.
@@ -271,6 +383,10 @@ impl TagTable {
             self.sum = self.sum.wrapping_sub(hash_of(&tagged));
         }
     }
+}
+
+fn part_of(member: &Addr, parts: usize) -> usize {
+    (fingerprint(*member, 0) % parts as u64) as usize
 }
 
 /// Whether the member has restarted since it set these tags. The entry stays in the table all the
