@@ -154,6 +154,7 @@ fn is_since_12(envelope: &Envelope) -> bool {
             | Envelope::Progress(_)
             | Envelope::Numbered(_)
             | Envelope::TagSync(_)
+            | Envelope::MemberSum(_)
     )
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill::net::codec::{
-    self, EncodeError, HEADER, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12,
-    VersionRange,
+    self, EncodeError, HEADER, Numbering, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11,
+    VERSION_12, VersionRange,
 };
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::Dot;
@@ -18,10 +18,12 @@ use rumormill::proto::message::claims::{
 use rumormill::proto::message::custody::{Custody, PeerState, ReplicaState};
 use rumormill::proto::message::inquiry::{Inquiry, Sighting};
 use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
+use rumormill::proto::message::progress::Progress;
 use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
+use rumormill::proto::message::tags::TagSync;
 use rumormill::proto::message::{Envelope, Greeting, Hello, Members, Response};
 
-use crate::wire::{addr, assert_recorded, clock, hello, only, record};
+use crate::wire::{addr, assert_recorded, clock, golden, hello, only, record};
 
 /// Names all kinds of messages. A missing kind does not compile, and a kind without an example fails a
 /// test.
@@ -71,6 +73,15 @@ kinds! {
     "Custody::AwaitCopy" Envelope::Custody(Custody::AwaitCopy(_)),
     "Custody::Copied" Envelope::Custody(Custody::Copied(_)),
     "DiskStalled" Envelope::DiskStalled(_),
+    "Progress::Raised" Envelope::Progress(Progress::Raised(_)),
+    "Progress::Heads" Envelope::Progress(Progress::Heads { .. }),
+    "Numbered" Envelope::Numbered(_),
+    "TagSync::Have" Envelope::TagSync(TagSync::Have(_)),
+    "TagSync::Want" Envelope::TagSync(TagSync::Want(_)),
+    "TagSync::Parts" Envelope::TagSync(TagSync::Parts(_)),
+    "TagSync::WantParts" Envelope::TagSync(TagSync::WantParts(_)),
+    "TagSync::End" Envelope::TagSync(TagSync::End),
+    "MemberSum" Envelope::MemberSum(_),
     "Inquiry::Question" Envelope::Inquiry(Inquiry::Question { .. }),
     "Inquiry::Answer" Envelope::Inquiry(Inquiry::Answer { .. }),
     "EarlierRun" Envelope::EarlierRun { .. },
@@ -154,7 +165,22 @@ fn of_version_12() -> Vec<Envelope> {
         Custody::AwaitCopy(dot.clone()).into(),
         Custody::Copied(dot).into(),
         Envelope::DiskStalled(true),
+        Progress::Raised(clock()).into(),
+        Progress::Heads { context: clock(), heads: clock() }.into(),
+        TagSync::Have(vec![(addr(6001), 9)]).into(),
+        TagSync::Want(vec![addr(6001)]).into(),
+        TagSync::Parts(vec![7, 70_000]).into(),
+        TagSync::WantParts(vec![false, true]).into(),
+        TagSync::End.into(),
+        Envelope::MemberSum(7),
     ]
+}
+
+/// The messages of the store, as one link numbers them.
+fn numbered() -> Vec<Envelope> {
+    let all = golden().into_iter().map(Envelope::from).chain(of_flow()).chain(of_version_12());
+    let mut link = Numbering::default();
+    all.filter_map(|message| link.shorten(&message)).collect()
 }
 
 /// At least one example of each kind. A new one is added at the end.
@@ -186,7 +212,7 @@ pub fn examples() -> Vec<Envelope> {
         Envelope::ToVoter { list: 2, message: ToVoter::Try(vote_request()) },
         ToClaimant::NotFree { name: "job".into(), token: FencingToken(8) }.into(),
     ];
-    [of_flow(), of_claims(), others, of_version_12()].concat()
+    [of_flow(), of_claims(), others, of_version_12(), numbered()].concat()
 }
 
 /// The frames of the examples that this version has a form for. Each is read back.

@@ -94,7 +94,7 @@ fn write() -> Write {
 }
 
 /// A message of every kind. The fixture of the highest version has their bytes in this order.
-fn golden() -> Vec<Message> {
+pub fn golden() -> Vec<Message> {
     let tag = [1, 2, 3, 4, 5, 6, 7, 8];
     let peer = addr(6001);
     let change = Change {

@@ -290,3 +290,45 @@ fn an_operator_can_remove_and_readmit_a_member_at_any_peer() {
         assert!(all_know(&world, &ids, &addrs(0..6)), "number {number}: awaited for ever");
     });
 }
+
+#[test]
+fn former_members_crowd_out_no_living_one_and_cost_an_idle_peer_nothing() {
+    let (mut world, mut ids) = network(1, 4);
+    let idle = |world: &mut World| {
+        world.run_for(secs(5));
+        world.watch.get_or_insert_default().sent = Some(0);
+        world.run_for(secs(10));
+        world.watch.take().unwrap().sent.unwrap()
+    };
+    let young = idle(&mut world);
+    // Each peer is told of other former members, as if they had left during a partition.
+    for (place, id) in (0..).zip(&ids) {
+        let left = |port| {
+            let record = Record::plain(
+                5,
+                Status::Left,
+                world.now.millis() - 9_000 + u64::from(port),
+                Vec::new(),
+            );
+            (Addr::from(([10, 9, 9, place], port)), record)
+        };
+        let message = Members::Changed((1..=1_500).map(left).collect()).into();
+        let conn = world.nodes[*id].peer().unwrap().links().next().unwrap().1;
+        world.give(*id, Input::Received { conn, message });
+    }
+    world.run_for(secs(5));
+    let old = idle(&mut world);
+    assert!(old < young * 2, "{old} bytes against {young}");
+    for place in 4..14 {
+        let config = fast_config(peer_addr(place), &Network::without_seeds("simulated"));
+        ids.push(world.add(
+            peer_addr(place),
+            Kind::Peer(config.membership(Membership::Open(vec![peer_addr(0)]))),
+        ));
+        world.start(ids[usize::from(place)]);
+    }
+    world.run_for(secs(5));
+    assert!(all_know(&world, &ids, &addrs(0..14)));
+    assert!(ids.iter().all(|id| world.nodes[*id].peer().unwrap().members().len() == 4_096));
+    assert_eq!(violations(&world), Vec::<String>::new());
+}

@@ -92,6 +92,8 @@ pub enum Envelope {
     Numbered(Numbered),
     /// Announces and compares tags. Since protocol version 12.
     TagSync(TagSync),
+    /// The sum of the present members in a network without seeds. Since protocol version 12.
+    MemberSum(u64),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -196,6 +198,7 @@ impl Envelope {
             | Self::ProbeMe { .. }
             | Self::Inquiry(_)
             | Self::EarlierRun { .. }
+            | Self::MemberSum(_)
             | Self::DiskStalled(_) => true,
             Self::Custody(message) => message.goes_ahead(),
             Self::Numbered(message) => message.goes_ahead(),

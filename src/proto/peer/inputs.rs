@@ -355,6 +355,7 @@ impl PeerMachine {
                 return self.tags.received(cx, conn, message, &paths, &self.states);
             }
             Envelope::TagSync(message) => return self.tags.sync_received(cx, conn, message),
+            Envelope::MemberSum(sum) => return self.seedless.sum_received(cx, conn, sum),
             Base(Message::StoreSync(message)) => return self.store_received(link, message.into()),
             Envelope::Exchange(step) => return self.store_received(link, step.into()),
             Envelope::Progress(message) => {

@@ -103,7 +103,6 @@ use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
 use crate::proto::machine::network::Network;
 use crate::proto::membership::registry::Registry;
 use crate::proto::membership::tags::TagMap;
-use crate::proto::message::Members;
 
 pub use self::membership::shared_members::SharedMembers;
 pub use crate::compat::proto::peer::*;
@@ -555,8 +554,7 @@ impl PeerMachine {
         partners.iter().for_each(|conn| self.replica.begin_sync(&mut cx.turn(), *conn));
         self.tags.compare(cx, partners.clone());
         if cx.authority() == Authority::Peers {
-            let digest = cx.members.status_digest();
-            cx.turn().send_many(partners, Members::Digest(digest));
+            Seedless::compare(cx, self.states.split(partners));
         }
         count
     }

@@ -41,8 +41,8 @@ use crate::proto::peer::failure_detector::FailureDetector;
 use crate::proto::peer::initial_sync::InitialSync;
 use crate::proto::peer::overlay::Overlay;
 
-/// Maximum number of records in a network without seeds, those of past members included. Each peer
-/// keeps all of them.
+/// Maximum number of records in a network without seeds. Those of past members give way to present
+/// ones, the oldest first.
 const MAX_RECORDS: usize = 4_096;
 /// Maximum number of changes logged individually. A larger batch, such as the list received on
 /// joining, gets one summary line.
@@ -241,9 +241,8 @@ impl Seedless {
             }
             Members::Changed(records) => (records, AwaitedReply::Nothing),
             Members::Digest(theirs) => {
-                if theirs != cx.members.status_digest() && self.allow_list(cx.now(), conn) {
-                    let list = with_foundings(cx, Members::Handshake(all_records(cx)));
-                    cx.turn().send(conn, list);
+                if theirs != cx.members.status_digest() {
+                    self.exchange_lists(cx, conn);
                 }
                 (Vec::new(), AwaitedReply::Nothing)
             }
@@ -252,6 +251,33 @@ impl Seedless {
         self.learn(cx, detector, Remote { conn, addr: from }, records);
         cx.report(PeerEvent::RecordsLearned { link: Remote { conn, addr: from }, reply });
         Ok(())
+    }
+
+    /// Begins a comparison over links of version 12, and over those of earlier releases. Each peer drops past
+    /// members at its own time, so only the present ones count.
+    pub fn compare(cx: &mut Context, (links, earlier): (Vec<Conn>, Vec<Conn>)) {
+        let sum = sum_of_present(&cx.members);
+        cx.turn().send_many(links, Envelope::MemberSum(sum));
+        if !earlier.is_empty() {
+            let digest = cx.members.status_digest();
+            cx.turn().send_many(earlier, Members::Digest(digest));
+        }
+    }
+
+    pub fn sum_received(&mut self, cx: &mut Context, conn: Conn, sum: u64) -> Result<(), Breach> {
+        if cx.authority() != Authority::Peers {
+            return Err(Breach);
+        } else if sum != sum_of_present(&cx.members) {
+            self.exchange_lists(cx, conn);
+        }
+        Ok(())
+    }
+
+    fn exchange_lists(&mut self, cx: &mut Context, conn: Conn) {
+        if self.allow_list(cx.now(), conn) {
+            let list = with_foundings(cx, Members::Handshake(all_records(cx)));
+            cx.turn().send(conn, list);
+        }
     }
 
     /// Answers a neighbour after its records were merged. The merge may have ended the link.
@@ -314,7 +340,7 @@ impl Seedless {
             if !self.is_acceptable(cx, detector, &peer, &record) {
                 continue;
             }
-            if !make_room(cx.members.edit(), &peer, peer == from) {
+            if !has_room(&cx.members, &peer) {
                 cx.turn().over_limit(Limit::Records, Some(from));
                 continue;
             }
@@ -349,6 +375,10 @@ impl Seedless {
             }
         }
         cx.lineage.end_invitations(&cx.members);
+        if cx.members.len() > MAX_RECORDS {
+            drop_oldest_gone(cx.me(), cx.members.edit());
+            history.retain(|(peer, _)| cx.members.get(peer).is_some());
+        }
         send_changes(cx, history, Some(conn));
         self.spread(cx, news, Some(conn));
         for member in deaths {
@@ -913,15 +943,23 @@ fn send_changes(cx: &mut Context, records: Vec<(Addr, Record)>, except: Option<C
     }
 }
 
-/// Whether there is room for a record. If the list is full and a peer sends its own record, that
-/// record evicts the oldest record of a past member.
-fn make_room(members: &mut Registry, peer: &Addr, is_own: bool) -> bool {
-    if members.get(peer).is_some() || members.len() < MAX_RECORDS {
-        return true;
+/// Whether a record may be merged. Past members exceed the limit only until the end of their message.
+fn has_room(members: &Registry, peer: &Addr) -> bool {
+    members.get(peer).is_some() || members.size() < MAX_RECORDS && members.len() < 2 * MAX_RECORDS
+}
+
+fn drop_oldest_gone(me: Addr, members: &mut Registry) {
+    let gone =
+        members.iter().filter(|(peer, record)| record.status != Status::Alive && **peer != me);
+    let mut gone: Vec<(u64, Addr)> = gone.map(|(peer, record)| (record.at, *peer)).collect();
+    sort(&mut gone);
+    for (_, peer) in gone.into_iter().take(members.len().saturating_sub(MAX_RECORDS)) {
+        members.remove(&peer);
     }
-    let gone = members.iter().filter(|(_, record)| record.status != Status::Alive);
-    let oldest = gone.min_by_key(|(_, record)| record.at).map(|(peer, _)| *peer);
-    is_own && oldest.is_some_and(|oldest| members.remove(&oldest).is_some())
+}
+
+fn sum_of_present(members: &Registry) -> u64 {
+    members.members().fold(0, |sum, (peer, record)| sum.wrapping_add(record.summand(peer)))
 }
 
 #[cfg(test)]
