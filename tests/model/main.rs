@@ -43,6 +43,7 @@ mod scenario;
 mod seed_model;
 mod seed_process;
 mod settling;
+mod store;
 #[path = "../support/mod.rs"]
 mod support;
 mod world;
