@@ -16,7 +16,7 @@
 //! - [`chaos`] injects faults and lets the network heal, [`open`] does so without seeds.
 //! - [`faultless`] has bursts of work without faults. [`partial`] drops the packets between some nodes.
 //! - [`addresses`] reuses and changes the addresses of networks without seeds.
-//! - [`turnover`] replaces all peers several times.
+//! - [`turnover`] replaces all peers several times. In [`writers`] every member writes.
 //! - [`planted`] shows that the checkers find planted bugs.
 //! - [`heal`] partitions a network for a minute, or loses a fifth of its messages.
 //! - [`forged`] has malicious peers, [`member_lists`] seeds that lose their data or lie.
@@ -101,3 +101,5 @@ pub(crate) mod wire;
 #[cfg(test)]
 mod workload;
 pub(crate) mod world;
+#[cfg(test)]
+mod writers;
