@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::request::{KeyChange, Reply, StoreChange, StoreError};
 use super::write::Write;
+use crate::proto::base::version_vector::Dot;
 use crate::proto::gossip::uplink::Payloads;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::turn::PeerTurn;
@@ -92,6 +93,15 @@ impl DurableQueue {
             }
         }
         None
+    }
+
+    /// The own writes that wait for the disk, oldest first.
+    pub fn unpushed(&self) -> impl DoubleEndedIterator<Item = &Dot> {
+        let writes = self.deferred.iter().flat_map(|(_, action)| match action {
+            DeferredAction::PushWrites(writes) => &writes[..],
+            _ => &[],
+        });
+        writes.map(|write| &write.dot)
     }
 
     pub fn is_stalled(&self) -> bool {

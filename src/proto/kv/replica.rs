@@ -229,6 +229,14 @@ impl Replication {
         }
     }
 
+    /// The context without the own writes that wait for the disk. No neighbour can get those yet.
+    pub(crate) fn confirmed_context(&self) -> VersionVector {
+        let mut context = self.store.context().clone();
+        let before = |dot: &Dot| Dot { count: dot.count - 1, ..dot.clone() };
+        context.set_all(self.durability.unpushed().rev().map(before).collect());
+        context
+    }
+
     pub(crate) fn set_disk_room(&mut self, room: DiskRoom) {
         self.durability.room = Some(room);
     }

@@ -31,7 +31,7 @@ impl PeerMachine {
     pub(super) fn send_state(&mut self, conns: Vec<Conn>) {
         let replica = match self.is_synced() {
             _ if !self.cx.config.store.replicates => ReplicaState::Absent,
-            true => ReplicaState::Synced(self.replica.store().context().clone()),
+            true => ReplicaState::Synced(self.replica.confirmed_context()),
             false => ReplicaState::Fetching,
         };
         let state = PeerState { is_stopping: self.cx.own.is_stopping(), replica };

@@ -59,6 +59,9 @@ fn a_peer_whose_disk_stalls_ends_its_requests_and_is_not_ready() {
         assert!(status == 503 && answer["error"].as_str().unwrap().contains("disk"), "{answer}");
     }
     wait_until_unready(peer, "the disk does not answer", "disk");
+    // The write that waits was promised to nobody, so a new peer does not need it.
+    let other = network.start_peer(&["--http", "127.0.0.1:0"]);
+    wait_until_ready(network.http_of(other));
     drop(disk);
     wait_until_ready(peer);
     assert_eq!(ask_json(peer, "GET /kvs/refused", "").0, 404);
