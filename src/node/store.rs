@@ -1,7 +1,7 @@
 //! The handle for the key-value store at one peer. It passes requests to the machine of the peer.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
@@ -124,9 +124,15 @@ impl Store {
             waiting.copied.insert(request, answer);
             Some(ToPeerMachine::AwaitCopies { request, write, copies, within })
         };
+        let start = Instant::now();
         match self.0.ask(ask).await.unwrap_or(1) {
             confirmed if confirmed >= copies => Ok(done),
-            copies => Err(StoreError::FewCopies { copies, waited: within, seen: done.seen }),
+            copies => {
+                // A stop of the peer ends the wait early.
+                let waited =
+                    Duration::from_millis(start.elapsed().as_millis() as u64 + 1).min(within);
+                Err(StoreError::FewCopies { copies, waited, seen: done.seen })
+            }
         }
     }
 

@@ -162,8 +162,9 @@ pub enum StoreError {
 
 fn few_copies(copies: usize, waited: Duration) -> String {
     let place = if copies == 1 { "this replica".to_owned() } else { format!("{copies} replicas") };
+    let further = if copies == 1 { "other" } else { "further" };
     format!(
-        "Written at {place} only: no other peer has it after {waited:?}; it is not taken back, and still spreads"
+        "Written at {place} only: no {further} peer has it after {waited:?}; it is not taken back, and still spreads"
     )
 }
 
