@@ -119,10 +119,11 @@ impl Fleet {
         )
     }
 
-    /// A connection without a request is closed after a minute.
+    /// A connection is closed a minute after its last request, and sooner if it has had none.
     async fn reconnect(&mut self) {
         for member in &mut self.members {
             member.client = Client::connect(member.addr).await;
+            member.client.ask("GET", "/health", "").await;
         }
     }
 
