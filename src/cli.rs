@@ -438,7 +438,7 @@ async fn seed(
             return ended.map_err(ExitReason::running);
         }
     }
-    signals.stopped(&log, &voice, api.before(seed.end())).await
+    signals.stopped(&log, &voice, api.before(seed.end()), async {}).await
 }
 
 async fn peer(
@@ -497,7 +497,8 @@ async fn peer(
         () = quit => {}
         ended = peer.ended() => return ended.map_err(ExitReason::running),
     }
-    signals.stopped(&log, &voice, api.before(peer.leave_checked())).await
+    let handle = peer.handle();
+    signals.stopped(&log, &voice, api.before(peer.leave_checked()), handle.leave_now()).await
 }
 
 fn not_started(error: StartError) -> ExitReason {

@@ -24,6 +24,8 @@ use crate::task;
 /// Window in which a second stop signal is ignored as a duplicate. `timeout` and terminals signal
 /// both a process and its group, and the duplicate would abort the graceful leave.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
+/// Time in which a node may log what a second signal leaves undone.
+const LAST_WORDS: Duration = Duration::from_millis(100);
 
 /// The request that a signal makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,12 +180,13 @@ impl Signals {
     }
 
     /// Waits for the node to stop. A second signal aborts the wait, unless it arrives within
-    /// `SAME_SIGNAL` of the first.
+    /// `SAME_SIGNAL` of the first. `last_words` runs before that, for a moment.
     pub async fn stopped(
         &mut self,
         log: &LogHandle,
         voice: &NodeLog,
         stop: impl Future<Output = Result<(), String>>,
+        last_words: impl Future<Output = ()>,
     ) -> Result<(), ExitReason> {
         notify(&["STOPPING=1"]);
         // A terminal that closes now is no second request to stop.
@@ -195,6 +198,7 @@ impl Signals {
                 ended = &mut stop => return ended.map_err(ExitReason::running),
                 () = self.stop_requested(log, voice) => {
                     if told.elapsed() >= SAME_SIGNAL {
+                        let _ = tokio::time::timeout(LAST_WORDS, last_words).await;
                         return Err(ExitReason::SecondSignal);
                     }
                 }

@@ -174,3 +174,12 @@ impl Peer {
             .await
     }
 }
+
+#[cfg(feature = "programs")]
+impl PeerHandle {
+    /// Ends a hand-over at once, and waits until its warnings are logged.
+    pub(crate) async fn leave_now(self) {
+        let _ = self.tell(|_| Some(crate::proto::machine::commands::ToPeerMachine::LeaveNow)).await;
+        let _ = self.look(|_| ()).await;
+    }
+}

@@ -37,6 +37,8 @@ pub enum ToPeerMachine {
     Leave {
         posted: u64,
     },
+    /// Ends the hand-over of a stop, with a warning about what is left.
+    LeaveNow,
     /// Wait until `copies` replicas have an own write on disk. Answered with [`ToHost::Copied`].
     AwaitCopies {
         request: RequestId,

@@ -51,6 +51,7 @@ impl PeerMachine {
             ToPeerMachine::Claim(command) => self.claims.command(&mut self.cx, command),
             ToPeerMachine::Call(command) => self.calls.command(&mut self.cx, command),
             ToPeerMachine::Leave { posted } => self.begin_stop(posted),
+            ToPeerMachine::LeaveNow => self.leave(false),
             ToPeerMachine::AwaitCopies { request, write, copies, within } => {
                 self.copies.wait(
                     &mut self.cx,

@@ -284,6 +284,7 @@ impl HandOver {
             _ if cx.now().since(self.began) >= cx.config.drain_timeout => {
                 "--drain-timeout has passed before a member that stays had them"
             }
+            _ if self.next_step.next().is_some() => "a second signal has ended the hand-over",
             Some(_) => "no member that stays has taken them",
             None => "no member that stays has answered",
         };
