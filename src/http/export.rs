@@ -55,7 +55,7 @@ pub async fn export(peer: &PeerHandle, seen: Option<Seen>, is_framed: bool) -> S
 
 /// Whether this replica has no reason to think that other replicas hold a store that it lacks.
 fn has_whole_store(peer: &PeerMachine) -> bool {
-    if let Some(has_data) = peer.replica().has_data_of_network() {
+    if let Some(has_data) = peer.has_data_of_network() {
         return has_data;
     }
     let (config, members) = (peer.config(), peer.members());

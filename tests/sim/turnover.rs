@@ -405,6 +405,47 @@ fn a_stop_goes_on_while_the_transfer_makes_progress() {
 }
 
 #[test]
+fn a_stop_with_many_neighbours_takes_the_time_of_one_copy() {
+    for_all(0..4, |number| {
+        let rates = Rates::mbit(5.0);
+        let mut fleet = Fleet::new(2 * number, 3, 8, None, Rates::UNLIMITED);
+        let (old, bytes) = (fleet.retire(1), [100_000, 1_000_000][number as usize % 2]);
+        fleet.load.world.set_rates(old[0], rates);
+        let took = fleet.stop(old.clone(), &Job::Write(value(bytes)), (6_000_000 / bytes) as u32);
+        assert!(
+            took < rates.link_time(9_000_000) && fleet.reports[&old[0]].is_complete(),
+            "{took:?}"
+        );
+    });
+}
+
+#[test]
+fn without_seeds_no_silence_makes_an_empty_peer_ready() {
+    // The new peers are cut off before their start, or in the middle of their fetch.
+    for_all(0..2, |is_fetching| {
+        let mut fleet = Fleet::new(2, 0, 3, None, Rates::mbit(8.0));
+        fleet.load.offer(fleet.serving[0], &Job::Write(value(100_000)), 40, Duration::ZERO);
+        fleet.settle();
+        let first = fleet.load.add_peer();
+        let contacts = [fleet.serving[0], first].map(|id| fleet.load.world.nodes[id].addr);
+        let new = [first, fleet.load.add_peer_with(contacts.into())];
+        fleet.load.set_all_rates(Rates::mbit(8.0));
+        fleet.load.run_for(ms(1_000 * is_fetching));
+        fleet.load.world.cut(1 << new[0] | 1 << new[1]);
+        let any_ready = fleet
+            .load
+            .run_until(ms(90_000), |load| new.iter().any(|id| peer(load, *id).is_ready()));
+        assert_eq!(any_ready, None);
+        fleet.load.world.heal();
+        fleet.wait("not ready", |load| new.iter().all(|id| peer(load, *id).is_ready()));
+        assert!(
+            fleet.broken.is_empty()
+                && new.iter().all(|id| lacking(&fleet.load, *id, &fleet.load.written).count() == 0)
+        );
+    });
+}
+
+#[test]
 fn a_stop_that_reaches_its_time_limit_counts_the_writes_that_are_left() {
     with_and_without_seeds(Rates::mbit(1.0), |fleet| {
         let old = fleet.retire(1);

@@ -18,6 +18,7 @@ impl PeerMachine {
         if cx.config.store.replicates {
             let name = format!("{}@{incarnation}", cx.me());
             self.replica.start(&mut cx.turn(), name.into());
+            self.data_check.start(cx, self.replica.store());
         } else {
             self.initial_sync.complete();
             self.data_check.skip();
@@ -137,7 +138,10 @@ impl PeerMachine {
                 OperatorReply::NotOurs
             }
             OperatorCommand::Admit(peer) => self.seedless.admit(&mut self.cx, peer),
-            OperatorCommand::Remove(peer) => self.seedless.remove(&mut self.cx, peer),
+            OperatorCommand::Remove(peer) => match self.seedless.remove(&mut self.cx, peer) {
+                _ if self.data_check.dismiss(&peer) => OperatorReply::Removed,
+                outcome => outcome,
+            },
         };
         self.cx.turn().operated(token, outcome);
     }

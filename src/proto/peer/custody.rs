@@ -22,6 +22,12 @@ impl PeerMachine {
         store.count_unseen(store.context(), &self.copies.anywhere(), is_own)
     }
 
+    /// Whether this replica has the data that it can get. None if it began empty, and knows of no writes elsewhere.
+    #[cfg(feature = "http")]
+    pub(crate) fn has_data_of_network(&self) -> Option<bool> {
+        self.data_check.has_known_data().or(self.replica.has_data_of_network())
+    }
+
     /// Whether this replica has the data of the network.
     fn is_synced(&self) -> bool {
         self.data_check.has_passed()

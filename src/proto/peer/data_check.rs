@@ -4,6 +4,9 @@
 //! After its start, a replica needs the writes that each member has first reported, and those of one *synced*
 //! replica, which has passed this check itself. If there is none, the oldest members have to answer instead.
 //! No time limit ends that wait. Later the replica fails the check while reported writes do not arrive.
+//!
+//! Without seeds, silence is enough for a death. So an empty replica that finds no synced one also needs a word from
+//! each address that may have the data: an answer, or a refused connection.
 
 use std::time::Duration;
 
@@ -16,6 +19,11 @@ use crate::proto::base::timers::Alarm;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::replica::Replication;
 use crate::proto::kv::store::StoreState;
+use crate::proto::machine::config::Membership;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::{OpenError, OpenResult};
+use crate::proto::membership::registry::Status;
+use crate::proto::message::Refused;
 use crate::proto::message::custody::ReplicaState;
 
 /// Number of the oldest members that have to answer if no replica is synced, and the number that is asked at
@@ -36,6 +44,8 @@ pub(super) enum Lack {
     Writes(u64, Addr),
     /// No synced replica has answered.
     Answer,
+    /// This address may have the data. It is silent, or has refused this peer.
+    Doubt(Addr, Option<Refused>),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,6 +84,15 @@ pub(super) struct DataCheck {
     has_started: bool,
     /// The member whose writes do not arrive after that.
     stalled: Option<Addr>,
+    /// The addresses that may have the data, each with its refusal if it is not just silent.
+    doubts: SortedMap<Addr, Option<Refused>>,
+    next_call: Time,
+    /// Whether this peer has no seeds and has started empty.
+    has_doubts: bool,
+    /// Whether it is one of its own contacts. Then it may be the first of a network whose other peers never start.
+    names_itself: bool,
+    /// The writes of members that were gone before these had arrived.
+    abandoned: VersionVector,
     next_check: Alarm,
 }
 
@@ -85,6 +104,53 @@ impl DataCheck {
     /// Ends the timer. Each turn ends with [`check`](Self::check).
     pub fn wake(&mut self) {
         self.next_check.cancel();
+    }
+
+    pub fn start(&mut self, cx: &Context, store: &StoreState) {
+        self.has_doubts = cx.authority() == Authority::Peers && store.context().is_empty();
+        self.names_itself = is_contact(cx, &cx.me());
+    }
+
+    /// Whether this replica has all that it can get of the data which it knows of. None if it knows of none.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub fn has_known_data(&self) -> Option<bool> {
+        match self.has_started {
+            true => (!self.abandoned.is_empty()).then_some(true),
+            false => (!self.doubts.is_empty() && !self.abandoned.is_empty()).then_some(false),
+        }
+    }
+
+    /// Handles the result of any dial.
+    pub fn dial_ended(&mut self, cx: &Context, to: Addr, result: &OpenResult) {
+        match result {
+            _ if !self.has_doubts => {}
+            Err(OpenError::Refused(it)) if it.reason == Refused::Myself => {
+                self.names_itself = true;
+                self.doubts.retain(|peer, refusal| refusal.is_some() || !is_contact(cx, peer));
+            }
+            Err(OpenError::Refused(it)) if it.reason.needs_operator() && is_contact(cx, &to) => {
+                self.doubts.insert(to, Some(it.reason));
+            }
+            Err(OpenError::TimedOut) if !self.names_itself && is_contact(cx, &to) => {
+                self.doubts.entry(to).or_default();
+            }
+            // A process that has refused this peer does so again after its restart.
+            Err(error) if error.shows_absence() => {
+                self.doubts.retain(|peer, it| *peer != to || it.is_some())
+            }
+            Err(_) => {}
+            // The process there has still to report its replica.
+            Ok(welcome) => {
+                if self.dismiss(&to) {
+                    self.doubts.insert(welcome.from, None);
+                }
+            }
+        }
+    }
+
+    /// Stops waiting for a word from an address. Returns whether one was awaited.
+    pub fn dismiss(&mut self, peer: &Addr) -> bool {
+        self.doubts.remove(peer).is_some()
     }
 
     /// Passes the check of a peer that holds no replica.
@@ -108,7 +174,9 @@ impl DataCheck {
         });
         (!self.has_passed()).then(|| match lacks.max() {
             Some((count @ 1.., peer)) => Lack::Writes(count, peer),
-            _ => Lack::Answer,
+            _ => {
+                self.doubts.iter().next().map_or(Lack::Answer, |(peer, it)| Lack::Doubt(*peer, *it))
+            }
         })
     }
 
@@ -118,6 +186,7 @@ impl DataCheck {
             return;
         }
         self.sources.entry(peer).or_default().has_state = true;
+        self.dismiss(&peer);
         match state {
             ReplicaState::Synced(writes) => self.require(now, peer, writes, true),
             ReplicaState::Absent => {
@@ -138,6 +207,7 @@ impl DataCheck {
                 let is_first = std::mem::replace(&mut source.question, Question::Answered)
                     != Question::Answered;
                 let is_proof = !source.has_state;
+                self.dismiss(&peer);
                 if is_first {
                     self.require(now, peer, writes, is_proof);
                 }
@@ -201,8 +271,14 @@ impl DataCheck {
 
     /// Forgets a member that is gone. It may have handed its data to members that have answered before, so
     /// those are asked again.
-    pub fn member_gone(&mut self, peer: &Addr) {
-        self.sources.remove(peer);
+    pub fn member_gone(&mut self, store: &StoreState, peer: &Addr, status: Status) {
+        let target = self.sources.remove(peer).and_then(|source| source.target);
+        if let Some(target) = target.filter(|it| !self.has_started && !store.covers(&it.writes)) {
+            self.abandoned.merge(&target.writes);
+            if self.has_doubts && status == Status::Dead {
+                self.doubts.insert(*peer, None);
+            }
+        }
         let answered = self.sources.values_mut().filter(|it| it.question == Question::Answered);
         answered.for_each(|source| source.question = Question::NotAsked);
     }
@@ -225,9 +301,35 @@ impl DataCheck {
         let has_all = targets().all(|target| store.covers(&target.writes));
         // A fixed member may never start, and is never declared dead.
         let has_proof = targets().any(|it| it.is_proof) || cx.authority() == Authority::Nobody;
-        if (has_proof || self.ask_oldest(cx)) && has_all {
-            *self = Self { has_started: true, ..Self::default() };
+        if !((has_proof || self.ask_oldest(cx) & self.call_doubted(cx)) && has_all) {
+            return;
         }
+        let (count, abandoned) =
+            (store.count_missing(&self.abandoned), std::mem::take(&mut self.abandoned));
+        *self = Self { has_started: true, ..Self::default() };
+        if count > 0 {
+            self.abandoned = abandoned;
+            let advice = "the members that had them are gone; start one of them again to get them"
+                .to_owned();
+            let keys = vec![("count", count.to_string()), ("advice", advice)];
+            cx.turn().note(Severity::Warn, "writes not fetched", keys);
+        }
+    }
+
+    /// Dials the addresses that may have the data. Returns whether there are none.
+    fn call_doubted(&mut self, cx: &mut Context) -> bool {
+        if !self.doubts.is_empty() {
+            if cx.now() >= self.next_call {
+                self.next_call = cx.now() + ASK_AGAIN;
+                // Host names are looked up again anyway.
+                self.doubts
+                    .keys()
+                    .filter(|peer| !peer.is_of_name())
+                    .for_each(|peer| cx.call(*peer));
+            }
+            self.next_check.set_earlier(self.next_call);
+        }
+        self.doubts.is_empty()
     }
 
     /// Asks the oldest members that have not answered. Returns whether all have.
@@ -254,6 +356,10 @@ impl DataCheck {
         }
         have_answered
     }
+}
+
+fn is_contact(cx: &Context, peer: &Addr) -> bool {
+    matches!(&cx.config.membership, Membership::Open(contacts) if contacts.contains(peer))
 }
 
 /// Warns that writes of other replicas do not arrive.

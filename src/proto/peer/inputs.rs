@@ -201,6 +201,7 @@ impl PeerMachine {
             }
             Err(failure) => Err(failure.into_error()),
         };
+        self.data_check.dial_ended(&self.cx, to, &result);
         let is_probe = matches!(
             dial,
             Dial::Probe(_)

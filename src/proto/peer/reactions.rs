@@ -143,7 +143,7 @@ impl PeerMachine {
                 self.initial_sync.answered(&peer, None);
                 self.tags.member_gone(cx, &peer);
                 self.overlay.member_gone(cx, peer, &record);
-                self.data_check.member_gone(&peer);
+                self.data_check.member_gone(self.replica.store(), &peer, record.status);
                 self.copies.forget(&peer);
             }
             PeerEvent::MemberForgotten { peer, record } => self.member_forgotten(peer, &record),

@@ -64,6 +64,15 @@ impl PeerMachine {
         } else {
             let lack = match self.data_check.lack(self.replica.store())? {
                 Lack::Writes(count, peer) => format!("{count} writes of {peer} have not arrived"),
+                Lack::Doubt(peer, Some(reason)) => {
+                    return Some(Obstacle::new(
+                        ObstacleKind::Refused,
+                        format!("refused by {peer}: {}", reason.words()),
+                    ));
+                }
+                Lack::Doubt(peer, None) => format!(
+                    "{peer} may have the data, and does not answer; if it is gone for good, remove it with DELETE /view"
+                ),
                 Lack::Answer => "no replica that has the data has answered".to_owned(),
             };
             Obstacle::new(ObstacleKind::Data, format!("{fetching}: {lack}"))

@@ -60,4 +60,8 @@ async fn a_peer_with_another_key_than_its_contact_is_not_ready_and_says_why() {
             "it is not dead"
         );
     }
+    contact.leave().await;
+    // Time for the contact's death, and for a network of one.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(!peers[0].readiness().await.unwrap().ready);
 }
