@@ -62,10 +62,12 @@ pub fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Fig
         let shown = figures.iter().map(|(what, value, _)| format!("{what} {}", round(*value)));
         println!("{name}, RUMORMILL_SIM_SEED={number}: {}", shown.collect::<Vec<_>>().join(", "));
     }
-    let mut failed = Vec::new();
+    let (mut failed, mut medians) = (Vec::new(), Vec::new());
     for (place, (what, _, goal)) in runs[0].1.iter().enumerate() {
         let mut values: Vec<_> = runs.iter().map(|(number, of)| (of[place].1, number)).collect();
         values.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let (median, greatest) = (values[values.len() / 2].0, values[values.len() - 1].0);
+        medians.extend((greatest != 0.0).then(|| format!("{what} {median:.2} ({greatest:.2})")));
         let ((value, number), most) = match goal {
             Goal::Median(most) => (values[values.len() / 2], most),
             Goal::Always(most) => (values[values.len() - 1], most),
@@ -75,6 +77,7 @@ pub fn judge(name: &str, runs: u64, scenario: impl Fn(u64) -> (Workload, Vec<Fig
             failed.push(format!("{what}: {value:.2}, at most {most} (number {number})"));
         }
     }
+    println!("{name}, medians (greatest): {}", medians.join(", "));
     assert!(failed.is_empty(), "{name}: {}", failed.join("; "));
 }
 

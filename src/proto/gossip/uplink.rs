@@ -40,6 +40,8 @@ const MARKED_ANNOUNCEMENTS: u32 = 16;
 const OFFER_HOLD: Duration = Duration::from_millis(50);
 /// Time without an offer after which a link comes before those that accept every offer.
 const MAX_PASSED_OVER: Duration = Duration::from_millis(500);
+/// The same during a stop, for one link at a time.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(4);
 /// Time after which an unanswered offer is repeated.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes a second that are assumed until a rate is measured: 10 Mbit/s.
@@ -153,9 +155,11 @@ impl Outflow {
 
     /// The place of this link in the order of offers. If all links took turns, a full uplink would delay
     /// all of them alike. This way it delays the last ones, and they find other sources.
-    fn rank(&self, now: Time) -> (u8, Time) {
+    fn rank(&self, now: Time, prefers_one: bool) -> (u8, Time) {
         match self.accepts_since {
-            _ if now.since(self.last_offer) > MAX_PASSED_OVER => (0, self.last_offer),
+            _ if !prefers_one && now.since(self.last_offer) > MAX_PASSED_OVER => {
+                (0, self.last_offer)
+            }
             Some(since) => (1, since),
             None => (2, self.last_offer),
         }
@@ -246,6 +250,8 @@ pub(crate) struct Uplink {
     unmarked: Vec<Conn>,
     /// Bytes a second at which this peer has lately fetched messages.
     own_rate: Option<u64>,
+    /// During a stop: when a neighbour that was passed over may next show whether it is faster.
+    next_trial: Option<Time>,
     pub was_last_offer_of_store: bool,
 }
 
@@ -254,6 +260,11 @@ impl Uplink {
     pub fn add(&mut self, conn: Conn) {
         let new = || Outflow { announcements_left: MARKED_ANNOUNCEMENTS, ..Outflow::default() };
         self.links.entry(conn).or_insert_with(new);
+    }
+
+    /// Serves one neighbour for as long as it keeps up. At a stop, a second copy of anything would only take time.
+    pub fn prefer_one_neighbour(&mut self, now: Time) {
+        self.next_trial = Some(now + TRIAL_INTERVAL);
     }
 
     pub fn remove(&mut self, conn: Conn) {
@@ -431,6 +442,7 @@ impl Uplink {
             }
             link.offer = Some((bytes as u64, link.offer.map_or(now, |(_, first)| first)));
             link.last_offer = now;
+            self.next_trial.iter_mut().filter(|at| **at <= now).for_each(|at| *at = now + TRIAL_INTERVAL);
         }
     }
 
@@ -507,12 +519,13 @@ impl Uplink {
         }
         let (pace, mut load) = (self.pace(now), 0);
         let counted = self.links.iter().filter(|(conn, _)| !pace.is_slow(**conn));
-        for (bytes, until) in counted.filter_map(|(_, link)| link.load(now, pace.rate)) {
+        let rate = pace.rate / if self.next_trial.is_some() { u64::from(SLOW_FACTOR) } else { 1 };
+        for (bytes, until) in counted.filter_map(|(_, link)| link.load(now, rate)) {
             load += bytes;
             wake(until);
         }
         ready.retain(|(conn, _)| load < WINDOW || pace.is_slow(*conn));
-        match ready.into_iter().min_by_key(|(_, link)| link.rank(now)) {
+        match ready.into_iter().min_by_key(|(_, link)| link.rank(now, self.next_trial.is_some_and(|at| now < at))) {
             Some((conn, link)) => {
                 NextOffer::Now(conn, usize::try_from(link.offer_room()).unwrap_or(0))
             }

@@ -163,6 +163,7 @@ impl PeerMachine {
         }
         self.lifecycle.begin_stop(cx);
         self.claims.leave(cx);
+        self.gossip.uplink.prefer_one_neighbour(cx.now());
         self.replica.begin_stop(&mut cx.turn());
         self.hand_over = Some(HandOver::begin(
             cx,
