@@ -442,7 +442,10 @@ impl Uplink {
             }
             link.offer = Some((bytes as u64, link.offer.map_or(now, |(_, first)| first)));
             link.last_offer = now;
-            self.next_trial.iter_mut().filter(|at| **at <= now).for_each(|at| *at = now + TRIAL_INTERVAL);
+            self.next_trial
+                .iter_mut()
+                .filter(|at| **at <= now)
+                .for_each(|at| *at = now + TRIAL_INTERVAL);
         }
     }
 
@@ -525,7 +528,10 @@ impl Uplink {
             wake(until);
         }
         ready.retain(|(conn, _)| load < WINDOW || pace.is_slow(*conn));
-        match ready.into_iter().min_by_key(|(_, link)| link.rank(now, self.next_trial.is_some_and(|at| now < at))) {
+        match ready
+            .into_iter()
+            .min_by_key(|(_, link)| link.rank(now, self.next_trial.is_some_and(|at| now < at)))
+        {
             Some((conn, link)) => {
                 NextOffer::Now(conn, usize::try_from(link.offer_room()).unwrap_or(0))
             }
