@@ -68,7 +68,8 @@ pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
         Envelope::Inquiry(_)
         | Envelope::EarlierRun { .. }
         | Envelope::Custody(_)
-        | Envelope::DiskStalled(_) => return None,
+        | Envelope::DiskStalled(_)
+        | Envelope::KeyProof(_) => return None,
     }))
 }
 

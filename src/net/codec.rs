@@ -144,7 +144,7 @@ impl Encoder {
 }
 
 fn is_since_12(envelope: &Envelope) -> bool {
-    matches!(envelope, Envelope::Custody(_) | Envelope::DiskStalled(_))
+    matches!(envelope, Envelope::Custody(_) | Envelope::DiskStalled(_) | Envelope::KeyProof(_))
 }
 
 /// Serialises a message for this protocol version.

@@ -398,15 +398,22 @@ const fn evidence_rank(failure: &OpenFailure) -> u8 {
 
 /// Redials as long as the connection closes without an answer. Both a dying process and an
 /// overloaded one may close it. The next attempt tells them apart, because a dead process no longer
-/// listens.
+/// listens. A refused network key is followed by the next one.
 async fn dial_until_answered(
     to: (Addr, SocketAddr),
     hello: &Greeting,
     terms: Terms<'_>,
 ) -> Result<(Opened, Welcome), OpenFailure> {
+    let mut key = 0;
     loop {
-        match dial(to, hello, terms).await {
+        match dial(to, hello, terms, key).await {
             Err(DialError::NoAnswer) => {}
+            Err(DialError::Final(OpenError::Refused(Refusal {
+                reason: Refused::WrongKey,
+                ..
+            }))) if terms.security.is_some_and(|it| key + 1 < it.key_count()) => {
+                key += 1;
+            }
             Err(DialError::Final(error)) => return Err(error.into()),
             Err(DialError::Stranger(origin)) => return Err(OpenFailure::Stranger(origin)),
             Ok(opened) => return Ok(opened),
@@ -459,6 +466,7 @@ async fn dial(
     target: (Addr, SocketAddr),
     hello: &Greeting,
     Terms { speaks, security }: Terms<'_>,
+    key: usize,
 ) -> Result<(Opened, Welcome), DialError> {
     let (to, at) = target;
     let probe = hello.purpose == Purpose::Probe;
@@ -474,7 +482,7 @@ async fn dial(
         #[cfg(not(feature = "encryption"))]
         Some(security) => security.unreachable(),
         #[cfg(feature = "encryption")]
-        Some(security) => opening.send_sealed_hello(to, hello, security).await,
+        Some(security) => opening.send_sealed_hello(to, hello, security, key).await,
     }
 }
 

@@ -16,12 +16,14 @@ pub const MAX_RECORD: usize = 65_519;
 #[derive(Clone, Debug)]
 pub struct Never(Infallible);
 
+pub(crate) use Never as Admission;
 pub use Never as Opener;
 pub use Never as Sealer;
 pub use Never as Security;
 
 #[derive(Debug)]
 pub struct Session {
+    pub(crate) admission: Option<Admission>,
     pub sealer: Sealer,
     pub opener: Opener,
 }
@@ -41,6 +43,26 @@ impl Never {
     }
 
     pub(crate) fn known_seeds(&self) -> Vec<(Addr, Identity)> {
+        match self.0 {}
+    }
+
+    pub(crate) fn key_changes(&self) -> tokio::sync::watch::Receiver<()> {
+        match self.0 {}
+    }
+
+    pub(crate) fn key_count(&self) -> usize {
+        match self.0 {}
+    }
+
+    pub(crate) fn own_proof(&self, _: &Security) -> Option<Vec<[u8; 16]>> {
+        match self.0 {}
+    }
+
+    pub(crate) fn proved(&mut self, _: &[[u8; 16]]) {
+        match self.0 {}
+    }
+
+    pub(crate) fn holds(&self, _: &Security) -> bool {
         match self.0 {}
     }
 

@@ -18,7 +18,7 @@ use super::inbox::{Hosted, Inbound};
 use super::queue::{Priority, SendQueue};
 use crate::net::codec::{self, Frame, ProtocolVersion};
 use crate::net::handshake::Opened;
-use crate::net::secure::Opener;
+use crate::net::secure::{Admission, Opener};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::Conn;
 use crate::task;
@@ -94,6 +94,8 @@ pub(super) struct Connection<M: Hosted> {
     pub peer: Addr,
     /// The protocol version of the connection.
     pub version: ProtocolVersion,
+    /// If the link is encrypted, the network keys that the other side has proved.
+    pub admission: Option<Admission>,
 }
 
 impl<M: Hosted> Connection<M> {
@@ -107,11 +109,11 @@ impl<M: Hosted> Connection<M> {
     ) -> Self {
         let Opened { stream, rest, session, version } = opened;
         let (read, write) = stream.into_split();
-        let (queue, sealed) = match session {
-            None => (SendQueue::default(), None),
+        let (queue, sealed, admission) = match session {
+            None => (SendQueue::default(), None, None),
             Some(session) => {
-                let (session, sealed) = *session;
-                (SendQueue::sealed(session.sealer), Some((session.opener, sealed)))
+                let (it, sealed) = *session;
+                (SendQueue::sealed(it.sealer), Some((it.opener, sealed)), it.admission)
             }
         };
         Self {
@@ -129,6 +131,7 @@ impl<M: Hosted> Connection<M> {
             dirty: false,
             peer,
             version,
+            admission,
         }
     }
 

@@ -7,6 +7,8 @@
 //!
 //! An event is always logged before any message or reply can reveal it to another process.
 
+mod key_changes;
+
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::future::poll_fn;
@@ -110,6 +112,7 @@ pub(super) struct Host<M: Hosted> {
     listener: AbortHandle,
     /// The task that owns the port, for the one who waits until the port is free.
     pub listener_task: Option<Task<()>>,
+    _key_changes: Option<task::AbortOnDrop>,
     conns: Conns<M>,
     effects: Vec<EffectOf<M>>,
     /// Inputs that result from effects. The machine handles them next.
@@ -152,6 +155,7 @@ impl<M: Hosted> Host<M> {
             inbox,
             listener: listener.abort_handle(),
             listener_task: Some(listener),
+            _key_changes: security.as_ref().map(|it| key_changes::follow(it, sender.clone())),
             conns: Conns::new(sender.clone(), security, most),
             effects: Vec::new(),
             follow_up: VecDeque::new(),
@@ -331,7 +335,7 @@ impl<M: Hosted> Host<M> {
                 match self.conns.accept(opened, &hello, slots) {
                     Some(conn) => {
                         self.handle(now, Input::Incoming { conn, hello });
-                        self.conns.listen(conn);
+                        self.take_over(conn);
                     }
                     None => self.over_limit(Limit::Connections, Some(hello.from)),
                 }
@@ -339,7 +343,7 @@ impl<M: Hosted> Host<M> {
             Inbound::Dialled { conn, result } => {
                 if let Some(input) = self.conns.dialled(conn, result) {
                     self.handle(now, input);
-                    self.conns.listen(conn);
+                    self.take_over(conn);
                     self.log_version(conn);
                 }
             }
@@ -347,6 +351,8 @@ impl<M: Hosted> Host<M> {
                 self.on_connection_lost(now, conn, reason.as_deref())
             }
             Inbound::Writable { conn } => self.conns.writable(conn),
+            Inbound::KeysChanged => self.prove_keys(self.conns.open.keys().copied().collect()),
+            Inbound::ProofsDue(conns) => self.end_unproved(now, conns),
             Inbound::Ask(ask) => {
                 if let Some(command) = ask(&mut self.waiters) {
                     self.handle(now, Input::Command(command));
@@ -379,11 +385,23 @@ impl<M: Hosted> Host<M> {
         }
     }
 
+    /// Starts to serve a new connection, if the machine has kept it open.
+    fn take_over(&mut self, conn: Conn) {
+        if self.conns.is_open(conn) {
+            self.conns.listen(conn);
+            self.prove_keys(vec![conn]);
+        }
+    }
+
     /// Lets the machine handle messages that arrived together over one connection.
     fn on_messages(&mut self, now: Time, conn: Conn, messages: Vec<Envelope>) {
         // The machine may have closed the connection after these messages arrived.
         if self.conns.is_open(conn) {
             for message in messages {
+                if let Envelope::KeyProof(proof) = &message {
+                    self.keys_proved(conn, proof);
+                    continue;
+                }
                 let input = Input::Received { conn, message };
                 self.machine.handle(now, input, &mut self.effects);
             }

@@ -29,6 +29,10 @@ pub enum Inbound<M: Hosted> {
     Closed { conn: Conn, reason: Option<String> },
     /// A connection that was blocked accepts bytes again.
     Writable { conn: Conn },
+    /// The network keys have changed.
+    KeysChanged,
+    /// The time is over in which the other sides of these connections had to prove a network key.
+    ProofsDue(Vec<Conn>),
     /// A request from this process.
     Ask(AskFn<M>),
     /// A function that reads the machine between two inputs.

@@ -71,6 +71,7 @@ kinds! {
     "Custody::AwaitCopy" Envelope::Custody(Custody::AwaitCopy(_)),
     "Custody::Copied" Envelope::Custody(Custody::Copied(_)),
     "DiskStalled" Envelope::DiskStalled(_),
+    "KeyProof" Envelope::KeyProof(_),
     "Inquiry::Question" Envelope::Inquiry(Inquiry::Question { .. }),
     "Inquiry::Answer" Envelope::Inquiry(Inquiry::Answer { .. }),
     "EarlierRun" Envelope::EarlierRun { .. },
@@ -154,6 +155,7 @@ fn of_version_12() -> Vec<Envelope> {
         Custody::AwaitCopy(dot.clone()).into(),
         Custody::Copied(dot).into(),
         Envelope::DiskStalled(true),
+        Envelope::KeyProof(vec![[7; 16]]),
     ]
 }
 

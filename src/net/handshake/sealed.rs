@@ -62,12 +62,14 @@ impl Incomplete {
         to: Addr,
         hello: &Greeting,
         security: &Security,
+        key: usize,
     ) -> Result<(Opened, Welcome), DialError> {
         let unable = |_| DialError::Final(OpenError::Local);
         let prologue = codec::prologue(self.speaks);
         let inner = codec::encode_inner_greeting(&security.identity(), hello, self.speaks)?;
         let question = (hello.purpose == Purpose::Probe).then_some(&inner[..]);
-        let (dialling, first) = Dialling::begin(security, &prologue, question).map_err(unable)?;
+        let (dialling, first) =
+            Dialling::begin_with(security, key, &prologue, question).map_err(unable)?;
         self.stream.write_all(&codec::encode_sealed_opening(&first, self.speaks)?).await?;
         if !self.is_plain_frame_next().await? {
             return self.read_probe_answer(to, &dialling, security).await;

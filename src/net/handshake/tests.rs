@@ -138,7 +138,7 @@ async fn a_man_in_the_middle_cannot_downgrade_the_version() {
     });
     let (at, to) = (between.local_addr().unwrap(), called.local_addr().unwrap());
     let hello = hello(Role::Peer, caller(), Purpose::Link).into();
-    let dials = dial((at.into(), at), &hello, Terms { speaks, security: Some(&ours) });
+    let dials = dial((at.into(), at), &hello, Terms { speaks, security: Some(&ours) }, 0);
     let accepts = async {
         let (stream, _) = called.accept().await.unwrap();
         let terms = Terms { speaks, security: Some(&theirs) };

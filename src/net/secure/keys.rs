@@ -85,7 +85,7 @@ pub enum BadKeys {
     TooMany,
 }
 
-/// The keys of a network: the first is used to dial, all are accepted.
+/// The keys of a network: all are accepted, and a caller tries them in order.
 ///
 /// Needs the feature `encryption`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,8 +136,8 @@ impl NetworkKeys {
         self.0.len()
     }
 
-    pub(super) fn first(&self) -> Option<&NetworkKey> {
-        self.0.first()
+    pub(super) fn iter(&self) -> impl Iterator<Item = &NetworkKey> {
+        self.0.iter()
     }
 
     /// The key that the sender's hint refers to, if it is one of these.

@@ -6,6 +6,7 @@
 //! each message comes from a process that has a key of the network. The [`Identity`] in a hello or
 //! a welcome belongs to the process at the other end.
 
+mod admission;
 mod keys;
 mod known_seeds;
 mod noise;
@@ -14,9 +15,12 @@ mod secret;
 mod short_probe;
 mod signatures;
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use tokio::sync::watch;
 
 pub use crate::os::{exposes_given, exposes_made};
+pub(crate) use admission::Admission;
 pub use keys::{BadKeys, KEY, MAX_KEYS, NetworkKey, NetworkKeys};
 pub use known_seeds::{KnownSeeds, NotKept};
 pub use noise::{Accepting, Dialling, Heard, MAX_RECORD, NoiseError, Opener, Sealer, Session};
@@ -29,8 +33,7 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 
 /// The keys and identities that a process needs for encrypted links.
 ///
-/// Cheap to clone. Clones share the keys, so that a change applies to all links that are opened
-/// later.
+/// Cheap to clone. Clones share the keys, so that a change applies to all links.
 ///
 /// Needs the feature `encryption`.
 ///
@@ -57,7 +60,7 @@ pub struct Security(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    keys: RwLock<NetworkKeys>,
+    keys: watch::Sender<NetworkKeys>,
     secret: Secret,
     seeds: KnownSeeds,
 }
@@ -66,7 +69,7 @@ impl Security {
     /// Encrypts links with these network keys. `secret` proves the identity of this process.
     /// `seeds` has the identities of the seeds, and new ones are added to it.
     pub fn new(keys: NetworkKeys, secret: Secret, seeds: KnownSeeds) -> Self {
-        Self(Arc::new(Inner { keys: RwLock::new(keys), secret, seeds }))
+        Self(Arc::new(Inner { keys: watch::Sender::new(keys), secret, seeds }))
     }
 
     /// The identity of this process.
@@ -74,14 +77,24 @@ impl Security {
         self.0.secret.identity()
     }
 
-    /// The fingerprints of the present network keys. The first key is that of outgoing connections.
+    /// The fingerprints of the present network keys. Outgoing connections try them in this order.
     pub fn fingerprints(&self) -> Vec<String> {
         self.keys().fingerprints()
     }
 
-    /// Replaces the network keys. Links that are open stay open.
+    /// Replaces the network keys. An open link ends a second later, unless its other side has one of
+    /// the new keys.
     pub fn replace_keys(&self, keys: NetworkKeys) {
-        *self.0.keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        self.0.keys.send_if_modified(|own| std::mem::replace(own, keys) != *own);
+    }
+
+    /// Notifies of each later change of the keys.
+    pub(crate) fn key_changes(&self) -> watch::Receiver<NetworkKeys> {
+        self.0.keys.subscribe()
+    }
+
+    pub(crate) fn key_count(&self) -> usize {
+        self.0.keys.borrow().count()
     }
 
     /// The identities of the seeds, as far as this process knows them now.
@@ -90,7 +103,7 @@ impl Security {
     }
 
     fn keys(&self) -> NetworkKeys {
-        self.0.keys.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.keys.borrow().clone()
     }
 
     /// Whether `identity` belongs to the seed at this address. `called` means that the address was

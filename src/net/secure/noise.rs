@@ -16,6 +16,7 @@ use snow::params::NoiseParams;
 use snow::{Builder, HandshakeState, StatelessTransportState};
 
 use super::Security;
+use super::admission::Admission;
 use super::keys::{HINT, NetworkKey};
 use super::primitives::{TAG, resolver};
 use super::secret::dh_key_of;
@@ -94,6 +95,7 @@ const MAX_PROBE_HELLO: usize = crate::net::codec::MAX_OPENING - 256;
 /// The side of a handshake that dials.
 pub struct Dialling {
     state: HandshakeState,
+    key: NetworkKey,
     question: Option<ShortProbe>,
 }
 
@@ -110,15 +112,26 @@ impl Dialling {
         prologue: &[u8],
         question: Option<&[u8]>,
     ) -> Result<(Self, Vec<u8>), NoiseError> {
+        Self::begin_with(security, 0, prologue, question)
+    }
+
+    /// Like [`Dialling::begin`], with the network key at this position.
+    pub(crate) fn begin_with(
+        security: &Security,
+        key: usize,
+        prologue: &[u8],
+        question: Option<&[u8]>,
+    ) -> Result<(Self, Vec<u8>), NoiseError> {
         let (secret, keys) = (security.0.secret.dh_key(), security.keys());
-        let key = keys.first().ok_or(NoiseError::Unable)?;
+        let key = keys.iter().nth(key).or(keys.iter().next()).ok_or(NoiseError::Unable)?;
         let builder = builder(&secret, prologue, key)?;
         let mut state = builder.build_initiator().map_err(|_| NoiseError::Unable)?;
         let question = question.filter(|hello| hello.len() <= MAX_PROBE_HELLO);
         let question = question.and_then(|hello| ShortProbe::ask(key, prologue, hello));
         let (question, said) = question.unzip();
         let message = write_message(&mut state, &said.unwrap_or_default())?;
-        Ok((Self { state, question }, [&key.hint(&message)[..], &message].concat()))
+        let first = [&key.hint(&message)[..], &message].concat();
+        Ok((Self { state, key: key.clone(), question }, first))
     }
 
     /// Takes the answer to the short probe out of `sealed`. Returns the plaintext (the identity,
@@ -145,12 +158,12 @@ impl Dialling {
     pub fn finish(mut self, reply: &[u8], hello: &[u8]) -> Result<(Vec<u8>, Session), NoiseError> {
         read_message(&mut self.state, reply)?;
         let message = write_message(&mut self.state, hello)?;
-        Ok((message, Session::of(self.state)?))
+        Ok((message, Session::of(self.state, self.key)?))
     }
 }
 
 /// The side of a handshake that accepts.
-pub struct Accepting(HandshakeState);
+pub struct Accepting(HandshakeState, NetworkKey);
 
 /// The result of reading the first message of a handshake.
 #[allow(clippy::large_enum_variant, reason = "it is taken apart as soon as it is returned")]
@@ -185,7 +198,7 @@ impl Accepting {
             return Ok(Heard::Question(hello, Session::for_answer(question, security)));
         }
         let reply = write_message(&mut state, &[])?;
-        Ok(Heard::Reply(Self(state), reply))
+        Ok(Heard::Reply(Self(state, key.clone()), reply))
     }
 
     /// Reads the third message. Returns the hello in it, and the session.
@@ -195,7 +208,7 @@ impl Accepting {
     /// If the other side does not have the network key that its hint named.
     pub fn finish(mut self, message: &[u8]) -> Result<(Vec<u8>, Session), NoiseError> {
         let hello = read_message(&mut self.0, message)?;
-        Ok((hello, Session::of(self.0)?))
+        Ok((hello, Session::of(self.0, self.1)?))
     }
 }
 
@@ -204,6 +217,8 @@ impl Accepting {
 pub struct Session {
     /// The other side's public key, if the handshake authenticated it.
     other: Option<[u8; 32]>,
+    /// None for a short probe, which ends with its answer.
+    pub(crate) admission: Option<Admission>,
     /// Encrypts the messages of this side.
     pub sealer: Sealer,
     /// Decrypts the messages of the other side.
@@ -211,26 +226,32 @@ pub struct Session {
 }
 
 impl Session {
-    fn of(state: HandshakeState) -> Result<Self, NoiseError> {
+    fn of(state: HandshakeState, key: NetworkKey) -> Result<Self, NoiseError> {
+        let admission = Some(Admission::new(key, state.get_handshake_hash(), state.is_initiator()));
         let other = state.get_remote_static().and_then(|key| key.try_into().ok());
         let other = Some(other.ok_or(NoiseError::Unable)?);
         let state = state.into_stateless_transport_mode().map_err(|_| NoiseError::Unable)?;
         let state = Arc::new(state);
         let sealer = Sealer { with: Sealing::Link(Arc::clone(&state)), sealed: 0 };
-        Ok(Self { other, sealer, opener: Opener { state: Some(state), opened: 0 } })
+        Ok(Self { other, admission, sealer, opener: Opener { state: Some(state), opened: 0 } })
     }
 
     /// A session for the answer to a short probe, and nothing else.
     fn for_answer(question: ShortProbe, security: &Security) -> Self {
         let with = Sealing::Answer(question, security.clone());
         let opener = Opener { state: None, opened: 0 };
-        Self { other: None, sealer: Sealer { with, sealed: 0 }, opener }
+        Self { other: None, admission: None, sealer: Sealer { with, sealed: 0 }, opener }
     }
 
     /// The session after the answer to a short probe. It can send and receive nothing more.
     fn over() -> Self {
         let opener = Opener { state: None, opened: 0 };
-        Self { other: None, sealer: Sealer { with: Sealing::Over, sealed: 0 }, opener }
+        Self {
+            other: None,
+            admission: None,
+            sealer: Sealer { with: Sealing::Over, sealed: 0 },
+            opener,
+        }
     }
 
     /// Whether the process at the other end has the secret of this identity.
@@ -394,7 +415,7 @@ mod tests {
             (vec![&new, &old], vec![&old, &new], true),
             (vec![&new], vec![&new], true),
             (vec![&old], vec![&new], false),
-            (vec![&new, &old], vec![&old], false), // the first one is used to dial
+            (vec![&new, &old], vec![&old], false), // `handshake` then tries the next key
             (vec![&foreign], vec![&old, &new], false),
         ] {
             let met = meet(&process(&dials), &process(&accepts));
@@ -438,7 +459,7 @@ mod tests {
         read_message(&mut state, &first[HINT..]).unwrap();
         let second = write_message(&mut state, &[]).unwrap();
         let (third, ours) = dial.finish(&second, b"hello").unwrap();
-        let (hello, theirs) = Accepting(state).finish(&third).unwrap();
+        let (hello, theirs) = Accepting(state, key.clone()).finish(&third).unwrap();
         assert_eq!(hello, b"hello");
         assert!(ours.is_with(&b.identity()) && theirs.is_with(&a.identity()));
     }

@@ -81,6 +81,8 @@ pub enum Envelope {
     Custody(Custody),
     /// Whether the disk of the sending seed has stopped answering. Since protocol version 12.
     DiskStalled(bool),
+    /// Proves the network keys of the sender. The host handles it. Since protocol version 12.
+    KeyProof(Vec<[u8; 16]>),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -185,7 +187,8 @@ impl Envelope {
             | Self::ProbeMe { .. }
             | Self::Inquiry(_)
             | Self::EarlierRun { .. }
-            | Self::DiskStalled(_) => true,
+            | Self::DiskStalled(_)
+            | Self::KeyProof(_) => true,
             Self::Custody(message) => message.goes_ahead(),
             Self::Call(_) => false,
         }

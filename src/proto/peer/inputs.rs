@@ -416,6 +416,7 @@ impl PeerMachine {
             | Envelope::Inquiry(_)
             | Envelope::EarlierRun { .. }
             | Envelope::DiskStalled(_)
+            | Envelope::KeyProof(_)
             | Envelope::Call(_) => return Err(Breach),
         }
         Ok(())

@@ -80,23 +80,35 @@ fn keys_change_while_the_network_runs() {
     network.start_three_seeds();
     let mut peers = network.start_peers(2, &TALKATIVE);
     network.wait_for_members(&peers);
-    // First all processes accept the new key, then all use it, then the old one is removed.
-    let everybody: Vec<_> = network.seeds().into_iter().chain(peers.clone()).collect();
-    for (round, keys) in [vec![&old, &new], vec![&new, &old], vec![&new]].iter().enumerate() {
+    let mut everybody: Vec<_> = network.seeds().into_iter().chain(peers.clone()).collect();
+    give_keys(&mut network, "old-key", &[&old]);
+    let outdated = network.start_peer(&TALKATIVE);
+    network.wait_for_overlay(&[peers[0], peers[1], outdated]);
+    let mut rereads = 0;
+    for keys in [vec![&new, &old], vec![&new]] {
         let keys: Vec<&str> = keys.iter().map(|key| key.as_str()).collect();
         give_keys(&mut network, "key", &keys);
         for process in &everybody {
             network.signal(*process, "HUP");
         }
+        rereads += everybody.len();
         network.wait_for("everybody has reread the keys", |log| {
-            (log.events("keys reread").count() == everybody.len() * (round + 1)).then_some(())
+            (log.events("keys reread").count() == rereads).then_some(())
         });
-        peers.push(network.start_peer(&TALKATIVE));
-        network.wait_for_members(&peers);
+        // The seeds have two keys for this peer, and the one with the old key has only their second.
+        let joined = network.start_peer(&TALKATIVE);
+        network.wait_for("a join", |log| log.is_registered(joined).then_some(()));
+        peers.push(joined);
+        everybody.push(joined);
     }
-    give_keys(&mut network, "old-key", &[&old]);
-    let late = network.start_peer(&TALKATIVE);
-    wait_for_refusal(&mut network, late, "no key in common");
+    // The links of the peer with the old key end, and no others.
+    wait_for_refusal(&mut network, outdated, "no key in common");
+    network.wait_for_members(&peers);
+    let name = outdated.to_string();
+    assert!(network.log.events("link closed").all(|line| line.value("from") == name));
+    let mut suspicions = network.log.events("suspected").filter(|line| line.addr != outdated);
+    assert!(suspicions.all(|line| line.value("peer") == name));
+    drop(suspicions);
     // An invalid key file changes nothing.
     fs::write(network.path("key"), "mistake\n").unwrap();
     network.signal(peers[0], "HUP");

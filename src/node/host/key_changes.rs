@@ -1,0 +1,71 @@
+//! Ends the links of processes that have no network key any more, and keeps all others.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+
+use super::Host;
+use crate::net::secure::Security;
+use crate::node::inbox::{Hosted, Inbound};
+use crate::proto::base::time::Time;
+use crate::proto::machine::Conn;
+use crate::proto::message::Envelope;
+use crate::task;
+
+/// Time that the other side of a link has to prove another key. Its proof is usually here long before,
+/// unless both sides got the new key at the same moment.
+const PROOF_TIME: Duration = Duration::from_secs(1);
+
+/// Reports each change of the keys to a host.
+pub(super) fn follow<M: Hosted>(
+    security: &Security,
+    inbox: mpsc::Sender<Inbound<M>>,
+) -> task::AbortOnDrop {
+    let mut changes = security.key_changes();
+    let following = async move {
+        while changes.changed().await.is_ok() && inbox.send(Inbound::KeysChanged).await.is_ok() {}
+    };
+    task::spawn(following).abort_on_drop()
+}
+
+impl<M: Hosted> Host<M> {
+    /// Proves this process's keys over these connections, and sets a deadline for those whose other side
+    /// has proved none of them.
+    pub(super) fn prove_keys(&mut self, mut conns: Vec<Conn>) {
+        let Some(security) = self.conns.security.clone() else { return };
+        for conn in &conns {
+            let admission = self.conns.open.get(conn).and_then(|it| it.admission.as_ref());
+            if let Some(proof) = admission.and_then(|it| it.own_proof(&security)) {
+                self.send(&[*conn], &Envelope::KeyProof(proof));
+            }
+        }
+        conns.retain(|conn| self.lacks_key(*conn));
+        if !conns.is_empty() {
+            let inbox = self.conns.inbox.clone();
+            task::spawn(async move {
+                tokio::time::sleep(PROOF_TIME).await;
+                let _ = inbox.send(Inbound::ProofsDue(conns)).await;
+            });
+        }
+    }
+
+    pub(super) fn keys_proved(&mut self, conn: Conn, proof: &[[u8; 16]]) {
+        if let Some(admission) = self.conns.open.get_mut(&conn).and_then(|it| it.admission.as_mut())
+        {
+            admission.proved(proof);
+        }
+    }
+
+    pub(super) fn end_unproved(&mut self, now: Time, conns: Vec<Conn>) {
+        for conn in conns {
+            if self.lacks_key(conn) {
+                self.on_connection_lost(now, conn, Some("its key was removed from the key file"));
+            }
+        }
+    }
+
+    fn lacks_key(&self, conn: Conn) -> bool {
+        let admission = self.conns.open.get(&conn).and_then(|it| it.admission.as_ref());
+        admission.zip(self.conns.security.as_ref()).is_some_and(|(it, keys)| !it.holds(keys))
+    }
+}
