@@ -316,7 +316,7 @@ pub enum MemberEvent {
     Left(Addr),
     /// The seeds committed a member dead or, without seeds, peers found it dead.
     Dead(Addr),
-    /// Fewer than a quorum of seeds still have this member's record. The rest lost or dropped it.
+    /// The seeds have lost or dropped this member's record, and it does not answer.
     Forgotten(Addr),
     /// This peer suspects a member.
     Suspected(Addr),

@@ -40,6 +40,8 @@ pub(super) enum PeerEvent {
     // Failure detection.
     /// A member has answered a probe.
     Answered(MemberId),
+    /// A probe has not found a member, and no link with it shows that it runs.
+    NotFound(Addr),
     /// A member that is no neighbour has accepted a comparison of messages.
     SyncPartnerAnswered(MemberId),
     /// A suspicion has ended, because the suspect has answered.
@@ -87,7 +89,7 @@ pub(super) enum PeerEvent {
     MemberRenewed(MemberId),
     /// A record shows that this member has left or is dead. `seed` has completed the quorum for it.
     MemberGone { peer: Addr, record: Record, seed: Option<Addr> },
-    /// The seeds have lost this record, or dropped it because it was old.
+    /// The seeds lack this record, and its member does not run.
     MemberForgotten { peer: Addr, record: Record },
     /// The list of members has changed.
     MembersChanged,

@@ -545,6 +545,7 @@ impl PeerMachine {
             self.detector.probe_random_member(cx);
         }
         self.detector.probe_random_suspect(cx);
+        self.detector.probe_forgotten(cx, self.seeds.forgotten());
     }
 
     /// Starts a round of anti-entropy for messages, store, tags and members. Returns the number of

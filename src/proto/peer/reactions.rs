@@ -6,7 +6,7 @@ use super::PeerMachine;
 use super::context::Authority;
 use super::event::PeerEvent;
 use super::failure_detector::FailureDetector;
-use super::membership::seed_reports::{Changes, MemberChange};
+use super::membership::seed_reports::{Changes, MemberChange, Probed};
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::sorted::SortedSet;
@@ -67,8 +67,10 @@ impl PeerMachine {
                 if cx.authority() == Authority::Peers {
                     self.seedless.answered(cx, member);
                 }
+                self.seeds.probed(cx, member.peer, Probed::Answered(member.incarnation));
                 self.fill_links();
             }
+            PeerEvent::NotFound(peer) => self.seeds.probed(cx, peer, Probed::NotFound),
             PeerEvent::SyncPartnerAnswered(member) => {
                 self.detector.refuted(cx, member, member.peer);
                 self.fill_links();
@@ -318,13 +320,10 @@ impl PeerMachine {
 
     fn member_forgotten(&mut self, peer: Addr, record: &Record) {
         let cx = &mut self.cx;
-        if peer == cx.me() {
-            return self.lifecycle.own_record_dropped(cx);
-        }
         self.detector.member_forgotten(&peer);
         self.overlay.member_forgotten(cx, &peer);
         if record.status == Status::Alive {
-            let reason = "no quorum of seeds knows it".to_owned();
+            let reason = "no quorum of seeds knows it, and it does not answer".to_owned();
             let keys = vec![("peer", peer.to_string()), ("reason", reason)];
             cx.turn().note(Severity::Info, "member forgotten", keys);
         }

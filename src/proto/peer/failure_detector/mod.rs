@@ -79,6 +79,9 @@ const MAX_DEPARTURES: usize = 4_096;
 /// In a large network with seeds a peer probes a random member once in this many rounds of pings.
 /// The seeds probe as well, and a probe costs as much as ten pings.
 const ROUNDS_PER_PROBE: u32 = 24;
+/// Maximum number of members that the seeds have forgotten and that one round probes. After a wipe of the
+/// seeds these are all members, at every peer.
+const FORGOTTEN_A_ROUND: usize = 32;
 /// Maximum number of log lines in one minute for suspect notices. Even a mass failure in a small
 /// network causes far fewer.
 const NOTICE_LINES_A_MINUTE: u32 = 1_000;
@@ -279,6 +282,19 @@ impl FailureDetector {
         }
     }
 
+    /// Probes some of the members that the seeds have forgotten, because no vote may ever end them.
+    pub fn probe_forgotten(&mut self, cx: &mut Context, forgotten: impl Iterator<Item = Addr>) {
+        let all: Vec<Addr> = forgotten.filter(|peer| *peer != cx.me()).collect();
+        if all.is_empty() || cx.own.is_leaving() {
+            return;
+        }
+        let drawn = sample(&mut cx.rng, all.len(), FORGOTTEN_A_ROUND);
+        for &peer in drawn.into_iter().filter_map(|index| all.get(index)) {
+            let incarnation = cx.members.get(&peer).map_or(0, |record| record.incarnation);
+            self.probes.start(cx, MemberId { peer, incarnation }, Reason::Drawn);
+        }
+    }
+
     /// Probes all suspects.
     pub fn probe_suspects(&mut self, cx: &mut Context) {
         for (&peer, suspicion) in &self.suspicions {
@@ -326,6 +342,9 @@ impl FailureDetector {
                 }
                 self.answer_notices_dead(cx, &probe);
                 self.check_consensus(cx, probe.peer);
+                if self.is_suspected(&probe.peer) || !cx.neighbours.contains_key(&probe.peer) {
+                    cx.report(PeerEvent::NotFound(probe.peer));
+                }
             }
             None => {}
         }
@@ -838,8 +857,7 @@ impl FailureDetector {
         }
     }
 
-    /// Handles the removal of a member's record, once fewer than a quorum of seeds can still have
-    /// it.
+    /// Handles the removal of a member's record that the seeds lack.
     pub fn member_forgotten(&mut self, peer: &Addr) {
         self.forget(peer);
         self.probes.settle(peer);

@@ -2,7 +2,7 @@
 //! records of its death, and the beginning of its leave.
 
 use super::own_state::SeedQuorum;
-use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::event::Severity;
@@ -70,14 +70,10 @@ impl Lifecycle {
             Status::Left | Status::Dead => record.incarnation >= cx.own.incarnation(),
         };
         if is_over && !cx.own.is_leaving() && may_exceed(record.incarnation, cx.wall()) {
-            rejoin(cx, format!("{:?}", record.status).to_lowercase(), record.incarnation);
-        }
-    }
-
-    /// Raises the incarnation, because the seeds do not readmit one whose record they have dropped.
-    pub fn own_record_dropped(&mut self, cx: &mut Context) {
-        if !cx.own.is_leaving() {
-            rejoin(cx, "absent".to_owned(), cx.own.incarnation());
+            let keys = vec![("registry", format!("{:?}", record.status).to_lowercase())];
+            cx.turn().note(Severity::Warn, "rejoining", keys);
+            cx.own.exceed(record.incarnation);
+            cx.report(PeerEvent::IncarnationRaised);
         }
     }
 
@@ -133,12 +129,6 @@ impl Lifecycle {
         }
         defence
     }
-}
-
-fn rejoin(cx: &mut Context, registry: String, known: Incarnation) {
-    cx.turn().note(Severity::Warn, "rejoining", vec![("registry", registry)]);
-    cx.own.exceed(known);
-    cx.report(PeerEvent::IncarnationRaised);
 }
 
 #[cfg(test)]

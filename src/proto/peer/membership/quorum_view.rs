@@ -2,13 +2,15 @@
 //!
 //! One seed's report is not enough: a process that answers at a dead seed's address could invent
 //! members or remove living ones. So this peer accepts a record once a quorum of the configured
-//! seeds has reported it, for joins and deaths alike. It drops a record once the seeds that may have it
-//! are fewer than a quorum (docs/design/membership.md). As long as the lying seeds are fewer
-//! than a quorum, an honest seed has committed each accepted record.
+//! seeds has reported it, for joins and deaths alike. As long as the lying seeds are fewer than a
+//! quorum, an honest seed has committed each accepted record.
+//!
+//! Forgetting is no decision. If the seeds lack a member or have an earlier record of it, as after a
+//! restore, this peer keeps its own record until a probe or a vote ends it (docs/design/membership.md).
 
 use std::sync::Arc;
 
-use super::seed_reports::{Changes, SeedReport, SeedViews};
+use super::seed_reports::{Changes, Probed, SeedReport, SeedViews};
 use super::shared_members::SharedMembers;
 use crate::proto::base::address::Addr;
 use crate::proto::membership::registry::{Record, Registry};
@@ -67,6 +69,22 @@ impl QuorumView {
     /// Whether some seed reports a living member that `members` lacks so far.
     pub fn has_unconfirmed(&self, members: &Registry) -> bool {
         self.views.has_unconfirmed(members)
+    }
+
+    /// The members that the seeds lack, or have in an earlier state.
+    pub fn forgotten(&self) -> impl Iterator<Item = Addr> {
+        self.views.forgotten.keys()
+    }
+
+    pub fn is_forgotten(&self, peer: &Addr) -> bool {
+        self.views.forgotten.contains_key(peer)
+    }
+
+    /// Takes the result of a probe, which may settle a member that the seeds have forgotten.
+    pub fn probed(&mut self, members: &mut Registry, peer: Addr, result: Probed) -> Changes {
+        let changes = Arc::make_mut(&mut self.views).probed(members, peer, result);
+        self.version += changes.members.len() as u64;
+        changes
     }
 
     /// Replaces reported records by equal ones that are already in memory. All seeds send a
@@ -155,19 +173,37 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_dropped_once_no_quorum_can_know_it() {
-        use Status::{Alive, Dead};
-        let alive = Some(record(5, Alive));
-        let dead = Some(record(5, Dead));
-        let earlier = Some(record(4, Alive));
-        let lost = [(1, alive.clone()), (2, alive.clone()), (3, None), (1, None)];
-        let replaced = [(1, dead.clone()), (2, dead), (1, earlier.clone()), (2, earlier)];
-        let table: &[Case<'_>] = &[
-            ("one seed without a record removes nobody", &lost[..3], Some((5, Alive))),
-            ("two leave no quorum that could have one", &lost, None),
-            ("seeds that lost all may know an earlier incarnation", &replaced, Some((4, Alive))),
-        ];
-        check(table);
+    fn what_the_seeds_have_forgotten_stays_until_a_probe_ends_it() {
+        use Probed::{Answered, NotFound};
+        use Status::{Alive, Dead, Left};
+        // The accepted record, the later one of the seeds, a probe, and the record in the end.
+        for (known, theirs, probe, expected) in [
+            ((5, Alive), None, None, Some((5, Alive))),
+            ((5, Alive), None, Some(Answered(5)), Some((5, Alive))),
+            ((5, Alive), None, Some(NotFound), None),
+            ((5, Alive), Some((4, Dead)), None, Some((5, Alive))),
+            ((5, Alive), Some((4, Dead)), Some(NotFound), None),
+            ((5, Alive), Some((4, Alive)), Some(NotFound), Some((5, Alive))),
+            ((5, Alive), Some((4, Alive)), Some(Answered(4)), Some((4, Alive))),
+            ((5, Alive), Some((5, Alive)), Some(NotFound), Some((5, Alive))),
+            ((5, Dead), Some((5, Alive)), Some(NotFound), Some((5, Dead))),
+            ((5, Dead), Some((5, Alive)), Some(Answered(5)), Some((5, Alive))),
+            ((5, Dead), Some((4, Left)), None, Some((4, Left))),
+            ((5, Dead), None, None, None),
+        ] {
+            let (mut view, mut members, peer) = (QuorumView::new(3, 2), Registry::new(), addr(9));
+            for (seed, it) in [(1, Some(known)), (2, Some(known)), (1, theirs), (2, theirs)] {
+                let list = it.into_iter().map(|(at, status)| (peer, record(at, status))).collect();
+                view.apply(&mut members, addr(seed), &SeedReport::List(vec![list]));
+            }
+            if let Some(probe) = probe {
+                view.probed(&mut members, peer, probe);
+            }
+            let accepted = members.get(&peer).map(|it| (it.incarnation, it.status));
+            assert_eq!(accepted, expected, "{known:?}, {theirs:?}, {probe:?}");
+            let is_open = accepted.is_some() && accepted != theirs;
+            assert_eq!(view.forgotten().count(), usize::from(is_open));
+        }
     }
 
     #[test]
@@ -209,7 +245,6 @@ mod tests {
         let one = || SeedReport::Records([(peer, alive(1))].into());
         let changes = |members| Changes { members, ..Changes::default() };
         let accepted = changes(vec![MemberChange::Accepted(peer, alive(1))]);
-        let dropped = changes(vec![MemberChange::Dropped(peer, alive(1))]);
         let nothing = Changes::default();
         let table = [
             ("one seed alone", 1, one(), &nothing, 0),
@@ -217,8 +252,8 @@ mod tests {
             ("a second one", 2, one(), &accepted, 1),
             ("a third one", 3, one(), &nothing, 1),
             ("one that has lost it", 1, SeedReport::Absent([peer].into()), &nothing, 1),
-            ("two that have lost it", 2, SeedReport::List(Vec::new()), &dropped, 2),
-            ("one that has what is left", 3, SeedReport::Same, &nothing, 2),
+            ("two that have lost it", 2, SeedReport::List(Vec::new()), &nothing, 1),
+            ("one that agrees", 3, SeedReport::Same, &nothing, 1),
         ];
         for (what, seed, report, expected, version) in table {
             assert_eq!(*view.apply(&mut members, addr(seed), &report), *expected, "{what}");
@@ -263,7 +298,7 @@ mod tests {
     #[test]
     fn changes_come_in_the_order_of_addresses() {
         let (mut view, mut members) = (QuorumView::new(3, 2), Registry::new());
-        let record = Record::plain(1, Status::Alive, 1, vec![0, 1]);
+        let record = Record::plain(1, Status::Dead, 1, vec![0, 1]);
         let all: Vec<(Addr, Record)> = (0..100).map(|at| (addr(at), record.clone())).collect();
         let ascends =
             |changes: &Changes| changes.members.windows(2).all(|two| two[0].peer() < two[1].peer());

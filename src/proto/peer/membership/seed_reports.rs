@@ -53,7 +53,7 @@ impl SeedReport {
 pub enum MemberChange {
     /// A quorum of the seeds reports this record.
     Accepted(Addr, Record),
-    /// Fewer than a quorum of seeds can still have this member. Carries its last accepted record.
+    /// The seeds lack this member, and it does not run. Carries its last accepted record.
     Dropped(Addr, Record),
 }
 
@@ -146,6 +146,15 @@ enum Verdict {
     Keep,
     Accept(Record),
     Drop,
+    /// The seeds have only this earlier record, or none. A probe has to show who is right.
+    Forgotten(Option<Record>),
+}
+
+/// The result of a probe of a member.
+#[derive(Clone, Copy, Debug)]
+pub enum Probed {
+    Answered(Incarnation),
+    NotFound,
 }
 
 fn is_same_transition(one: Option<&Record>, other: Option<&Record>) -> bool {
@@ -162,11 +171,13 @@ pub struct SeedViews {
     quorum: usize,
     seeds: usize,
     of: SortedMap<Addr, SeedReports>,
+    /// The members whose verdict is [`Verdict::Forgotten`].
+    pub forgotten: CowMap<Addr, ()>,
 }
 
 impl SeedViews {
     pub fn new(seeds: usize, quorum: usize) -> Self {
-        Self { quorum, seeds, of: SortedMap::new() }
+        Self { quorum, seeds, ..Self::default() }
     }
 
     /// Replaces the seeds. Reports of removed seeds no longer count.
@@ -193,7 +204,7 @@ impl SeedViews {
 
     /// Members for which some seed's report differs from the accepted record.
     pub fn disputed(&self) -> SortedSet<Addr> {
-        self.of.values().flat_map(|view| view.differs.keys()).collect()
+        self.of.values().flat_map(|view| view.differs.keys()).chain(self.forgotten.keys()).collect()
     }
 
     /// Whether some seed reports a living member that the accepted list lacks so far.
@@ -331,12 +342,38 @@ impl SeedViews {
         };
         let supported = reported.iter().copied().flatten().filter(is_supported);
         if let Some(best) = supported.max_by(|one, other| one.precedence(other)) {
-            let is_known = is_same_transition(Some(best), known);
-            return if is_known { Verdict::Keep } else { Verdict::Accept(best.clone()) };
+            let is_earlier = |known: &Record| {
+                let is_alive = [known, best].map(|it| it.status == Status::Alive);
+                is_alive.contains(&true) && best.precedence(known) == Ordering::Less
+            };
+            return match known {
+                Some(known) if known.same_transition(best) => Verdict::Keep,
+                Some(known) if is_earlier(known) => Verdict::Forgotten(Some(best.clone())),
+                _ => Verdict::Accept(best.clone()),
+            };
         }
         let denied = reported.iter().filter(|record| record.is_none()).count();
-        let is_lost = known.is_some() && denied + self.quorum > self.seeds;
-        if is_lost { Verdict::Drop } else { Verdict::Keep }
+        match known.filter(|_| denied + self.quorum > self.seeds) {
+            Some(known) if known.status == Status::Alive => Verdict::Forgotten(None),
+            Some(_) => Verdict::Drop,
+            None => Verdict::Keep,
+        }
+    }
+
+    /// Settles a member that the seeds have forgotten, if the probe shows that they are right.
+    pub fn probed(&mut self, members: &mut Registry, peer: Addr, result: Probed) -> Changes {
+        let Verdict::Forgotten(theirs) = self.verdict(members, &peer) else {
+            return Changes::default();
+        };
+        let verdict = match (theirs.filter(|it| it.status == Status::Alive), result) {
+            (Some(theirs), Probed::Answered(own)) if own == theirs.incarnation => {
+                Verdict::Accept(theirs)
+            }
+            // The seeds vote on a member that they list.
+            (None, Probed::NotFound) => Verdict::Drop,
+            _ => return Changes::default(),
+        };
+        self.enact(members, [(peer, verdict)].into(), false)
     }
 
     /// The checksum of a seed's records ([`Registry::sum`]). `None` if it has not sent its whole
@@ -396,11 +433,27 @@ impl SeedViews {
         // A seed may report members in any order, and some of them twice.
         touched.sort_unstable();
         touched.dedup();
+        let verdicts = touched.into_iter().map(|peer| (peer, self.verdict(members, &peer)));
+        self.enact(members, verdicts.collect(), reordered)
+    }
+
+    /// Updates `members` by these verdicts, which are sorted by address.
+    fn enact(
+        &mut self,
+        members: &mut Registry,
+        verdicts: Vec<(Addr, Verdict)>,
+        reordered: bool,
+    ) -> Changes {
         let (mut changes, mut previous_identities) =
-            (Vec::with_capacity(touched.len()), Vec::new());
-        for peer in touched {
-            let (before, now) = match self.verdict(members, &peer) {
+            (Vec::with_capacity(verdicts.len()), Vec::new());
+        for (peer, verdict) in verdicts {
+            self.forgotten.remove(&peer);
+            let (before, now) = match verdict {
                 Verdict::Keep => continue,
+                Verdict::Forgotten(_) => {
+                    self.forgotten.insert(peer, ());
+                    continue;
+                }
                 Verdict::Accept(record) => (members.replace(peer, record.clone()), Some(record)),
                 Verdict::Drop => (members.remove(&peer), None),
             };
@@ -480,7 +533,7 @@ mod tests {
             views.add(Some(&alive), addr(seed), peer, Some(alive.clone()))
         };
         assert!(add(&mut views, 1), "two of three have no record");
-        assert_eq!(views.verdict(&accepted, &peer), Verdict::Drop);
+        assert_eq!(views.verdict(&accepted, &peer), Verdict::Forgotten(None));
         assert!(add(&mut views, 4) && add(&mut views, 5), "now they have one");
         assert!(!add(&mut views, 1), "all agree");
     }

@@ -201,18 +201,24 @@ fn a_member_that_only_one_seed_reports_delays_the_start_by_five_seconds() {
 }
 
 #[test]
-fn a_member_unknown_to_every_quorum_is_dropped_at_the_refresh() {
+fn a_member_that_the_seeds_lack_stays_until_a_probe_fails() {
     let mut voted = Voted::new();
     let without_3 = |_| Some(list(0..3));
     voted.refresh(|from| (from == seed(0)).then(|| list(0..3)));
     assert_eq!(voted.members(), [0, 1, 2, 3, 5], "a seed that lost its registry takes nobody away");
     voted.refresh(without_3);
+    for _ in 0..2 {
+        assert_eq!(voted.members(), [0, 1, 2, 3, 5]);
+        let dials = voted.stage.peer.cx.connections.dials();
+        let conn = *dials.iter().find(|(_, dial)| dial.to().0 == addr(3)).expect("a probe").0;
+        voted.stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
+    }
     assert_eq!(voted.members(), [0, 1, 2, 5]);
     assert_eq!(voted.member_events(&MemberEvent::Forgotten(addr(3))), 1);
 }
 
 #[test]
-fn a_suspect_that_no_quorum_knows_is_forgotten_when_its_death_is_reported() {
+fn a_suspect_that_no_quorum_knows_is_forgotten_after_its_next_probe() {
     let mut voted = Voted::new();
     voted.stage.link(3);
     let conn = voted.stage.peer.cx.neighbours.get(&addr(3)).unwrap().conn;
@@ -224,6 +230,9 @@ fn a_suspect_that_no_quorum_knows_is_forgotten_when_its_death_is_reported() {
         let conn = voted.seed_conns[&seed(by)];
         voted.stage.hear(conn, Message::ToPeer(ToPeer::NoMember { peer: addr(3) }));
     }
+    voted.stage.pass(Duration::from_secs(2));
+    let conn = voted.stage.probing(3).expect("another probe");
+    voted.stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
     assert!(!voted.stage.peer.suspects(&addr(3)), "nobody will ever vote on it");
     assert_eq!(voted.members(), [0, 1, 2, 5]);
 }
@@ -461,10 +470,10 @@ fn a_peer_with_numbered_updates_requests_only_the_missed_ones() {
     tell(&mut voted, 0, news(5, vec![], vec![]));
     tell(&mut voted, 0, news(6, vec![(addr(9), dead(9))], vec![]));
     assert_eq!(since(&mut voted), Some(6));
-    // If both seeds report a member as removed, it is removed.
-    tell(&mut voted, 1, news(5, vec![], vec![addr(9)]));
+    // If both seeds have dropped the record of a dead member, it is dropped.
+    tell(&mut voted, 1, news(5, vec![(addr(9), dead(9))], vec![addr(9)]));
     tell(&mut voted, 0, news(7, vec![], vec![addr(9)]));
-    assert_eq!(voted.members(), [0, 1, 2, 3, 5]);
+    assert_eq!(voted.stage.peer.members().get(&addr(9)), None);
     // On a new connection, the numbers start again.
     let conn = voted.seed_conns[&seed(0)];
     voted.stage.give(Input::Closed { conn });

@@ -26,7 +26,7 @@ use self::polling::Polling;
 use self::registration::{Attempt, Registration};
 use self::requests::{Requests, SeedRequest};
 use super::quorum_view::QuorumView;
-use super::seed_reports::{Changes, SeedReport};
+use super::seed_reports::{Changes, Probed, SeedReport};
 use super::shared_members::SharedMembers;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::time::Time;
@@ -408,6 +408,27 @@ impl SeedClient {
         report_changes(cx, seed, changes);
     }
 
+    /// The members that the seeds lack, or have in an earlier state.
+    pub fn forgotten(&self) -> impl Iterator<Item = Addr> {
+        self.view.forgotten()
+    }
+
+    /// Takes the result of a probe, which may settle a member that the seeds have forgotten.
+    pub fn probed(&mut self, cx: &mut Context, peer: Addr, result: Probed) {
+        if self.view.is_forgotten(&peer) {
+            let changes = self.view.probed(cx.members.edit(), peer, result);
+            self.report_own_changes(cx, changes);
+        }
+    }
+
+    /// Reports changes that no single seed has caused.
+    fn report_own_changes(&self, cx: &mut Context, changes: Changes) {
+        let first = cx.config.network.seeds().first().copied();
+        if let Some(seed) = self.connections().first_connected().or(first) {
+            report_changes(cx, seed, Arc::new(changes));
+        }
+    }
+
     /// Continues after a seed's member list was evaluated.
     pub fn list_evaluated(&mut self, cx: &mut Context) {
         if !cx.own.is_registered() {
@@ -450,9 +471,7 @@ impl SeedClient {
         self.count_accepts(cx);
         self.polling.seeds_replaced(cx);
         self.register(cx);
-        if let Some(seed) = self.connections().first_connected().or(seeds.first().copied()) {
-            report_changes(cx, seed, Arc::new(changes));
-        }
+        self.report_own_changes(cx, changes);
     }
 }
 
