@@ -94,12 +94,12 @@ impl OpenError {
     }
 
     /// Whether the failure proves nothing about the process at that address. Either no process was
-    /// dialled, or the one that answered has another version, another network or another seed list.
-    /// Counting that as a death would remove the first members to be upgraded or reconfigured.
+    /// dialled, or the one that answered has another version. Counting that as a death would remove the
+    /// first members to be upgraded.
     pub fn proves_nothing(&self) -> bool {
         match self {
             OpenError::Local | OpenError::Unresolved => true,
-            OpenError::Refused(refusal) => refusal.reason.is_of_a_stranger(),
+            OpenError::Refused(refusal) => refusal.reason == Refused::Version,
             OpenError::Unreachable | OpenError::TimedOut | OpenError::Garbage => false,
         }
     }

@@ -185,8 +185,7 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// Whether the refusal is a mismatch of version, network or seed list. That can happen during a
-    /// rolling upgrade or reconfiguration, so it is no evidence that the member is dead.
+    /// Whether the refusal is a mismatch of version, network or seed list.
     pub const fn is_of_a_stranger(self) -> bool {
         matches!(self, Refused::Version | Refused::Network | Refused::SeedList)
     }

@@ -21,7 +21,6 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::StoreChange;
-use crate::proto::machine::Conn;
 use crate::proto::machine::clock_skew::Clocks;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::config::{Membership, Overlay, PeerConfig};
@@ -30,8 +29,9 @@ use crate::proto::machine::interface::Effect;
 use crate::proto::machine::log_dedup::{LogDedup, RateLimit};
 use crate::proto::machine::time_limits::TimeLimits;
 use crate::proto::machine::turn::PeerTurn;
+use crate::proto::machine::{Conn, OpenError};
 use crate::proto::membership::registry::{MAX_AHEAD_MILLIS, MAX_RISE_MILLIS, Registry, Status};
-use crate::proto::message::{Greeting, Purpose, Role};
+use crate::proto::message::{Greeting, Purpose, Refusal, Refused, Role};
 
 /// Fraction of its interval by which a periodic timer may fire early, to coalesce with a ping
 /// round. An idle peer spends most of its processor time on waking up.
@@ -297,6 +297,18 @@ impl Context {
     pub fn has_seen(&self, peer: &Addr) -> bool {
         let incarnation = self.members.get(peer).map_or(0, |record| record.incarnation);
         incarnation > 0 && !self.lineage.is_invited(peer)
+    }
+
+    /// Whether a failed dial says nothing against a member. One that has run with this peer's settings is
+    /// gone if its address has others now. But the fault may be this peer's, if it has never seen that
+    /// member, or if no seed has confirmed its CONFIG.
+    pub fn proves_nothing(&self, peer: &Addr, error: &OpenError) -> bool {
+        let network = &self.config.network;
+        let is_unconfirmed = network.has_seeds() && network.is_assumed();
+        error.proves_nothing()
+            || matches!(error, OpenError::Refused(Refusal { reason, .. })
+                if (reason.is_of_a_stranger() || reason.needs_operator()) && !self.has_seen(peer)
+                    || *reason == Refused::SeedList && is_unconfirmed)
     }
 
     /// The oldest neighbour, if it is older than this peer.

@@ -21,7 +21,10 @@ pub(super) fn judge_answer(
     result: &OpenResult,
 ) -> Result<String, Objection> {
     match result {
-        Err(OpenError::Refused(refusal)) if refusal.reason.is_of_a_stranger() => {
+        Err(error @ OpenError::Refused(refusal))
+            if error.proves_nothing()
+                || change.kind == ChangeKind::Join && refusal.reason.is_of_a_stranger() =>
+        {
             return Err(Objection::RefusedProbe(refusal.reason));
         }
         Err(error) if error.proves_nothing() => return Err(Objection::CannotProbe),
@@ -124,7 +127,7 @@ pub(super) enum Objection {
     // The answer to the probe.
     /// The probe of a peer that joins has timed out.
     Late,
-    /// The probe was refused for a version, network or seed list mismatch, which proves nothing.
+    /// The probe was refused for a version, network or seed list mismatch.
     RefusedProbe(Refused),
     /// This seed could not open a connection.
     CannotProbe,

@@ -34,7 +34,7 @@ pub fn asked(cx: &mut Context, seed: Conn, peer: Addr, within: Duration) {
 pub fn probe_ended(cx: &mut Context, seed: Conn, peer: Addr, result: &OpenResult) {
     let sighting = match result {
         Ok(_) => Sighting::Reached,
-        Err(error) if error.proves_nothing() => Sighting::Unknown,
+        Err(error) if cx.proves_nothing(&peer, error) => Sighting::Unknown,
         Err(OpenError::TimedOut) => Sighting::Silent,
         Err(_) => Sighting::Gone,
     };

@@ -554,7 +554,7 @@ impl FailureDetector {
                     );
                 }
             }
-            Err(error) if to == suspect || error.proves_nothing() => {}
+            Err(error) if to == suspect || cx.proves_nothing(&to, &error) => {}
             Err(_) => self.not_linked(cx, to),
         }
     }

@@ -231,10 +231,7 @@ impl Probes {
             }
             Err(error) => error,
         };
-        // A member that has run with this peer's key is gone if its address has another one now. A contact
-        // that was never seen may be the one with the right key.
-        let is_refused = matches!(&error, OpenError::Refused(it) if it.reason.needs_operator());
-        if error.proves_nothing() || is_refused && !cx.has_seen(&peer) {
+        if cx.proves_nothing(&peer, &error) {
             // Also reset the member's history of timeouts.
             self.settle(&peer);
             return None;

@@ -105,11 +105,6 @@ impl Strangers {
             OpenError::Unreachable => self.forget(&peer),
             OpenError::Refused(it) if matches!(it.reason, Refused::Network | Refused::SeedList) => {
                 self.keep_apart(cx, peer, None, true);
-                // No running member changes the name of its network, or gets seeds.
-                let was_member = cx.members.alive(&peer).is_some_and(|it| it.incarnation > 0);
-                if was_member && matches!(dial, Dial::Probe(_) | Dial::Back(_)) {
-                    return OpenError::Garbage;
-                }
             }
             _ => {}
         }

@@ -1,6 +1,5 @@
-//! Tests of members that refuse this seed because of another version, network or seed list. They
-//! were upgraded or configured at another time. But they run, so this seed neither proposes nor
-//! accepts their deaths.
+//! Tests of members whose address refuses this seed. A member with another version still runs. At
+//! the address of any other one, another process listens.
 
 use super::*;
 use crate::proto::message::{Refusal, Refused};
@@ -13,16 +12,15 @@ fn refused(reason: Refused) -> OpenError {
 fn table() -> [(OpenError, bool); 5] {
     [
         (refused(Refused::Version), false),
-        (refused(Refused::Network), false),
-        (refused(Refused::SeedList), false),
-        // Another process has taken over that address.
+        (refused(Refused::Network), true),
+        (refused(Refused::SeedList), true),
         (refused(Refused::WrongRole), true),
         (OpenError::Unreachable, true),
     ]
 }
 
 #[test]
-fn a_seed_that_is_refused_as_a_stranger_votes_for_no_death() {
+fn a_seed_votes_for_a_death_after_any_refusal_but_that_of_its_version() {
     for (found, accepts) in table() {
         let mut stage = Stage::new(3);
         (0..3).for_each(|number| stage.member(number));
@@ -40,7 +38,7 @@ fn a_seed_that_is_refused_as_a_stranger_votes_for_no_death() {
 }
 
 #[test]
-fn no_seed_takes_a_refusal_for_a_death() {
+fn a_seed_proposes_a_death_after_any_refusal_but_that_of_its_version() {
     for (found, dies) in table() {
         let network = Network::new("test", [seed_addr(0)]);
         let seed = SeedMachine::new(SeedConfig::new(seed_addr(0), network), 1);
