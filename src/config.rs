@@ -4,7 +4,7 @@
 //! Every mistake that can be found before a node starts is found here. It is reported in one line
 //! that says what is wrong and what to do, and the program ends with exit code 2.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -104,10 +104,18 @@ pub fn read_network(name: &str, path: &Path) -> Result<Network, ConfigError> {
 ///
 /// As [`read_seeds`].
 pub fn read_again(path: &Path) -> Result<ConfiguredSeeds, ConfigError> {
-    let written = written(path);
-    let mut seeds: Vec<_> = read_seeds(path)?.iter().map(|seed| seed.address).collect();
+    read_with_identities(path).map(|(read, _)| read)
+}
+
+/// As [`read_again`], and returns the identities in the file too.
+pub(crate) fn read_with_identities(
+    path: &Path,
+) -> Result<(ConfiguredSeeds, BTreeMap<Addr, Identity>), ConfigError> {
+    let (written, listed) = (written(path), read_seeds(path)?);
+    let mut seeds: Vec<_> = listed.iter().map(|seed| seed.address).collect();
     seeds.sort_unstable();
-    Ok(ConfiguredSeeds { seeds, written })
+    let identities = listed.iter().filter_map(|it| Some((it.address, it.identity?))).collect();
+    Ok((ConfiguredSeeds { seeds, written }, identities))
 }
 
 /// Returns when a file was written, in Unix milliseconds. 0 if the system does not record that.

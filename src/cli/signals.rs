@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use super::exit_reason::ExitReason;
 use super::terminal::Terminal;
-use crate::config::{Common, read_again, read_keys};
+use crate::config::{Common, read_keys, read_with_identities};
 use crate::console::Foreground;
 use crate::logging::LogHandle;
 use crate::net::secure::{KnownSeeds, NetworkKeys, Secret, Security};
 use crate::node::{self, NodeLog, Port};
 use crate::os::{Signal, SignalListener, notify};
 use crate::proto::base::address::Addr;
-use crate::proto::machine::commands::ConfiguredSeeds;
+use crate::proto::machine::commands::AboutSeeds;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
 use crate::storage::{open_known_seeds, open_secret};
@@ -64,7 +64,7 @@ fn not_reread(event: &'static str, error: &impl Display, voice: &NodeLog) {
 }
 
 /// Passes a reread CONFIG to the node.
-type Configure = Box<dyn Fn(ConfiguredSeeds) + Send>;
+type Configure = Box<dyn Fn(AboutSeeds) + Send>;
 
 /// The signal handlers.
 pub(super) struct Signals {
@@ -127,7 +127,7 @@ impl Signals {
         let node = node.clone();
         let tell = move |read| {
             let node = node.clone();
-            task::spawn(async move { node.configure(read).await });
+            task::spawn(async move { node.tell_of_seeds(read).await });
         };
         self.config = Some((config.to_owned(), Box::new(tell)));
     }
@@ -142,10 +142,12 @@ impl Signals {
                 security.replace_keys(keys);
             }
             if let Some((file, tell)) = &self.config {
-                let read = read_again(file);
-                log_config(read.as_ref().map(|read| &*read.seeds), voice);
+                let read = read_with_identities(file);
+                log_config(read.as_ref().map(|(read, _)| &*read.seeds), voice);
                 // A faulty CONFIG changes nothing.
-                let _ = read.map(tell);
+                if let Ok((read, identities)) = read {
+                    tell(AboutSeeds::Config { read, identities: Some(identities) });
+                }
             }
         }
     }

@@ -69,7 +69,8 @@ pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
         | Envelope::EarlierRun { .. }
         | Envelope::Custody(_)
         | Envelope::DiskStalled(_)
-        | Envelope::KeyProof(_) => return None,
+        | Envelope::KeyProof(_)
+        | Envelope::ListNews(_) => return None,
     }))
 }
 

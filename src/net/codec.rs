@@ -144,7 +144,13 @@ impl Encoder {
 }
 
 fn is_since_12(envelope: &Envelope) -> bool {
-    matches!(envelope, Envelope::Custody(_) | Envelope::DiskStalled(_) | Envelope::KeyProof(_))
+    matches!(
+        envelope,
+        Envelope::Custody(_)
+            | Envelope::DiskStalled(_)
+            | Envelope::KeyProof(_)
+            | Envelope::ListNews(_)
+    )
 }
 
 /// Serialises a message for this protocol version.

@@ -50,6 +50,14 @@ impl Never {
         match self.0 {}
     }
 
+    pub(crate) fn for_machine(self) -> Self {
+        self
+    }
+
+    pub(crate) fn keep_seeds(&self, _: &[(Addr, Identity)]) -> std::io::Result<()> {
+        match self.0 {}
+    }
+
     pub(crate) fn key_count(&self) -> usize {
         match self.0 {}
     }

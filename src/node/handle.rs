@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::host::DiskWriter;
 use super::host::Host;
 use super::inbox::{Hosted, Inbound};
+use super::kept_notes::KeepNotes;
 use super::listener::Port;
 use super::log::NodeLog;
 use crate::net::secure::Security;
@@ -22,12 +23,12 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 #[cfg(feature = "http")]
 use crate::proto::machine::Conn;
-use crate::proto::machine::commands::ConfiguredSeeds;
+use crate::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
 #[cfg(feature = "durable")]
 use crate::proto::machine::config::InvalidConfig;
 use crate::proto::machine::network::Network;
 #[cfg(feature = "durable")]
-use crate::storage::StorageError;
+use crate::storage::{SeedNotesFile, StorageError};
 use crate::task::{self, Task};
 
 /// Fallback error message for when the node's task panicked or was aborted.
@@ -187,15 +188,19 @@ impl<M: Hosted> Handle<M> {
         self.call(Inbound::Waiting).await
     }
 
-    /// Passes a reloaded CONFIG to the node. A seed proposes the file's list if it is newer than
-    /// the current seed list and differs by one seed.
+    /// Passes a reloaded CONFIG to the node. If its seeds differ from those of the last one, a seed
+    /// proposes them.
     ///
     /// # Errors
     ///
     /// If the node has stopped.
     pub async fn configure(&self, read: ConfiguredSeeds) -> Result<(), Stopped> {
-        let configure = Box::new(|_: &mut M::Waiters| Some(M::configure(read)));
-        self.inbox.send(Inbound::Ask(configure)).await.map_err(|_| Stopped)
+        self.tell_of_seeds(AboutSeeds::Config { read, identities: None }).await
+    }
+
+    pub(crate) async fn tell_of_seeds(&self, news: AboutSeeds) -> Result<(), Stopped> {
+        let tell = Box::new(|_: &mut M::Waiters| Some(news.into()));
+        self.inbox.send(Inbound::Ask(tell)).await.map_err(|_| Stopped)
     }
 
     /// Sends a request, and waits for the answer. `ask` registers the reply channel in `Waiters`,
@@ -258,7 +263,7 @@ pub(super) type DiskReports = (Box<dyn FnMut(u64) + Send>, Box<dyn FnOnce(String
 impl<M: Hosted> Node<M> {
     /// Starts a machine on the current tokio runtime.
     pub(super) fn run(machine: M, port: Port, me: Addr, network: Network) -> Self {
-        let (host, handle) = Self::prepare(machine, port, me, network);
+        let (host, handle) = Self::prepare(machine, port, me, network, None);
         Self::spawn(host, handle)
     }
 
@@ -267,10 +272,17 @@ impl<M: Hosted> Node<M> {
         Self { handle, task: task::spawn(host.run()), outcome: None, listener }
     }
 
-    fn prepare(machine: M, port: Port, address: Addr, network: Network) -> (Host<M>, Handle<M>) {
+    fn prepare(
+        machine: M,
+        mut port: Port,
+        address: Addr,
+        network: Network,
+        notes: Option<KeepNotes>,
+    ) -> (Host<M>, Handle<M>) {
+        port.security = port.security.take().map(Security::for_machine);
         let log = NodeLog::new(port.log.clone(), M::ROLE, address);
         let security = port.security.clone();
-        let (host, inbox) = Host::start(machine, port, address, log.clone(), network);
+        let (host, inbox) = Host::start(machine, port, address, log.clone(), network, notes);
         let post_room = Arc::new(Semaphore::new(MAX_POSTED as usize));
         (host, Handle { address, inbox, post_room, log, security })
     }
@@ -287,12 +299,14 @@ impl<M: Hosted> Node<M> {
         port: Port,
         me: Addr,
         network: Network,
+        notes: Option<SeedNotesFile>,
         start: impl FnOnce(DiskReports) -> Result<K, E>,
     ) -> Result<Self, E>
     where
         K: DiskWriter<M::Change> + 'static,
     {
-        let (mut host, handle) = Self::prepare(machine, port, me, network);
+        let notes = notes.map(|mut file| -> KeepNotes { Box::new(move |it| file.keep(it)) });
+        let (mut host, handle) = Self::prepare(machine, port, me, network, notes);
         let (durable, failed) = (handle.inbox.clone(), handle.inbox.clone());
         let writer = start((
             Box::new(move |batch| {

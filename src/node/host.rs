@@ -22,6 +22,7 @@ use tokio::time::{sleep_until, timeout};
 use super::connection::{Connection, Flushed};
 use super::connection_limits::ConnectionSlots;
 use super::inbox::{Hosted, Inbound};
+use super::kept_notes::{KeepNotes, NotesKeeper};
 use super::listener::{self, Port};
 use super::log::{HostLog, NodeLog};
 use super::queue::Priority;
@@ -120,6 +121,8 @@ pub(super) struct Host<M: Hosted> {
     /// Writes changes to disk before they are reported as durable. If `None`, changes are reported
     /// as durable at once and not stored.
     pub writer: Option<Box<dyn DiskWriter<M::Change>>>,
+    /// None if there is nowhere to keep them.
+    notes: Option<NotesKeeper>,
     /// Changes that wait for the end of the turn. They are written in one commit, because each commit
     /// is expensive. They reach the disk in the order in which the machine requested them.
     unwritten: Vec<Batch<M::Change>>,
@@ -142,6 +145,7 @@ impl<M: Hosted> Host<M> {
         me: Addr,
         log: NodeLog,
         network: Network,
+        notes: Option<KeepNotes>,
     ) -> (Self, mpsc::Sender<Inbound<M>>) {
         let (sender, inbox) = mpsc::channel(INBOX);
         let (security, most) = (port.security.clone(), port.most.in_all);
@@ -156,6 +160,7 @@ impl<M: Hosted> Host<M> {
             listener: listener.abort_handle(),
             listener_task: Some(listener),
             _key_changes: security.as_ref().map(|it| key_changes::follow(it, sender.clone())),
+            notes: NotesKeeper::start(security.clone(), notes),
             conns: Conns::new(sender.clone(), security, most),
             effects: Vec::new(),
             follow_up: VecDeque::new(),
@@ -260,6 +265,9 @@ impl<M: Hosted> Host<M> {
             self.log.flush();
         }
         let _ = timeout(FAREWELL_TIME, self.conns.farewells()).await;
+        if let Some(notes) = self.notes.take() {
+            notes.finish(limit).await;
+        }
         self.ended.take().unwrap_or(Ok(()))
     }
 
@@ -489,6 +497,9 @@ impl<M: Hosted> Host<M> {
     /// have new bytes.
     fn flush(&mut self, now: Time) {
         self.write_changes(now);
+        if let Some(notes) = &mut self.notes {
+            notes.follow(self.machine.network());
+        }
         self.log.flush();
         while let Some((conn, flushed)) = self.conns.flush_next() {
             match flushed {

@@ -10,8 +10,9 @@ use crate::net::handshake::Opened;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::machine::commands::ConfiguredSeeds;
+use crate::proto::machine::commands::AboutSeeds;
 use crate::proto::machine::interface::{OpenFailure, StateMachine};
+use crate::proto::machine::network::Network;
 use crate::proto::message::{Envelope, Greeting, Role, Welcome};
 
 /// An input for the host of a machine.
@@ -59,7 +60,9 @@ pub type LookFn<M> = Box<dyn FnOnce(&M, Time) + Send>;
 /// A machine that a host can run, with everything that the host needs in addition to [`StateMachine`].
 /// Only the two machines of this crate implement it. Its module is private, so that no other crate
 /// can.
-pub trait Hosted: StateMachine<Command: Send, Reply: Send, Change: Send> + Send + 'static {
+pub trait Hosted:
+    StateMachine<Command: Send + From<AboutSeeds>, Reply: Send, Change: Send> + Send + 'static
+{
     /// The role of the process.
     const ROLE: Role;
 
@@ -69,8 +72,7 @@ pub trait Hosted: StateMachine<Command: Send, Reply: Send, Change: Send> + Send 
     /// The command that ends the machine.
     fn stop(waiting: &mut Self::Waiters) -> Self::Command;
 
-    /// The command for a CONFIG that was read again.
-    fn configure(read: ConfiguredSeeds) -> Self::Command;
+    fn network(&self) -> &Network;
 
     /// Whether commands wait until the machine has room for them.
     fn has_deferred(_waiting: &Self::Waiters) -> bool {

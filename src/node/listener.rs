@@ -29,7 +29,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::log_dedup::LogDedup;
 use crate::proto::machine::network::Network;
-use crate::proto::message::{Greeting, Hello, Purpose, Refused};
+use crate::proto::message::{Greeting, Hello, Purpose};
 use crate::task;
 
 /// Maximum number of connections whose hello has not arrived. It is low, because such a connection
@@ -52,9 +52,6 @@ const ACCEPT_ERROR_INTERVAL: Duration = Duration::from_secs(60);
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum log lines per second about failed connections. Further lines are only counted.
 const LINES_A_SECOND: u32 = 500;
-
-/// Grace period after startup in which seeds are still learning each other's identities.
-const STARTUP_TIME: Duration = Duration::from_secs(5);
 
 /// Maximum number of non-link connections queued on a shared port. It matches the HTTP server's
 /// connection limit.
@@ -179,14 +176,13 @@ struct RefusalLog {
     /// Start of the present second, lines logged in it, and lines left out so far.
     budget: Mutex<(Instant, u32, u64)>,
     told: Mutex<(Clock, LogDedup)>,
-    started: Instant,
 }
 
 impl RefusalLog {
     fn new(log: NodeLog) -> Self {
         let budget = Mutex::new((Instant::now(), 0, 0));
         let told = Mutex::new((Clock::start(), LogDedup::default()));
-        Self { log, budget, told, started: Instant::now() }
+        Self { log, budget, told }
     }
 
     /// Whether to log this text about `from`. False if it was logged recently.
@@ -203,17 +199,10 @@ impl RefusalLog {
         let (severity, what, from, reason) = match error {
             AcceptError::Refused(refused, who) => {
                 let (what, reason) = ("link refused", refused.words());
-                let severity = match refused {
-                    // Deduplicate by reason as well as by caller. Otherwise callers on one host
-                    // with alternating reasons would be logged every time.
-                    _ if !self.is_news(reason, who.unwrap_or(host), "") => Severity::Debug,
-                    // Expected at startup: a seed learns another seed's identity only by dialling
-                    // it. This seed will have done so by the time the caller retries.
-                    Refused::UnknownIdentity if self.started.elapsed() < STARTUP_TIME => {
-                        Severity::Debug
-                    }
-                    _ => Severity::Warn,
-                };
+                // Deduplicate by reason as well as by caller. Otherwise callers on one host with
+                // alternating reasons would be logged every time.
+                let news = self.is_news(reason, who.unwrap_or(host), "");
+                let severity = if news { Severity::Warn } else { Severity::Debug };
                 (severity, what, who.unwrap_or(from), reason.to_owned())
             }
             AcceptError::NoVersion { by, .. } => {

@@ -21,6 +21,7 @@ mod inbox;
 mod kept_lineage;
 #[cfg(feature = "durable")]
 mod kept_neighbours;
+mod kept_notes;
 mod listener;
 mod log;
 mod member_events;

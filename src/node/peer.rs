@@ -13,9 +13,10 @@ use super::kept_neighbours::keep_neighbours;
 use super::listener::Port;
 use crate::proto::machine::commands::LeaveReport;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
+use crate::proto::machine::network::SeedNotes;
 use crate::proto::peer::PeerMachine;
 #[cfg(feature = "durable")]
-use crate::storage::{LineageFile, NeighboursFile, OpenReplica, TagsFile};
+use crate::storage::{LineageFile, NeighboursFile, OpenReplica, SeedNotesFile, TagsFile};
 
 /// A running peer.
 ///
@@ -50,12 +51,18 @@ pub type Peer = Node<PeerMachine>;
 /// ```
 pub type PeerHandle = Handle<PeerMachine>;
 
-/// Makes a peer sign its messages if the links of this port are encrypted.
-fn signing(machine: PeerMachine, port: &Port) -> PeerMachine {
-    match &port.security {
-        Some(security) => machine.signing(Arc::new(security.clone())),
+/// Makes a peer, which signs its messages if the links of this port are encrypted.
+fn machine(config: PeerConfig, port: &Port, notes: Option<SeedNotes>) -> PeerMachine {
+    let has_seeds = config.network.has_seeds();
+    let (machine, mut pins) = (PeerMachine::new(config, super::random_seed()), Vec::new());
+    let machine = match &port.security {
+        Some(security) => {
+            pins = security.known_seeds();
+            machine.signing(Arc::new(security.clone()))
+        }
         None => machine,
-    }
+    };
+    if has_seeds { machine.recalling(notes, pins) } else { machine }
 }
 
 impl Peer {
@@ -72,8 +79,7 @@ impl Peer {
     pub fn start(port: impl Into<Port>, config: PeerConfig) -> Result<Self, InvalidConfig> {
         config.check()?;
         let (me, network, port) = (config.me, config.network.clone(), port.into());
-        let machine = signing(PeerMachine::new(config, super::random_seed()), &port);
-        Ok(Self::run(machine, port, me, network))
+        Ok(Self::run(machine(config, &port, None), port, me, network))
     }
 
     /// Starts a peer that keeps its replica of the store on disk, and resumes from the stored
@@ -100,16 +106,17 @@ impl Peer {
         let neighbours = (!network.has_seeds()).then(|| NeighboursFile::of(replica.directory()));
         let lineage =
             (!network.has_seeds()).then(|| LineageFile::open(replica.directory())).transpose()?;
-        let machine = signing(PeerMachine::new(config, super::random_seed()), &port);
-        let machine = machine
+        let (file, notes) = SeedNotesFile::open(replica.directory())?;
+        let machine = machine(config, &port, notes)
             .recovered(replica.take_store())
             .with_lineage(lineage.as_ref().map_or("", LineageFile::text))
             .linked_before(
                 neighbours.as_ref().map(NeighboursFile::read).transpose()?.unwrap_or_default(),
             );
-        let peer = Self::run_durable(machine, port, me, network, |(durable, failed)| {
-            replica.start(durable, failed)
-        })?;
+        let peer =
+            Self::run_durable(machine, port, me, network, Some(file), |(durable, failed)| {
+                replica.start(durable, failed)
+            })?;
         // The inbox of a peer that has just started has room.
         #[cfg(feature = "http")]
         let _ = peer.handle.inbox.try_send(super::inbox::Inbound::Ask(Box::new(

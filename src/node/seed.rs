@@ -14,8 +14,9 @@ use super::listener::Port;
 use super::log::HostLog;
 use crate::clock::Clock;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::commands::{ConfiguredSeeds, SeedCommand, ToSeedMachine};
+use crate::proto::machine::commands::{SeedCommand, ToSeedMachine};
 use crate::proto::machine::config::{InvalidConfig, SeedConfig};
+use crate::proto::machine::network::{Network, SeedNotes};
 use crate::proto::machine::readiness::Readiness;
 use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::Record;
@@ -23,7 +24,7 @@ use crate::proto::membership::topology::Topology;
 use crate::proto::message::Role;
 use crate::proto::seed::SeedMachine;
 #[cfg(feature = "durable")]
-use crate::storage::OpenStore;
+use crate::storage::{OpenStore, SeedNotesFile};
 
 /// A running seed.
 ///
@@ -81,8 +82,8 @@ impl Hosted for SeedMachine {
         SeedCommand::Stop.into()
     }
 
-    fn configure(read: ConfiguredSeeds) -> ToSeedMachine {
-        SeedCommand::Configure(read).into()
+    fn network(&self) -> &Network {
+        SeedMachine::network(self)
     }
 
     fn on_reply((): &mut (), _: &mut HostLog, _: Clock, reply: Infallible) {
@@ -90,11 +91,12 @@ impl Hosted for SeedMachine {
     }
 }
 
-/// Makes a seed sign its votes if the links of this port are encrypted.
-fn signing(machine: SeedMachine, port: &Port) -> SeedMachine {
+/// Makes a seed, which signs its votes if the links of this port are encrypted.
+fn machine(config: SeedConfig, port: &Port, notes: Option<SeedNotes>) -> SeedMachine {
+    let machine = SeedMachine::new(config, super::random_seed());
     match &port.security {
-        Some(security) => machine.signing(Arc::new(security.clone()), security.known_seeds()),
-        None => machine,
+        Some(it) => machine.signing(Arc::new(it.clone()), []).recalling(notes, it.known_seeds()),
+        None => machine.recalling(notes, []),
     }
 }
 
@@ -113,8 +115,7 @@ impl Seed {
     pub fn start(port: impl Into<Port>, config: SeedConfig) -> Result<Self, InvalidConfig> {
         config.check()?;
         let (me, network, port) = (config.me, config.network.clone(), port.into());
-        let machine = signing(SeedMachine::new(config, super::random_seed()), &port);
-        Ok(Self::run(machine, port, me, network))
+        Ok(Self::run(machine(config, &port, None), port, me, network))
     }
 
     /// Starts a seed that keeps its registry on disk, and resumes from the stored state. Needs the
@@ -135,13 +136,14 @@ impl Seed {
     ) -> Result<Self, StartError> {
         config.check()?;
         let (me, network, port) = (config.me, config.network.clone(), port.into());
-        let machine = signing(SeedMachine::new(config, super::random_seed()), &port);
+        let (file, notes) = SeedNotesFile::open(store.directory())?;
+        let machine = machine(config, &port, notes);
         let founders = store.founders().iter().copied();
         let records = store.records().iter().cloned();
         let machine = machine.recovered(store.standing(), founders, records);
         let machine = machine.with_claims(store.claims().to_vec());
         let machine = machine.with_lists(store.lists().clone());
-        Ok(Self::run_durable(machine, port, me, network, |(durable, failed)| {
+        Ok(Self::run_durable(machine, port, me, network, Some(file), |(durable, failed)| {
             store.start(durable, failed)
         })?)
     }

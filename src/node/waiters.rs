@@ -25,10 +25,10 @@ use crate::proto::kv::request::{KeyChange, Reply};
 use crate::proto::machine::RequestId;
 use crate::proto::machine::calls::{CallError, CallReply};
 use crate::proto::machine::commands::{
-    ConfiguredSeeds, LeaveReport, MemberEvent, PeerCommand, PeerReply, PublishError, ToHost,
-    ToPeerMachine,
+    LeaveReport, MemberEvent, PeerCommand, PeerReply, PublishError, ToHost, ToPeerMachine,
 };
 use crate::proto::machine::members::MemberDiff;
+use crate::proto::machine::network::Network;
 use crate::proto::machine::operator::OperatorReply;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Role;
@@ -135,8 +135,8 @@ impl Hosted for PeerMachine {
         ToPeerMachine::Leave { posted: waiting.posted.len() as u64 }
     }
 
-    fn configure(read: ConfiguredSeeds) -> ToPeerMachine {
-        PeerCommand::Configure(read).into()
+    fn network(&self) -> &Network {
+        PeerMachine::network(self)
     }
 
     fn has_deferred(waiting: &PeerWaiters) -> bool {

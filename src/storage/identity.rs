@@ -86,11 +86,13 @@ pub fn open_known_seeds(dir: &Path, network: &Network) -> Result<KnownSeeds, Sto
         let known = seeds.entry(*seed).or_default();
         *known = network.identity(seed).or(*known);
     }
-    Ok(KnownSeeds::new(seeds, move |seed, identity| {
+    let kept = learned.clone();
+    let known = KnownSeeds::new(seeds, move |seed, identity| {
         let all = learned.iter().copied().chain([(seed, *identity)]);
         let lines: String = all.map(|(seed, identity)| format!("{seed} {identity}\n")).collect();
         file.replace(&lines).map(|()| learned.push((seed, *identity)))
-    }))
+    });
+    Ok(known.having_kept(kept))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod lineage;
 mod neighbours;
 mod registry;
 mod replica;
+mod seed_notes;
 mod small_file;
 mod tags;
 mod volume;
@@ -33,6 +34,7 @@ pub(crate) use lineage::LineageFile;
 pub(crate) use neighbours::NeighboursFile;
 pub use registry::{OpenStore, RegistryStore};
 pub use replica::{OpenReplica, ReplicaStore};
+pub(crate) use seed_notes::SeedNotesFile;
 pub(crate) use tags::TagsFile;
 
 /// The table that every file has, with the version of its format and other numbers.

@@ -83,6 +83,10 @@ impl OpenStore {
         Ok(Self { database, file, standing, founders, records, lists, claims })
     }
 
+    pub(crate) fn directory(&self) -> &Path {
+        self.file.parent().unwrap_or(Path::new(""))
+    }
+
     /// The bootstrap stage that the seed has stored last.
     #[doc(hidden)]
     pub fn standing(&self) -> BootstrapStage {

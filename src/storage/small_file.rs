@@ -10,7 +10,7 @@ use super::{StorageError, UNFINISHED};
 use crate::os;
 
 /// Maximum bytes of a file: room for ten thousand addresses with their identities.
-const MAX_BYTES: usize = 1 << 20;
+pub(super) const MAX_BYTES: usize = 1 << 20;
 
 /// Some editors begin a file with this.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();

@@ -8,8 +8,10 @@ use rumormill::net::codec::{
     self, EncodeError, HEADER, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12,
     VersionRange,
 };
+use rumormill::proto::base::identity::Identity;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::Dot;
+use rumormill::proto::membership::seed_list::SeedList;
 use rumormill::proto::message::call::{Call, CallKind, Undelivered};
 use rumormill::proto::message::claims::{
     ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
@@ -18,6 +20,7 @@ use rumormill::proto::message::claims::{
 use rumormill::proto::message::custody::{Custody, PeerState, ReplicaState};
 use rumormill::proto::message::inquiry::{Inquiry, Sighting};
 use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
+use rumormill::proto::message::seed_lists::{Intent, ListNews};
 use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
 use rumormill::proto::message::{Envelope, Greeting, Hello, Members, Response};
 
@@ -72,6 +75,8 @@ kinds! {
     "Custody::Copied" Envelope::Custody(Custody::Copied(_)),
     "DiskStalled" Envelope::DiskStalled(_),
     "KeyProof" Envelope::KeyProof(_),
+    "ListNews::Forgotten" Envelope::ListNews(ListNews::Forgotten(_)),
+    "ListNews::Intent" Envelope::ListNews(ListNews::Intent(_)),
     "Inquiry::Question" Envelope::Inquiry(Inquiry::Question { .. }),
     "Inquiry::Answer" Envelope::Inquiry(Inquiry::Answer { .. }),
     "EarlierRun" Envelope::EarlierRun { .. },
@@ -156,6 +161,12 @@ fn of_version_12() -> Vec<Envelope> {
         Custody::Copied(dot).into(),
         Envelope::DiskStalled(true),
         Envelope::KeyProof(vec![[7; 16]]),
+        ListNews::Forgotten(vec![SeedList::first([addr(5000)])]).into(),
+        ListNews::Intent(Intent {
+            config: vec![addr(5000)],
+            identities: [(addr(5000), Identity([7; 32]))].into(),
+        })
+        .into(),
     ]
 }
 

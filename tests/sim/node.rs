@@ -13,6 +13,7 @@ use rumormill::proto::machine::commands::{
 };
 use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
 use rumormill::proto::machine::interface::{self, StateMachine};
+use rumormill::proto::machine::network::Network;
 use rumormill::proto::peer::PeerMachine;
 use rumormill::proto::seed::SeedMachine;
 
@@ -57,6 +58,7 @@ fn to_seed(input: Input) -> Option<interface::Input<ToSeedMachine>> {
         Input::Command(ToPeerMachine::Base(PeerCommand::Configure(read))) => {
             ToSeed::Command(SeedCommand::Configure(read).into())
         }
+        Input::Command(ToPeerMachine::Seeds(news)) => ToSeed::Command(news.into()),
         Input::Command(_) => return None,
         Input::Start => ToSeed::Start,
         Input::Incoming { conn, hello } => ToSeed::Incoming { conn, hello },
@@ -256,6 +258,20 @@ impl Node {
         match &self.kind {
             Kind::Seed(config) => config.network.seeds().contains(&self.addr),
             Kind::Peer(_) | Kind::Script => true,
+        }
+    }
+
+    /// The network as the running process knows it.
+    pub fn network(&self) -> Option<&Network> {
+        self.peer().map(PeerMachine::network).or(self.seed().map(SeedMachine::network))
+    }
+
+    /// The network of its CONFIG.
+    pub fn config(&self) -> Option<&Network> {
+        match &self.kind {
+            Kind::Seed(config) => Some(&config.network),
+            Kind::Peer(config) => Some(&config.network),
+            Kind::Script => None,
         }
     }
 

@@ -202,11 +202,7 @@ impl World {
             self.schedule(at, Action::Unreachable { link });
             return;
         };
-        let network = match &self.nodes[target].kind {
-            Kind::Seed(config) => Some(&config.network),
-            Kind::Peer(config) => Some(&config.network),
-            Kind::Script => None,
-        };
+        let network = self.nodes[target].config();
         let refused =
             network.and_then(|network| (network.name != hello.network).then_some(Refused::Network));
         let node = &mut self.nodes[target];
@@ -258,7 +254,6 @@ impl World {
         match OpenFailure::check(answer) {
             Ok(welcome) => {
                 self.links[link].ends[0].phase = Phase::Open;
-                self.meet(node, &welcome);
                 self.give(node, Input::Opened { conn, welcome });
             }
             Err(failure) => self.dial_failed(link, failure),

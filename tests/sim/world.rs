@@ -23,6 +23,7 @@ use rumormill::proto::seed::SeedMachine;
 use super::bandwidth::Bandwidth;
 use super::check::Checks;
 use super::disk::{Disk, SeedState};
+use super::keys::SeedFiles;
 use super::node::{Body, Change, Effect, Input, Kind, Node, NodeId, Script, State};
 use super::programs::Programs;
 use super::queue::Queue;
@@ -90,9 +91,12 @@ pub struct World {
     pub keyed: bool,
     /// True if a seed that loses its disk gets its old identity back.
     pub keeps_identities: bool,
-    /// The identities of the other seeds that each seed has stored, in the order in which it met
-    /// them.
-    pub(super) met: SortedMap<NodeId, Vec<(Addr, Identity)>>,
+    /// The identities that the operator has written into the CONFIG of the seeds.
+    pub(super) named: SortedMap<Addr, Identity>,
+    /// True if the CONFIG of the peers has these identities too.
+    pub tells_peers: bool,
+    /// What each node knew about the seeds at its last end.
+    pub(super) seed_files: SortedMap<NodeId, SeedFiles>,
     pub(super) places: HashMap<Addr, NodeId>,
     pub(super) links: Vec<Link>,
     pub conditions: Conditions,
@@ -135,7 +139,9 @@ impl World {
             disks_survive: false,
             keyed: false,
             keeps_identities: false,
-            met: SortedMap::new(),
+            named: SortedMap::new(),
+            tells_peers: true,
+            seed_files: SortedMap::new(),
             places: HashMap::new(),
             links: Vec::new(),
             conditions: Conditions::default(),
@@ -223,29 +229,36 @@ impl World {
     pub fn start(&mut self, id: NodeId) {
         let rng_seed = self.rng.random();
         let signer = self.signer(id);
-        let body = match &self.nodes[id].kind {
-            Kind::Seed(config) => {
+        let Some((network, _)) = self.read_config(id) else { return };
+        let SeedFiles { notes, pins } = self.seed_files.get(&id).cloned().unwrap_or_default();
+        let body = match self.nodes[id].kind.clone() {
+            Kind::Seed(mut config) => {
+                config.network = network;
                 let disk = self.disks.entry(id).or_default();
                 let kept = disk.kept.registry.iter().map(|(peer, record)| (*peer, record.clone()));
-                let mut seed =
-                    SeedMachine::new(config.clone(), rng_seed).with_claim_flaw(self.claim_flaw);
+                let mut seed = SeedMachine::new(config, rng_seed).with_claim_flaw(self.claim_flaw);
                 if let Some(signer) = signer {
-                    seed = seed.signing(signer, self.met.get(&id).cloned().unwrap_or_default());
+                    seed = seed.signing(signer, []);
                 }
+                let seed = seed.recalling(notes, pins);
                 let founders = disk.kept.founders.iter().copied();
                 let seed = seed.recovered(disk.kept.standing, founders, kept);
                 let seed = seed.with_claims(disk.kept.claims.values().cloned());
                 Body::Seed(Box::new(seed.with_lists(disk.kept.lists.clone())))
             }
-            Kind::Peer(config) => {
+            Kind::Peer(mut config) => {
+                let has_seeds = network.has_seeds();
+                config.network = network;
                 let store = self.replica_disks.entry(id).or_default().kept.store();
-                let mut peer =
-                    PeerMachine::new(config.clone(), rng_seed).with_claim_flaw(self.claim_flaw);
+                let mut peer = PeerMachine::new(config, rng_seed).with_claim_flaw(self.claim_flaw);
                 if let Some(shared) = &self.shared {
                     peer = peer.sharing(shared);
                 }
                 if let Some(signer) = signer {
                     peer = peer.signing(signer);
+                }
+                if has_seeds {
+                    peer = peer.recalling(notes, pins);
                 }
                 let (lineage, neighbours) = self.peer_files.get(&id).cloned().unwrap_or_default();
                 peer = peer.with_lineage(&lineage);
@@ -315,7 +328,6 @@ impl World {
         self.note(id, || "== loses its disk".to_owned());
         self.tally.one("disks lost");
         self.disks.entry(id).or_default().lose();
-        self.met.remove(&id);
         self.another_disk(id);
         self.check_disks();
     }
@@ -332,6 +344,9 @@ impl World {
 
     fn end(&mut self, id: NodeId) {
         self.tally_counters(id);
+        if let Some(network) = self.nodes[id].network() {
+            self.seed_files.entry(id).or_default().keep(network);
+        }
         if let Some(peer) = self.nodes[id].peer() {
             self.peer_files.insert(id, (peer.lineage(), peer.neighbours()));
         }

@@ -20,7 +20,7 @@ type PersistFn = Box<dyn FnMut(Addr, &Identity) -> Result<(), NotKept> + Send>;
 ///
 /// CONFIG may name the identity of a seed. Otherwise the first identity seen at the seed's address
 /// is remembered, as with SSH host keys (trust on first use). Once the identity of a seed is
-/// remembered, a process with another one is refused.
+/// remembered, a process with another one is refused, until the seeds agree on that one.
 ///
 /// Needs the feature `encryption`.
 pub struct KnownSeeds(Mutex<KnownIdentities>);
@@ -29,6 +29,8 @@ struct KnownIdentities {
     /// The seeds, each with its identity if that is known. Seeds may be added, because they can be
     /// replaced.
     of: SortedMap<Addr, Option<Identity>>,
+    /// The identities that were given or persisted, oldest first. A seed may have several.
+    kept: Vec<(Addr, Identity)>,
     keep: PersistFn,
 }
 
@@ -45,7 +47,16 @@ impl KnownSeeds {
         seeds: impl IntoIterator<Item = (Addr, Option<Identity>)>,
         keep: impl FnMut(Addr, &Identity) -> Result<(), NotKept> + Send + 'static,
     ) -> Self {
-        Self(Mutex::new(KnownIdentities { of: seeds.into_iter().collect(), keep: Box::new(keep) }))
+        let of: SortedMap<Addr, Option<Identity>> = seeds.into_iter().collect();
+        let kept = of.iter().filter_map(|(seed, identity)| Some((*seed, (*identity)?))).collect();
+        Self(Mutex::new(KnownIdentities { of, kept, keep: Box::new(keep) }))
+    }
+
+    /// Sets the identities that are on disk, oldest first.
+    #[cfg(feature = "durable")]
+    pub(crate) fn having_kept(self, kept: Vec<(Addr, Identity)>) -> Self {
+        self.lock().kept = kept;
+        self
     }
 
     /// The seeds of a network, as its settings name them. Identities that are learned are forgotten
@@ -63,10 +74,14 @@ impl KnownSeeds {
         self.lock().of.get(seed).copied().flatten()
     }
 
-    /// The seeds whose identities are known.
+    /// The identities that were given or persisted, oldest first.
     pub(super) fn all(&self) -> Vec<(Addr, Identity)> {
-        let known = |(seed, identity): (&Addr, &Option<Identity>)| Some((*seed, (*identity)?));
-        self.lock().of.iter().filter_map(known).collect()
+        self.lock().kept.clone()
+    }
+
+    /// Persists the identity that a node has pinned, unless that is the last one of this seed.
+    pub(super) fn keep(&self, seed: Addr, identity: Identity) -> Result<(), NotKept> {
+        self.lock().keep(seed, identity)
     }
 
     /// Checks the identity that answered at a seed's address, and pins it if none is known yet.
@@ -75,17 +90,21 @@ impl KnownSeeds {
     #[doc(hidden)]
     pub fn answered(&self, seed: Addr, identity: &Identity) -> bool {
         let mut known = self.lock();
-        let KnownIdentities { of, keep } = &mut *known;
-        match of.entry(seed).or_default() {
-            Some(known) => known == identity,
-            unknown => {
-                let kept = keep(seed, identity).is_ok();
-                if kept {
-                    *unknown = Some(*identity);
-                }
-                kept
-            }
+        match known.of.get(&seed).copied().flatten() {
+            Some(known) => known == *identity,
+            None => known.keep(seed, *identity).is_ok(),
         }
+    }
+}
+
+impl KnownIdentities {
+    fn keep(&mut self, seed: Addr, identity: Identity) -> Result<(), NotKept> {
+        if self.kept.iter().rfind(|(of, _)| *of == seed) != Some(&(seed, identity)) {
+            (self.keep)(seed, &identity)?;
+            self.kept.push((seed, identity));
+        }
+        self.of.insert(seed, Some(identity));
+        Ok(())
     }
 }
 

@@ -56,7 +56,15 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Security(Arc<Inner>);
+pub struct Security(Arc<Inner>, SeedChecks);
+
+/// Who checks the identities of seeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SeedChecks {
+    Handshake,
+    /// The machine of a node, which also knows the seed lists.
+    Machine,
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -69,7 +77,10 @@ impl Security {
     /// Encrypts links with these network keys. `secret` proves the identity of this process.
     /// `seeds` has the identities of the seeds, and new ones are added to it.
     pub fn new(keys: NetworkKeys, secret: Secret, seeds: KnownSeeds) -> Self {
-        Self(Arc::new(Inner { keys: watch::Sender::new(keys), secret, seeds }))
+        Self(
+            Arc::new(Inner { keys: watch::Sender::new(keys), secret, seeds }),
+            SeedChecks::Handshake,
+        )
     }
 
     /// The identity of this process.
@@ -97,7 +108,17 @@ impl Security {
         self.0.keys.borrow().count()
     }
 
-    /// The identities of the seeds, as far as this process knows them now.
+    /// For a node, whose machine pins and checks the identities of seeds.
+    pub(crate) fn for_machine(self) -> Self {
+        Self(self.0, SeedChecks::Machine)
+    }
+
+    /// Persists the identities that a machine has pinned.
+    pub(crate) fn keep_seeds(&self, pins: &[(Addr, Identity)]) -> Result<(), NotKept> {
+        pins.iter().try_for_each(|(seed, identity)| self.0.seeds.keep(*seed, *identity))
+    }
+
+    /// The identities of the seeds that were given or persisted, oldest first.
     pub(crate) fn known_seeds(&self) -> Vec<(Addr, Identity)> {
         self.0.seeds.all()
     }
@@ -110,7 +131,9 @@ impl Security {
     /// dialled as a seed. Only then is the identity pinned, if none is known yet.
     #[doc(hidden)]
     pub fn is_the_seed(&self, address: Addr, identity: &Identity, called: bool) -> bool {
-        if called {
+        if self.1 == SeedChecks::Machine {
+            true
+        } else if called {
             self.0.seeds.answered(address, identity)
         } else {
             self.0.seeds.known(&address) == Some(*identity)
@@ -122,7 +145,7 @@ impl Security {
     /// callers, because a member could impersonate a seed that was never reached.
     #[doc(hidden)]
     pub fn objection_to(&self, hello: &Hello, identity: &Identity) -> Option<Refused> {
-        if hello.role == Role::Peer {
+        if hello.role == Role::Peer || self.1 == SeedChecks::Machine {
             return None;
         }
         match self.0.seeds.known(&hello.from) {

@@ -1,6 +1,7 @@
 //! Commands to the peer and seed machines, their replies, and the changes that a seed persists.
 //! They fill in the associated types of [`StateMachine`](super::interface::StateMachine).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use super::claims::{ClaimCommand, ClaimError, ClaimReply, ClaimRequest, StoredCl
 use super::members::MemberDiff;
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, Seen};
 use crate::proto::kv::request::{KeyChange, Reply, Request};
@@ -46,6 +48,7 @@ pub enum ToPeerMachine {
     },
     /// Report each change of a member from now on, as [`ToHost::Member`].
     FollowMembers,
+    Seeds(AboutSeeds),
 }
 
 /// A command to a seed. Unlike [`SeedCommand`] it may gain variants.
@@ -53,6 +56,15 @@ pub enum ToPeerMachine {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ToSeedMachine {
     Base(SeedCommand),
+    Seeds(AboutSeeds),
+}
+
+/// What a host has learned about the seeds, for a peer or a seed.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum AboutSeeds {
+    /// CONFIG was read again. Without `identities`, those of the last one stay.
+    Config { read: ConfiguredSeeds, identities: Option<BTreeMap<Addr, Identity>> },
 }
 
 /// A peer's reply to a command, or a notification for its program. Unlike [`PeerReply`] it may gain
@@ -108,6 +120,7 @@ macro_rules! into_outer {
 
 into_outer! {
     ToPeerMachine::Claim(ClaimCommand) ToPeerMachine::Call(CallCommand) ToSeedMachine::Base(SeedCommand)
+    ToPeerMachine::Seeds(AboutSeeds) ToSeedMachine::Seeds(AboutSeeds)
     ToHost::Base(PeerReply) ToHost::Claim(ClaimReply) ToHost::Call(CallReply)
 }
 

@@ -5,8 +5,19 @@
 //! starting point. Until seeds report the list in force, the process treats its CONFIG as list
 //! number 1.
 
+mod chain;
+mod course;
+mod notes;
+mod pins;
+
+pub(crate) use self::chain::{Backing, Checked};
+pub(crate) use self::course::Course;
+use self::notes::Config;
+pub(crate) use self::notes::MAX_TAUGHT;
+pub use self::notes::SeedNotes;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::signature::Signer;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::membership::seed_list::{FORCED_STEP, SeedList};
@@ -33,13 +44,20 @@ pub struct Network {
     in_force: (SeedList, [u8; 32]),
     /// Whether `in_force` is only assumed from CONFIG, because no seed has reported a list yet.
     assumed: bool,
-    /// The identities of seeds that are in the settings, or that seeds have proven to this process.
-    identities: SortedMap<Addr, Identity>,
+    /// The lists that a peer has set aside while it tries the seeds of its CONFIG.
+    aside: Vec<SeedList>,
+    /// CONFIG as it was read last.
+    config: Config,
+    /// The identities of each seed, the present one first.
+    identities: SortedMap<Addr, Vec<Identity>>,
+    /// The address and the identity of this process, if it is a seed with a key.
+    own: Option<(Addr, Identity)>,
+    revision: IgnoredInEq<u64>,
 }
 
 /// Advice for an operator whose CONFIG does not list the seeds in force.
 pub(crate) const BEHIND_ADVICE: &str = "write the seeds in force into CONFIG, then send this process \
-                                        SIGHUP; if CONFIG is right already, just send SIGHUP";
+                                        SIGHUP; only a later edit changes the list";
 
 /// The name of a network if an embedding program gives no other.
 pub const DEFAULT_NETWORK: &str = "rumormill";
@@ -50,8 +68,17 @@ impl Network {
         let first = SeedList::first(seeds);
         let digest = first.digest();
         let lists = SortedMap::from([(first.number, (first.clone(), digest))]);
-        let (name, in_force, identities) = (name.into(), (first, digest), SortedMap::new());
-        Self { name, lists, in_force, assumed: true, identities }
+        Self {
+            name: name.into(),
+            lists,
+            config: Config { seeds: first.seeds.clone(), ..Config::default() },
+            in_force: (first, digest),
+            assumed: true,
+            aside: Vec::new(),
+            identities: SortedMap::new(),
+            own: None,
+            revision: IgnoredInEq(0),
+        }
     }
 
     /// A network without seeds. Its members are fixed, or peers exchange them
@@ -63,20 +90,14 @@ impl Network {
     /// Pins a seed's identity. A process with any other identity is refused at that address.
     #[must_use]
     pub fn with_identity(mut self, seed: Addr, identity: Identity) -> Self {
-        self.identities.insert(seed, identity);
+        self.config.identities.insert(seed, identity);
+        self.meet(seed, identity);
         self
-    }
-
-    /// Records the identity that a seed has proven to this process. The host has already checked
-    /// that it does not contradict an earlier one.
-    #[doc(hidden)]
-    pub fn meet(&mut self, seed: Addr, identity: Identity) {
-        self.identities.insert(seed, identity);
     }
 
     /// The identity of the seed at this address, if it is in the settings or in the list in force.
     pub fn identity(&self, seed: &Addr) -> Option<Identity> {
-        self.identities.get(seed).or_else(|| self.list().identities.get(seed)).copied()
+        self.pin_of(seed).or_else(|| self.list().identities.get(seed).copied())
     }
 
     /// Whether seeds decide on the members.
@@ -131,6 +152,22 @@ impl Network {
         self.lists.values().any(|(list, _)| list.seeds == seeds)
     }
 
+    /// The lists that are or were in force, oldest first.
+    fn known_lists(&self) -> impl DoubleEndedIterator<Item = &SeedList> {
+        self.lists.values().map(|(list, _)| list).filter(|_| !self.assumed)
+    }
+
+    /// The seeds in CONFIG, in sorted order.
+    pub(crate) fn configured(&self) -> &[Addr] {
+        &self.config.seeds
+    }
+
+    /// What CONFIG requests. `seed` is this process, if it wants to be a seed.
+    pub(crate) fn course(&self, seed: Option<Addr>) -> Course {
+        let Config { seeds, read_at, .. } = &self.config;
+        course::decide(self.known_lists(), Some((seeds, *read_at)), seeds, seed).0
+    }
+
     /// The lists after this number, for a process that lacks them.
     #[doc(hidden)]
     pub fn lists_after(&self, number: u64) -> Vec<SeedList> {
@@ -175,40 +212,47 @@ impl Network {
             self.in_force = last.clone();
             self.assumed = false;
         }
+        self.config.read_at = self.config.read_at.min(self.told_number());
+        *self.revision += 1;
         before != self.told_number()
     }
 
     /// Starts again with the seeds in CONFIG.
     #[doc(hidden)]
     pub fn assume(&mut self, seeds: impl IntoIterator<Item = Addr>) {
-        let identities = std::mem::take(&mut self.identities);
-        *self = Self { identities, ..Self::new(std::mem::take(&mut self.name), seeds) };
+        Self { lists: self.lists, in_force: self.in_force, assumed: self.assumed, .. } =
+            Self::new("", seeds);
+        *self.revision += 1;
     }
 
-    /// Returns the length of the prefix of `lists` that can be verified. Each list needs signatures
-    /// from a quorum of its predecessor's seeds. A signature counts only if the signer's identity
-    /// is known from the settings, a handshake, or an earlier verified list.
+    /// Starts again with the seeds in CONFIG, and keeps the lists for [`Network::return_to_lists`].
+    pub(crate) fn try_config(&mut self) {
+        self.aside = self.latest_lists();
+        self.assume(self.config.seeds.clone());
+    }
+
+    pub(crate) fn has_lists_aside(&self) -> bool {
+        !self.aside.is_empty()
+    }
+
+    /// Puts the lists in force again that were set aside.
+    pub(crate) fn return_to_lists(&mut self) {
+        self.assume([]);
+        let lists = std::mem::take(&mut self.aside);
+        self.follow(lists);
+    }
+
+    pub(crate) fn forget_lists_aside(&mut self) {
+        *self.revision += u64::from(!std::mem::take(&mut self.aside).is_empty());
+    }
+
+    /// Returns the length of the prefix of `lists` whose last list a quorum of known seeds has signed.
     #[doc(hidden)]
     pub fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
-        let (mut before, mut proven) = (self.list(), 0);
-        let mut named: SortedMap<Addr, Identity> = SortedMap::new();
-        for (index, list) in lists.iter().enumerate() {
-            if list.number <= before.number {
-                continue;
-            }
-            let statement = list.statement(&self.name);
-            let signed = list.accepts.iter().filter(|(seed, signature)| {
-                let who = self.identities.get(seed).or_else(|| named.get(seed));
-                before.contains(seed)
-                    && who.is_some_and(|who| signer.has_signed(who, &statement, signature))
-            });
-            if !list.follows(before) || signed.count() < before.quorum() {
-                break;
-            }
-            named.extend(list.newly_named(before));
-            (before, proven) = (list, index + 1);
-        }
-        proven
+        let backing =
+            Backing { signer: Some(signer), has_sent: &|_, _| false, is_trusted: &|_| false };
+        let last = self.check(lists, &backing).lists.pop();
+        lists.iter().position(|list| Some(list) == last.as_ref()).map_or(0, |index| index + 1)
     }
 
     /// The hello with which a process of this network opens a connection.
@@ -236,7 +280,7 @@ impl Network {
     }
 
     /// Refuses a caller whose seed list shows that it belongs to another network. A newer or older
-    /// list of this network is accepted. So is a CONFIG that already holds the next list.
+    /// list of this network is accepted. So is a CONFIG that holds the next list, or equals this one's.
     #[doc(hidden)]
     pub fn objection(&self, hello: &Hello) -> Option<Refused> {
         let is_known = self.lists.values().any(|(_, digest)| *digest == hello.seeds);
@@ -245,7 +289,8 @@ impl Network {
         } else if hello.list == 0 {
             // While founding a network, all seeds must start from the same list.
             let founds = self.assumed && hello.role == Role::Seed;
-            !founds && !hello.config.is_empty() && self.list().admits(&hello.config)
+            let is_near = !hello.config.is_empty() && self.list().admits(&hello.config);
+            !founds && (is_near || hello.config == self.config.seeds)
         } else {
             self.assumed || !self.lists.contains_key(&hello.list)
         };

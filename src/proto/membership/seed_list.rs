@@ -19,6 +19,9 @@ use crate::proto::base::sorted::SortedSet;
 /// meanwhile.
 pub const FORCED_STEP: u64 = 1_000;
 
+/// Greatest number of a list. It leaves room for all sums.
+const MAX_NUMBER: u64 = 1 << 48;
+
 /// One list of seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SeedList {
@@ -35,8 +38,8 @@ pub struct SeedList {
     pub names: BTreeMap<Addr, String>,
     /// The seed identities known to the proposer. Empty over plain links.
     pub identities: BTreeMap<Addr, Identity>,
-    /// Signatures from the quorum of the previous list that accepted this list. Empty for the first
-    /// list, and over plain links.
+    /// Signatures from the quorum of the previous list that accepted this list, and from seeds that
+    /// have adopted it. Empty for the first list, and over plain links.
     pub accepts: BTreeMap<Addr, Signature>,
 }
 
@@ -130,13 +133,30 @@ impl SeedList {
     pub fn follows(&self, before: &SeedList) -> bool {
         let Difference { added, removed } = before.difference(&self.seeds);
         self.number == before.number + 1
-            && self.seeds.is_sorted_by(|one, other| one < other)
-            && !self.seeds.is_empty()
+            && self.is_well_formed()
             && added.len() + removed.len() == 1
     }
 
-    /// The identities of seeds added since `before`. These are the only identities that the
-    /// acceptors of this list verified.
+    /// Whether this list succeeds `before` with the same seeds, to give some of them a new identity.
+    pub(crate) fn renews(&self, before: &SeedList) -> bool {
+        self.number == before.number + 1 && self.seeds == before.seeds
+    }
+
+    pub(crate) fn is_well_formed(&self) -> bool {
+        self.number < MAX_NUMBER
+            && !self.seeds.is_empty()
+            && self.seeds.is_sorted_by(|one, other| one < other)
+    }
+
+    /// The identities that the acceptors of this list have verified, if it succeeds `before`.
+    pub(crate) fn decided_identities(&self, before: &SeedList) -> Vec<(Addr, Identity)> {
+        let (renews, follows) = (self.renews(before), self.follows(before));
+        let is_decided = |seed: &Addr| renews || follows && !before.contains(seed);
+        let decided = self.identities.iter().filter(|(it, _)| self.contains(it) && is_decided(it));
+        decided.map(|(seed, identity)| (*seed, *identity)).collect()
+    }
+
+    /// The identities of seeds added since `before`.
     pub fn newly_named(&self, before: &SeedList) -> impl Iterator<Item = (Addr, Identity)> {
         let new = self.identities.iter().filter(|(seed, _)| !before.contains(seed));
         new.map(|(seed, identity)| (*seed, *identity))

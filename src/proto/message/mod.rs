@@ -19,6 +19,8 @@ pub mod lineage;
 pub mod peer;
 pub mod seed;
 #[doc(hidden)]
+pub mod seed_lists;
+#[doc(hidden)]
 pub mod signal;
 pub mod tags;
 pub mod topic;
@@ -42,6 +44,7 @@ use self::inquiry::Inquiry;
 use self::lineage::Founding;
 pub use self::peer::{Calls, Detection, Members, Parting};
 pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
+use self::seed_lists::ListNews;
 use self::signal::{Exchange, Signal};
 pub use self::tags::Tags;
 pub use super::kv::message::{Inspection, StoreSync};
@@ -83,6 +86,8 @@ pub enum Envelope {
     DiskStalled(bool),
     /// Proves the network keys of the sender. The host handles it. Since protocol version 12.
     KeyProof(Vec<[u8; 16]>),
+    /// Keeps the seed lists of all nodes equal. Since protocol version 12.
+    ListNews(ListNews),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -148,7 +153,7 @@ into_envelope! {
     base: Parting Broadcast AntiEntropy Detection ToSeed ToPeer Council StoreSync Members Inspection
         Reconfiguration Claims Calls Tags;
     Base(Message) Flow(Signal) Exchange(Exchange) ToClaimant(ToClaimant) Call(Call)
-        Inquiry(Inquiry) Custody(Custody)
+        Inquiry(Inquiry) Custody(Custody) ListNews(ListNews)
 }
 
 impl Envelope {
@@ -188,7 +193,8 @@ impl Envelope {
             | Self::Inquiry(_)
             | Self::EarlierRun { .. }
             | Self::DiskStalled(_)
-            | Self::KeyProof(_) => true,
+            | Self::KeyProof(_)
+            | Self::ListNews(_) => true,
             Self::Custody(message) => message.goes_ahead(),
             Self::Call(_) => false,
         }

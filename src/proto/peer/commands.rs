@@ -4,7 +4,9 @@ use super::context::Authority;
 use super::{PeerMachine, inspect};
 use crate::proto::kv::request::StoreError;
 use crate::proto::machine::RequestId;
-use crate::proto::machine::commands::{PeerCommand, PeerReply, PublishError, ToPeerMachine};
+use crate::proto::machine::commands::{
+    AboutSeeds, PeerCommand, PeerReply, PublishError, ToPeerMachine,
+};
 use crate::proto::machine::config::Membership;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
@@ -32,7 +34,7 @@ impl PeerMachine {
         self.start_initial_sync();
         let cx = &mut self.cx;
         match cx.config.membership.clone() {
-            _ if cx.config.network.has_seeds() => self.seeds.register(cx),
+            _ if cx.config.network.has_seeds() => self.seeds.start(cx),
             Membership::Open(contacts) => self.seedless.start(cx, self.replica.store(), contacts),
             Membership::Fixed(members) => {
                 // A fixed member may never start, so its tags are not waited for.
@@ -59,6 +61,9 @@ impl PeerMachine {
                     (write, copies),
                     within,
                 );
+            }
+            ToPeerMachine::Seeds(AboutSeeds::Config { read, identities }) => {
+                self.seeds.configure(&mut self.cx, read.seeds, identities);
             }
             ToPeerMachine::FollowMembers => _ = self.member_watch.get_or_insert_default(),
         }
@@ -98,7 +103,7 @@ impl PeerMachine {
                 self.tags.set(&mut self.cx, links, tags);
             }
             PeerCommand::Operate { token, order } => self.operate(token, order),
-            PeerCommand::Configure(read) => self.seeds.configure(&mut self.cx, read.seeds),
+            PeerCommand::Configure(read) => self.seeds.configure(&mut self.cx, read.seeds, None),
             // These have successors.
             PeerCommand::Claim { .. }
             | PeerCommand::Release { .. }

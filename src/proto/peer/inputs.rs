@@ -417,6 +417,7 @@ impl PeerMachine {
             | Envelope::EarlierRun { .. }
             | Envelope::DiskStalled(_)
             | Envelope::KeyProof(_)
+            | Envelope::ListNews(_)
             | Envelope::Call(_) => return Err(Breach),
         }
         Ok(())

@@ -86,6 +86,7 @@ use self::sync_rounds::SyncRounds;
 use self::tag_table::TagTable;
 use self::tree::Tree;
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signer;
 use crate::proto::base::time::{Time, offset_words};
 use crate::proto::base::timers::earliest;
@@ -100,7 +101,7 @@ use crate::proto::machine::commands::{ReplyTo, ToHost, ToPeerMachine};
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
-use crate::proto::machine::network::Network;
+use crate::proto::machine::network::{Network, SeedNotes};
 use crate::proto::membership::registry::Registry;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Members;
@@ -262,6 +263,18 @@ impl PeerMachine {
         self
     }
 
+    /// Continues with the notes and the pinned identities from before a restart, the oldest pin first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recalling(
+        mut self,
+        notes: Option<SeedNotes>,
+        pins: impl IntoIterator<Item = (Addr, Identity)>,
+    ) -> Self {
+        self.seeds.recall(&mut self.cx, notes, pins);
+        self
+    }
+
     /// Shares the reports of seeds with other peers of this process. This saves memory and time in
     /// a simulation of many peers.
     #[must_use]
@@ -334,11 +347,11 @@ impl PeerMachine {
         &self.cx.config.network
     }
 
-    /// Number of the seed list that `seed` last reported, or of this peer's list if that is higher.
+    /// Number of the seed list that `seed` last reported, or else of this peer's list.
     /// `None` if the seed is not connected.
     pub fn list_at(&self, seed: &Addr) -> Option<u64> {
         let ours = self.cx.config.network.told_number();
-        let last = || self.seeds.lists.last_list_of(seed).unwrap_or_default().max(ours);
+        let last = || self.seeds.lists.last_list_of(seed).unwrap_or(ours);
         self.seeds.connections().is_connected(seed).then(last)
     }
 

@@ -169,7 +169,7 @@ impl PeerMachine {
                 }
                 self.members_changed();
             }
-            PeerEvent::PollAnswered(seed) => self.seeds.register_if_missing(cx, seed),
+            PeerEvent::PollAnswered(seed) => self.seeds.poll_answered(cx, seed),
             PeerEvent::ListReceived => {
                 self.seeds.list_evaluated(cx);
                 if cx.own.is_registered() {

@@ -322,16 +322,11 @@ impl Bootstrap {
     /// could be a forgery. This seed therefore gives up its network only if the network is less
     /// than a day old and has never changed its seeds. It must also have no member for which the
     /// other seed has voted. A seed that does not vote yet always gives its network up.
-    pub fn gives_way_to(
-        &self,
-        cx: &SeedContext<'_>,
-        configured: &[Addr],
-        seed: &Addr,
-        lists: &[SeedList],
-    ) -> bool {
+    pub fn gives_way_to(&self, cx: &SeedContext<'_>, seed: &Addr, lists: &[SeedList]) -> bool {
         let network = cx.electorate.network();
-        let is_forced =
-            |list: &SeedList| list.number.is_multiple_of(FORCED_STEP) && list.seeds == configured;
+        let is_forced = |list: &SeedList| {
+            list.number.is_multiple_of(FORCED_STEP) && list.seeds == network.configured()
+        };
         let has_voted = |index: u16| {
             let mut records = cx.registry.iter().filter(|(_, record)| record.list == 1);
             records.any(|(_, record)| record.voters.contains(&index))

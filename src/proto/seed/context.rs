@@ -137,8 +137,9 @@ impl SeedContext<'_> {
             keys.push(("in-force", Addr::join(others)));
         }
         let others = others.iter().take(MAX_NAMED).copied().collect();
-        let severity =
-            if self.allow_line_about(&hello.from) { Severity::Warn } else { Severity::Debug };
+        let is_news = self.log.repeats.should_log(self.turn.now, reason.words(), hello.from, "");
+        let is_logged = is_news && self.allow_line_about(&hello.from);
+        let severity = if is_logged { Severity::Warn } else { Severity::Debug };
         self.turn.note(severity, "link refused", keys);
         self.turn.refuse(conn, reason, others);
     }
@@ -147,7 +148,7 @@ impl SeedContext<'_> {
     /// merely stopped has logged its own stop.
     pub fn note_unreachable(&mut self, seed: Addr, error: &OpenError) {
         let (what, key, reason) = match error {
-            // At the first start of a network the seeds do not have each other's identities yet.
+            // A seed up to version 0.1.1 answers so until it has reached this one.
             OpenError::Refused(refusal) if refusal.reason == Refused::UnknownIdentity => return,
             OpenError::Refused(refusal) => ("link refused", "from", refusal.reason.words()),
             OpenError::Unresolved => {

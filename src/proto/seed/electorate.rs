@@ -24,7 +24,6 @@ use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::{Signature, Signer, Signing, Statement};
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
-use crate::proto::machine::commands::ConfiguredSeeds;
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::network::Network;
 use crate::proto::membership::change::Change;
@@ -35,10 +34,6 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 /// Maximum number of records that wait for more seeds to vouch for them. Only a very large network
 /// whose seeds all lost their identities could reach it.
 const MAX_UNPROVEN: usize = 1 << 17;
-
-/// Maximum number of identities remembered per seed. A seed gets a new one only when it loses its
-/// disk. After several such losses, the records that still matter carry newer signatures.
-const MAX_IDENTITIES: usize = 4;
 
 /// The part of a record that its voters sign.
 pub(super) type Transition = (Addr, Incarnation, Status, Option<Identity>);
@@ -54,27 +49,11 @@ pub(super) enum Proof {
     Invalid,
 }
 
-/// Which seed lists are accepted on the strength of CONFIG, even without enough signatures.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ConfigTrust {
-    /// Any list within one change of CONFIG (`SeedList::is_near`). For a seed that has only its
-    /// CONFIG, or no registry yet. After losing its disk, it cannot verify signatures of seeds that
-    /// have since been removed.
-    Near,
-    /// Only the exact list in CONFIG, and only if the file is newer than the list in force. For a
-    /// seed that cannot reach a quorum.
-    Same,
-    None,
-}
-
 /// This seed's settings, the seed lists, and the signatures of the seeds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Electorate {
     config: SeedConfig,
     signing: IgnoredInEq<Signing>,
-    /// The identities of each seed, the present one first. Signatures of earlier identities stay
-    /// valid.
-    identities: SortedMap<Addr, Vec<Identity>>,
     /// The seeds that vouch for each record that is not proven yet.
     unproven: SortedMap<Transition, SortedSet<Addr>>,
 }
@@ -101,8 +80,7 @@ fn transition(change: &Change) -> Transition {
 
 impl Electorate {
     pub fn new(config: SeedConfig) -> Self {
-        let (identities, unproven) = (SortedMap::new(), SortedMap::new());
-        Self { config, signing: IgnoredInEq::default(), identities, unproven }
+        Self { config, signing: IgnoredInEq::default(), unproven: SortedMap::new() }
     }
 
     // The settings.
@@ -125,9 +103,9 @@ impl Electorate {
         (self.config.max_members, self.config.max_members_per_source)
     }
 
-    /// The seeds in CONFIG, and when it was written.
-    pub fn configured(&self) -> ConfiguredSeeds {
-        ConfiguredSeeds { seeds: self.seeds().to_vec(), written: self.config.written }
+    /// When the CONFIG of the start was written.
+    pub fn written(&self) -> u64 {
+        self.config.written
     }
 
     pub fn flaw(&self) -> Flaw {
@@ -138,6 +116,10 @@ impl Electorate {
 
     pub fn network(&self) -> &Network {
         &self.config.network
+    }
+
+    pub fn network_mut(&mut self) -> &mut Network {
+        &mut self.config.network
     }
 
     /// The seed list in force, by which votes are counted now.
@@ -204,8 +186,8 @@ impl Electorate {
     }
 
     /// Discards the history of seed lists, and starts again from the seeds in CONFIG.
-    pub fn assume(&mut self, seeds: &[Addr]) {
-        self.config.network.assume(seeds.iter().copied());
+    pub fn assume_config(&mut self) {
+        self.config.network.assume(self.network().configured().to_vec());
     }
 
     /// Adds lists that are or were in force. Returns whether that has put another list in force.
@@ -216,9 +198,9 @@ impl Electorate {
     /// Returns the list that `--force-new-network` puts in force after `last`, the last list on
     /// disk. None if the option is off, or `last` already has the configured seeds.
     pub fn forced(&self, last: Option<&SeedList>) -> Option<SeedList> {
-        let configured = self.configured();
-        let last = last.filter(|last| last.seeds != configured.seeds)?;
-        let forced = last.forced(&self.network().name, configured.written, &configured.seeds);
+        let configured = self.network().configured();
+        let last = last.filter(|last| last.seeds != configured)?;
+        let forced = last.forced(&self.network().name, self.written(), configured);
         self.config.forces_new_network.then_some(forced)
     }
 
@@ -229,109 +211,28 @@ impl Electorate {
 
     /// Returns the list that this seed would propose next, with these seeds.
     pub fn next_list(&self, now: u64, seeds: Vec<Addr>) -> SeedList {
-        let identity = |seed: &Addr| Some((*seed, self.met_identity(seed)?));
-        let identities = seeds.iter().filter_map(identity).collect();
+        let identities = self.network().pins_of(if self.is_signing() { &seeds } else { &[] });
         let (number, accepts) = (self.list().number + 1, Default::default());
         let before = self.list().statement(&self.network().name).0;
         let names = names_of(&seeds);
         SeedList { number, since: now, before, seeds, names, identities, accepts }
     }
 
-    /// Filters the lists from `sender` down to those that this seed accepts as genuine.
-    ///
-    /// Over plain links all are accepted. Over encrypted links each list needs signatures from a
-    /// quorum of the previous list. `trust` waives that for lists that match the operator's CONFIG.
-    /// The identities in those lists stay unverified.
-    pub fn accepted_lists(
-        &self,
-        sender: &Addr,
-        received: Vec<SeedList>,
-        config: &ConfiguredSeeds,
-        trust: ConfigTrust,
-    ) -> Vec<SeedList> {
-        let network = self.network();
-        let lists: Vec<SeedList> =
-            received.into_iter().filter(|list| list.number > network.told_number()).collect();
-        if lists.is_empty() || !self.is_signing() {
-            return lists;
-        }
-        let name = &network.name;
-        let list = network.list();
-        let is_newer = list.since < config.written && list.seeds != config.seeds;
-        let is_configured = |list: &SeedList| match trust {
-            ConfigTrust::Near => list.is_near(&config.seeds),
-            ConfigTrust::Same => is_newer && list.seeds == config.seeds,
-            ConfigTrust::None => false,
-        };
-        let mut count = lists.iter().rposition(is_configured).map_or(0, |index| index + 1);
-        // Each list contains the signed statement of the list before it. So the accepted list also
-        // proves the earlier ones, back to the first gap in this chain.
-        let first = (1..count)
-            .rev()
-            .find(|index| lists[*index].before != lists[index - 1].statement(name).0);
-        let mut identities = self.identities_in_lists();
-        while let Some(next) = lists.get(count) {
-            let before = if count == 0 { network.list() } else { &lists[count - 1] };
-            // By sending the list, a seed vouches for it as if it had signed it.
-            let vouches = before.contains(sender) && !next.accepts.contains_key(sender);
-            let signed = self.signatures(before, next, &identities) + usize::from(vouches);
-            if !next.follows(before) || signed < before.quorum() {
-                break;
-            }
-            identities.extend(next.newly_named(before));
-            count += 1;
-        }
-        lists.into_iter().take(count).skip(first.unwrap_or(0)).collect()
-    }
-
-    /// The identities in those lists that were signed by a quorum of the list before them.
-    fn identities_in_lists(&self) -> SortedMap<Addr, Identity> {
-        let mut identities = SortedMap::new();
-        for pair in self.network().lists_after(0).windows(2) {
-            let [before, next] = pair else { continue };
-            let signed = self.signatures(before, next, &identities);
-            if next.follows(before) && signed >= before.quorum() {
-                identities.extend(next.newly_named(before));
-            }
-        }
-        identities
-    }
-
     // Identities and signatures.
 
-    /// Makes this seed sign its votes. `known` holds the other seeds' identities that are known so
-    /// far.
-    pub fn sign_with(
-        &mut self,
-        signer: Arc<dyn Signer>,
-        known: impl IntoIterator<Item = (Addr, Identity)>,
-    ) {
-        self.add_identity(&self.me(), Some(signer.identity()));
+    /// Makes this seed sign its votes.
+    pub fn sign_with(&mut self, signer: Arc<dyn Signer>) {
+        self.config.network.pin_own(self.config.me, signer.identity());
         self.signing = IgnoredInEq(Some(signer));
-        known.into_iter().for_each(|(seed, identity)| self.add_identity(&seed, Some(identity)));
+    }
+
+    pub fn signer(&self) -> Option<&dyn Signer> {
+        self.signing.as_deref()
     }
 
     /// Whether votes are signed, as they are over encrypted links.
     pub fn is_signing(&self) -> bool {
         self.signing.is_some()
-    }
-
-    /// Adds the identity that a seed has proven to the host in a handshake.
-    pub fn add_identity(&mut self, seed: &Addr, identity: Option<Identity>) {
-        let Some(identity) = identity else { return };
-        let known = self.identities.entry(*seed).or_default();
-        known.retain(|known| *known != identity);
-        known.insert(0, identity);
-        known.truncate(MAX_IDENTITIES);
-    }
-
-    /// The identity of a seed, from a connection with it or from a seed list.
-    pub fn identity(&self, seed: &Addr) -> Option<Identity> {
-        self.met_identity(seed).or_else(|| self.network().identity(seed))
-    }
-
-    fn met_identity(&self, seed: &Addr) -> Option<Identity> {
-        self.identities.get(seed)?.first().copied()
     }
 
     /// Whether a seed has made a signature with one of its latest `count` identities.
@@ -343,7 +244,7 @@ impl Electorate {
         signature: &Signature,
     ) -> bool {
         let Some(signer) = self.signing.as_ref() else { return false };
-        let identities = self.identities.get(seed).into_iter().flatten();
+        let identities = self.network().identities_of(seed).iter();
         identities.take(count).any(|identity| signer.has_signed(identity, statement, signature))
     }
 
@@ -362,26 +263,6 @@ impl Electorate {
         let statement = || list.statement(&self.network().name);
         !self.is_signing()
             || signature.is_some_and(|signature| self.has_signed(seed, 1, &statement(), signature))
-    }
-
-    /// Counts the valid signatures on `list` by seeds of `before`. `named` holds seed identities
-    /// taken from other lists, whose signers may not have verified them. So `named` is used only
-    /// for seeds whose identity this seed has not learned directly.
-    fn signatures(
-        &self,
-        before: &SeedList,
-        list: &SeedList,
-        named: &SortedMap<Addr, Identity>,
-    ) -> usize {
-        let Some(signer) = self.signing.as_ref() else { return 0 };
-        let statement = list.statement(&self.network().name);
-        let signed = list.accepts.iter().filter(|(seed, signature)| {
-            let named = named.get(seed).filter(|_| !self.identities.contains_key(seed));
-            before.contains(seed)
-                && (named.is_some_and(|named| signer.has_signed(named, &statement, signature))
-                    || self.has_signed(seed, MAX_IDENTITIES, &statement, signature))
-        });
-        signed.count()
     }
 
     /// Signs this seed's vote to accept `change`. None over plain links.
@@ -494,11 +375,11 @@ impl Electorate {
         // Signature checks dominate the cost, so stop at `enough`. Check this seed's own signature
         // first, because that is cheapest.
         let own = self.signing.as_ref().map(|signer| signer.identity());
-        sort_by_key(&mut signed, |(voter, _)| self.met_identity(voter) != own);
+        sort_by_key(&mut signed, |(voter, _)| self.network().pin_of(voter) != own);
         for (voter, signature) in signed {
             if vouchers.len() < enough
                 && !vouchers.contains(voter)
-                && self.has_signed(voter, MAX_IDENTITIES, &statement, signature)
+                && self.has_signed(voter, usize::MAX, &statement, signature)
             {
                 vouchers.insert(*voter);
             }
@@ -549,8 +430,8 @@ mod tests {
     /// Seed 0 of five. It has connected with seeds 1 to 3, and never with seed 4.
     fn signing() -> Electorate {
         let mut electorate = plain();
-        let met = (1..4).map(|index| (seed(index), Toy(index).identity()));
-        electorate.sign_with(Arc::new(Toy(0)), met);
+        electorate.sign_with(Arc::new(Toy(0)));
+        (1..4).for_each(|index| electorate.network_mut().meet(seed(index), Toy(index).identity()));
         electorate
     }
 
@@ -591,66 +472,6 @@ mod tests {
             let record = Record::plain(1, Status::Alive, 1, voters);
             let is = names_a_quorum(&record, electorate.list(), electorate.quorum(2));
             assert_eq!(is, *expected, "{:?}", record.voters);
-        }
-    }
-
-    /// One seed forges the signatures of all others under the following lists.
-    #[test]
-    fn one_seed_alone_cannot_remove_another() {
-        let seeds: Vec<Addr> = (0..3).map(seed).collect();
-        let identities: std::collections::BTreeMap<Addr, Identity> =
-            seeds.iter().map(|seed| (*seed, Toy(1).identity())).collect();
-        let first = SeedList::first(seeds.clone());
-        let next = |before: &SeedList, seeds: &[Addr]| {
-            let (number, identities) = (before.number + 1, identities.clone());
-            let before = before.statement("test").0;
-            let mut list =
-                SeedList { number, before, identities, ..SeedList::first(seeds.to_vec()) };
-            let signature = Toy(1).sign(&list.statement("test"));
-            list.accepts = list.identities.keys().map(|seed| (*seed, signature)).collect();
-            list
-        };
-        let first_again = next(&first, &seeds);
-        let two = next(&first_again, &seeds[..2]);
-        let alone = next(&two, &seeds[1..2]);
-        let mut electorate = Electorate::new(SeedConfig::new(seed(0), network(3)));
-        let met = (0..3).map(|index| (seed(index), Toy(index).identity()));
-        electorate.sign_with(Arc::new(Toy(0)), met);
-        electorate.follow(vec![first]);
-        let received = vec![first_again.clone(), two.clone(), alone];
-        let accepted = |seeds: &[Addr], trust| {
-            let config = ConfiguredSeeds { seeds: seeds.to_vec(), written: 5 };
-            electorate.accepted_lists(&seed(1), received.clone(), &config, trust)
-        };
-        let (near, same, none) = (ConfigTrust::Near, ConfigTrust::Same, ConfigTrust::None);
-        assert_eq!(accepted(&seeds, same), [], "CONFIG has the list in force");
-        assert_eq!(accepted(&seeds[..2], none), [], "the other seeds can agree on it");
-        let of_config = [first_again.clone(), two.clone()];
-        assert_eq!(accepted(&seeds[..2], same), of_config, "the list of CONFIG, and no later one");
-        assert_eq!(accepted(&seeds, near), of_config, "without a registry, each near CONFIG");
-    }
-
-    /// Seed 4 has signed the list, and this seed has never connected with it.
-    #[test]
-    fn a_seed_that_sends_a_list_vouches_for_it() {
-        let electorate = signing();
-        let before = electorate.list();
-        let mut list = SeedList {
-            number: before.number + 1,
-            before: before.statement("test").0,
-            ..SeedList::first((0..4).map(seed))
-        };
-        let statement = list.statement("test");
-        list.accepts = [1, 2, 4].map(|index| (seed(index), Toy(index).sign(&statement))).into();
-        let config = electorate.configured();
-        for (sender, expected) in [(1, false), (2, false), (3, true)] {
-            let accepted = electorate.accepted_lists(
-                &seed(sender),
-                vec![list.clone()],
-                &config,
-                ConfigTrust::None,
-            );
-            assert_eq!(accepted.len() == 1, expected, "sent by seed {sender}");
         }
     }
 

@@ -46,6 +46,8 @@ pub(super) enum SeedEvent {
     RemovalDue,
     /// The seed list has changed, so open ballots need new votes.
     ListChanged,
+    /// The seeds have lost data, and learn a list again from others.
+    LossNoticed,
     /// The open changes are proposed again under the new list.
     VotesReopened,
     /// CONFIG has to be compared with the seed list in force.

@@ -23,6 +23,7 @@
 //! A change is on disk before this seed answers it, counts it or sends it to other seeds. Otherwise
 //! a crash could undo it.
 
+mod adoption;
 mod ballot;
 mod bootstrap;
 mod claims;
@@ -30,6 +31,7 @@ mod context;
 mod death_detection;
 mod electorate;
 mod event;
+mod goals;
 mod inquiries;
 mod judge;
 mod objection;
@@ -55,6 +57,7 @@ use self::context::{SeedContext, SeedLog, Voting};
 use self::death_detection::{DeathDetector, DeathReport};
 use self::electorate::Electorate;
 use self::event::SeedEvent;
+use self::goals::own_intent;
 use self::judge::Judge;
 use self::peer_requests::PeerRequests;
 use self::pending_writes::{PendingWrite, PendingWrites};
@@ -67,7 +70,7 @@ use self::seed_connections::{
 };
 use self::seed_registry::SeedRegistry;
 use self::status::{History, MAX_NEIGHBOURS, ReportedLinks};
-use super::machine::{Conn, OpenResult};
+use super::machine::{Conn, OpenResult, Remote};
 use super::message::{
     Breach, Council, Hello, Message, Purpose, Reconfiguration, Refused, Role, ToSeed, Welcome,
 };
@@ -81,10 +84,13 @@ use crate::proto::base::signature::{Signature, Signer};
 use crate::proto::base::time::{Time, offset_words};
 use crate::proto::machine::claims::StoredClaim;
 use crate::proto::machine::clock_skew::Clocks;
-use crate::proto::machine::commands::{KeptLists, SeedChange, SeedCommand, ToSeedMachine};
+use crate::proto::machine::commands::{
+    AboutSeeds, KeptLists, SeedChange, SeedCommand, ToSeedMachine,
+};
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
+use crate::proto::machine::network::{Network, SeedNotes};
 use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
@@ -93,6 +99,7 @@ use crate::proto::membership::seed_list::SeedList;
 use crate::proto::membership::topology::Topology;
 use crate::proto::message::Envelope::{self, Base};
 use crate::proto::message::inquiry::Inquiry;
+use crate::proto::message::seed_lists::ListNews;
 
 /// A timer that fires this late means that the process was suspended.
 const OVERSLEPT: Duration = Duration::from_secs(1);
@@ -156,7 +163,7 @@ impl SeedMachine {
             deaths: DeathDetector::default(),
             bootstrap: Bootstrap::default(),
             sync: RegistrySync::default(),
-            lists: SeedListChanges::new(electorate.configured(), rng_seed),
+            lists: SeedListChanges::new(electorate.written(), rng_seed),
             requests: PeerRequests::default(),
             claims: ClaimVotes::default(),
             history: History::default(),
@@ -199,7 +206,7 @@ impl SeedMachine {
     pub fn with_lists(mut self, kept: KeptLists) -> Self {
         let before = (self.electorate.clone(), self.parts.lists.clone());
         let forced = self.electorate.forced(kept.lists.last());
-        self.parts.lists.recover(kept.vow, kept.config);
+        self.parts.lists.recover(&kept);
         self.electorate.follow(kept.lists.into_iter().chain(forced).collect());
         if self.parts.lists.may_be_seed(&self.electorate) {
             self.connections.set_seeds(&self.electorate);
@@ -228,8 +235,26 @@ impl SeedMachine {
         signer: Arc<dyn Signer>,
         known: impl IntoIterator<Item = (Addr, Identity)>,
     ) -> Self {
-        self.electorate.sign_with(signer, known);
+        self.electorate.sign_with(signer);
+        self.recalling(None, known)
+    }
+
+    /// Continues with the notes and the pinned identities from before a restart, the oldest pin first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recalling(
+        mut self,
+        notes: Option<SeedNotes>,
+        pins: impl IntoIterator<Item = (Addr, Identity)>,
+    ) -> Self {
+        self.electorate.network_mut().recall(notes, pins);
         self
+    }
+
+    /// The network, with this seed's lists.
+    #[doc(hidden)]
+    pub fn network(&self) -> &Network {
+        self.electorate.network()
     }
 
     #[cfg(feature = "planted")]
@@ -301,7 +326,7 @@ impl SeedMachine {
 
     /// Returns the identity of a seed, if links are encrypted.
     pub fn identity_of(&self, seed: &Addr) -> Option<Identity> {
-        self.electorate.identity(seed)
+        self.electorate.network().identity(seed)
     }
 
     /// Returns the seeds that accepted a record, each with its signature if the record is signed.
@@ -445,7 +470,7 @@ impl SeedParts {
         self.history.start(cx.turn.now);
         self.bootstrap.wait_for_holder(cx.turn.now);
         self.lists.persist_config(cx);
-        self.lists.take_forced(cx, &holder, lists);
+        self.lists.take_over(cx, holder, &lists);
         self.sync.remove_expired(cx);
         cx.connections.dial_all(&mut cx.turn, cx.electorate);
     }
@@ -471,8 +496,11 @@ impl SeedParts {
             }
             Input::Command(ToSeedMachine::Base(command)) => match command {
                 SeedCommand::Stop => cx.turn.stopped(),
-                SeedCommand::Configure(read) => self.lists.configure(cx, read),
+                SeedCommand::Configure(read) => self.lists.configure(cx, read, None),
             },
+            Input::Command(ToSeedMachine::Seeds(AboutSeeds::Config { read, identities })) => {
+                self.lists.configure(cx, read, identities);
+            }
         }
     }
 
@@ -483,6 +511,9 @@ impl SeedParts {
             _ if hello.from == me => Some(Refused::Myself),
             _ if cx.electorate.refusal(hello).is_some() => Some(Refused::SeedList),
             (Purpose::Probe, _) | (Purpose::Membership, Role::Peer) => None,
+            (_, Role::Seed) if !cx.electorate.network().can_be(&hello.from, hello.identity) => {
+                Some(Refused::WrongIdentity)
+            }
             (Purpose::Council, Role::Seed)
                 if cx.connections.contains(&hello.from) || self.lists.admits(cx, hello) =>
             {
@@ -510,7 +541,7 @@ impl SeedParts {
                 let (peer, identity, last_message) = (hello.from, hello.identity, cx.turn.now);
                 cx.connections.set_peer(conn, PeerSession { peer, identity, last_message });
             }
-            Purpose::Council => self.seed_called(cx, conn, hello.from),
+            Purpose::Council => self.seed_called(cx, conn, hello),
             _ => cx.turn.close(conn),
         }
     }
@@ -518,8 +549,9 @@ impl SeedParts {
     /// Sends the state and open proposals that a newly connected seed needs, over the new
     /// connection only. Otherwise an impostor could reconnect repeatedly and make this seed flood
     /// the real seed.
-    fn seed_called(&mut self, cx: &mut SeedContext<'_>, conn: Conn, seed: Addr) {
-        cx.connections.add_call(&mut cx.turn, conn, seed);
+    fn seed_called(&mut self, cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
+        let seed = hello.from;
+        cx.connections.add_call(&mut cx.turn, Remote { conn, addr: seed }, hello.identity);
         // That seed is evidently running, so dial it without waiting for the backoff.
         cx.connections.dial(&mut cx.turn, cx.electorate, seed);
         if let Some(table) = self.claims.table(cx.turn.now) {
@@ -528,6 +560,7 @@ impl SeedParts {
         if !self.lists.awaits_list(cx.electorate) {
             let comparison = self.sync.first_comparison(cx, &self.bootstrap);
             cx.turn.send(conn, comparison);
+            own_intent(cx).into_iter().for_each(|intent| cx.turn.send(conn, intent));
         }
         for frame in self.links.all() {
             cx.turn.send(conn, Council::LinkReports(frame));
@@ -551,12 +584,12 @@ impl SeedParts {
             self.deaths.probe_ended(cx, conn, &result);
             return;
         }
-        match cx.connections.opened(&mut cx.turn, conn, result) {
-            DialResult::Seed { seed, clock, identity } => {
-                cx.electorate.add_identity(&seed, identity);
+        match cx.connections.opened(&mut cx.turn, cx.electorate.network_mut(), conn, result) {
+            DialResult::Seed { seed, clock } => {
                 cx.log.clocks.observe(&mut cx.turn, seed, clock);
                 let keys = vec![("seed", seed.to_string())];
                 cx.turn.note(Severity::Info, "seed connected", keys);
+                cx.connections.follow_pins(&mut cx.turn, cx.electorate.network_mut());
             }
             DialResult::Failed { seed, error } => cx.note_unreachable(seed, &error),
             DialResult::Nothing => {}
@@ -597,6 +630,10 @@ impl SeedParts {
                     }
                     Base(Message::Claims(message)) => self.claims.seed_message(cx, seed, message),
                     Base(Message::Pong(_)) => Ok(()),
+                    Envelope::ListNews(news) => {
+                        self.lists.news_received(cx, seed, news);
+                        Ok(())
+                    }
                     Envelope::DiskStalled(is_stalled) => {
                         cx.connections.disk_reported(&seed, is_stalled);
                         Ok(())
@@ -619,6 +656,10 @@ impl SeedParts {
                         list,
                         message,
                     ),
+                    Envelope::ListNews(ListNews::Forgotten(lists)) => {
+                        self.lists.forgotten_received(cx, &lists);
+                        Ok(())
+                    }
                     Envelope::Inquiry(Inquiry::Answer { peer, sighting }) => {
                         self.deaths.answered(cx, conn, session.peer, peer, sighting);
                         Ok(())
@@ -693,6 +734,7 @@ impl SeedParts {
                     self.bootstrap.founders_received(cx, seed, stage, count, &founders);
                 }
                 self.sync.compare(cx, &self.bootstrap, seed, (count, digest), stage);
+                self.lists.seed_reported(cx);
             }
             Council::Branches(branches) => {
                 return self.sync.branches_received(cx, &seed, &branches);
@@ -812,6 +854,7 @@ impl SeedParts {
                 }
                 cx.events.push(SeedEvent::VotesReopened);
             }
+            SeedEvent::LossNoticed => self.claims.await_holders(cx.turn.now),
             SeedEvent::VotesReopened => {
                 if cx.electorate.flaw() != Flaw::StaleVotes {
                     self.proposals.repeat_commits(cx);
@@ -969,6 +1012,7 @@ impl SeedParts {
         if !self.lists.awaits_list(cx.electorate) {
             let comparison = self.sync.first_comparison(cx, &self.bootstrap);
             cx.broadcast(comparison);
+            own_intent(cx).into_iter().for_each(|intent| cx.broadcast(intent));
         }
     }
 
@@ -979,13 +1023,14 @@ impl SeedParts {
         if !self.lists.awaits_list(cx.electorate) {
             let comparison = self.sync.next_comparison(cx, &self.bootstrap);
             cx.broadcast(comparison);
+            own_intent(cx).into_iter().for_each(|intent| cx.broadcast(intent));
         }
         for frame in self.links.take_unsent() {
             cx.broadcast(Council::LinkReports(frame));
         }
         cx.connections.close_silent(&mut cx.turn);
         self.claims.drop_absent(cx, None);
-        self.lists.check_quorum(cx);
+        self.lists.check_obstacles(cx);
         if cx.voting.may_vote {
             self.deaths.find_silent(cx, &self.links);
         }

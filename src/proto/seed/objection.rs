@@ -416,7 +416,8 @@ mod tests {
     #[test]
     fn a_member_whose_votes_cannot_be_checked_can_be_voted_dead() {
         let mut fixture = Fixture::new(3);
-        fixture.electorate.sign_with(Arc::new(Toy(0)), [(seed(2), Toy(2).identity())]);
+        fixture.electorate.sign_with(Arc::new(Toy(0)));
+        fixture.electorate.network_mut().meet(seed(2), Toy(2).identity());
         let (kind, reporters, identity) = (ChangeKind::Dead, Vec::new(), None);
         let change = Change { kind, peer: peer(1), incarnation: 5, at: 1, reporters, identity };
         let few = Evidence { reporters: 1, needed: 2 };

@@ -1,43 +1,47 @@
 //! The change of the seed list, one seed at a time (docs/design/seed-list.md).
 //!
 //! CONFIG lists the seeds that an operator wants. This seed compares it with the list in force,
-//! proposes the next list by `paxos.rs`, and judges the lists that others propose. It also finds
-//! out which list is in force at the other seeds.
+//! proposes the next list by `paxos.rs`, and judges the lists that others propose. `goals.rs`
+//! chooses that list, and `adoption.rs` takes those that are in force at other nodes.
 //!
 //! A seed accepts the next list only after it has compared its registry with a quorum under the
 //! present one. So every quorum of the list in force has all granted changes.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::adoption::{self, Adoption};
 use super::bootstrap::Bootstrap;
 use super::context::SeedContext;
-use super::electorate::{ConfigTrust, Electorate};
+use super::electorate::Electorate;
 use super::event::SeedEvent;
+use super::goals::{Goals, own_intent};
 use super::paxos::{Paxos, PaxosQuestion};
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::Signature;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::machine::commands::ConfiguredSeeds;
+use crate::proto::machine::commands::{ConfiguredSeeds, KeptLists};
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::network::{BEHIND_ADVICE, Network};
+use crate::proto::machine::network::{BEHIND_ADVICE, Course};
 use crate::proto::machine::turn::SeedTurn;
-use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::MAX_AHEAD_MILLIS;
 use crate::proto::membership::seed_list::{Difference, SeedList};
-use crate::proto::message::seed::{AcceptorState, Round};
+use crate::proto::message::seed::Round;
+use crate::proto::message::seed_lists::ListNews;
 use crate::proto::message::{Hello, Reconfiguration, Role, ToPeer};
 
-/// Maximum number of processes that wait to become seeds. They are added one at a time.
-const MAX_APPLICANTS: usize = 4;
+/// Maximum number of connected processes that are no seeds, and are dialled back.
+const MAX_APPLICANTS: usize = 64;
 /// How far in the future a proposed list's timestamp may be.
 const MAX_AHEAD: Duration = Duration::from_secs(86_400);
 /// Time without a quorum after which a seed logs a warning. Until then the other seeds may still be
-/// starting.
+/// starting, or waiting for their SIGHUP.
 const ALONE: Duration = Duration::from_secs(5);
 
 /// Flag bit in the stored modification time of CONFIG. It is set if this seed was removed from the
@@ -48,179 +52,130 @@ const REMOVED: u64 = 1 << 63;
 /// The objection of a seed to a list that differs from its CONFIG.
 const CONFIG_LACKS: &str = "its own CONFIG does not say so; update it, and send it SIGHUP";
 
-/// How the seeds in CONFIG differ from the list in force.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum ConfigState {
-    /// CONFIG matches the list in force.
-    InForce,
-    /// CONFIG holds an earlier list, and has not been edited since.
-    Outdated,
-    /// CONFIG adds, removes or replaces one seed. Carries the seeds of the next list to propose.
-    Wants(Vec<Addr>),
-    /// CONFIG differs by more than one change.
-    TooFar,
-}
-
-/// CONFIG as it was last read.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Config {
-    read: ConfiguredSeeds,
-    /// Whether the file has changed since this seed last read it, possibly before a restart. `None`
-    /// if this seed has never read one.
-    is_new: Option<bool>,
-    /// Whether this seed was removed from the list while it had this version of the file.
-    was_removed: bool,
-}
-
-impl Config {
-    fn set(&mut self, read: ConfiguredSeeds) {
-        if read != self.read {
-            *self = Self { read, is_new: Some(true), was_removed: false };
-        }
-    }
-
-    /// Restores the value that [`Config::to_keep`] returned before a restart.
-    fn recover(&mut self, kept: Option<u64>) {
-        let written = kept.map(|kept| kept & !REMOVED);
-        // A newer file may still be older than the list in force. `state` checks that.
-        self.is_new = (written == Some(self.read.written)).then_some(false);
-        self.was_removed = kept == Some(self.read.written | REMOVED);
-    }
-
-    /// The value to persist: the file's modification time, plus the `REMOVED` flag if it applies.
-    fn to_keep(&self) -> u64 {
-        self.read.written | if self.was_removed { REMOVED } else { 0 }
-    }
-
-    /// Compares the file with the list in force. A file that has changed since the last comparison
-    /// requests a change of the list. The request stays open until the list matches, because a
-    /// replacement takes two steps: add, then remove.
-    fn state(&mut self, me: &Addr, network: &Network) -> ConfigState {
-        let (list, seeds) = (network.list(), &self.read.seeds);
-        let difference = list.difference(seeds);
-        if difference.is_none() {
-            self.is_new = Some(false);
-            return ConfigState::InForce;
-        }
-        let is_newer = || !network.has_had(seeds) || list.since < self.read.written;
-        let is_new = self.is_new.unwrap_or_else(is_newer);
-        self.is_new = Some(is_new);
-        // An unlisted process is assumed to be joining as a new seed, even if its file is old. The
-        // exception is a removed seed that was restarted automatically.
-        let was_removed = self.was_removed && network.has_had(seeds);
-        let is_additional = !list.contains(me) && difference.removed.is_empty() && !was_removed;
-        if !is_new && !is_additional {
-            ConfigState::Outdated
-        } else if list.is_near(seeds) {
-            // For a replacement the new seed is added first, so that there are never fewer seeds.
-            let mut next = list.seeds.clone();
-            match difference.added.first() {
-                Some(added) => next.push(*added),
-                None => next.retain(|seed| !difference.removed.contains(seed)),
-            }
-            next.sort_unstable();
-            ConfigState::Wants(next)
-        } else {
-            ConfigState::TooFar
-        }
-    }
-}
-
 /// The seed lists in CONFIG and in force, and the agreement on the next one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SeedListChanges {
-    config: Config,
+    /// The modification time of CONFIG. It matters only to a removed seed, which returns with a file of
+    /// the same content.
+    written: u64,
+    /// Whether this seed was removed from the list while it had this version of the file.
+    was_removed: bool,
     paxos: Paxos,
-    /// Processes that have connected as seeds and are not in the list.
+    goals: Goals,
+    adoption: Adoption,
+    /// Processes that are connected as seeds, and are not in the list.
     applicants: SortedSet<Addr>,
+    /// The seed that another one has last proposed to add.
+    proposed: Option<Addr>,
     /// Time since which this seed has not reached a quorum.
     alone_since: IgnoredInEq<Option<Time>>,
+    /// Time since which no quorum has this seed's CONFIG, although that needs one.
+    unshared_since: IgnoredInEq<Option<Time>>,
 }
 
 impl SeedListChanges {
-    pub fn new(read: ConfiguredSeeds, rng_seed: u64) -> Self {
+    pub fn new(written: u64, rng_seed: u64) -> Self {
         Self {
-            config: Config { read, is_new: None, was_removed: false },
+            written,
+            was_removed: false,
             paxos: Paxos::new(rng_seed),
+            goals: Goals::default(),
+            adoption: Adoption::default(),
             applicants: SortedSet::new(),
+            proposed: None,
             alone_since: IgnoredInEq(None),
+            unshared_since: IgnoredInEq(None),
         }
     }
 
     /// Sets the state that was on disk.
-    pub fn recover(&mut self, state: AcceptorState, config: Option<u64>) {
-        self.paxos.recover(state);
-        self.config.recover(config);
+    pub fn recover(&mut self, kept: &KeptLists) {
+        self.paxos.recover(kept.vow.clone());
+        self.was_removed = kept.config == Some(self.written | REMOVED) && kept.lists.is_empty();
     }
 
     /// Begins again with an empty disk and the seeds of CONFIG.
     pub fn restart(&mut self, electorate: &mut Electorate) {
-        electorate.assume(&self.config.read.seeds);
+        electorate.assume_config();
         self.paxos.restart();
-        self.config.is_new = None;
         *self.alone_since = None;
     }
 
     // CONFIG.
 
     /// Handles a CONFIG that was read again.
-    pub fn configure(&mut self, cx: &mut SeedContext<'_>, read: ConfiguredSeeds) {
+    pub fn configure(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        ConfiguredSeeds { seeds, written }: ConfiguredSeeds,
+        identities: Option<BTreeMap<Addr, Identity>>,
+    ) {
+        self.was_removed &=
+            written == self.written && seeds == cx.electorate.network().configured();
+        self.written = written;
+        let is_named = seeds.contains(&cx.electorate.me());
+        cx.electorate.network_mut().configure(seeds, identities);
         if cx.electorate.network().is_assumed() {
-            if !read.seeds.contains(&cx.electorate.me()) {
-                self.retire(cx);
-                return;
+            if !is_named {
+                return self.retire(cx);
             }
-            cx.electorate.assume(&read.seeds);
+            cx.electorate.assume_config();
         }
-        self.config.set(read);
         self.persist_config(cx);
         self.connect(cx);
+        own_intent(cx).into_iter().for_each(|intent| cx.broadcast(intent));
         self.check_config(cx);
     }
 
     /// Writes to disk which CONFIG was read last.
     pub fn persist_config(&self, cx: &mut SeedContext<'_>) {
-        cx.persist(vec![PendingWrite::Config(self.config.to_keep())]);
+        let flag = if self.was_removed { REMOVED } else { 0 };
+        cx.persist(vec![PendingWrite::Config(self.written | flag)]);
     }
 
     /// Compares CONFIG with the list in force, and acts on the difference.
     pub fn check_config(&mut self, cx: &mut SeedContext<'_>) {
-        let network = cx.electorate.network();
+        let (network, course) = (cx.electorate.network(), course_of(cx));
         if network.is_assumed() {
             return;
         }
-        let me = cx.electorate.me();
-        let state = self.config.state(&me, network);
-        let is_under_way = self.is_under_way(cx.electorate);
-        let (may_be_seed, configured) = (self.may_be_seed(cx.electorate), &self.config.read.seeds);
-        let was_replaced = state == ConfigState::Outdated && network.has_had(configured);
-        if !may_be_seed && (was_replaced || !configured.contains(&me)) {
-            self.retire(cx);
-            return;
+        let applies =
+            course != Course::Behind && network.configured().contains(&cx.electorate.me());
+        // A list that has a removed seed again is an old one, unless the operator has forced it.
+        let is_forced_back = network.list().is_forced() && cx.electorate.is_listed();
+        if self.was_removed && !is_forced_back || !applies && !self.may_be_seed(cx.electorate) {
+            return self.retire(cx);
         }
-        match &state {
-            ConfigState::InForce | ConfigState::Wants(_) => {}
-            ConfigState::Outdated => self.warn_of_config(cx, "CONFIG is behind", BEHIND_ADVICE),
-            // CONFIG may be right, and this seed may lack a newer list.
-            ConfigState::TooFar if is_under_way || is_alone(cx) => {
-                if self.was_left_alone(cx.turn.now) {
-                    let advice = "no quorum of the seeds in force answers, and without them no list \
-                                  changes: start them, or if they are lost for good, see --force-new-network";
-                    self.warn_of_config(cx, "seed list refused", advice);
-                }
-                self.paxos.retry_late(cx.turn.now);
-            }
-            ConfigState::TooFar => {
-                let advice = "change one seed at a time: one more, one less, or one for another; \
-                              to replace the only seed, add the new one first";
+        match course {
+            Course::Behind => self.warn_of_config(cx, "CONFIG is behind", BEHIND_ADVICE),
+            Course::Foreign if !is_alone(cx) => {
+                let advice =
+                    "keep one of the seeds in force in CONFIG, and remove it with a second edit";
                 self.warn_of_config(cx, "seed list refused", advice);
-                self.config.is_new = Some(false);
             }
+            _ => {}
         }
         self.connect(cx);
-        if is_under_way || matches!(state, ConfigState::Wants(_)) {
+        if self.is_under_way(cx.electorate) || self.goals.next(cx, course).is_some() {
             self.paxos.retry_soon(cx.turn.now);
         }
+    }
+
+    /// Warns of a CONFIG that cannot be reached without the operator.
+    fn check_request(&mut self, cx: &mut SeedContext<'_>) {
+        let (now, course) = (cx.turn.now, course_of(cx));
+        let is_unshared =
+            course == Course::Far && !self.goals.is_config_shared(cx) && !is_alone(cx);
+        *self.unshared_since = self.unshared_since.or(Some(now)).filter(|_| is_unshared);
+        let advice = if course.is_request() && self.was_left_alone(now) {
+            "no quorum of the seeds in force answers: start the old seeds once with this CONFIG, or remove \
+             the data directory to begin afresh; --force-new-network keeps the members"
+        } else if self.unshared_since.is_some_and(|since| now.since(since) >= ALONE) {
+            "change one seed at a time, or give a quorum of the seeds in force this CONFIG and SIGHUP"
+        } else {
+            return;
+        };
+        self.warn_of_config(cx, "seed list refused", advice);
     }
 
     fn warn_of_config(&self, cx: &mut SeedContext<'_>, what: &'static str, advice: &str) {
@@ -230,7 +185,7 @@ impl SeedListChanges {
             vec![
                 ("number", cx.electorate.list().number.to_string()),
                 ("in-force", in_force),
-                ("config", Addr::join(&self.config.read.seeds)),
+                ("config", Addr::join(cx.electorate.network().configured())),
                 ("advice", advice.to_owned()),
             ]
         });
@@ -240,7 +195,7 @@ impl SeedListChanges {
     /// list in force yet. The others have the registry, so it must not found a network with a seed that
     /// has lost its disk.
     pub fn awaits_list(&self, electorate: &Electorate) -> bool {
-        self.config.was_removed && electorate.network().is_assumed()
+        self.was_removed && electorate.network().is_assumed()
     }
 
     fn is_under_way(&self, electorate: &Electorate) -> bool {
@@ -276,26 +231,28 @@ impl SeedListChanges {
         keys.push(("advice", advice.to_owned()));
         cx.turn.note(Severity::Warn, "no seed any more", keys);
         last.push(PendingWrite::Retire { stop: true });
-        last.push(PendingWrite::Config(self.config.read.written | REMOVED));
+        last.push(PendingWrite::Config(self.written | REMOVED));
         cx.persist(last);
     }
 
     // Connections.
 
     /// Connects with the seeds in force and with all candidates. Candidates are the seeds in
-    /// CONFIG, those in an accepted list, and the applicants. After a long absence a seed may reach
-    /// only those in its CONFIG.
+    /// CONFIG, those in a list that may come next, and the applicants. After a long absence a seed may
+    /// reach only those in its CONFIG.
     fn connect(&self, cx: &mut SeedContext<'_>) {
         let accepted = self.paxos.accepted_list().into_iter().flat_map(|list| &list.seeds);
-        let candidates = self.config.read.seeds.iter().chain(accepted).chain(&self.applicants);
-        let candidates = candidates.copied().collect();
+        let coming = accepted.chain(self.adoption.awaited_seeds()).chain(&self.proposed);
+        let configured = cx.electorate.network().configured().iter();
+        let candidates = configured.chain(coming).chain(&self.applicants).copied().collect();
         cx.connections.follow_list(&mut cx.turn, cx.electorate, candidates);
+        cx.connections.follow_pins(&mut cx.turn, cx.electorate.network_mut());
     }
 
     /// Whether a process may connect as a seed although it is not in the list.
     ///
-    /// A seed with an outdated list is admitted, so that it can receive the newer lists. A process
-    /// that wants to become a seed may apply over plain links. Over encrypted links the CONFIG of
+    /// A seed with an outdated list is admitted, so that it can receive the newer lists. One with
+    /// a newer list is dialled back for it. A process that wants to become a seed may apply over plain links. Over encrypted links the CONFIG of
     /// the seeds has to name it.
     pub fn admits(&mut self, cx: &mut SeedContext<'_>, hello: &Hello) -> bool {
         let network = cx.electorate.network();
@@ -307,7 +264,8 @@ impl SeedListChanges {
             hello.list == 0 && hello.config != network.seeds() && network.has_had(&hello.config);
         // If both processes have only their CONFIG, neither can send the other a list.
         let knows_list = !network.is_assumed() || hello.list > 0;
-        let applies = !cx.electorate.is_signing() && knows_list && self.applies(hello.from);
+        let may_apply = !cx.electorate.is_signing() && knows_list;
+        let applies = (may_apply || hello.list > network.told_number()) && self.applies(hello.from);
         if applies {
             self.connect(cx);
         }
@@ -326,9 +284,18 @@ impl SeedListChanges {
         }
     }
 
+    /// Logs what keeps a list from coming into force. It is called with each comparison.
+    pub fn check_obstacles(&mut self, cx: &mut SeedContext<'_>) {
+        self.check_quorum(cx);
+        self.check_request(cx);
+        if self.adoption.check_waiting(cx) {
+            self.connect(cx);
+        }
+    }
+
     /// Logs a warning once a minute while this seed does not reach a quorum. It grants nothing
     /// then, and no other process may notice.
-    pub fn check_quorum(&mut self, cx: &mut SeedContext<'_>) {
+    fn check_quorum(&mut self, cx: &mut SeedContext<'_>) {
         if !is_alone(cx) || !cx.electorate.is_listed() {
             *self.alone_since = None;
             return;
@@ -362,61 +329,68 @@ impl SeedListChanges {
 
     // Lists in force.
 
+    /// Handles a seed that has reported its state.
+    pub fn seed_reported(&mut self, cx: &mut SeedContext<'_>) {
+        self.adoption.advance(cx);
+    }
+
     /// Handles lists that are or were in force at another seed.
-    pub fn lists_received(
+    fn lists_received(
         &mut self,
         cx: &mut SeedContext<'_>,
         bootstrap: &Bootstrap,
-        seed: &Addr,
+        seed: Addr,
         lists: Vec<SeedList>,
     ) {
-        // Over encrypted links lists are signed, so any process may send them. Over plain links
-        // this seed accepts lists only from seeds that are in its own list or in its CONFIG. There
-        // is one exception: any process may confirm the list that this seed has accepted itself.
-        let accepted = self.paxos.accepted_list().zip(lists.last());
-        let may_send = cx.electorate.is_signing()
-            || cx.electorate.is_seed(seed)
-            || self.config.read.seeds.contains(seed)
-            || accepted.is_some_and(|(ours, theirs)| ours.is_same(theirs));
-        let network = cx.electorate.network();
-        // Over encrypted links the history of all seeds may begin late (see `accepted_lists`).
-        let is_history = cx.electorate.is_signing() && network.is_assumed() && lists.len() > 1;
-        if !may_send && !network.is_assumed() || !is_history && !network.is_continued_by(&lists) {
-            return;
-        }
-        let newest = lists.last().map_or(0, |list| list.number);
-        let config = &self.config.read;
-        let trust = if network.is_assumed() || cx.voting.stage == BootstrapStage::Fresh {
-            ConfigTrust::Near
-        } else if cx.connections.connected_up_to(network.told_number()) < network.quorum() {
-            // No quorum is left under this seed's list, so it could decide nothing there.
-            ConfigTrust::Same
+        // Any process may confirm the list that this seed has accepted itself.
+        let (network, accepted) = (cx.electorate.network(), self.paxos.accepted_list());
+        let is_known = cx.electorate.is_seed(&seed)
+            || network.configured().contains(&seed)
+            || network.is_assumed() && !cx.electorate.is_signing()
+            || accepted.zip(lists.last()).is_some_and(|(ours, theirs)| ours.is_same(theirs));
+        if is_known {
+            adoption::lists_received(cx, bootstrap, seed, lists);
         } else {
-            ConfigTrust::None
-        };
-        let accepted = cx.electorate.accepted_lists(seed, lists.clone(), config, trust);
-        if !accepted.is_empty() {
-            cx.persist(vec![PendingWrite::Lists(accepted)]);
-        } else if bootstrap.gives_way_to(cx, &config.seeds, seed, &lists) {
-            cx.events.push(SeedEvent::GiveUpNetwork { holder: *seed, lists });
-        } else if newest > network.told_number() {
-            let reason = "no quorum of known seeds has signed it; write the seeds in force into CONFIG, \
-                          and start with an empty data directory";
-            cx.warn_once("seed list refused", *seed, reason, |_| {
-                vec![
-                    ("from", seed.to_string()),
-                    ("number", newest.to_string()),
-                    ("reason", reason.to_owned()),
-                ]
-            });
+            self.forgotten_received(cx, &lists);
         }
     }
 
-    /// Adopts the forced lists for which this seed has given up its network. Other empty seeds may
-    /// still send the earlier list.
-    pub fn take_forced(&self, cx: &mut SeedContext<'_>, seed: &Addr, lists: Vec<SeedList>) {
-        let lists = cx.electorate.accepted_lists(seed, lists, &self.config.read, ConfigTrust::Near);
-        cx.persist(vec![PendingWrite::Lists(lists)]);
+    /// Handles lists that this seed may have forgotten.
+    pub fn forgotten_received(&mut self, cx: &mut SeedContext<'_>, lists: &[SeedList]) {
+        if self.adoption.forgotten_received(cx, lists) {
+            self.connect(cx);
+            self.adoption.advance(cx);
+        }
+    }
+
+    /// Handles the news of another seed.
+    pub fn news_received(&mut self, cx: &mut SeedContext<'_>, seed: Addr, news: ListNews) {
+        match news {
+            // The sender follows up with these lists in force.
+            ListNews::Forgotten(lists) => {
+                let is_newer =
+                    |list: &SeedList| list.number > cx.electorate.network().told_number();
+                if cx.electorate.is_seed(&seed) && lists.last().is_some_and(is_newer) {
+                    cx.events.push(SeedEvent::LossNoticed);
+                }
+            }
+            ListNews::Intent(intent) => {
+                let had_goal = self.goals.next(cx, course_of(cx)).is_some();
+                self.goals.received(cx, seed, intent);
+                let is_idle = !had_goal || self.paxos.wake_at().is_none();
+                if is_idle && self.goals.next(cx, course_of(cx)).is_some() {
+                    self.paxos.retry_soon(cx.turn.now);
+                }
+            }
+        }
+    }
+
+    /// Adopts the lists for which this seed has given up its network. They are in force at once, because
+    /// the other seeds of that network may still send its list.
+    pub fn take_over(&mut self, cx: &mut SeedContext<'_>, holder: Addr, lists: &[SeedList]) {
+        let lists = adoption::check(cx, holder, lists).lists;
+        cx.persist(vec![PendingWrite::Lists(lists.clone())]);
+        self.lists_persisted(cx, lists);
     }
 
     /// Handles lists that have become durable. If another list is in force now, sends the new ones
@@ -437,6 +411,7 @@ impl SeedListChanges {
             cx.turn.note(Severity::Info, "seed list in force", keys);
         }
         self.applicants.retain(|applicant| !list.contains(applicant));
+        self.proposed = None;
         self.paxos.decided(cx.turn.now);
         let new = cx.electorate.network().lists_after(known);
         cx.broadcast(Reconfiguration::InForce(new.clone()));
@@ -445,6 +420,7 @@ impl SeedListChanges {
             self.retire(cx);
             return;
         }
+        self.adoption.advance(cx);
         self.connect(cx);
         cx.writes.list_changed();
         cx.events.push(SeedEvent::ListChanged);
@@ -470,18 +446,10 @@ impl SeedListChanges {
         if network.is_assumed() || !cx.electorate.is_listed() && cx.electorate.is_signing() {
             return;
         }
-        let state = self.config.state(&me, network);
-        if state == ConfigState::TooFar {
-            self.check_config(cx);
-            return;
-        }
         // Finish an already accepted list first, since it may have been chosen. CONFIG comes next.
-        let accepted = self.paxos.accepted_list().filter(|list| list.follows(network.list()));
-        let seeds = match (accepted, state) {
-            (Some(accepted), _) => accepted.seeds.clone(),
-            (None, ConfigState::Wants(seeds)) => seeds,
-            (None, _) => return,
-        };
+        let accepted = self.paxos.accepted_list().filter(|it| succeeds(it, network.list()));
+        let accepted = accepted.map(|list| list.seeds.clone());
+        let Some(seeds) = accepted.or_else(|| self.goals.next(cx, course_of(cx))) else { return };
         let next = cx.electorate.next_list(cx.turn.wall().millis(), seeds);
         if let Some(reason) = self.objection(cx, &next) {
             note_delay(cx, &next, me, &reason);
@@ -518,7 +486,7 @@ impl SeedListChanges {
         message: Reconfiguration,
     ) {
         match message {
-            Reconfiguration::InForce(lists) => self.lists_received(cx, bootstrap, &seed, lists),
+            Reconfiguration::InForce(lists) => self.lists_received(cx, bootstrap, seed, lists),
             Reconfiguration::Prepare { .. } | Reconfiguration::Accept { .. } => {
                 self.question_received(cx, seed, message);
             }
@@ -667,7 +635,7 @@ impl SeedListChanges {
     /// Returns this seed's objection to the next list.
     fn objection(&mut self, cx: &mut SeedContext<'_>, next: &SeedList) -> Option<String> {
         let (me, list) = (cx.electorate.me(), cx.electorate.list());
-        if !next.follows(list) {
+        if !succeeds(next, list) {
             return Some("it is not the list in force with one seed more or one less".to_owned());
         }
         if !cx.voting.may_vote {
@@ -681,20 +649,18 @@ impl SeedListChanges {
         }
         let Difference { added, removed } = list.difference(&next.seeds);
         if next.since > (cx.turn.wall() + MAX_AHEAD).millis() {
-            return Some(
-                "it is from the future, and no CONFIG would ever be newer: look at the clocks"
-                    .to_owned(),
-            );
+            return Some("it is from the future: look at the clocks".to_owned());
         }
-        let has_another_identity = |seed: &Addr| {
-            let (named, known) = (next.identities.get(seed), cx.electorate.identity(seed));
-            named.copied().zip(known).is_some_and(|(named, known)| named != known)
+        // A seed to add has no pin before it has answered.
+        let network = cx.electorate.network();
+        let is_another = |(seed, identity): &(Addr, Identity)| {
+            network.pin_of(seed).map_or(list.contains(seed), |pin| pin != *identity)
         };
-        if let Some(seed) = added.iter().find(|seed| has_another_identity(seed)) {
+        if let Some((seed, _)) = next.decided_identities(list).into_iter().find(is_another) {
             return Some(format!("it says that another process is at {seed}"));
         }
         if cx.electorate.is_signing() {
-            let configured = &self.config.read.seeds;
+            let configured = network.configured();
             let agrees = added.iter().all(|seed| configured.contains(seed))
                 && !removed.iter().any(|seed| configured.contains(seed));
             if !agrees {
@@ -704,11 +670,20 @@ impl SeedListChanges {
         let absent = added.iter().find(|seed| **seed != me && !cx.connections.is_voting(seed))?;
         // Connect to the new seed before accepting it. An unreachable seed would only make a quorum
         // harder to form.
-        if self.applies(*absent) {
+        if !cx.connections.contains(absent) {
+            self.proposed = Some(*absent);
             self.connect(cx);
         }
         Some(format!("does not hear {absent} yet, or that seed lacks the registry"))
     }
+}
+
+fn course_of(cx: &SeedContext<'_>) -> Course {
+    cx.electorate.network().course(Some(cx.electorate.me()))
+}
+
+fn succeeds(next: &SeedList, list: &SeedList) -> bool {
+    next.follows(list) || next.renews(list)
 }
 
 /// The highest plausible round number, given that rounds are clock times. Without this limit, one
@@ -781,102 +756,4 @@ pub(super) fn note_forced(cx: &mut SeedContext<'_>) {
     cx.turn.note(Severity::Warn, "new network forced", keys);
     cx.persist(vec![PendingWrite::SetAside(number)]);
     cx.persist(vec![PendingWrite::Lists(vec![list])]);
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::proto::base::signature::toy::Toy;
-    use crate::proto::machine::interface::Effect;
-    use crate::proto::seed::tests::fixture::Fixture;
-
-    fn seed(port: u16) -> Addr {
-        ([127, 0, 0, 1], port).into()
-    }
-
-    /// A network with these lists in force one after another, written at 0, 100, 200 and so on.
-    fn network(lists: &[&[u16]]) -> Network {
-        let mut network = Network::new("test", lists[0].iter().copied().map(seed));
-        let lists = (1..).zip(lists).map(|(number, ports)| {
-            let seeds = ports.iter().copied().map(seed);
-            SeedList { number, since: 100 * (number - 1), ..SeedList::first(seeds) }
-        });
-        network.follow(lists.collect());
-        network
-    }
-
-    fn read(ports: &[u16], written: u64) -> ConfiguredSeeds {
-        ConfiguredSeeds { seeds: ports.iter().copied().map(seed).collect(), written }
-    }
-
-    /// The other seeds may lack the first lists, too.
-    #[test]
-    fn a_new_seed_with_a_key_accepts_a_truncated_history() {
-        let mut fixture = Fixture::new(2);
-        fixture.electorate.sign_with(Arc::new(Toy(0)), []);
-        let seeds = fixture.electorate.seeds().to_vec();
-        let list = |number| SeedList { number, ..SeedList::first(seeds.clone()) };
-        let mut changes =
-            SeedListChanges::new(ConfiguredSeeds { seeds: seeds.clone(), written: 0 }, 1);
-        for (lists, is_stored) in [(vec![list(5)], false), (vec![list(4), list(5)], true)] {
-            let mut cx = fixture.context(Time::default());
-            changes.lists_received(&mut cx, &Bootstrap::default(), &seeds[1], lists);
-            let is_write = |effect: &_| matches!(effect, Effect::Persist { .. });
-            assert_eq!(fixture.effects.iter().any(is_write), is_stored);
-        }
-    }
-
-    fn wants(ports: &[u16]) -> ConfigState {
-        ConfigState::Wants(ports.iter().copied().map(seed).collect())
-    }
-
-    #[test]
-    fn a_new_config_requests_a_change_and_a_superseded_one_is_outdated() {
-        let (two, three, four) = (&[1, 2][..], &[1, 2, 3][..], &[1, 2, 3, 4][..]);
-        let network = network(&[two, three]);
-        for (what, before, now, expected) in [
-            ("the list in force", None, read(three, 1), ConfigState::InForce),
-            ("never read, and older than the list", None, read(two, 99), ConfigState::Outdated),
-            ("never read, and newer", None, read(two, 101), wants(two)),
-            ("never read, and never in force", None, read(four, 1), wants(four)),
-            ("read before", Some(read(two, 500)), read(two, 500), ConfigState::Outdated),
-            ("written since", Some(read(two, 50)), read(two, 51), wants(two)),
-            ("one for another", Some(read(two, 50)), read(&[1, 2, 4], 51), wants(four)),
-            ("too much", Some(read(two, 50)), read(&[1, 2, 3, 4, 5], 51), ConfigState::TooFar),
-        ] {
-            let mut config = Config { read: now.clone(), is_new: None, was_removed: false };
-            if let Some(before) = before {
-                config = Config { read: before, is_new: Some(false), was_removed: false };
-                config.set(now);
-            }
-            assert_eq!(config.state(&seed(1), &network), expected, "{what}");
-        }
-    }
-
-    #[test]
-    fn an_old_config_can_add_a_starting_seed_but_replace_none() {
-        let (two, three, other) = (&[1, 2][..], &[1, 2, 3][..], &[1, 2, 4][..]);
-        let state = |lists: &[&[u16]], read, me| {
-            let mut config = Config { read, is_new: None, was_removed: false };
-            config.state(&seed(me), &network(lists))
-        };
-        assert_eq!(state(&[two, three, two], read(three, 1), 3), wants(three));
-        assert_eq!(state(&[two, three, two], read(three, 1), 1), ConfigState::Outdated);
-        let replaced = [three, &[1, 2, 3, 4], other];
-        assert_eq!(state(&replaced, read(three, 1), 3), ConfigState::Outdated);
-        assert_eq!(state(&replaced, read(three, 201), 3), wants(&[1, 2, 3, 4]));
-    }
-
-    #[test]
-    fn a_replacement_stays_pending_until_both_of_its_lists_were_in_force() {
-        let mut config = Config { read: read(&[1, 2, 3], 301), is_new: None, was_removed: false };
-        let (me, four) = (seed(3), &[1, 2, 3, 4][..]);
-        let lists = [&[1, 2, 3][..], four, &[1, 2, 4], four, &[1, 2, 3]];
-        assert_eq!(config.state(&me, &network(&lists[..3])), wants(four));
-        assert_eq!(config.state(&me, &network(&lists[..4])), wants(&[1, 2, 3]));
-        assert_eq!(config.state(&me, &network(&lists)), ConfigState::InForce);
-        assert_eq!(config.state(&me, &network(&lists[..4])), ConfigState::Outdated);
-    }
 }

@@ -22,9 +22,10 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::network::Network;
 use crate::proto::machine::time_limits::TimeLimits;
 use crate::proto::machine::turn::SeedTurn;
-use crate::proto::machine::{Conn, OpenError, OpenResult};
+use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Registry;
 use crate::proto::message::{Envelope, Purpose, Role};
@@ -106,9 +107,11 @@ struct OtherSeed {
     dialling: Option<Conn>,
     /// This seed's open connection to it, over which its messages count.
     conn: Option<Conn>,
+    /// The identity that was proved over `conn`.
+    identity: Option<Identity>,
     last_message: Time,
-    /// Connections from it, or from impostors. Messages to it are sent over all of them.
-    calls: SortedSet<Conn>,
+    /// Connections from it, or from impostors, each with its identity. Messages to it are sent over all.
+    calls: SortedMap<Conn, Option<Identity>>,
     /// Number of failed attempts since the last connection, and the last error.
     failures: u32,
     failure: IgnoredInEq<Option<OpenError>>,
@@ -165,7 +168,7 @@ pub(super) struct SeedStage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DialResult {
     /// A seed answered. `clock` is its wall clock in Unix milliseconds, or 0 if unknown.
-    Seed { seed: Addr, clock: u64, identity: Option<Identity> },
+    Seed { seed: Addr, clock: u64 },
     /// A seed could not be reached.
     Failed { seed: Addr, error: OpenError },
     /// The connection is no longer needed.
@@ -440,6 +443,7 @@ impl SeedConnections {
     pub fn opened(
         &mut self,
         turn: &mut SeedTurn<'_>,
+        network: &mut Network,
         conn: Conn,
         result: OpenResult,
     ) -> DialResult {
@@ -453,15 +457,14 @@ impl SeedConnections {
         };
         let addr = *addr;
         seed.dialling = None;
-        let opened = match result {
+        let opened = match network.check_answer(addr, result, || turn.close(conn)) {
             Ok(welcome) if welcome.is_of(Role::Seed, addr) => {
-                seed.conn = Some(conn);
+                (seed.conn, seed.identity) = (Some(conn), welcome.identity);
                 (seed.stage, seed.walking, seed.comparing_list) = (None, None, None);
                 (seed.list, seed.failures, *seed.failure) = (0, 0, None);
                 seed.last_message = turn.now;
                 self.open.insert(conn, SeedSession::ToSeed(addr));
-                let (clock, identity) = (welcome.clock, welcome.identity);
-                return DialResult::Seed { seed: addr, clock, identity };
+                return DialResult::Seed { seed: addr, clock: welcome.clock };
             }
             Ok(welcome) => {
                 turn.close(conn);
@@ -483,12 +486,13 @@ impl SeedConnections {
 
     /// Adds an incoming connection that claims to be from the seed `addr`. At `MAX_CALLS`, it
     /// replaces the newest existing connection.
-    pub fn add_call(&mut self, turn: &mut SeedTurn<'_>, conn: Conn, addr: Addr) {
+    pub fn add_call(&mut self, turn: &mut SeedTurn<'_>, call: Remote, identity: Option<Identity>) {
+        let Remote { conn, addr } = call;
         if let Some(seed) = self.seeds.get_mut(&addr) {
             let is_full = seed.calls.len() >= MAX_CALLS;
             let newest = if is_full { seed.calls.pop_last() } else { None };
-            seed.calls.insert(conn);
-            if let Some(newest) = newest {
+            seed.calls.insert(conn, identity);
+            if let Some((newest, _)) = newest {
                 turn.close(newest);
                 self.remove(newest);
             }
@@ -496,6 +500,20 @@ impl SeedConnections {
         self.open.insert(conn, SeedSession::FromSeed(addr));
         if self.is_disk_stalled {
             turn.send(conn, Envelope::DiskStalled(true));
+        }
+    }
+
+    /// Brings the connections with seeds into line with the pins, after either has changed.
+    pub fn follow_pins(&mut self, turn: &mut SeedTurn<'_>, network: &mut Network) {
+        let mut refused = Vec::new();
+        for (addr, seed) in &self.seeds {
+            refused.extend(seed.conn.filter(|_| !network.answered(*addr, seed.identity)));
+            let calls = seed.calls.iter().filter(|(_, identity)| !network.can_be(addr, **identity));
+            refused.extend(calls.map(|(conn, _)| *conn));
+        }
+        for conn in refused {
+            turn.close(conn);
+            self.closed(turn, conn);
         }
     }
 
@@ -535,13 +553,13 @@ impl SeedConnections {
     /// Sends a message to one seed.
     pub fn send(&self, turn: &mut SeedTurn<'_>, seed: &Addr, message: impl Into<Envelope>) {
         if let Some(seed) = self.seeds.get(seed) {
-            turn.send_many(seed.calls.iter().copied().collect(), message);
+            turn.send_many(seed.calls.keys().copied().collect(), message);
         }
     }
 
     /// Sends a message to all other seeds and to the candidates.
     pub fn broadcast(&self, turn: &mut SeedTurn<'_>, message: impl Into<Envelope>) {
-        let calls = self.seeds.values().flat_map(|seed| seed.calls.iter().copied());
+        let calls = self.seeds.values().flat_map(|seed| seed.calls.keys().copied());
         turn.send_many(calls.collect(), message);
     }
 
@@ -639,6 +657,11 @@ impl SeedConnections {
         self.seeds.values().filter(|seed| seed.is_seed).map(stage).collect()
     }
 
+    /// Whether a seed has reported its state over the present connection.
+    pub fn has_reported(&self, seed: &Addr) -> bool {
+        self.seeds.get(seed).is_some_and(|seed| seed.reported().is_some())
+    }
+
     /// Whether a seed can be sent messages, and has all granted changes.
     pub fn is_voting(&self, seed: &Addr) -> bool {
         let is = |seed: &OtherSeed| {
@@ -716,7 +739,7 @@ impl SeedConnections {
     pub fn connect(&mut self, conn: Conn, addr: Addr, stage: BootstrapStage) {
         if let Some(seed) = self.seeds.get_mut(&addr) {
             (seed.conn, seed.stage) = (Some(conn), Some(stage));
-            seed.calls.insert(conn);
+            seed.calls.insert(conn, None);
         }
     }
 
@@ -761,9 +784,9 @@ mod tests {
         let (mut connections, mut effects) = (connections(), Vec::new());
         let turn = &mut SeedTurn { now: Time::from_millis(1), ahead: 0, effects: &mut effects };
         for call in 0..=MAX_CALLS as u64 + 1 {
-            connections.add_call(turn, 1 + call * 2, seed());
+            connections.add_call(turn, Remote { conn: 1 + call * 2, addr: seed() }, None);
         }
-        let calls: Vec<Conn> = connections.seeds[&seed()].calls.iter().copied().collect();
+        let calls: Vec<Conn> = connections.seeds[&seed()].calls.keys().copied().collect();
         assert_eq!(calls, [1, 3, 5, 7, 9, 11, 13, 19], "the newest gives way");
         assert_eq!((connections.len(), effects.len()), (MAX_CALLS, 2));
     }

@@ -44,6 +44,9 @@ const STALLED: Duration = Duration::from_millis(500);
 /// Time for which no waiter gets its turn after this seed has started, or could not vote. All waiters
 /// return to their lines in that time, so the first one to return is not preferred.
 const OPENING: Duration = Duration::from_millis(450);
+/// The same time after this seed has learned that it has forgotten a list, and so perhaps votes. Each holder
+/// polls the seeds in that time, and renews its claim.
+const OPENING_AFTER_LOSS: Duration = Duration::from_secs(12);
 
 /// Answers that wait for a write, each with its connection.
 type Answers = Vec<(Conn, ToClaimant)>;
@@ -105,6 +108,11 @@ impl ClaimVotes {
         }
     }
 
+    /// Lets the holders come first, because this seed may have forgotten its votes for them.
+    pub fn await_holders(&mut self, now: Time) {
+        self.opens = now + OPENING_AFTER_LOSS;
+    }
+
     /// Number of names for which this seed has voted, and of the peers in its lines.
     pub fn counts(&self) -> (usize, usize) {
         (self.names.len() - self.free.len(), self.lines.waiters())
@@ -149,7 +157,7 @@ impl ClaimVotes {
             }
             ToVoter::Wait { name, ticket, stands } => {
                 if !may_vote || is_stalled {
-                    self.opens = now + OPENING;
+                    self.opens = self.opens.max(now + OPENING);
                 }
                 self.wait(cx, &name, (ticket, peer, conn), stands, is_ready);
             }

@@ -7,7 +7,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, OpenError, Remote};
-use crate::proto::message::{Envelope, Message, Purpose, Welcome};
+use crate::proto::message::{Envelope, Message, Purpose, Refused};
 use crate::proto::peer::connections::{Dial, Session};
 use crate::proto::peer::context::Context;
 
@@ -16,6 +16,8 @@ use crate::proto::peer::context::Context;
 const UNANSWERED: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
 /// Time without a quorum of seeds after which a warning is logged. A seed restarts in less.
 const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
+const NO_QUORUM_ADVICE: &str = "start those seeds; if they are lost, write the present seeds and any new \
+                                identities into CONFIG, and send SIGHUP";
 
 /// The state that this peer keeps for each seed.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +73,12 @@ impl SeedConnections {
     /// A seed's reason for refusing this peer.
     pub(super) fn refusal_of(&self, seed: &Addr) -> Option<String> {
         self.seeds.get(seed)?.refusal.clone()
+    }
+
+    /// The connection with a seed, and whether the last dial has found another identity there.
+    pub(super) fn state_of(&self, seed: &Addr) -> (Option<Conn>, bool) {
+        let is_another = self.refusal_of(seed).as_deref() == Some(Refused::WrongIdentity.words());
+        (self.seeds.get(seed).and_then(|known| known.conn), is_another)
     }
 
     pub(super) fn set_refusal(&mut self, seed: &Addr, refusal: Option<String>) {
@@ -159,15 +167,7 @@ impl SeedConnections {
     }
 
     /// Sends the messages that have waited for this connection.
-    pub(super) fn opened(
-        &mut self,
-        cx: &mut Context,
-        Remote { conn, addr: seed }: Remote,
-        welcome: &Welcome,
-    ) {
-        if let Some(identity) = welcome.identity {
-            cx.config.network_mut().meet(seed, identity);
-        }
+    pub(super) fn opened(&mut self, cx: &mut Context, Remote { conn, addr: seed }: Remote) {
         cx.connections.insert(conn, Session::Seed(seed));
         self.change(&seed, |known| {
             (known.dialling, known.conn, known.opened) = (None, Some(conn), cx.now());
@@ -234,6 +234,7 @@ impl SeedConnections {
                 ("reached", self.connected().to_string()),
                 ("quorum", cx.quorum().to_string()),
                 ("missing", Addr::join(&missing)),
+                ("advice", NO_QUORUM_ADVICE.to_owned()),
             ];
             cx.warn_once("no quorum of seeds", keys);
         }

@@ -1,123 +1,139 @@
-//! Which list of seeds this peer follows: the one that the seeds have in force, or that of CONFIG.
+//! Which list of seeds this peer follows, and what it does if the seeds have an earlier one or none answers.
+//!
+//! A peer keeps its newest list, and teaches it to seeds that have forgotten it. It gives that list up in
+//! two cases: a quorum of its own seeds cannot be taught, or the seeds of its CONFIG serve it instead.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::connections::SeedConnections;
 use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::{Signer, Signing};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::network::{BEHIND_ADVICE, Network};
+use crate::proto::machine::network::{BEHIND_ADVICE, Backing, Network};
 use crate::proto::membership::seed_list::SeedList;
+use crate::proto::message::seed_lists::ListNews;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
 
 /// Time without a quorum of seeds after which this peer adopts the seed list of the seeds that
 /// still answer. An operator may have removed the others.
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(600);
+/// Time for which a quorum of seeds may contradict this peer's list. Each peer polls in that time, and one
+/// of them may have the signatures that the seeds can check.
+const TEACHING_TIME: Duration = Duration::from_secs(10);
+/// Time for which a peer that no seeds serve tries those of its list, or those of its CONFIG.
+const TRIAL_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub struct SeedLists {
-    /// Seed lists received from each seed that this peer has not adopted yet.
-    lists: SortedMap<Addr, Vec<SeedList>>,
-    /// The seeds in CONFIG, which may differ from the seeds in force.
-    configured: Vec<Addr>,
-    /// Whether CONFIG was read again and differs from the seeds in force.
-    is_config_new: bool,
+    /// The lists that each seed has sent last over its present connection.
+    sent: SortedMap<Addr, Vec<SeedList>>,
+    /// Whether a quorum of the present seeds has accepted this peer.
+    pub(super) was_accepted: bool,
+    /// Whether the seeds of CONFIG are worth a try if the present ones do not serve this peer.
+    tries_config: bool,
+    /// The end of the present trial.
+    trial_ends: Time,
+    /// Time since which a quorum of seeds contradicts this peer's list.
+    contradicted_since: Option<Time>,
+    pub(super) alarm: Alarm,
     /// Checks the signatures of seed lists. None over plain links.
     signing: Signing,
 }
 
 impl SeedLists {
-    pub(super) fn new(network: &Network) -> Self {
-        Self { configured: network.seeds().to_vec(), ..Self::default() }
-    }
-
     pub fn sign_with(&mut self, signer: Arc<dyn Signer>) {
         self.signing = Some(signer);
     }
 
-    /// Number of the latest list of seeds that a seed has sent, if this peer has not adopted that
-    /// list.
-    pub fn last_list_of(&self, seed: &Addr) -> Option<u64> {
-        Some(self.lists.get(seed)?.last()?.number)
-    }
-
-    /// Forgets the lists that seeds have sent, because another list is in force.
-    pub(super) fn clear(&mut self) {
-        self.lists.clear();
-    }
-
-    /// Handles a seed's history of seed lists. Over encrypted links, a list is adopted if a quorum
-    /// of the previous list signed it. Over plain links, a quorum of seeds must send it. Otherwise
-    /// a process that answers at a dead seed's address could name seeds of its own.
-    pub(super) fn received(&mut self, cx: &mut Context, seed: Addr, lists: Vec<SeedList>) {
+    /// Begins with the lists from before a restart, if there are any.
+    pub(super) fn start(&mut self, cx: &mut Context) {
         let network = &cx.config.network;
-        if !network.seeds().contains(&seed) {
-            return;
+        if !network.is_assumed() {
+            self.tries_config = network.seeds() != network.configured();
+            self.trial_ends = cx.now() + TRIAL_TIME;
+            compare_config(cx);
         }
-        let signer = self.signing.as_ref();
-        let proven = signer.map_or(0, |signer| network.proven(&lists, signer.as_ref()));
-        let accepted = if proven > 0 {
-            lists.into_iter().take(proven).collect()
-        } else {
-            self.lists.insert(seed, lists);
-            self.agreed_lists(network)
-        };
-        self.follow(cx, accepted);
     }
 
-    /// The history up to the newest list that a quorum of the current seeds has sent. Empty if this
-    /// peer already has that list.
-    fn agreed_lists(&self, network: &Network) -> Vec<SeedList> {
-        let known = network.told_number();
-        let sent = self.lists.values().flatten().filter(|list| list.number > known);
-        let is_agreed = |list: &&SeedList| {
-            self.lists.values().filter(|sent| has_list(sent, list)).count() >= network.quorum()
-        };
-        let latest = sent.filter(is_agreed).max_by_key(|list| list.number);
-        latest.map_or_else(Vec::new, |list| self.lists_up_to(list))
+    /// Number of the latest list that a seed has sent.
+    pub fn last_list_of(&self, seed: &Addr) -> Option<u64> {
+        Some(self.sent.get(seed)?.last()?.number)
     }
 
-    /// The lists that all connected seeds have in force. Empty if they differ.
-    fn lists_of_all_connected(&self, connections: &SeedConnections) -> Vec<SeedList> {
-        let mut sent = connections
-            .all_connected()
-            .map(|seed| self.lists.get(seed).and_then(|sent| sent.last()));
-        let Some(Some(first)) = sent.next() else { return Vec::new() };
-        let all = sent.all(|other| other.is_some_and(|other| other.is_same(first)));
-        if all { self.lists_up_to(first) } else { Vec::new() }
+    /// The number after which a poll requests the lists of a seed. Only a seed's own lists show that it has
+    /// forgotten some, and none can be behind the first.
+    pub(super) fn known_of(&self, network: &Network, seed: &Addr, is_connected: bool) -> u64 {
+        let own = network.told_number();
+        self.last_list_of(seed).filter(|_| is_connected).unwrap_or(u64::from(own == 1)).min(own)
     }
 
-    fn lists_up_to(&self, list: &SeedList) -> Vec<SeedList> {
-        let sent = self.lists.values().find(|sent| has_list(sent, list)).into_iter().flatten();
-        sent.take_while(|sent| sent.number <= list.number).cloned().collect()
+    /// Begins anew with a seed, because it may have started with other data.
+    pub(super) fn connected(&mut self, seed: &Addr) {
+        self.sent.remove(seed);
     }
 
-    /// Without a quorum, adopts the seed list of the seeds that still answer. An old CONFIG may
-    /// list only a few seeds that still exist. Over encrypted links, a peer that was accepted
-    /// before waits for [`LOST_AFTER`]: the other seeds may be back soon, and the remaining one may
-    /// lie.
-    pub(super) fn follow_remaining(
+    /// Handles a seed that refuses this peer's list. A peer that was accepted ignores that, or one seed
+    /// could make it trust the seeds that remain.
+    pub(super) fn refused(&mut self, cx: &Context) {
+        if !self.was_accepted && !cx.config.network.is_assumed() && !self.tries_config {
+            (self.tries_config, self.trial_ends) = (true, cx.now());
+        }
+    }
+
+    /// Handles a seed's history of seed lists. One seed's word is not enough, because a process that
+    /// answers at a dead seed's address could name seeds of its own.
+    pub(super) fn received(
         &mut self,
         cx: &mut Context,
-        connections: &SeedConnections,
-        was_accepted: bool,
+        connections: &mut SeedConnections,
+        seed: Addr,
+        lists: Vec<SeedList>,
     ) {
-        if self.signing.is_none() || are_seeds_lost(cx.now(), connections, was_accepted) {
-            let lists = self.lists_of_all_connected(connections);
-            self.follow(cx, lists);
-        }
-    }
-
-    fn follow(&mut self, cx: &mut Context, lists: Vec<SeedList>) {
-        let before = cx.config.network.seeds().to_vec();
-        if !cx.config.network_mut().follow(lists) {
+        if !cx.config.network.seeds().contains(&seed) {
             return;
         }
-        self.compare_config(cx);
+        let newest = lists.last().map_or(0, |list| list.number);
+        cx.config.network_mut().add_signatures(seed, &lists);
+        self.sent.insert(seed, lists);
+        teach(cx, connections, seed, newest);
+        self.follow(cx, seed, None);
+    }
+
+    /// Adopts those lists of a seed that count, or those up to a `trusted` one.
+    fn follow(&mut self, cx: &mut Context, seed: Addr, trusted: Option<u64>) {
+        let has_sent = |by: &Addr, list: &SeedList| {
+            let mut sent = self.sent.get(by).into_iter().flatten();
+            sent.any(|it| it.is_same(list) && it.identities == list.identities)
+        };
+        let is_trusted = |list: &SeedList| trusted >= Some(list.number);
+        let backing = Backing {
+            signer: self.signing.as_deref(),
+            has_sent: &has_sent,
+            is_trusted: &is_trusted,
+        };
+        let lists = self.sent.get(&seed).map_or(&[][..], Vec::as_slice);
+        let checked = cx.config.network.check(lists, &backing);
+        let network = cx.config.network_mut();
+        let (before, aside) = (network.seeds().to_vec(), network.latest_lists().pop());
+        checked.identities.into_iter().for_each(|(seed, identity)| network.meet(seed, identity));
+        if !network.follow(checked.lists) {
+            return;
+        }
+        self.sent.iter().for_each(|(seed, lists)| network.add_signatures(*seed, lists));
+        self.sent.retain(|seed, _| network.seeds().contains(seed));
+        if network.has_lists_aside() && aside.is_some_and(|it| it.is_same(network.list())) {
+            // The seeds of CONFIG have led back to the same list.
+            network.forget_lists_aside();
+            self.tries_config = false;
+        }
+        compare_config(cx);
         // Each newcomer gets the list in force. Usually that has the same seeds as its CONFIG, and
         // nothing changes.
         if before != cx.config.network.seeds() {
@@ -125,51 +141,112 @@ impl SeedLists {
         }
     }
 
-    /// Logs the list in force. Logs a warning if CONFIG has another one.
-    fn compare_config(&self, cx: &mut Context) {
-        let network = &cx.config.network;
-        let in_force = Addr::join(network.seeds());
-        let mut keys = vec![("number", network.list().number.to_string()), ("in-force", in_force)];
-        let is_first = network.list().number == 1;
-        let severity = if is_first { Severity::Debug } else { Severity::Info };
-        let is_behind = network.seeds() != self.configured;
-        cx.turn().note(severity, "seed list in force", keys.clone());
-        if is_behind {
-            keys.push(("advice", BEHIND_ADVICE.to_owned()));
-            cx.turn().note(Severity::Warn, "CONFIG is behind", keys);
+    /// Without a quorum, adopts the list that all seeds have that still answer. An old CONFIG may
+    /// list only a few seeds that still exist. Over encrypted links, a peer that was accepted
+    /// before waits for [`LOST_AFTER`]: the other seeds may be back soon, and the remaining one may
+    /// lie.
+    pub(super) fn follow_remaining(&mut self, cx: &mut Context, connections: &SeedConnections) {
+        let last_of = |seed: &Addr| self.sent.get(seed)?.last();
+        if let Some(seed) = connections.first_connected()
+            && let Some(list) = last_of(&seed)
+            && connections.all_connected().all(|it| last_of(it).is_some_and(|it| it.is_same(list)))
+            && (self.signing.is_none() || self.are_seeds_lost(cx.now(), connections))
+        {
+            self.follow(cx, seed, Some(list.number));
         }
+    }
+
+    /// Whether the present seeds may be gone for good: no quorum of them has ever accepted this peer, or
+    /// none was connected for [`LOST_AFTER`].
+    pub(super) fn are_seeds_lost(&self, now: Time, connections: &SeedConnections) -> bool {
+        !self.was_accepted || connections.without_quorum_for(now) >= LOST_AFTER
     }
 
     /// Handles a CONFIG that was read again.
-    pub(super) fn configure(&mut self, cx: &mut Context, seeds: Vec<Addr>) {
-        self.is_config_new = seeds != cx.config.network.seeds();
-        self.configured = seeds;
-        self.compare_config(cx);
-    }
-
-    /// Starts again with the seeds in CONFIG, if that was changed and the present seeds do not serve this
-    /// peer. Returns whether it has done so.
-    pub(super) fn fall_back_on_config(
+    pub(super) fn configure(
         &mut self,
         cx: &mut Context,
-        connections: &SeedConnections,
-    ) -> bool {
-        let is_served = connections.connected() >= cx.quorum() && cx.own.is_registered();
-        if is_served || !std::mem::take(&mut self.is_config_new) {
-            return false;
+        seeds: Vec<Addr>,
+        identities: Option<BTreeMap<Addr, Identity>>,
+    ) {
+        let network = cx.config.network_mut();
+        network.configure(seeds, identities);
+        if network.has_lists_aside() {
+            network.return_to_lists();
+            cx.report(PeerEvent::SeedsReplaced);
         }
-        cx.config.network_mut().assume(self.configured.clone());
-        cx.report(PeerEvent::SeedsReplaced);
-        true
+        let network = &cx.config.network;
+        (self.tries_config, self.trial_ends) = (network.seeds() != network.configured(), cx.now());
+        compare_config(cx);
+    }
+
+    /// Decides whether this peer stays with its list.
+    pub(super) fn reconsider(&mut self, cx: &mut Context, connections: &SeedConnections) {
+        self.yield_to_quorum(cx, connections);
+        let (now, network) = (cx.now(), &cx.config.network);
+        let is_request = network.course(None).is_request();
+        let is_served = connections.connected() >= cx.quorum()
+            && (cx.own.is_registered() || !is_request && !network.is_assumed());
+        if is_served {
+            self.tries_config &= is_request;
+            cx.config.network_mut().forget_lists_aside();
+        } else if self.tries_config && now >= self.trial_ends {
+            match cx.config.network_mut() {
+                network if network.has_lists_aside() => network.return_to_lists(),
+                network => {
+                    network.try_config();
+                    self.tries_config = network.has_lists_aside();
+                }
+            }
+            (self.was_accepted, self.trial_ends) = (false, now + TRIAL_TIME);
+            cx.report(PeerEvent::SeedsReplaced);
+        }
+        let trial = (self.tries_config && !is_served).then_some(self.trial_ends);
+        self.alarm.cancel();
+        if let Some(at) = earliest([trial, self.contradicted_since.map(|it| it + TEACHING_TIME)]) {
+            self.alarm.set(at);
+        }
+    }
+
+    /// Gives up the lists if a quorum of their own seeds has others, and has not learned these.
+    fn yield_to_quorum(&mut self, cx: &mut Context, connections: &SeedConnections) {
+        let (now, network) = (cx.now(), &cx.config.network);
+        let contradicts = |seed: &&Addr| {
+            let last = self.sent.get(*seed).and_then(|lists| lists.last());
+            last.is_some_and(|it| it.number <= network.told_number() && !it.is_same(network.list()))
+        };
+        let is_contradicted =
+            connections.all_connected().filter(contradicts).count() >= cx.quorum();
+        self.contradicted_since = self.contradicted_since.or(Some(now)).filter(|_| is_contradicted);
+        if self.contradicted_since.take_if(|since| now.since(*since) >= TEACHING_TIME).is_some() {
+            let seeds = network.seeds().to_vec();
+            let keys = vec![("number", network.told_number().to_string())];
+            cx.turn().note(Severity::Warn, "seed list given up", keys);
+            cx.config.network_mut().assume(seeds);
+            cx.report(PeerEvent::SeedsReplaced);
+        }
     }
 }
 
-/// Whether the present seeds may be gone for good: no quorum of them has ever accepted this peer, or
-/// none was connected for [`LOST_AFTER`].
-pub(super) fn are_seeds_lost(now: Time, connections: &SeedConnections, was_accepted: bool) -> bool {
-    !was_accepted || connections.without_quorum_for(now) >= LOST_AFTER
+/// Sends this peer's lists to a seed whose `newest` one is earlier.
+pub(super) fn teach(cx: &mut Context, connections: &mut SeedConnections, seed: Addr, newest: u64) {
+    let lists = cx.config.network.latest_lists();
+    if lists.last().is_some_and(|list| list.number > newest.max(1)) {
+        connections.send(cx, seed, ListNews::Forgotten(lists));
+    }
 }
 
-fn has_list(sent: &[SeedList], list: &SeedList) -> bool {
-    sent.iter().any(|sent| sent.is_same(list))
+/// Logs the list in force. Logs a warning if CONFIG has another one.
+fn compare_config(cx: &mut Context) {
+    let network = &cx.config.network;
+    let in_force = Addr::join(network.seeds());
+    let mut keys = vec![("number", network.list().number.to_string()), ("in-force", in_force)];
+    let is_first = network.list().number == 1;
+    let severity = if is_first { Severity::Debug } else { Severity::Info };
+    let is_behind = network.seeds() != network.configured();
+    cx.turn().note(severity, "seed list in force", keys.clone());
+    if is_behind {
+        keys.push(("advice", BEHIND_ADVICE.to_owned()));
+        cx.turn().note(Severity::Warn, "CONFIG is behind", keys);
+    }
 }

@@ -18,6 +18,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use self::connections::SeedConnections;
@@ -29,13 +30,14 @@ use super::quorum_view::QuorumView;
 use super::seed_reports::{Changes, Probed, SeedReport};
 use super::shared_members::SharedMembers;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
+use crate::proto::base::identity::Identity;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::network::Network;
-use crate::proto::machine::{OpenResult, Remote};
+use crate::proto::machine::network::{Network, SeedNotes};
+use crate::proto::machine::{OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::Status;
-use crate::proto::message::{Breach, Envelope, Message, Records, ToPeer, ToSeed};
+use crate::proto::message::{Breach, Envelope, Message, Records, Refused, ToPeer, ToSeed};
 use crate::proto::peer::context::{Context, may_exceed};
 use crate::proto::peer::event::PeerEvent;
 
@@ -57,8 +59,27 @@ impl SeedClient {
             requests: Requests::default(),
             registration: Registration::default(),
             polling: Polling::default(),
-            lists: SeedLists::new(network),
+            lists: SeedLists::default(),
         }
+    }
+
+    /// Continues with the notes and the pinned identities from before a restart.
+    pub fn recall(
+        &mut self,
+        cx: &mut Context,
+        notes: Option<SeedNotes>,
+        pins: impl IntoIterator<Item = (Addr, Identity)>,
+    ) {
+        let network = cx.config.network_mut();
+        let lists = network.recall(notes, pins);
+        if network.follow(lists) {
+            self.view.set_seeds(cx.members.edit(), network.seeds(), network.quorum());
+        }
+    }
+
+    pub fn start(&mut self, cx: &mut Context) {
+        self.lists.start(cx);
+        self.register(cx);
     }
 
     /// Shares memory and work with other peers of this process.
@@ -87,7 +108,8 @@ impl SeedClient {
     pub fn wake_at(&self) -> Option<Time> {
         let (registration, leave) =
             (self.registration.wake_at(), self.registration.leave_ends.next());
-        earliest([registration, self.requests.wake_at(), self.polling.wake_at(), leave])
+        let lists = self.lists.alarm.next();
+        earliest([registration, self.requests.wake_at(), self.polling.wake_at(), lists, leave])
     }
 
     /// Handles the timer that is due first. Those that are due at the same time fire in this order.
@@ -102,7 +124,9 @@ impl SeedClient {
                 self.request_failed(cx, id);
             }
         } else if due == self.polling.wake_at() {
-            self.polling.wake(cx, &mut self.requests, &self.view);
+            self.polling.wake(cx, &mut self.requests, &self.view, &self.lists);
+        } else if due == self.lists.alarm.next() {
+            self.lists.reconsider(cx, &self.requests.connections);
         } else {
             self.registration.leave_ends.cancel();
             cx.report(PeerEvent::LeaveEnded);
@@ -167,12 +191,20 @@ impl SeedClient {
     /// Handles the result of dialling a seed.
     pub fn dial_ended(&mut self, cx: &mut Context, seed: Remote, result: OpenResult) {
         let connections = &mut self.requests.connections;
-        match result {
-            Ok(welcome) => {
-                connections.opened(cx, seed, &welcome);
+        let mut is_impostor = false;
+        match cx.config.network_mut().check_answer(seed.addr, result, || is_impostor = true) {
+            Ok(_) => {
+                connections.opened(cx, seed);
+                self.lists.connected(&seed.addr);
                 self.polling.connected(cx, connections, seed.addr);
             }
             Err(error) => {
+                if is_impostor {
+                    cx.turn().close(seed.conn);
+                }
+                if matches!(&error, OpenError::Refused(it) if it.reason == Refused::SeedList) {
+                    self.lists.refused(cx);
+                }
                 connections.not_opened(cx, seed.addr, &error);
                 self.fail_requests_to(cx, seed.addr);
             }
@@ -228,10 +260,20 @@ impl SeedClient {
         self.register(cx);
     }
 
+    /// Gives a seed that has answered a poll what it has forgotten.
+    pub fn poll_answered(&mut self, cx: &mut Context, seed: Addr) {
+        if let Some(newest) =
+            self.lists.last_list_of(&seed).filter(|it| *it < cx.config.network.told_number())
+        {
+            lists::teach(cx, &mut self.requests.connections, seed, newest);
+        }
+        self.register_if_missing(cx, seed);
+    }
+
     /// Registers again at a seed that lacks this member's incarnation, as after a restore. Each poll
     /// checks this, so a denied or lost request is repeated. Just after a registration the seed may
     /// only lag, and each request would cost it a whole list.
-    pub fn register_if_missing(&mut self, cx: &mut Context, seed: Addr) {
+    fn register_if_missing(&mut self, cx: &mut Context, seed: Addr) {
         if !cx.own.is_registered() || cx.own.is_leaving() || self.polling.may_seeds_lag() {
             return;
         }
@@ -259,6 +301,8 @@ impl SeedClient {
 
     fn count_accepts(&mut self, cx: &mut Context) {
         if self.registration.complete(cx) {
+            self.lists.was_accepted = true;
+            self.lists.reconsider(cx, &self.requests.connections);
             self.polling.registered(cx);
         }
     }
@@ -294,7 +338,14 @@ impl SeedClient {
             ToPeer::Unchanged { request } => self.unchanged(cx, seed, request),
             ToPeer::NoMember { peer } => report(cx, SeedReport::Absent([peer].into())),
             ToPeer::Update(records) => report(cx, SeedReport::Records(records)),
-            ToPeer::SeedLists(lists) => self.lists.received(cx, seed, lists),
+            ToPeer::SeedLists(lists) => {
+                let revision = cx.config.network.revision();
+                self.lists.received(cx, &mut self.requests.connections, seed, lists);
+                self.lists.reconsider(cx, &self.requests.connections);
+                if revision != cx.config.network.revision() {
+                    self.follow_pins(cx);
+                }
+            }
             ToPeer::News { number, records, dropped } => {
                 if self.polling.count_news(&seed, number) {
                     report(cx, SeedReport::Records(records));
@@ -344,6 +395,10 @@ impl SeedClient {
             self.requests.connections.set_refusal(&seed, Some(reason.clone()));
         }
         cx.log_reason(severity, what, "seed", seed, reason);
+        if matches!(request, SeedRequest::Refresh(_)) && self.lists.last_list_of(&seed).is_none() {
+            // The seed has no list at all, and may wait for seeds that were removed.
+            lists::teach(cx, &mut self.requests.connections, seed, 0);
+        }
         // If the seed knows this incarnation or a later one, register again with a higher
         // incarnation.
         let is_outdated = known >= cx.own.incarnation() && may_exceed(known, cx.wall());
@@ -442,29 +497,41 @@ impl SeedClient {
     fn follow_remaining(&mut self, cx: &mut Context) {
         let connections = &self.requests.connections;
         if connections.connected() < cx.quorum() {
-            self.lists.follow_remaining(cx, connections, self.registration.was_accepted);
-            self.fall_back_on_config(cx);
+            self.lists.follow_remaining(cx, connections);
         }
+        self.lists.reconsider(cx, connections);
     }
 
     /// Handles a CONFIG that was read again. A peer with a quorum of seeds only compares it with
-    /// the list in force. If there is no quorum, now or later, the peer starts again with the seeds
-    /// in CONFIG.
-    pub fn configure(&mut self, cx: &mut Context, seeds: Vec<Addr>) {
-        self.lists.configure(cx, seeds);
-        self.fall_back_on_config(cx);
+    /// the list in force. If there is no quorum, now or later, the peer tries the seeds in CONFIG.
+    pub fn configure(
+        &mut self,
+        cx: &mut Context,
+        seeds: Vec<Addr>,
+        identities: Option<BTreeMap<Addr, Identity>>,
+    ) {
+        if cx.config.network.has_seeds() {
+            self.lists.configure(cx, seeds, identities);
+            self.lists.reconsider(cx, &self.requests.connections);
+            self.follow_pins(cx);
+        }
     }
 
-    fn fall_back_on_config(&mut self, cx: &mut Context) {
-        if self.lists.fall_back_on_config(cx, &self.requests.connections) {
-            self.registration.was_accepted = false;
+    /// Replaces the connections with seeds whose pins have changed, and dials those that were refused.
+    fn follow_pins(&mut self, cx: &mut Context) {
+        for seed in cx.config.network.seeds().to_vec() {
+            let (conn, was_refused) = self.connections().state_of(&seed);
+            let identity = conn.and_then(|conn| cx.connections.proven(conn));
+            if was_refused || !cx.config.network.can_be(&seed, identity) {
+                self.hang_up(cx, seed);
+                self.polling.refresh_now(cx);
+            }
         }
     }
 
     /// Continues with the new seeds. If a quorum of them has accepted this peer, it is registered.
     pub fn seeds_replaced(&mut self, cx: &mut Context) {
         let (seeds, quorum) = (cx.config.network.seeds().to_vec(), cx.quorum());
-        self.lists.clear();
         self.registration.drop_replaced(&seeds);
         self.requests.drop_replaced(cx);
         let changes = self.view.set_seeds(cx.members.edit(), &seeds, quorum);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::connections::SeedConnections;
+use super::lists::SeedLists;
 use super::requests::{OpenRequest, Requests, SeedRequest};
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
@@ -78,9 +79,15 @@ impl Polling {
     }
 
     /// Handles the timer that is due first.
-    pub(super) fn wake(&mut self, cx: &mut Context, requests: &mut Requests, view: &QuorumView) {
+    pub(super) fn wake(
+        &mut self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        view: &QuorumView,
+        lists: &SeedLists,
+    ) {
         match self.timers.due(cx.now()) {
-            Some((_, Timer::Refresh)) => self.refresh(cx, requests, view),
+            Some((_, Timer::Refresh)) => self.refresh(cx, requests, view, lists),
             Some((_, Timer::ReportLinks)) => report_links(cx, &mut requests.connections),
             Some((_, Timer::Confirmation)) => cx.report(PeerEvent::WaitForSeedsEnded),
             None => {}
@@ -156,7 +163,13 @@ impl Polling {
     }
 
     /// Polls each seed for membership updates.
-    fn refresh(&mut self, cx: &mut Context, requests: &mut Requests, view: &QuorumView) {
+    fn refresh(
+        &mut self,
+        cx: &mut Context,
+        requests: &mut Requests,
+        view: &QuorumView,
+        lists: &SeedLists,
+    ) {
         let pause = cx.pause(REFRESH);
         self.timers.set(Timer::Refresh, cx.now() + pause);
         if cx.own.is_leaving() {
@@ -168,27 +181,30 @@ impl Polling {
         let is_first = std::mem::take(&mut self.is_first);
         let waits = is_first && cx.is_large() && requests.connections.connected() >= cx.quorum();
         for seed in cx.config.network.seeds().to_vec() {
-            let is_later = waits && !requests.connections.is_connected(&seed);
+            let is_connected = requests.connections.is_connected(&seed);
+            let is_later = waits && !is_connected;
             let is_poll = |open: &OpenRequest| {
                 open.seed == seed && matches!(open.request, SeedRequest::Refresh(_))
             };
             if !is_later && !requests.iter().any(is_poll) {
-                self.poll(cx, requests, view, seed);
+                let list = lists.known_of(&cx.config.network, &seed, is_connected);
+                self.poll(cx, requests, view, seed, list);
             }
         }
         report_links(cx, &mut requests.connections);
     }
 
-    /// Requests the news since the last ones, or else compares the digests of the lists.
+    /// Requests the news since the last ones, or else compares the digests of the lists. Also
+    /// requests the seed lists after the number `list`.
     pub(super) fn poll(
         &self,
         cx: &mut Context,
         requests: &mut Requests,
         view: &QuorumView,
         seed: Addr,
+        list: u64,
     ) {
         let progress = self.seeds.get(&seed).filter(|_| requests.connections.is_connected(&seed));
-        let list = cx.config.network.told_number();
         match progress.and_then(|it| Some((it.news?, view.sum_of(&cx.members, &seed)?))) {
             Some((news, sum)) => {
                 let message = |request| ToSeed::Since { request, news, sum, list };

@@ -56,8 +56,8 @@ pub struct Registration {
     /// Stack of seeds still to try in this attempt.
     next: Vec<Addr>,
     failed_attempts: u32,
-    /// Whether a quorum of the present seeds has ever accepted this peer.
-    pub(super) was_accepted: bool,
+    /// Whether a quorum of seeds has ever accepted this peer.
+    was_accepted: bool,
     timers: Timers<Timer>,
     /// The end of the wait for the seeds to grant this peer's leave, and for the record to spread.
     pub(super) leave_ends: Alarm,

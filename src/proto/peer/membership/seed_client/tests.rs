@@ -3,7 +3,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use super::lists::{LOST_AFTER, are_seeds_lost};
+use super::lists::LOST_AFTER;
 use super::requests::request_timeout;
 use super::*;
 use crate::proto::machine::config::PeerConfig;
@@ -47,7 +47,7 @@ impl Stage {
     /// Polls the first seed. Returns the number of the request.
     fn poll(&mut self) -> u64 {
         let SeedClient { polling, requests, view, .. } = &mut self.client;
-        polling.poll(&mut self.cx, requests, view, seed(0));
+        polling.poll(&mut self.cx, requests, view, seed(0), 0);
         requests.last
     }
 
@@ -58,7 +58,7 @@ impl Stage {
     }
 
     fn are_seeds_lost(&self, now: Time) -> bool {
-        are_seeds_lost(now, self.client.connections(), self.client.registration.was_accepted)
+        self.client.lists.are_seeds_lost(now, self.client.connections())
     }
 }
 

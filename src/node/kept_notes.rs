@@ -1,0 +1,70 @@
+//! Writes what a node has learned about its seeds to disk, without delaying the node.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::net::secure::Security;
+use crate::proto::machine::network::{Network, SeedNotes};
+use crate::task::{self, Task};
+
+/// Time after which a failed write is repeated.
+const RETRY_TIME: Duration = Duration::from_secs(1);
+
+/// Stores notes, and returns once they are on disk.
+pub(super) type KeepNotes = Box<dyn FnMut(&SeedNotes) -> io::Result<()> + Send>;
+
+/// Passes each change of the notes to the task that writes them.
+pub(super) struct NotesKeeper {
+    revision: u64,
+    latest: watch::Sender<SeedNotes>,
+    task: Task<()>,
+}
+
+impl NotesKeeper {
+    /// `security` keeps the identities of the seeds, and `file` the rest.
+    pub fn start(security: Option<Security>, mut file: Option<KeepNotes>) -> Option<Self> {
+        if security.is_none() && file.is_none() {
+            return None;
+        }
+        let keep = move |notes: &SeedNotes| {
+            // After a crash between the two, CONFIG counts as edited again, and sets the same pins.
+            security.iter().try_for_each(|it| it.keep_seeds(&notes.identities))?;
+            file.iter_mut().try_for_each(|keep| keep(notes))
+        };
+        let (latest, changes) = watch::channel(SeedNotes::default());
+        Some(Self { revision: 0, latest, task: task::spawn(write(Box::new(keep), changes)) })
+    }
+
+    pub fn follow(&mut self, network: &Network) {
+        if std::mem::replace(&mut self.revision, network.revision()) != self.revision {
+            self.latest.send_replace(network.notes());
+        }
+    }
+
+    /// Waits for the last write, but no longer than `limit`.
+    pub async fn finish(self, limit: Duration) {
+        drop(self.latest);
+        let _ = timeout(limit, self.task).await;
+    }
+}
+
+async fn write(mut keep: KeepNotes, mut changes: watch::Receiver<SeedNotes>) {
+    let mut has_failed = false;
+    loop {
+        // A failing disk is reported elsewhere.
+        let changed = match has_failed {
+            true => timeout(RETRY_TIME, changes.changed()).await.unwrap_or(Ok(())),
+            false => changes.changed().await,
+        };
+        if changed.is_err() {
+            return;
+        }
+        let notes = changes.borrow_and_update().clone();
+        let written = task::spawn_blocking(move || (keep(&notes).is_err(), keep));
+        let Ok(written) = written.await else { return };
+        (has_failed, keep) = written;
+    }
+}

@@ -1,0 +1,185 @@
+//! Checks the seed lists that another node has sent. Seeds and peers use this one rule.
+//!
+//! A list counts if a quorum backs it: of the list in force, or of the last list that counted. A seed
+//! backs a list by signing it, or by sending it over a connection that this process has opened. So as long
+//! as the lying seeds are fewer than a quorum, an honest seed has accepted the list.
+
+use super::Network;
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::Signer;
+use crate::proto::membership::seed_list::SeedList;
+
+/// What speaks for a list.
+pub(crate) struct Backing<'a> {
+    /// Checks signatures. None over plain links.
+    pub signer: Option<&'a dyn Signer>,
+    /// Whether a seed has sent this list.
+    pub has_sent: &'a dyn Fn(&Addr, &SeedList) -> bool,
+    /// Whether this list counts without a quorum, because the operator's CONFIG speaks for it.
+    pub is_trusted: &'a dyn Fn(&SeedList) -> bool,
+}
+
+/// The lists that count, all newer than the one in force.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Checked {
+    pub lists: Vec<SeedList>,
+    /// The identities that quorums have decided with them, oldest first.
+    pub identities: Vec<(Addr, Identity)>,
+    /// Whether a list counts only because it is trusted.
+    pub has_trusted: bool,
+}
+
+impl Network {
+    /// Selects the lists that count. They are sent in ascending order.
+    pub(crate) fn check(&self, lists: &[SeedList], backing: &Backing<'_>) -> Checked {
+        let mut checked = Checked::default();
+        let (mut last, mut passed) = (self.list(), Vec::<&SeedList>::new());
+        let (mut number, mut has_renewal) = (self.told_number(), false);
+        for list in lists {
+            if list.number <= number || !list.is_well_formed() {
+                continue;
+            }
+            number = list.number;
+            // A list has the hash of the one before it. So it also proves that one.
+            if passed.last().is_some_and(|it| it.statement(&self.name).0 != list.before) {
+                passed.clear();
+            }
+            let is_backed = |by| self.is_backed(list, by, &checked.identities, backing);
+            if is_backed(last) || last != self.list() && is_backed(self.list()) {
+                has_renewal |= list.renews(last);
+                checked.identities.extend(list.decided_identities(last));
+            } else if (backing.is_trusted)(list) {
+                checked.has_trusted = true;
+            } else {
+                passed.push(list);
+                continue;
+            }
+            checked.lists.extend(passed.drain(..).chain([list]).cloned());
+            last = list;
+        }
+        if self.assumed && !has_renewal {
+            // Up to version 0.1.1 a seed got a new identity without a list. So these may be outdated.
+            checked.identities.clear();
+        }
+        checked
+    }
+
+    fn is_backed(
+        &self,
+        list: &SeedList,
+        by: &SeedList,
+        decided: &[(Addr, Identity)],
+        backing: &Backing<'_>,
+    ) -> bool {
+        let statement = list.statement(&self.name);
+        let has_signed = |seed: &Addr| {
+            let decided = decided.iter().rev().find(|(of, _)| of == seed).map(|(_, it)| it);
+            let mut identities = decided.into_iter().chain(self.identities_of(seed));
+            backing.signer.zip(list.accepts.get(seed)).is_some_and(|(signer, signature)| {
+                identities.any(|who| signer.has_signed(who, &statement, signature))
+            })
+        };
+        let backers = by.seeds.iter().filter(|it| (backing.has_sent)(it, list) || has_signed(it));
+        backers.take(by.quorum()).count() == by.quorum()
+    }
+
+    /// Adds a seed's own signatures to the lists of this process. The more of them a list has, the more
+    /// seeds can check it after a loss of their data.
+    pub(crate) fn add_signatures(&mut self, seed: Addr, sent: &[SeedList]) {
+        for theirs in sent {
+            if let Some((ours, _)) = self.lists.get_mut(&theirs.number)
+                && let Some(signature) = theirs.accepts.get(&seed)
+                && ours.statement(&self.name) == theirs.statement(&self.name)
+                && ours.accepts.insert(seed, *signature) != Some(*signature)
+            {
+                *self.revision += 1;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::base::signature::toy::Toy;
+
+    fn seed(port: u8) -> Addr {
+        ([127, 0, 0, 1], u16::from(port)).into()
+    }
+
+    /// The list after `before`. Each seed has the identity of its port, or the second one of its pair.
+    fn next(before: &SeedList, seeds: &[(u8, u8)], signers: &[(u8, u8)]) -> SeedList {
+        let mut list = SeedList {
+            number: before.number + 1,
+            before: before.statement("test").0,
+            identities: seeds.iter().map(|(at, key)| (seed(*at), Toy(*key).identity())).collect(),
+            ..SeedList::first(seeds.iter().map(|(at, _)| seed(*at)))
+        };
+        let statement = list.statement("test");
+        list.accepts =
+            signers.iter().map(|(at, key)| (seed(*at), Toy(*key).sign(&statement))).collect();
+        list
+    }
+
+    /// A process that has met the seeds 1 to 3 of its list.
+    fn network() -> Network {
+        let mut network = Network::new("test", [1, 2, 3].map(seed));
+        network.follow(vec![network.list().clone()]);
+        [1, 2, 3].into_iter().for_each(|at| network.meet(seed(at), Toy(at).identity()));
+        network
+    }
+
+    fn check(lists: &[&SeedList], senders: &[u8], trusted: u64) -> Checked {
+        let lists: Vec<SeedList> = lists.iter().copied().cloned().collect();
+        let has_sent = |by: &Addr, _: &SeedList| senders.iter().any(|it| seed(*it) == *by);
+        let is_trusted = |list: &SeedList| list.number == trusted;
+        let backing =
+            Backing { signer: Some(&Toy(0)), has_sent: &has_sent, is_trusted: &is_trusted };
+        network().check(&lists, &backing)
+    }
+
+    #[test]
+    fn a_list_counts_if_a_quorum_has_signed_or_sent_it() {
+        let first = network().list().clone();
+        let four = [(1, 1), (2, 2), (3, 3), (4, 4)];
+        let added = next(&first, &four, &[(1, 1), (2, 2)]);
+        let removed = next(&added, &four[1..], &[(2, 2), (1, 1), (4, 4)]);
+        let half = next(&first, &four, &[(1, 1)]);
+        let forged = next(&first, &[(1, 1), (2, 1)], &[(1, 1), (2, 1), (3, 1)]);
+        let alone = next(&forged, &[(1, 1)], &[(1, 1), (2, 1)]);
+        let unsigned = next(&first, &four, &[]);
+        let endless = SeedList { number: u64::MAX, ..first.clone() };
+        // The lists, their senders, the number of a trusted list, and the numbers that count.
+        type Row<'a> = (&'a str, &'a [&'a SeedList], &'a [u8], u64, &'a [u64]);
+        let table: &[Row<'_>] = &[
+            ("signed", &[&first, &added, &removed], &[], 0, &[2, 3]),
+            ("one signature", &[&half], &[], 0, &[]),
+            ("sent by its only signer", &[&half], &[1], 0, &[]),
+            ("sent by another seed", &[&half], &[2], 0, &[2]),
+            ("sent by a quorum", &[&unsigned], &[2, 3], 0, &[2]),
+            ("forged by one seed", &[&forged, &alone], &[1], 0, &[]),
+            ("trusted, but not its successor", &[&forged, &alone], &[1], 2, &[2]),
+            ("proved by the hash in the next", &[&unsigned, &removed], &[], 0, &[2, 3]),
+            ("not the list before the next", &[&forged, &removed], &[], 0, &[3]),
+            ("without a successor", &[&endless], &[1, 2, 3], 0, &[]),
+        ];
+        for (what, lists, senders, trusted, expected) in table {
+            let checked = check(lists, senders, *trusted);
+            let numbers: Vec<u64> = checked.lists.iter().map(|list| list.number).collect();
+            assert_eq!(numbers, *expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn only_a_quorum_decides_an_identity_and_only_one_that_it_has_verified() {
+        let first = network().list().clone();
+        let renewed = next(&first, &[(1, 1), (2, 2), (3, 9)], &[(1, 1), (2, 2)]);
+        let added = next(&first, &[(1, 1), (2, 2), (3, 9), (4, 4)], &[(1, 1), (2, 2)]);
+        let forged = next(&first, &[(1, 1), (2, 2), (3, 9)], &[(1, 1), (3, 9)]);
+        let new = (seed(3), Toy(9).identity());
+        assert!(check(&[&renewed], &[], 0).identities.contains(&new));
+        assert_eq!(check(&[&added], &[], 0).identities, [(seed(4), Toy(4).identity())]);
+        assert_eq!(check(&[&forged], &[1], 2).identities, []);
+    }
+}

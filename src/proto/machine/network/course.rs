@@ -1,0 +1,104 @@
+//! What CONFIG requests, by its content alone (docs/design/seed-list.md).
+//!
+//! An edit of CONFIG is a request. It stays open, also across restarts, until a list with its seeds has
+//! been in force. From then on CONFIG is merely behind if the list changes again.
+
+use crate::proto::base::address::Addr;
+use crate::proto::membership::seed_list::SeedList;
+
+/// How the seeds in CONFIG relate to the list in force.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Course {
+    InForce,
+    /// CONFIG has an earlier list, and requests nothing.
+    Behind,
+    /// CONFIG requests one seed more, one less, or one for another.
+    Near,
+    /// CONFIG requests more changes, for which a quorum of the seeds needs the same CONFIG.
+    Far,
+    /// CONFIG has no seed of the list in force, so it names another network.
+    Foreign,
+}
+
+impl Course {
+    pub fn is_request(self) -> bool {
+        !matches!(self, Self::InForce | Self::Behind)
+    }
+}
+
+/// Decides from the `lists` of this process, the `last` CONFIG and the `present` one. `last` comes with
+/// the number of the list that was in force when it was first read, and that number for `present` is
+/// returned too. `seed` is this process, if it wants to be a seed.
+pub(super) fn decide<'a>(
+    lists: impl DoubleEndedIterator<Item = &'a SeedList>,
+    last: Option<(&[Addr], u64)>,
+    present: &[Addr],
+    seed: Option<Addr>,
+) -> (Course, u64) {
+    let read_at = match last {
+        // A first CONFIG may be of any age.
+        None => 0,
+        Some((last, read_at)) if last == present => read_at,
+        Some(_) => u64::MAX,
+    };
+    let mut lists = lists.rev().peekable();
+    let Some(&in_force) = lists.peek() else { return (Course::InForce, read_at) };
+    let read_at = read_at.min(in_force.number);
+    let was_reached = lists.take_while(|it| it.number >= read_at).any(|it| it.seeds == present);
+    let removed = in_force.difference(present).removed.len();
+    // An old file may start a further seed, but it replaces none.
+    let only_adds_itself =
+        removed == 0 && seed.is_some_and(|me| !in_force.contains(&me) && present.contains(&me));
+    let course = match () {
+        () if in_force.seeds == present => Course::InForce,
+        () if was_reached && !only_adds_itself => Course::Behind,
+        () if in_force.is_near(present) => Course::Near,
+        () if removed < in_force.seeds.len() => Course::Far,
+        () => Course::Foreign,
+    };
+    (course, read_at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Course::{Behind, Far, Foreign, InForce, Near};
+    use super::*;
+
+    /// One seed for each digit.
+    fn seeds(digits: &str) -> Vec<Addr> {
+        digits.bytes().map(|digit| ([127, 0, 0, 1], u16::from(digit)).into()).collect()
+    }
+
+    #[test]
+    fn config_is_a_request_from_its_edit_until_its_list_was_in_force() {
+        // The lists so far, the last CONFIG, the present one, this seed, and the decision.
+        for (what, lists, last, present, me, expected) in [
+            ("the list in force", "12 123", None, "123", "1", (InForce, 0)),
+            ("a first CONFIG of the past", "12 123", None, "12", "1", (Behind, 0)),
+            ("a first CONFIG that is new", "12 123", None, "1234", "1", (Near, 0)),
+            ("touched", "12 123", Some(("12", 1)), "12", "1", (Behind, 1)),
+            ("edited back", "12 123", Some(("123", 1)), "12", "1", (Near, 2)),
+            ("restarted with a request", "12 123", Some(("12", 2)), "12", "1", (Near, 2)),
+            ("half of a replacement", "123 1234", Some(("124", 1)), "124", "1", (Near, 1)),
+            ("reached, then passed", "123 12 124", Some(("12", 1)), "12", "1", (Behind, 1)),
+            ("restored to before the edit", "123", Some(("12", 5)), "12", "1", (Near, 1)),
+            ("one to three", "1", Some(("1", 0)), "123", "1", (Far, 1)),
+            ("three to five", "123", Some(("123", 0)), "12345", "1", (Far, 1)),
+            ("its last step", "123 1234", Some(("12345", 1)), "12345", "1", (Near, 1)),
+            ("three to one", "1 12 123", Some(("123", 1)), "1", "1", (Far, 3)),
+            ("only other seeds", "123", Some(("123", 0)), "456", "1", (Foreign, 1)),
+            ("a former seed returns", "123 12", Some(("123", 0)), "123", "3", (Near, 0)),
+            ("a replaced one does not", "123 1234 124", Some(("123", 0)), "123", "3", (Behind, 0)),
+            ("unless that is an edit", "123 1234 124", Some(("124", 1)), "123", "3", (Near, 3)),
+            ("a peer adds nobody", "123 12", Some(("123", 0)), "123", "", (Behind, 0)),
+            ("edited before a list came", "", Some(("1", 0)), "12", "1", (InForce, u64::MAX)),
+        ] {
+            let list = |(number, digits)| SeedList { number, ..SeedList::first(seeds(digits)) };
+            let lists: Vec<SeedList> = (1..).zip(lists.split_whitespace()).map(list).collect();
+            let last = last.map(|(digits, read_at)| (seeds(digits), read_at));
+            let last = last.as_ref().map(|(seeds, read_at)| (&seeds[..], *read_at));
+            let decided = decide(lists.iter(), last, &seeds(present), seeds(me).pop());
+            assert_eq!(decided, expected, "{what}");
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The identities of the seeds. The first process that answers as a seed is pinned, as with SSH host keys.
+//! Only an edit of CONFIG or a list replaces a pin.
+
+use super::Network;
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::machine::{OpenError, OpenResult};
+use crate::proto::message::{Refusal, Refused, Role};
+
+/// Maximum number of identities remembered per seed. A seed gets a new one only when it loses its
+/// disk. After several such losses, the records that still matter carry newer signatures.
+const MAX_IDENTITIES: usize = 4;
+
+impl Network {
+    /// Makes this the present identity of a seed. Signatures of its earlier ones stay valid.
+    #[doc(hidden)]
+    pub fn meet(&mut self, seed: Addr, identity: Identity) {
+        let identity = self.own.filter(|(me, _)| *me == seed).map_or(identity, |(_, own)| own);
+        let known = self.identities.entry(seed).or_default();
+        if known.first() != Some(&identity) {
+            known.retain(|known| *known != identity);
+            known.insert(0, identity);
+            known.truncate(MAX_IDENTITIES);
+            *self.revision += 1;
+        }
+    }
+
+    /// Pins the identity of this process, which is a seed. Nothing replaces that pin.
+    pub(crate) fn pin_own(&mut self, me: Addr, identity: Identity) {
+        self.own = Some((me, identity));
+        self.meet(me, identity);
+    }
+
+    /// The identities of a seed, the present one first.
+    pub(crate) fn identities_of(&self, seed: &Addr) -> &[Identity] {
+        self.identities.get(seed).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn pin_of(&self, seed: &Addr) -> Option<Identity> {
+        self.identities_of(seed).first().copied()
+    }
+
+    /// The present identities of these seeds, as far as they are known.
+    pub(crate) fn pins_of<T: FromIterator<(Addr, Identity)>>(&self, seeds: &[Addr]) -> T {
+        seeds.iter().filter_map(|seed| Some((*seed, self.pin_of(seed)?))).collect()
+    }
+
+    /// Whether a process that has proved `identity` may be this seed. The pin of a former seed does not
+    /// bind, so a new one can have its address.
+    pub(crate) fn can_be(&self, seed: &Addr, identity: Option<Identity>) -> bool {
+        let binds = self.list().contains(seed) || self.config.identities.contains_key(seed);
+        let pin = self.pin_of(seed).filter(|_| binds);
+        pin.zip(identity).is_none_or(|(pin, identity)| pin == identity)
+    }
+
+    /// As [`Network::can_be`], for a process that was dialled as this seed and has answered as that. Only
+    /// such a process is pinned, because any member could call in a seed's name.
+    pub(crate) fn answered(&mut self, seed: Addr, identity: Option<Identity>) -> bool {
+        let can_be = self.can_be(&seed, identity);
+        let is_named = self.list().contains(&seed) || self.config.seeds.contains(&seed);
+        if let Some(identity) = identity.filter(|_| can_be && is_named) {
+            self.meet(seed, identity);
+        }
+        can_be
+    }
+
+    /// Turns the welcome of a dialled seed into a refusal if it has another identity, and calls `close`.
+    /// A process that answers as another one is left to the caller, and is never pinned.
+    pub(crate) fn check_answer(
+        &mut self,
+        seed: Addr,
+        answer: OpenResult,
+        close: impl FnOnce(),
+    ) -> OpenResult {
+        match answer {
+            Ok(it) if it.is_of(Role::Seed, seed) && !self.answered(seed, it.identity) => {
+                close();
+                let reason = Refused::WrongIdentity;
+                Err(OpenError::Refused(Refusal { reason, others: Vec::new() }))
+            }
+            answer => answer,
+        }
+    }
+
+    /// The seeds in force whose present identity no list has yet, although they had another one.
+    pub(crate) fn undecided_pins(&self) -> Vec<Addr> {
+        let steps = self.known_lists().zip(self.known_lists().skip(1));
+        let decided: SortedMap<Addr, Identity> =
+            steps.flat_map(|(before, list)| list.decided_identities(before)).collect();
+        let is_undecided = |seed: &Addr| match decided.get(seed) {
+            Some(decided) => self.pin_of(seed).is_some_and(|pin| pin != *decided),
+            None => self.identities_of(seed).len() > 1,
+        };
+        self.seeds().iter().copied().filter(is_undecided).collect()
+    }
+}

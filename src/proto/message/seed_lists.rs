@@ -1,0 +1,26 @@
+//! Messages about seed lists, since protocol version 12.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::proto::base::address::Addr;
+use crate::proto::base::identity::Identity;
+use crate::proto::membership::seed_list::SeedList;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ListNews {
+    /// Lists that the receiving seed has forgotten, from a peer or from a seed that a peer has taught.
+    Forgotten(Vec<SeedList>),
+    /// What the sending seed wants to be in force.
+    Intent(Intent),
+}
+
+/// What a seed wants to be in force.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Intent {
+    /// The seeds in its CONFIG, in sorted order.
+    pub config: Vec<Addr>,
+    /// The identities that it has pinned for the seeds in force.
+    pub identities: BTreeMap<Addr, Identity>,
+}

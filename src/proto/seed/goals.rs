@@ -1,0 +1,103 @@
+//! Chooses the list that this seed proposes next: a step towards its CONFIG, or one with new identities.
+//!
+//! One seed's CONFIG is enough for one change. For more, and for a new identity, the seeds first compare
+//! their intents.
+
+use std::time::Duration;
+
+use super::context::SeedContext;
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::machine::network::Course;
+use crate::proto::membership::seed_list::Difference;
+use crate::proto::message::seed_lists::{Intent, ListNews};
+
+/// Time for which an intent counts. A seed repeats it with each comparison.
+const INTENT_TIME: Duration = Duration::from_secs(5);
+
+/// The last intent of each other seed, with the time of its arrival.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Goals(SortedMap<Addr, (Time, Intent)>);
+
+/// This seed's intent. None if no other seed can need it.
+pub(super) fn own_intent(cx: &SeedContext<'_>) -> Option<ListNews> {
+    let network = cx.electorate.network();
+    let is_needed = cx.electorate.is_signing() || !network.list().is_near(network.configured());
+    is_needed.then(|| ListNews::Intent(intent_of(cx)))
+}
+
+fn intent_of(cx: &SeedContext<'_>) -> Intent {
+    let network = cx.electorate.network();
+    Intent { config: network.configured().to_vec(), identities: network.pins_of(network.seeds()) }
+}
+
+impl Goals {
+    pub fn received(&mut self, cx: &SeedContext<'_>, seed: Addr, intent: Intent) {
+        self.0.insert(seed, (cx.turn.now, intent));
+        self.0.retain(|seed, _| cx.electorate.is_seed(seed));
+    }
+
+    /// The seeds in force whose intent fits, this one included.
+    fn sharing(&self, cx: &SeedContext<'_>, fits: impl Fn(&Intent) -> bool) -> Vec<Addr> {
+        let shares = |seed: &Addr| {
+            let intent = self.0.get(seed).filter(|(at, _)| cx.turn.now.since(*at) < INTENT_TIME);
+            *seed == cx.electorate.me() || intent.is_some_and(|(_, intent)| fits(intent))
+        };
+        cx.electorate.seeds().iter().copied().filter(shares).collect()
+    }
+
+    /// Whether a quorum of the seeds in force has this seed's CONFIG.
+    pub fn is_config_shared(&self, cx: &SeedContext<'_>) -> bool {
+        let network = cx.electorate.network();
+        self.sharing(cx, |intent| intent.config == network.configured()).len() >= network.quorum()
+    }
+
+    /// The seeds of the list to propose next, if there is one.
+    pub fn next(&self, cx: &SeedContext<'_>, course: Course) -> Option<Vec<Addr>> {
+        if self.are_pins_shared(cx) {
+            return Some(cx.electorate.seeds().to_vec());
+        }
+        let may_step = course == Course::Near || course == Course::Far && self.is_config_shared(cx);
+        may_step.then(|| next_step(cx))
+    }
+
+    /// Whether some seeds run with new identities, and enough seeds have pinned those.
+    fn are_pins_shared(&self, cx: &SeedContext<'_>) -> bool {
+        let network = cx.electorate.network();
+        let renewed = network.undecided_pins();
+        let runs = |seed: &Addr| cx.connections.is_voting(seed);
+        if renewed.is_empty() || !cx.electorate.is_signing() || !renewed.iter().all(runs) {
+            return false;
+        }
+        // A seed before protocol version 12 sends no intent, and could not follow such a list.
+        let heard = self.sharing(cx, |_| true);
+        let is_unheard = |seed| cx.connections.list_at(&seed).is_some() && !heard.contains(&seed);
+        let own = intent_of(cx).identities;
+        let mut sharing =
+            self.sharing(cx, |it| own.iter().all(|(at, pin)| it.identities.get(at) == Some(pin)));
+        // Peers can verify only the identities that they know. So those have to be a quorum, if they can.
+        if network.seeds().len() - renewed.len() >= network.quorum() {
+            sharing.retain(|seed| !renewed.contains(seed));
+        }
+        sharing.len() >= network.quorum() && !cx.connections.seeds().any(is_unheard)
+    }
+}
+
+/// One step towards CONFIG. Seeds are added first, so that there are never too few. Absent seeds are
+/// added last and removed first, and this one is removed last.
+fn next_step(cx: &SeedContext<'_>) -> Vec<Addr> {
+    let (me, network) = (cx.electorate.me(), cx.electorate.network());
+    let Difference { added, removed } = network.list().difference(network.configured());
+    let runs = |seed: &Addr| *seed == me || cx.connections.is_voting(seed);
+    let mut next = network.seeds().to_vec();
+    match added.into_iter().min_by_key(|seed| !runs(seed)) {
+        Some(seed) => next.push(seed),
+        None => {
+            let first = removed.into_iter().min_by_key(|seed| (*seed == me, runs(seed)));
+            next.retain(|seed| Some(*seed) != first);
+        }
+    }
+    next.sort_unstable();
+    next
+}
