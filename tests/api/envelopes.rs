@@ -77,6 +77,7 @@ kinds! {
     "KeyProof" Envelope::KeyProof(_),
     "ListNews::Forgotten" Envelope::ListNews(ListNews::Forgotten(_)),
     "ListNews::Intent" Envelope::ListNews(ListNews::Intent(_)),
+    "ListNews::Earlier" Envelope::ListNews(ListNews::Earlier { .. }),
     "Inquiry::Question" Envelope::Inquiry(Inquiry::Question { .. }),
     "Inquiry::Answer" Envelope::Inquiry(Inquiry::Answer { .. }),
     "EarlierRun" Envelope::EarlierRun { .. },
@@ -167,6 +168,7 @@ fn of_version_12() -> Vec<Envelope> {
             identities: [(addr(5000), Identity([7; 32]))].into(),
         })
         .into(),
+        ListNews::Earlier { founders: vec![9], lists: Vec::new() }.into(),
     ]
 }
 

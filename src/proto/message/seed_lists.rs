@@ -14,6 +14,8 @@ pub enum ListNews {
     Forgotten(Vec<SeedList>),
     /// What the sending seed wants to be in force.
     Intent(Intent),
+    /// The receiving seed has founded a network, although the sender, a seed of its list, had one.
+    Earlier { founders: Vec<u64>, lists: Vec<SeedList> },
 }
 
 /// What a seed wants to be in force.

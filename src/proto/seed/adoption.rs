@@ -18,6 +18,7 @@ use crate::proto::machine::network::{Backing, Checked, MAX_TAUGHT};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::seed_lists::ListNews;
+use crate::proto::message::{Hello, Purpose, Role};
 
 /// Time for which forgotten lists wait after they were last sent. A peer repeats them with each poll.
 const WAITING_TIME: Duration = Duration::from_secs(30);
@@ -125,7 +126,7 @@ pub(super) fn lists_received(
     let checked = check(cx, seed, &lists);
     if !checked.lists.is_empty() {
         adopt(cx, checked);
-    } else if bootstrap.gives_way_to(cx, &seed, &lists) {
+    } else if bootstrap.gives_way_to_forced(cx, &seed, &lists) {
         cx.events.push(SeedEvent::GiveUpNetwork { holder: seed, lists });
     } else if newest > network.told_number() {
         let reason = "no quorum of known seeds has signed it; write the seeds in force into CONFIG, \
@@ -135,6 +136,42 @@ pub(super) fn lists_received(
                 ("from", seed.to_string()),
                 ("number", newest.to_string()),
                 ("reason", reason.to_owned()),
+            ]
+        });
+    }
+}
+
+/// Whether a caller has founded a network with this seed's CONFIG, although this seed had one.
+pub(super) fn is_rival(cx: &SeedContext<'_>, hello: &Hello) -> bool {
+    let network = cx.electorate.network();
+    (hello.purpose, hello.role, hello.list) == (Purpose::Council, Role::Seed, 1)
+        && cx.electorate.is_listed()
+        && network.objection(hello).is_some()
+        && hello.seeds == SeedList::first(network.configured().iter().copied()).digest()
+}
+
+/// Handles the report of a listed seed that it had a network before this one was founded.
+pub(super) fn earlier_received(
+    cx: &mut SeedContext<'_>,
+    bootstrap: &Bootstrap,
+    holder: Addr,
+    (founders, lists): (Vec<u64>, Vec<SeedList>),
+) {
+    let Some(theirs) = lists.last().filter(|it| it.is_well_formed() && it.contains(&holder)) else {
+        return;
+    };
+    let is_named =
+        cx.electorate.is_seed(&holder) && cx.electorate.network().configured().contains(&holder);
+    if is_named && bootstrap.gives_way_to_earlier(cx, &holder, &founders) {
+        cx.events.push(SeedEvent::GiveUpNetwork { holder, lists });
+    } else if is_named {
+        let advice = "a listed seed has another network: stop the seeds of the one to give up, remove \
+                      their data directories, and start them again";
+        cx.warn_once("seed list refused", holder, advice, |_| {
+            vec![
+                ("from", holder.to_string()),
+                ("in-force", Addr::join(&theirs.seeds)),
+                ("advice", advice.to_owned()),
             ]
         });
     }

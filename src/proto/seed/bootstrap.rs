@@ -28,9 +28,11 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
+use crate::proto::machine::OpenError;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::seed_list::{FORCED_STEP, SeedList};
+use crate::proto::message::{Refusal, Refused};
 
 /// Time for which a seed with an empty disk waits for all other seeds before it founds a network
 /// without them.
@@ -38,7 +40,10 @@ const FOUNDING_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Time for which an empty seed waits for the others after `--force-new-network`. It is long,
 /// because one of the other seeds has the registry.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(600);
-/// Maximum age of a network that a seed abandons for one started with `--force-new-network`.
+/// Time after a refusal by a listed seed with a network, in which an empty seed founds none. It covers the
+/// restart of that seed with a new CONFIG.
+const REFUSAL_TIME: Duration = Duration::from_secs(10);
+/// Maximum age of a network that a seed abandons for an earlier or a forced one.
 const YOUNG: Duration = Duration::from_secs(86_400);
 /// Multiplier for founder marks, the numbers that distinguish separately founded networks. Each
 /// founding seed makes a unique mark: `microseconds * MARK_FACTOR + its index in the seed list`.
@@ -80,6 +85,10 @@ pub(super) struct Bootstrap {
     timers: Timers<BootstrapTimer>,
     /// Before this time, this seed founds a network only if it reaches all other seeds.
     needs_all_until: Time,
+    /// Before this time, it founds none while a first dial is under way.
+    awaits_dials_until: Time,
+    /// Before this time, it founds none at all.
+    refused_until: Time,
     merges: usize,
 }
 
@@ -116,7 +125,31 @@ impl Bootstrap {
             // Wait for all seeds first. An unreachable seed may hold records signed with keys that
             // the others have lost. A newly founded network would refuse those records.
             self.need_all(cx.turn.now + FOUNDING_TIMEOUT);
+        } else {
+            self.awaits_dials_until = cx.turn.now + FOUNDING_TIMEOUT;
         }
+    }
+
+    /// Handles a failed dial of another seed. One that names its seeds in a refusal has a network.
+    pub fn dial_failed(&mut self, cx: &mut SeedContext<'_>, seed: Addr, error: &OpenError) {
+        if !cx.electorate.network().is_assumed() || !cx.electorate.is_seed(&seed) {
+            return;
+        }
+        if let OpenError::Refused(Refusal { reason: Refused::SeedList, others }) = error
+            && !others.is_empty()
+        {
+            self.refused_until = cx.turn.now + REFUSAL_TIME;
+            let advice = "a listed seed has a network: give a quorum of its seeds this CONFIG and \
+                          SIGHUP, or remove that seed from this CONFIG";
+            cx.warn_once("seed list refused", seed, advice, |_| {
+                vec![
+                    ("from", seed.to_string()),
+                    ("in-force", Addr::join(others)),
+                    ("advice", advice.to_owned()),
+                ]
+            });
+        }
+        cx.events.push(SeedEvent::SeedCompared);
     }
 
     /// Adapts to a new seed list. After `--force-new-network`, a seed with an empty disk waits for
@@ -149,13 +182,17 @@ impl Bootstrap {
             return None;
         }
         let others = cx.connections.stages();
-        let needs_all = cx.turn.now < self.needs_all_until
-            && others.iter().any(|other| other.reported.is_none());
+        let now = cx.turn.now;
+        let needs_all =
+            now < self.needs_all_until && others.iter().any(|other| other.reported.is_none());
+        let may_have_network = now < self.refused_until
+            || now < self.awaits_dials_until && cx.connections.awaits_first_answer();
+        let may_found = !needs_all && !may_have_network && cx.electorate.is_listed();
         let quorum = cx.electorate.network().quorum();
         let stage = cx.voting.stage;
         match self.next_step(stage, &others, quorum, cx.electorate.max_unread()) {
             BootstrapStep::Wait => {}
-            BootstrapStep::Advance(BootstrapStage::Founding) if needs_all => {}
+            BootstrapStep::Advance(BootstrapStage::Founding) if !may_found => {}
             BootstrapStep::Vote => self.begin_voting(cx),
             BootstrapStep::Advance(stage) => return Some(stage),
         }
@@ -315,27 +352,44 @@ impl Bootstrap {
         self.add_founders(cx, &theirs.iter().copied().collect());
     }
 
-    /// Whether this seed abandons its network for the forced network that `seed` reports.
-    ///
-    /// An operator forces a network at a seed whose disk is intact. The empty seeds may not reach
-    /// that seed at first, and found another network. No seed has signed the forced list, so it
-    /// could be a forgery. This seed therefore gives up its network only if the network is less
-    /// than a day old and has never changed its seeds. It must also have no member for which the
-    /// other seed has voted. A seed that does not vote yet always gives its network up.
-    pub fn gives_way_to(&self, cx: &SeedContext<'_>, seed: &Addr, lists: &[SeedList]) -> bool {
+    /// Whether this seed abandons its network for the forced one that `seed` reports. No seed has signed
+    /// that list. Over plain links it is adopted like any other.
+    pub fn gives_way_to_forced(
+        &self,
+        cx: &SeedContext<'_>,
+        seed: &Addr,
+        lists: &[SeedList],
+    ) -> bool {
+        let configured = cx.electorate.network().configured();
+        let is_forced =
+            |list: &SeedList| list.number.is_multiple_of(FORCED_STEP) && list.seeds == configured;
+        cx.electorate.is_signing() && lists.iter().any(is_forced) && self.may_give_way(cx, seed)
+    }
+
+    /// Whether this seed abandons its network for that of `seed`, which has these founders.
+    pub fn gives_way_to_earlier(
+        &self,
+        cx: &SeedContext<'_>,
+        seed: &Addr,
+        founders: &[u64],
+    ) -> bool {
+        let is_later = self.founders.first().is_none_or(|ours| founders.iter().min() < Some(ours));
+        is_later && self.may_give_way(cx, seed)
+    }
+
+    /// Empty seeds may found a network before they reach the listed seed that has one. But the word of that
+    /// seed could be a forgery. So this seed gives up its network only if that is less than a day old, has
+    /// never changed its seeds, and has no member for which the other seed has voted. A seed that does not
+    /// vote yet always gives its network up.
+    fn may_give_way(&self, cx: &SeedContext<'_>, seed: &Addr) -> bool {
         let network = cx.electorate.network();
-        let is_forced = |list: &SeedList| {
-            list.number.is_multiple_of(FORCED_STEP) && list.seeds == network.configured()
-        };
         let has_voted = |index: u16| {
             let mut records = cx.registry.iter().filter(|(_, record)| record.list == 1);
             records.any(|(_, record)| record.voters.contains(&index))
         };
         let founded = self.founders.last().map(|mark| Time::from_micros(mark / MARK_FACTOR));
         let is_young = founded.is_some_and(|founded| cx.turn.wall().since(founded) < YOUNG);
-        cx.electorate.is_signing()
-            && network.told_number() == 1
-            && lists.iter().any(is_forced)
+        network.told_number() == 1
             && (cx.voting.stage != BootstrapStage::Voting
                 || is_young && network.list().index_of(seed).is_some_and(|index| !has_voted(index)))
     }

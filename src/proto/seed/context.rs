@@ -136,7 +136,9 @@ impl SeedContext<'_> {
         if !others.is_empty() {
             keys.push(("in-force", Addr::join(others)));
         }
-        let others = others.iter().take(MAX_NAMED).copied().collect();
+        // Only a seed with a network names its seeds, which keeps the caller from founding another.
+        let named = if self.electorate.network().is_assumed() { 0 } else { MAX_NAMED };
+        let others = others.iter().take(named).copied().collect();
         let is_news = self.log.repeats.should_log(self.turn.now, reason.words(), hello.from, "");
         let is_logged = is_news && self.allow_line_about(&hello.from);
         let severity = if is_logged { Severity::Warn } else { Severity::Debug };

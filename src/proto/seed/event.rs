@@ -52,7 +52,6 @@ pub(super) enum SeedEvent {
     VotesReopened,
     /// CONFIG has to be compared with the seed list in force.
     CheckConfig,
-    /// This seed abandons its network for the one that seed `holder` started with
-    /// `--force-new-network`.
+    /// This seed abandons its network for the earlier or forced one of seed `holder`.
     GiveUpNetwork { holder: Addr, lists: Vec<SeedList> },
 }

@@ -447,7 +447,7 @@ impl SeedParts {
         }
     }
 
-    /// Abandons this seed's network for the one that `holder` started with `--force-new-network`.
+    /// Abandons this seed's network for the earlier or forced one of `holder`.
     /// This seed begins again empty, and adopts that network's seed list and registry.
     fn give_up_network(&mut self, cx: &mut SeedContext<'_>, holder: Addr, lists: Vec<SeedList>) {
         let number = cx.turn.wall().millis();
@@ -457,7 +457,11 @@ impl SeedParts {
             ("copy", format!("registry-{number}.redb in the data directory")),
             ("advice", "members that joined since come back by themselves".to_owned()),
         ];
-        cx.turn.note(Severity::Warn, "new network given up for a forced one", keys);
+        let what = match lists.last().is_some_and(SeedList::is_forced) {
+            true => "new network given up for a forced one",
+            false => "new network given up for an earlier one",
+        };
+        cx.turn.note(Severity::Warn, what, keys);
         cx.persist(vec![PendingWrite::SetAside(number), PendingWrite::Retire { stop: false }]);
         cx.writes.restart();
         cx.connections.restart(&mut cx.turn);
@@ -506,9 +510,10 @@ impl SeedParts {
 
     /// Answers a process that has opened a connection.
     fn incoming(&mut self, cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
-        let me = cx.electorate.me();
+        let (me, is_rival) = (cx.electorate.me(), adoption::is_rival(cx, hello));
         let refused = match (hello.purpose, hello.role) {
             _ if hello.from == me => Some(Refused::Myself),
+            _ if is_rival => None,
             _ if cx.electorate.refusal(hello).is_some() => Some(Refused::SeedList),
             (Purpose::Probe, _) | (Purpose::Membership, Role::Peer) => None,
             (_, Role::Seed) if !cx.electorate.network().can_be(&hello.from, hello.identity) => {
@@ -533,6 +538,12 @@ impl SeedParts {
         let welcome =
             Welcome { role, from, incarnation: 0, leaving: false, clock: 0, identity: None };
         cx.turn.welcome(conn, welcome);
+        if is_rival {
+            let (founders, lists) =
+                (self.bootstrap.founders(), cx.electorate.network().lists_after(0));
+            cx.connections.add_foreign_call(conn, hello.from);
+            return cx.turn.send(conn, ListNews::Earlier { founders, lists });
+        }
         if hello.purpose != Purpose::Probe {
             send_lists(cx, conn, hello);
         }
@@ -591,7 +602,10 @@ impl SeedParts {
                 cx.turn.note(Severity::Info, "seed connected", keys);
                 cx.connections.follow_pins(&mut cx.turn, cx.electorate.network_mut());
             }
-            DialResult::Failed { seed, error } => cx.note_unreachable(seed, &error),
+            DialResult::Failed { seed, error } => {
+                cx.note_unreachable(seed, &error);
+                self.bootstrap.dial_failed(cx, seed, &error);
+            }
             DialResult::Nothing => {}
         }
     }
@@ -631,7 +645,7 @@ impl SeedParts {
                     Base(Message::Claims(message)) => self.claims.seed_message(cx, seed, message),
                     Base(Message::Pong(_)) => Ok(()),
                     Envelope::ListNews(news) => {
-                        self.lists.news_received(cx, seed, news);
+                        self.lists.news_received(cx, &self.bootstrap, seed, news);
                         Ok(())
                     }
                     Envelope::DiskStalled(is_stalled) => {

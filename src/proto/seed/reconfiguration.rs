@@ -364,8 +364,17 @@ impl SeedListChanges {
     }
 
     /// Handles the news of another seed.
-    pub fn news_received(&mut self, cx: &mut SeedContext<'_>, seed: Addr, news: ListNews) {
+    pub fn news_received(
+        &mut self,
+        cx: &mut SeedContext<'_>,
+        bootstrap: &Bootstrap,
+        seed: Addr,
+        news: ListNews,
+    ) {
         match news {
+            ListNews::Earlier { founders, lists } => {
+                adoption::earlier_received(cx, bootstrap, seed, (founders, lists));
+            }
             // The sender follows up with these lists in force.
             ListNews::Forgotten(lists) => {
                 let is_newer =

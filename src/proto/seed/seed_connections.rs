@@ -503,6 +503,11 @@ impl SeedConnections {
         }
     }
 
+    /// Adds the call of a seed of another network. Nothing is sent over it.
+    pub fn add_foreign_call(&mut self, conn: Conn, addr: Addr) {
+        self.open.insert(conn, SeedSession::FromSeed(addr));
+    }
+
     /// Brings the connections with seeds into line with the pins, after either has changed.
     pub fn follow_pins(&mut self, turn: &mut SeedTurn<'_>, network: &mut Network) {
         let mut refused = Vec::new();
@@ -655,6 +660,11 @@ impl SeedConnections {
             founders: seed.founders.clone(),
         };
         self.seeds.values().filter(|seed| seed.is_seed).map(stage).collect()
+    }
+
+    /// Whether some other seed has neither reported its state nor failed to answer.
+    pub fn awaits_first_answer(&self) -> bool {
+        self.seeds.values().any(|it| it.is_seed && it.failures == 0 && it.stage.is_none())
     }
 
     /// Whether a seed has reported its state over the present connection.
