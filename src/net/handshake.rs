@@ -325,8 +325,20 @@ pub async fn greet(
     within: Duration,
     security: Option<&Security>,
 ) -> Result<(Opened, Welcome), OpenFailure> {
+    greet_with_hints((to, Vec::new()), hello, within, security).await
+}
+
+/// As [`greet`]. For a name, the `hints` are tried after its addresses from DNS.
+pub(crate) async fn greet_with_hints(
+    (to, hints): (Addr, Vec<SocketAddr>),
+    hello: &Greeting,
+    within: Duration,
+    security: Option<&Security>,
+) -> Result<(Opened, Welcome), OpenFailure> {
     let terms = Terms::ours(security);
-    let Some(at) = to.socket() else { return open_by_name(to, hello, within, terms).await };
+    let Some(at) = to.socket() else {
+        return open_by_name((to, hints), hello, within, terms).await;
+    };
     timeout(within, dial_until_answered((to, at), hello, terms))
         .await
         .unwrap_or(Err(OpenError::TimedOut.into()))
@@ -334,33 +346,50 @@ pub async fn greet(
 
 /// Looks up a name, and opens a link with the first process that answers at one of its addresses.
 async fn open_by_name(
-    to: Addr,
+    (to, hints): (Addr, Vec<SocketAddr>),
     hello: &Greeting,
     within: Duration,
     terms: Terms<'_>,
 ) -> Result<(Opened, Welcome), OpenFailure> {
     let end = Instant::now() + within;
-    let looked_up = timeout_at(end, names::look_up(to)).await;
-    let addresses = looked_up.unwrap_or(Err(OpenError::Unresolved))?;
-    let first = open_first(to, addresses, hello, within, terms);
-    timeout_at(end, first).await.unwrap_or(Err(OpenError::TimedOut.into()))
+    let open = async |addresses| {
+        let first = open_first(to, addresses, hello, within, terms);
+        timeout_at(end, first).await.unwrap_or(Err(OpenError::TimedOut.into()))
+    };
+    let without_dns = async {
+        tokio::time::sleep(NEXT_ADDRESS_DELAY).await;
+        open(hints.clone()).await.ok().filter(|(_, welcome)| welcome.from == to)
+    };
+    // The branch that loses is dropped with its connections.
+    let looked_up = tokio::select! {
+        looked_up = timeout_at(end, names::look_up(to)) => looked_up,
+        Some(opened) = without_dns => return Ok(opened),
+    };
+    match looked_up.unwrap_or(Err(OpenError::Unresolved)) {
+        Ok(mut addresses) => {
+            addresses.truncate(MAX_ADDRESSES - hints.len());
+            let further: Vec<_> = hints.into_iter().filter(|at| !addresses.contains(at)).collect();
+            open([addresses, further].concat()).await
+        }
+        Err(error) => open(hints).await.map_err(|_| error.into()),
+    }
 }
 
-/// Dials the addresses concurrently, with staggered starts. The first success wins. If all fail,
-/// returns the error with the highest `evidence_rank`.
+/// Dials the addresses concurrently, with staggered starts. The first success wins, but not with another
+/// seed than the one that is dialled. If all fail, returns the error with the highest `evidence_rank`.
 async fn open_first(
     to: Addr,
-    mut addresses: Vec<SocketAddr>,
+    addresses: Vec<SocketAddr>,
     hello: &Greeting,
     within: Duration,
     Terms { speaks, security }: Terms<'_>,
 ) -> Result<(Opened, Welcome), OpenFailure> {
-    addresses.truncate(MAX_ADDRESSES);
+    let is_for_seed = matches!(hello.purpose, Purpose::Council | Purpose::Membership);
     let share = within / u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
     let (pause, mut addresses) = (NEXT_ADDRESS_DELAY.min(share), addresses.into_iter());
     // Dropping this ends all dials that are still in progress.
     let mut dials = Tasks::new();
-    let mut known = OpenFailure::Base(OpenError::Local);
+    let (mut known, mut another) = (OpenFailure::Base(OpenError::Local), None);
     loop {
         if let Some(at) = addresses.next() {
             let (hello, security) = (hello.clone(), security.cloned());
@@ -375,10 +404,11 @@ async fn open_first(
             () = tokio::time::sleep(pause), if addresses.len() > 0 => continue,
         };
         match ended {
+            Some(Ok(Ok(opened))) if is_for_seed && opened.1.from != to => another = Some(opened),
             Some(Ok(Ok(opened))) => return Ok(opened),
             Some(Ok(Err(error))) if evidence_rank(&error) >= evidence_rank(&known) => known = error,
             Some(_) => {}
-            None => return Err(known),
+            None => return another.ok_or(known),
         }
     }
 }

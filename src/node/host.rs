@@ -12,6 +12,7 @@ mod key_changes;
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -34,6 +35,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::machine::commands::AboutSeeds;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::interface::{Effect, EffectOf, Input, OpenFailure};
 use crate::proto::machine::network::Network;
@@ -349,8 +351,16 @@ impl<M: Hosted> Host<M> {
                 }
             }
             Inbound::Dialled { conn, result } => {
+                let named = result.as_ref().ok().filter(|(_, welcome)| welcome.from.is_of_name());
+                let reached = named.and_then(|(opened, welcome)| {
+                    let at = opened.stream.peer_addr().ok()?.into();
+                    Some(AboutSeeds::Reached { seed: welcome.from, at })
+                });
                 if let Some(input) = self.conns.dialled(conn, result) {
                     self.handle(now, input);
+                    if let Some(reached) = reached.filter(|_| self.conns.is_open(conn)) {
+                        self.handle(now, Input::Command(reached.into()));
+                    }
                     self.take_over(conn);
                     self.log_version(conn);
                 }
@@ -464,7 +474,9 @@ impl<M: Hosted> Host<M> {
             Effect::Reply(reply) => {
                 M::on_reply(&mut self.waiters, &mut self.log, self.clock, reply)
             }
-            Effect::Open { conn, to, hello, within } => self.conns.open(conn, to, hello, within),
+            Effect::Open { conn, to, hello, within } => {
+                self.conns.open(conn, (to, self.machine.network().hints(&to)), hello, within);
+            }
             Effect::Answer { conn, answer } => self.conns.answer(&mut self.log, conn, &answer),
             Effect::Close { conn } => self.conns.close(&mut self.log, conn),
             Effect::Persist { batch, changes } => match self.writer {
@@ -657,10 +669,16 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Opens a connection in a task of its own, which reports the result to the inbox.
-    pub fn open(&mut self, conn: Conn, to: Addr, hello: Greeting, within: Duration) {
+    pub fn open(
+        &mut self,
+        conn: Conn,
+        to: (Addr, Vec<SocketAddr>),
+        hello: Greeting,
+        within: Duration,
+    ) {
         let (inbox, security) = (self.inbox.clone(), self.security.clone());
         let task = task::spawn(async move {
-            let result = handshake::greet(to, &hello, within, security.as_ref()).await;
+            let result = handshake::greet_with_hints(to, &hello, within, security.as_ref()).await;
             let _ = inbox.send(Inbound::Dialled { conn, result }).await;
         });
         self.dialling.insert(conn, task.abort_handle());

@@ -78,6 +78,7 @@ kinds! {
     "ListNews::Forgotten" Envelope::ListNews(ListNews::Forgotten(_)),
     "ListNews::Intent" Envelope::ListNews(ListNews::Intent(_)),
     "ListNews::Earlier" Envelope::ListNews(ListNews::Earlier { .. }),
+    "ListNews::Addresses" Envelope::ListNews(ListNews::Addresses(_)),
     "Inquiry::Question" Envelope::Inquiry(Inquiry::Question { .. }),
     "Inquiry::Answer" Envelope::Inquiry(Inquiry::Answer { .. }),
     "EarlierRun" Envelope::EarlierRun { .. },
@@ -169,6 +170,7 @@ fn of_version_12() -> Vec<Envelope> {
         })
         .into(),
         ListNews::Earlier { founders: vec![9], lists: Vec::new() }.into(),
+        ListNews::Addresses(vec![(addr(5000), addr(5001))]).into(),
     ]
 }
 

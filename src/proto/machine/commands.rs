@@ -65,6 +65,8 @@ pub enum ToSeedMachine {
 pub enum AboutSeeds {
     /// CONFIG was read again. Without `identities`, those of the last one stay.
     Config { read: ConfiguredSeeds, identities: Option<BTreeMap<Addr, Identity>> },
+    /// The open connection with a seed that has a host name leads to this address.
+    Reached { seed: Addr, at: Addr },
 }
 
 /// A peer's reply to a command, or a notification for its program. Unlike [`PeerReply`] it may gain

@@ -7,11 +7,13 @@
 
 mod chain;
 mod course;
+mod hints;
 mod notes;
 mod pins;
 
 pub(crate) use self::chain::{Backing, Checked};
 pub(crate) use self::course::Course;
+use self::hints::Hint;
 use self::notes::Config;
 pub(crate) use self::notes::MAX_TAUGHT;
 pub use self::notes::SeedNotes;
@@ -52,6 +54,7 @@ pub struct Network {
     identities: SortedMap<Addr, Vec<Identity>>,
     /// The address and the identity of this process, if it is a seed with a key.
     own: Option<(Addr, Identity)>,
+    hints: SortedMap<Addr, Hint>,
     revision: IgnoredInEq<u64>,
 }
 
@@ -77,6 +80,7 @@ impl Network {
             aside: Vec::new(),
             identities: SortedMap::new(),
             own: None,
+            hints: SortedMap::new(),
             revision: IgnoredInEq(0),
         }
     }
@@ -160,6 +164,11 @@ impl Network {
     /// The seeds in CONFIG, in sorted order.
     pub(crate) fn configured(&self) -> &[Addr] {
         &self.config.seeds
+    }
+
+    /// Whether the list in force or CONFIG has this seed.
+    fn is_named(&self, seed: &Addr) -> bool {
+        self.list().contains(seed) || self.config.seeds.contains(seed)
     }
 
     /// What CONFIG requests. `seed` is this process, if it wants to be a seed.

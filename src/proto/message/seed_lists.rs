@@ -16,6 +16,8 @@ pub enum ListNews {
     Intent(Intent),
     /// The receiving seed has founded a network, although the sender, a seed of its list, had one.
     Earlier { founders: Vec<u64>, lists: Vec<SeedList> },
+    /// Seeds with host names, each with the address at which the sending seed is connected with it.
+    Addresses(Vec<(Addr, Addr)>),
 }
 
 /// What a seed wants to be in force.

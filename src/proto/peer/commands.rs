@@ -65,6 +65,9 @@ impl PeerMachine {
             ToPeerMachine::Seeds(AboutSeeds::Config { read, identities }) => {
                 self.seeds.configure(&mut self.cx, read.seeds, identities);
             }
+            ToPeerMachine::Seeds(AboutSeeds::Reached { seed, at }) => {
+                self.seeds.lists.reached(&mut self.cx, seed, at);
+            }
             ToPeerMachine::FollowMembers => _ = self.member_watch.get_or_insert_default(),
         }
     }

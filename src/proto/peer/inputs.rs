@@ -17,6 +17,7 @@ use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::message::Envelope::Base;
 use crate::proto::message::custody::Custody;
 use crate::proto::message::inquiry::Inquiry;
+use crate::proto::message::seed_lists::ListNews;
 use crate::proto::message::{
     AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Inspection, Message,
     Parting, Purpose, Refused, Response, Role, Welcome,
@@ -262,6 +263,10 @@ impl PeerMachine {
             }
             (Session::Seed(seed), Base(Message::ToPeer(message))) => {
                 self.seeds.received(cx, seed, message)
+            }
+            (Session::Seed(_), Envelope::ListNews(ListNews::Addresses(addresses))) => {
+                self.seeds.lists.addresses_received(cx, &addresses);
+                Ok(())
             }
             (Session::Seed(seed), Envelope::ToClaimant(message)) => {
                 self.claims.received(cx, seed, message);

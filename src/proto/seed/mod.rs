@@ -505,6 +505,12 @@ impl SeedParts {
             Input::Command(ToSeedMachine::Seeds(AboutSeeds::Config { read, identities })) => {
                 self.lists.configure(cx, read, identities);
             }
+            Input::Command(ToSeedMachine::Seeds(AboutSeeds::Reached { seed, at })) => {
+                if cx.electorate.network_mut().add_reached(seed, at) {
+                    let news = ListNews::Addresses(vec![(seed, at)]);
+                    cx.turn.send_many(cx.connections.incoming(), news);
+                }
+            }
         }
     }
 

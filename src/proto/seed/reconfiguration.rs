@@ -375,6 +375,11 @@ impl SeedListChanges {
             ListNews::Earlier { founders, lists } => {
                 adoption::earlier_received(cx, bootstrap, seed, (founders, lists));
             }
+            ListNews::Addresses(addresses) if cx.electorate.is_seed(&seed) => {
+                let is_signing = cx.electorate.is_signing();
+                cx.electorate.network_mut().add_reported(&addresses, is_signing);
+            }
+            ListNews::Addresses(_) => {}
             // The sender follows up with these lists in force.
             ListNews::Forgotten(lists) => {
                 let is_newer =
@@ -719,7 +724,7 @@ fn note_delay(cx: &mut SeedContext<'_>, next: &SeedList, by: Addr, reason: &str)
     cx.note_change(severity, "seed list waits", by, reason, keys);
 }
 
-/// Sends a caller the lists that it lacks.
+/// Sends a caller the lists that it lacks, and the addresses of the seeds with host names.
 pub(super) fn send_lists(cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
     let network = cx.electorate.network();
     if network.told_number() > hello.list {
@@ -728,6 +733,12 @@ pub(super) fn send_lists(cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
             Role::Seed => cx.turn.send(conn, Reconfiguration::InForce(lists)),
             Role::Peer => cx.turn.send(conn, ToPeer::SeedLists(lists)),
         }
+    }
+    let connected = network.seeds().iter().filter(|seed| cx.connections.list_at(seed).is_some());
+    let addresses: Vec<_> =
+        connected.filter_map(|it| Some((*it, network.reached_at(it)?))).collect();
+    if !addresses.is_empty() {
+        cx.turn.send(conn, ListNews::Addresses(addresses));
     }
 }
 

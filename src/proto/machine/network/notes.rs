@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Network, course};
+use super::{Hint, Network, course};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::membership::seed_list::SeedList;
@@ -31,6 +31,7 @@ pub struct SeedNotes {
     config: Config,
     /// The latest lists. A seed uses those in its registry instead.
     lists: Vec<SeedList>,
+    hints: BTreeMap<Addr, Hint>,
     /// The present identities of the seeds, which have a file of their own.
     #[serde(skip)]
     pub identities: Vec<(Addr, Identity)>,
@@ -50,6 +51,7 @@ impl Network {
             network: self.name.clone(),
             config: self.config.clone(),
             lists: self.latest_lists(),
+            hints: self.hints.iter().map(|(seed, hint)| (*seed, *hint)).collect(),
             identities: self.pins_of(&others.copied().collect::<Vec<_>>()),
         }
     }
@@ -82,6 +84,7 @@ impl Network {
             notes.lists.clear();
         }
         self.config = notes.config;
+        self.hints.extend(notes.hints);
         self.configure(present.seeds, Some(present.identities));
         notes.lists.retain(SeedList::is_well_formed);
         notes.lists

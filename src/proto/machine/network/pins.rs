@@ -58,8 +58,7 @@ impl Network {
     /// such a process is pinned, because any member could call in a seed's name.
     pub(crate) fn answered(&mut self, seed: Addr, identity: Option<Identity>) -> bool {
         let can_be = self.can_be(&seed, identity);
-        let is_named = self.list().contains(&seed) || self.config.seeds.contains(&seed);
-        if let Some(identity) = identity.filter(|_| can_be && is_named) {
+        if let Some(identity) = identity.filter(|_| can_be && self.is_named(&seed)) {
             self.meet(seed, identity);
         }
         can_be

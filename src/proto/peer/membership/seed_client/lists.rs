@@ -79,6 +79,15 @@ impl SeedLists {
         self.sent.remove(seed);
     }
 
+    pub fn reached(&self, cx: &mut Context, seed: Addr, at: Addr) {
+        cx.config.network_mut().add_reached(seed, at);
+    }
+
+    /// Handles a seed's report of where it reaches the others.
+    pub fn addresses_received(&self, cx: &mut Context, addresses: &[(Addr, Addr)]) {
+        cx.config.network_mut().add_reported(addresses, self.signing.is_some());
+    }
+
     /// Handles a seed that refuses this peer's list. A peer that was accepted ignores that, or one seed
     /// could make it trust the seeds that remain.
     pub(super) fn refused(&mut self, cx: &Context) {

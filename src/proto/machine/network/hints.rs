@@ -1,0 +1,59 @@
+//! Where the seeds with host names were last seen. A host tries these addresses after those from DNS, so
+//! a missing or late answer cuts nobody off. The handshake shows whether the seed is still there.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::Network;
+use crate::proto::base::address::Addr;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Hint {
+    /// The address at which this process has last reached the seed.
+    reached: Option<Addr>,
+    /// The address at which another seed has.
+    reported: Option<Addr>,
+}
+
+impl Network {
+    /// The addresses at which a seed may be found without DNS.
+    #[doc(hidden)]
+    pub fn hints(&self, seed: &Addr) -> Vec<SocketAddr> {
+        let Hint { reached, reported } = self.hints.get(seed).copied().unwrap_or_default();
+        let reported = reported.filter(|it| Some(*it) != reached);
+        reached.into_iter().chain(reported).filter_map(|at| at.socket()).collect()
+    }
+
+    pub(crate) fn reached_at(&self, seed: &Addr) -> Option<Addr> {
+        self.hints.get(seed)?.reached
+    }
+
+    /// Notes where this process has reached a seed. Returns whether that is news.
+    pub(crate) fn add_reached(&mut self, seed: Addr, at: Addr) -> bool {
+        self.change_hint(seed, |hint| *hint = Hint { reached: Some(at), reported: None })
+    }
+
+    /// Notes where a seed has reached others. Over encrypted links only pinned seeds count, or the sender
+    /// could choose the process that is pinned.
+    pub(crate) fn add_reported(&mut self, addresses: &[(Addr, Addr)], is_signing: bool) {
+        for &(seed, at) in addresses {
+            if (!is_signing || self.pin_of(&seed).is_some()) && at.is_for_peers() {
+                self.change_hint(seed, |it| {
+                    it.reported = Some(at).filter(|_| it.reached != Some(at))
+                });
+            }
+        }
+    }
+
+    fn change_hint(&mut self, seed: Addr, change: impl FnOnce(&mut Hint)) -> bool {
+        if !seed.is_of_name() || !self.is_named(&seed) {
+            return false;
+        }
+        let hint = self.hints.entry(seed).or_default();
+        let before = *hint;
+        change(hint);
+        *self.revision += u64::from(*hint != before);
+        hint.reached != before.reached
+    }
+}
