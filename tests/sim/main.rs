@@ -16,6 +16,7 @@
 //! - [`chaos`] injects faults and lets the network heal, [`open`] does so without seeds.
 //! - [`faultless`] has bursts of work without faults. [`partial`] drops the packets between some nodes.
 //! - [`addresses`] reuses and changes the addresses of networks without seeds.
+//! - [`recovery`] moves, wipes and restores seeds, and edits CONFIG. [`dns`] resolves their names.
 //! - [`turnover`] replaces all peers several times.
 //! - [`planted`] shows that the checkers find planted bugs.
 //! - [`heal`] partitions a network for a minute, or loses a fifth of its messages.
@@ -44,6 +45,7 @@ mod crowds;
 mod degree;
 mod disk;
 pub(crate) mod distance;
+mod dns;
 #[cfg(test)]
 mod faultless;
 #[cfg(test)]
@@ -77,6 +79,8 @@ mod partial;
 mod planted;
 mod programs;
 mod queue;
+#[cfg(test)]
+mod recovery;
 #[cfg(test)]
 mod regions;
 #[cfg(test)]

@@ -10,6 +10,7 @@ use rand::RngExt;
 use rumormill::net::codec;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::AboutSeeds;
 use rumormill::proto::machine::interface::{Input, OpenFailure};
 use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::message::{Answer, Envelope, Greeting, Purpose, Refusal, Refused, Response};
@@ -152,6 +153,8 @@ impl World {
     ) {
         hello.base.identity = self.identity(id);
         let hello = self.hello_on_wire(id, hello);
+        let resolved = self.resolve(id, to);
+        let (to, delay) = resolved.unwrap_or((to, Duration::ZERO));
         let node = &mut self.nodes[id];
         assert!(
             conn.is_multiple_of(2) && conn > node.opened,
@@ -170,6 +173,9 @@ impl World {
         // A probe for a near member has a shorter limit, which far members have to miss.
         let is_for_near = matches!(&self.nodes[id].kind, Kind::Peer(config) if within < config.detection.probe_timeout);
         self.schedule(self.now + within, Action::GiveUp { link, is_for_near });
+        if resolved.is_none() {
+            return self.schedule(self.now + Duration::from_millis(1), Action::Unresolved { link });
+        }
         let target = self.places.get(&to).copied();
         if target.is_some_and(|target| self.conditions.is_cut(id, target))
             || (self.conditions.undialling >> (id % 64)) & 1 == 1
@@ -182,7 +188,7 @@ impl World {
         let before = if self.keyed && hello.purpose != Purpose::Probe { 4 } else { 2 };
         let trips = if self.conditions.regions.is_some() { before + 1 } else { 1 };
         let at = (0..trips).fold(self.now, |at, _| at + self.travels(id, target.unwrap_or(id)));
-        self.schedule(at, Action::Knock { link, hello });
+        self.schedule(at + delay, Action::Knock { link, hello });
     }
 
     /// Handles an arriving hello, as the host does before it calls the machine.
@@ -254,15 +260,19 @@ impl World {
         match OpenFailure::check(answer) {
             Ok(welcome) => {
                 self.links[link].ends[0].phase = Phase::Open;
+                let (seed, at) = (welcome.from, self.links[link].to);
                 self.give(node, Input::Opened { conn, welcome });
+                if seed.is_of_name() && self.nodes[node].conns.contains_key(&conn) {
+                    self.command(node, AboutSeeds::Reached { seed, at });
+                }
             }
             Err(failure) => self.dial_failed(link, failure),
         }
     }
 
-    pub(super) fn unreachable(&mut self, link: usize) {
+    pub(super) fn ends_with(&mut self, link: usize, error: OpenError) {
         if self.links[link].ends[0].phase == Phase::Calling {
-            self.dial_failed(link, OpenError::Unreachable.into());
+            self.dial_failed(link, error.into());
         }
     }
 

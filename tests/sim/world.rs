@@ -12,9 +12,9 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::Seen;
 use rumormill::proto::kv::request::seen_of;
-use rumormill::proto::machine::Conn;
 use rumormill::proto::machine::commands::{PeerReply, ToHost, ToPeerMachine};
 use rumormill::proto::machine::interface::StateMachine;
+use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::membership::seed_list::SeedList;
 use rumormill::proto::message::{Envelope, Greeting, Response};
 use rumormill::proto::peer::{PeerMachine, SharedMembers};
@@ -23,6 +23,7 @@ use rumormill::proto::seed::SeedMachine;
 use super::bandwidth::Bandwidth;
 use super::check::Checks;
 use super::disk::{Disk, SeedState};
+use super::dns::Dns;
 use super::keys::SeedFiles;
 use super::node::{Body, Change, Effect, Input, Kind, Node, NodeId, Script, State};
 use super::programs::Programs;
@@ -51,6 +52,8 @@ pub enum Action {
     Answered { link: usize, answer: Response },
     /// A reset reaches the caller, because no process listens there.
     Unreachable { link: usize },
+    /// The caller learns that the name has no address.
+    Unresolved { link: usize },
     /// The caller's timeout has passed.
     GiveUp { link: usize, is_for_near: bool },
     /// A message reaches an end of a link.
@@ -98,6 +101,7 @@ pub struct World {
     /// What each node knew about the seeds at its last end.
     pub(super) seed_files: SortedMap<NodeId, SeedFiles>,
     pub(super) places: HashMap<Addr, NodeId>,
+    pub dns: Dns,
     pub(super) links: Vec<Link>,
     pub conditions: Conditions,
     /// The limits of the links, or `None` if messages take no time to send.
@@ -143,6 +147,7 @@ impl World {
             tells_peers: true,
             seed_files: SortedMap::new(),
             places: HashMap::new(),
+            dns: Dns::default(),
             links: Vec::new(),
             conditions: Conditions::default(),
             bandwidth: None,
@@ -214,7 +219,8 @@ impl World {
             }
             Action::Knock { link, hello } => self.knock(link, hello),
             Action::Answered { link, answer } => self.answered(link, answer),
-            Action::Unreachable { link } => self.unreachable(link),
+            Action::Unreachable { link } => self.ends_with(link, OpenError::Unreachable),
+            Action::Unresolved { link } => self.ends_with(link, OpenError::Unresolved),
             Action::GiveUp { link, is_for_near } => self.give_up(link, is_for_near),
             Action::Frame { link, end, message } => self.arrive(link, end, message),
             Action::Part { link, end } => self.part_arrives(link, end),

@@ -1,0 +1,40 @@
+//! The addresses of seeds with host names, as DNS gives them, and as a host tries them.
+
+use std::time::Duration;
+
+use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::sorted::SortedMap;
+
+use super::node::{NodeId, State};
+use super::world::World;
+
+/// Time after which a host dials the next address of a name.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+
+/// The answers that seeds get, and those that peers get. A name without an entry has no address.
+#[derive(Clone, Debug, Default)]
+pub struct Dns {
+    pub of_seeds: SortedMap<Addr, Addr>,
+    pub of_peers: SortedMap<Addr, Addr>,
+}
+
+impl World {
+    /// The address at which a dial ends, and the time that those before it have taken. The first one
+    /// that leads to the dialled seed wins. None if there is no address to dial.
+    pub(super) fn resolve(&self, caller: NodeId, to: Addr) -> Option<(Addr, Duration)> {
+        if !to.is_of_name() {
+            return Some((to, Duration::ZERO));
+        }
+        let node = &self.nodes[caller];
+        let answers = if node.is_seed() { &self.dns.of_seeds } else { &self.dns.of_peers };
+        let (answer, hints) = (answers.get(&to).copied(), node.network()?.hints(&to));
+        let leads_there = |at: &Addr| {
+            let called = self.places.get(at).map(|id| &self.nodes[*id]);
+            called.is_some_and(|node| node.addr == to && node.state != State::Down)
+        };
+        let all = answer.into_iter().chain(hints.into_iter().map(Addr::from));
+        let found = (0..).zip(all).find(|(_, at)| leads_there(at));
+        let found = found.map(|(tried, at)| (at, NEXT_ADDRESS_DELAY * tried));
+        found.or(answer.map(|at| (at, Duration::ZERO)))
+    }
+}
