@@ -27,6 +27,7 @@ mod log;
 mod member_events;
 #[cfg(feature = "http")]
 pub(crate) mod message_feed;
+mod named_contacts;
 mod peer_status;
 mod peer_subscriptions;
 mod publisher;

@@ -11,6 +11,7 @@ use super::kept_lineage::keep_lineage;
 #[cfg(feature = "durable")]
 use super::kept_neighbours::keep_neighbours;
 use super::listener::Port;
+use super::named_contacts::follow_names;
 use crate::proto::machine::commands::LeaveReport;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
 use crate::proto::machine::network::SeedNotes;
@@ -79,7 +80,10 @@ impl Peer {
     pub fn start(port: impl Into<Port>, config: PeerConfig) -> Result<Self, InvalidConfig> {
         config.check()?;
         let (me, network, port) = (config.me, config.network.clone(), port.into());
-        Ok(Self::run(machine(config, &port, None), port, me, network))
+        let membership = config.membership.clone();
+        let peer = Self::run(machine(config, &port, None), port, me, network);
+        follow_names(&peer.handle, &membership);
+        Ok(peer)
     }
 
     /// Starts a peer that keeps its replica of the store on disk, and resumes from the stored
@@ -107,6 +111,7 @@ impl Peer {
         let lineage =
             (!network.has_seeds()).then(|| LineageFile::open(replica.directory())).transpose()?;
         let (file, notes) = SeedNotesFile::open(replica.directory())?;
+        let membership = config.membership.clone();
         let machine = machine(config, &port, notes)
             .recovered(replica.take_store())
             .with_lineage(lineage.as_ref().map_or("", LineageFile::text))
@@ -126,6 +131,7 @@ impl Peer {
                 None
             },
         )));
+        follow_names(&peer.handle, &membership);
         if let Some(neighbours) = neighbours {
             crate::task::spawn(keep_neighbours(peer.handle(), neighbours));
         }

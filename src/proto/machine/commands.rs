@@ -49,6 +49,11 @@ pub enum ToPeerMachine {
     /// Report each change of a member from now on, as [`ToHost::Member`].
     FollowMembers,
     Seeds(AboutSeeds),
+    /// A host name in the settings of a peer without seeds has these addresses now.
+    Resolved {
+        name: Addr,
+        addresses: Vec<Addr>,
+    },
 }
 
 /// A command to a seed. Unlike [`SeedCommand`] it may gain variants.

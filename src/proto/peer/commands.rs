@@ -68,6 +68,9 @@ impl PeerMachine {
             ToPeerMachine::Seeds(AboutSeeds::Reached { seed, at }) => {
                 self.seeds.lists.reached(&mut self.cx, seed, at);
             }
+            ToPeerMachine::Resolved { name, addresses } => {
+                self.seedless.resolved(&mut self.cx, name, addresses);
+            }
             ToPeerMachine::FollowMembers => _ = self.member_watch.get_or_insert_default(),
         }
     }

@@ -228,7 +228,8 @@ impl Context {
         dial: Dial,
         least: Duration,
     ) -> Conn {
-        let hello = self.hello(to, purpose, false);
+        // A probe of a host name only finds an address, so any network may answer it.
+        let hello = self.hello(to, purpose, matches!(dial, Dial::Name(_)));
         self.open_measured(to, hello, dial, least)
     }
 

@@ -1,24 +1,36 @@
 //! Peers that the settings name by host, and the addresses at which they were found.
 //!
 //! Peers are identified by IP address, and exchange only those. So a host name is not a member, but
-//! the peer that answers there may become one. A name is looked up again while there is no member
+//! the peer that answers there may become one. A name is probed again while there is no member
 //! at its address, because the host's IP may have changed.
+//!
+//! A name may also stand for many peers, as a headless Service does. So each of its addresses that is no
+//! member is treated like a name of its own.
 
 use std::time::Duration;
+
+use rand::seq::SliceRandom;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::membership::registry::Registry;
+use crate::proto::peer::context::Context;
 
 /// Initial and maximum backoff for retrying host names at which no member was found.
 const FIND_AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// Maximum number of addresses of one name that are probed at a time. Any member leads to all others.
+const MAX_ADDRESSES: usize = 16;
 
 /// The host names in the settings.
 #[derive(Debug, Default)]
 pub(super) struct HostNames {
     /// The peer address last found for each host name.
     found: SortedMap<Addr, Option<Addr>>,
+    /// The addresses of each name that are in `found` themselves.
+    resolved: SortedMap<Addr, Vec<Addr>>,
+    /// The peers that an operator has removed here. They may still have an entry in DNS.
+    removed: SortedSet<Addr>,
     /// Host names without a conclusive probe yet. A replica there may have data that this one
     /// lacks.
     untried: SortedSet<Addr>,
@@ -35,6 +47,28 @@ impl HostNames {
         self.found = names.into_iter().map(|name| (name, None)).collect();
         self.untried = self.found.keys().copied().collect();
         self.wait_until = wait_until;
+    }
+
+    /// Takes the present addresses of a name. Returns whether one of them is new.
+    pub fn resolved(&mut self, cx: &mut Context, name: Addr, mut addresses: Vec<Addr>) -> bool {
+        let is_probed = self.missing(&cx.members).contains(&name) && addresses.len() == 1;
+        addresses.retain(|at| {
+            let is_known = *at == cx.me() || cx.members.alive(at).is_some();
+            at.is_for_peers() && !is_probed && !is_known && !self.removed.contains(at)
+        });
+        if addresses.len() > MAX_ADDRESSES {
+            addresses.shuffle(&mut cx.rng);
+            addresses.truncate(MAX_ADDRESSES);
+        }
+        let new: Vec<Addr> =
+            addresses.iter().copied().filter(|at| !self.found.contains_key(at)).collect();
+        self.found.extend(new.iter().map(|at| (*at, None)));
+        self.untried.extend(&new);
+        self.resolved.insert(name, addresses);
+        let stays = |at: &Addr| at.is_of_name() || self.resolved.values().any(|it| it.contains(at));
+        self.found.retain(|at, _| stays(at));
+        self.untried.retain(stays);
+        !new.is_empty()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -99,6 +133,9 @@ impl HostNames {
     /// Removes the host names that led to `peer`, which an operator has removed.
     pub fn removed(&mut self, peer: &Addr) {
         self.found.retain(|_, found| *found != Some(*peer));
+        if !self.resolved.is_empty() {
+            self.removed.insert(*peer);
+        }
     }
 
     pub fn are_tried(&self, now: Time) -> bool {

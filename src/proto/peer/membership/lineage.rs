@@ -46,10 +46,9 @@ impl Lineage {
         is_new && self.foundings.contains(&founding)
     }
 
-    /// The introduction for a connection to `to`. A probe of a host name only finds an address, so
-    /// any network may answer it.
+    /// The introduction for a connection to `to`.
     pub fn introduction(&self, to: Addr, joins: bool) -> Introduction {
-        Introduction::new(to, joins || self.is_invited(&to) || to.is_of_name(), self.foundings())
+        Introduction::new(to, joins || self.is_invited(&to), self.foundings())
     }
 
     /// Notes an address of the settings. It is invited unless it has been a member.

@@ -680,6 +680,13 @@ impl Seedless {
         self.timers.set(Timer::FindNames, cx.now() + pause);
     }
 
+    /// Takes the present addresses of a host name in the settings.
+    pub fn resolved(&mut self, cx: &mut Context, name: Addr, addresses: Vec<Addr>) {
+        if self.names.resolved(cx, name, addresses) {
+            self.find_names(cx);
+        }
+    }
+
     /// Handles the result of probing a host name.
     pub fn name_answered(&mut self, cx: &mut Context, name: Addr, result: OpenResult) {
         self.catch_up.note_refusal(name, result.as_ref().err());
