@@ -4,7 +4,7 @@
 //! Every mistake that can be found before a node starts is found here. It is reported in one line
 //! that says what is wrong and what to do, and the program ends with exit code 2.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -110,7 +110,7 @@ pub fn read_again(path: &Path) -> Result<ConfiguredSeeds, ConfigError> {
 /// As [`read_again`], and returns the identities in the file too.
 pub(crate) fn read_with_identities(
     path: &Path,
-) -> Result<(ConfiguredSeeds, BTreeMap<Addr, Identity>), ConfigError> {
+) -> Result<(ConfiguredSeeds, Vec<(Addr, Identity)>), ConfigError> {
     let (written, listed) = (written(path), read_seeds(path)?);
     let mut seeds: Vec<_> = listed.iter().map(|seed| seed.address).collect();
     seeds.sort_unstable();

@@ -7,7 +7,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::net::secure::Security;
-use crate::proto::machine::network::{Network, SeedNotes};
+use crate::proto::machine::network::Network;
+use crate::proto::machine::network::notes::SeedNotes;
 use crate::task::{self, Task};
 
 /// Time after which a failed write is repeated.

@@ -14,7 +14,7 @@ use super::listener::Port;
 use super::named_contacts::follow_names;
 use crate::proto::machine::commands::LeaveReport;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
-use crate::proto::machine::network::SeedNotes;
+use crate::proto::machine::network::notes::SeedNotes;
 use crate::proto::peer::PeerMachine;
 #[cfg(feature = "durable")]
 use crate::storage::{LineageFile, NeighboursFile, OpenReplica, SeedNotesFile, TagsFile};

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::StorageError;
 use super::small_file::{MAX_BYTES, SmallFile};
-use crate::proto::machine::network::SeedNotes;
+use crate::proto::machine::network::notes::SeedNotes;
 
 /// The file with the notes of one node.
 #[derive(Debug)]

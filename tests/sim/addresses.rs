@@ -8,7 +8,7 @@ use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::value::Value;
 use rumormill::proto::machine::OpenError;
-use rumormill::proto::machine::commands::PeerCommand;
+use rumormill::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use rumormill::proto::machine::config::Membership;
 use rumormill::proto::machine::network::Network;
 use rumormill::proto::machine::operator::OperatorCommand;
@@ -535,4 +535,34 @@ fn two_members_that_could_not_dial_each_other_join_again() {
         hosts.logged("address unreachable")
     });
     assert!(withdrawals.len() < 8 || withdrawals.contains(&2), "{withdrawals:?}");
+}
+
+/// Each peer's dial of the name finds only itself. At first DNS has only some of the addresses.
+#[test]
+fn peers_behind_one_name_become_one_network() {
+    for_all(numbers(6, 200), |number| {
+        let mut hosts = Hosts::new(number);
+        let (name, network) =
+            (Addr::named("all.test", 6000).unwrap(), Network::without_seeds("simulated"));
+        let start = |place| {
+            let config =
+                fast_config(peer_addr(place), &network).membership(Membership::Open(vec![name]));
+            let id = hosts.world.add(peer_addr(place), Kind::Peer(config));
+            hosts.world.dns.of_peers.insert(name, peer_addr(place));
+            hosts.world.start(id);
+            id
+        };
+        let all: Vec<NodeId> = (0..6).map(start).collect();
+        for group in [[6, 3, 1][number as usize % 3], 6] {
+            for (place, id) in (0..).zip(&all) {
+                let addresses =
+                    (0..6).filter(|it| it / group == place / group).map(peer_addr).collect();
+                hosts.world.command(*id, ToPeerMachine::Resolved { name, addresses });
+            }
+            hosts.pass(5);
+        }
+        hosts.put(all[0], "a");
+        hosts.pass(1);
+        hosts.assert_network(&all, &["a"]);
+    });
 }

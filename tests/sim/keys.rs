@@ -8,7 +8,8 @@ use rumormill::proto::base::identity::Identity;
 use rumormill::proto::base::signature::{SIGNATURE, Signature, Signer, Statement};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
-use rumormill::proto::machine::network::{Network, SeedNotes};
+use rumormill::proto::machine::network::Network;
+use rumormill::proto::machine::network::notes::SeedNotes;
 use sha2::{Digest, Sha256};
 
 use super::node::{Kind, Node, NodeId};
@@ -115,7 +116,7 @@ impl World {
         let written =
             if let Kind::Seed(config) = &self.nodes[id].kind { config.written } else { 0 };
         let read = ConfiguredSeeds { seeds: network.seeds().to_vec(), written };
-        let identities = Some(identities.into_iter().collect());
+        let identities = Some(identities);
         self.command(id, AboutSeeds::Config { read, identities });
     }
 

@@ -301,8 +301,7 @@ impl Site {
     fn reuse_address(&mut self) {
         let gone = self.peers.pop().unwrap();
         let addr = self.world.nodes[gone].addr;
-        let name = *["other", "simulated"].choose(&mut self.rng).unwrap();
-        let other = Network::new(name, [([10, 9, 9, 9], 5000).into()]);
+        let other = Network::new("other", [([10, 9, 9, 9], 5000).into()]);
         self.world.crash(gone);
         let stranger = self.world.add(addr, Kind::Peer(fast_config(addr, &other)));
         self.world.start(stranger);

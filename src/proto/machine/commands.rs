@@ -1,7 +1,6 @@
 //! Commands to the peer and seed machines, their replies, and the changes that a seed persists.
 //! They fill in the associated types of [`StateMachine`](super::interface::StateMachine).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,7 +68,7 @@ pub enum ToSeedMachine {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum AboutSeeds {
     /// CONFIG was read again. Without `identities`, those of the last one stay.
-    Config { read: ConfiguredSeeds, identities: Option<BTreeMap<Addr, Identity>> },
+    Config { read: ConfiguredSeeds, identities: Option<Vec<(Addr, Identity)>> },
     /// The open connection with a seed that has a host name leads to this address.
     Reached { seed: Addr, at: Addr },
 }

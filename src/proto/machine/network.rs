@@ -5,22 +5,19 @@
 //! starting point. Until seeds report the list in force, the process treats its CONFIG as list
 //! number 1.
 
-mod chain;
+pub(crate) mod chain;
 mod course;
 mod hints;
-mod notes;
+#[doc(hidden)]
+pub mod notes;
 mod pins;
 
-pub(crate) use self::chain::{Backing, Checked};
+use serde::{Deserialize, Serialize};
+
 pub(crate) use self::course::Course;
-use self::hints::Hint;
-use self::notes::Config;
-pub(crate) use self::notes::MAX_TAUGHT;
-pub use self::notes::SeedNotes;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
-use crate::proto::base::signature::Signer;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::membership::seed_list::{FORCED_STEP, SeedList};
 use crate::proto::message::{Hello, Purpose, Refused, Role};
@@ -56,6 +53,25 @@ pub struct Network {
     own: Option<(Addr, Identity)>,
     hints: SortedMap<Addr, Hint>,
     revision: IgnoredInEq<u64>,
+}
+
+/// The content of CONFIG.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Config {
+    /// In sorted order.
+    seeds: Vec<Addr>,
+    identities: Vec<(Addr, Identity)>,
+    /// The number of the list that was in force when these seeds were first read.
+    read_at: u64,
+}
+
+/// Where a seed with a host name was last seen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Hint {
+    /// The address at which this process has last reached the seed.
+    reached: Option<Addr>,
+    /// The address at which another seed has.
+    reported: Option<Addr>,
 }
 
 /// Advice for an operator whose CONFIG does not list the seeds in force.
@@ -94,7 +110,8 @@ impl Network {
     /// Pins a seed's identity. A process with any other identity is refused at that address.
     #[must_use]
     pub fn with_identity(mut self, seed: Addr, identity: Identity) -> Self {
-        self.config.identities.insert(seed, identity);
+        self.config.identities.retain(|(named, _)| *named != seed);
+        self.config.identities.push((seed, identity));
         self.meet(seed, identity);
         self
     }
@@ -255,15 +272,6 @@ impl Network {
         *self.revision += u64::from(!std::mem::take(&mut self.aside).is_empty());
     }
 
-    /// Returns the length of the prefix of `lists` whose last list a quorum of known seeds has signed.
-    #[doc(hidden)]
-    pub fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
-        let backing =
-            Backing { signer: Some(signer), has_sent: &|_, _| false, is_trusted: &|_| false };
-        let last = self.check(lists, &backing).lists.pop();
-        lists.iter().position(|list| Some(list) == last.as_ref()).map_or(0, |index| index + 1)
-    }
-
     /// The hello with which a process of this network opens a connection.
     #[doc(hidden)]
     pub fn hello(
@@ -310,6 +318,7 @@ impl Network {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::base::signature::Signer;
     use crate::proto::base::signature::toy::Toy;
 
     fn seed(port: u16) -> Addr {

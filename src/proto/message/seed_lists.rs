@@ -1,7 +1,5 @@
 //! Messages about seed lists, since protocol version 12.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::proto::base::address::Addr;
@@ -26,5 +24,5 @@ pub struct Intent {
     /// The seeds in its CONFIG, in sorted order.
     pub config: Vec<Addr>,
     /// The identities that it has pinned for the seeds in force.
-    pub identities: BTreeMap<Addr, Identity>,
+    pub identities: Vec<(Addr, Identity)>,
 }

@@ -70,7 +70,7 @@ use self::seed_connections::{
 };
 use self::seed_registry::SeedRegistry;
 use self::status::{History, MAX_NEIGHBOURS, ReportedLinks};
-use super::machine::{Conn, OpenResult, Remote};
+use super::machine::{Conn, OpenError, OpenResult, Remote};
 use super::message::{
     Breach, Council, Hello, Message, Purpose, Reconfiguration, Refused, Role, ToSeed, Welcome,
 };
@@ -90,7 +90,8 @@ use crate::proto::machine::commands::{
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
-use crate::proto::machine::network::{Network, SeedNotes};
+use crate::proto::machine::network::Network;
+use crate::proto::machine::network::notes::SeedNotes;
 use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
@@ -611,6 +612,12 @@ impl SeedParts {
             DialResult::Failed { seed, error } => {
                 cx.note_unreachable(seed, &error);
                 self.bootstrap.dial_failed(cx, seed, &error);
+                let is_unwanted =
+                    matches!(error, OpenError::Refused(it) if it.reason == Refused::WrongRole);
+                if is_unwanted && self.lists.awaits_list(cx.electorate) {
+                    // That seed has a list without this one, and has forgotten the earlier ones.
+                    self.lists.retire(cx);
+                }
             }
             DialResult::Nothing => {}
         }

@@ -7,7 +7,6 @@
 //! A seed accepts the next list only after it has compared its registry with a quorum under the
 //! present one. So every quorum of the list in force has all granted changes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::adoption::{self, Adoption};
@@ -108,7 +107,7 @@ impl SeedListChanges {
         &mut self,
         cx: &mut SeedContext<'_>,
         ConfiguredSeeds { seeds, written }: ConfiguredSeeds,
-        identities: Option<BTreeMap<Addr, Identity>>,
+        identities: Option<Vec<(Addr, Identity)>>,
     ) {
         self.was_removed &=
             written == self.written && seeds == cx.electorate.network().configured();

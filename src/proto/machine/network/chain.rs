@@ -65,6 +65,15 @@ impl Network {
         checked
     }
 
+    /// Returns the length of the prefix of `lists` whose last list a quorum of known seeds has signed.
+    #[doc(hidden)]
+    pub fn proven(&self, lists: &[SeedList], signer: &dyn Signer) -> usize {
+        let backing =
+            Backing { signer: Some(signer), has_sent: &|_, _| false, is_trusted: &|_| false };
+        let last = self.check(lists, &backing).lists.pop();
+        lists.iter().position(|list| Some(list) == last.as_ref()).map_or(0, |index| index + 1)
+    }
+
     fn is_backed(
         &self,
         list: &SeedList,

@@ -3,18 +3,8 @@
 
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Serialize};
-
-use super::Network;
+use super::{Hint, Network};
 use crate::proto::base::address::Addr;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Hint {
-    /// The address at which this process has last reached the seed.
-    reached: Option<Addr>,
-    /// The address at which another seed has.
-    reported: Option<Addr>,
-}
 
 impl Network {
     /// The addresses at which a seed may be found without DNS.

@@ -1,10 +1,8 @@
 //! What a node keeps about its seeds across a restart.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
-use super::{Hint, Network, course};
+use super::{Config, Hint, Network, course};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::membership::seed_list::SeedList;
@@ -12,16 +10,6 @@ use crate::proto::membership::seed_list::SeedList;
 /// Maximum number of seeds in all lists that a peer keeps or teaches. That is about 80 changes of three
 /// seeds. It bounds the signatures that one message makes a seed check.
 pub(crate) const MAX_TAUGHT: usize = 256;
-
-/// The content of CONFIG.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Config {
-    /// In sorted order.
-    pub seeds: Vec<Addr>,
-    pub identities: BTreeMap<Addr, Identity>,
-    /// The number of the list that was in force when these seeds were first read.
-    pub read_at: u64,
-}
 
 /// What a host keeps on disk for [`Network::notes`].
 #[doc(hidden)]
@@ -31,7 +19,7 @@ pub struct SeedNotes {
     config: Config,
     /// The latest lists. A seed uses those in its registry instead.
     lists: Vec<SeedList>,
-    hints: BTreeMap<Addr, Hint>,
+    hints: Vec<(Addr, Hint)>,
     /// The present identities of the seeds, which have a file of their own.
     #[serde(skip)]
     pub identities: Vec<(Addr, Identity)>,
@@ -95,14 +83,12 @@ impl Network {
     pub(crate) fn configure(
         &mut self,
         seeds: Vec<Addr>,
-        identities: Option<BTreeMap<Addr, Identity>>,
+        identities: Option<Vec<(Addr, Identity)>>,
     ) {
         let last = std::mem::take(&mut self.config);
         let identities = identities.unwrap_or_else(|| last.identities.clone());
-        for (seed, identity) in &identities {
-            if last.identities.get(seed) != Some(identity) {
-                self.meet(*seed, *identity);
-            }
+        for (seed, identity) in identities.iter().filter(|it| !last.identities.contains(it)) {
+            self.meet(*seed, *identity);
         }
         let before = (!last.seeds.is_empty()).then_some((&last.seeds[..], last.read_at));
         let (_, read_at) = course::decide(self.known_lists(), before, &seeds, None);

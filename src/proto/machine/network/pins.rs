@@ -49,7 +49,8 @@ impl Network {
     /// Whether a process that has proved `identity` may be this seed. The pin of a former seed does not
     /// bind, so a new one can have its address.
     pub(crate) fn can_be(&self, seed: &Addr, identity: Option<Identity>) -> bool {
-        let binds = self.list().contains(seed) || self.config.identities.contains_key(seed);
+        let is_in_config = self.config.identities.iter().any(|(named, _)| named == seed);
+        let binds = self.list().contains(seed) || is_in_config;
         let pin = self.pin_of(seed).filter(|_| binds);
         pin.zip(identity).is_none_or(|(pin, identity)| pin == identity)
     }

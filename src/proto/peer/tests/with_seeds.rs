@@ -210,7 +210,8 @@ fn a_member_that_the_seeds_lack_stays_until_a_probe_fails() {
     for _ in 0..2 {
         assert_eq!(voted.members(), [0, 1, 2, 3, 5]);
         let dials = voted.stage.peer.cx.connections.dials();
-        let conn = *dials.iter().find(|(_, dial)| dial.to().0 == addr(3)).expect("a probe").0;
+        let conn =
+            *dials.iter().find(|(_, dial)| **dial == Dial::Probe(addr(3))).expect("a probe").0;
         voted.stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
     }
     assert_eq!(voted.members(), [0, 1, 2, 5]);

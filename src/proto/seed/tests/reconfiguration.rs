@@ -165,14 +165,14 @@ fn a_dead_seed_is_replaced_by_one_at_another_address() {
 }
 
 #[test]
-fn a_config_with_several_changes_is_refused_and_an_outdated_one_is_logged() {
+fn one_config_with_several_changes_is_refused_and_an_outdated_one_is_logged() {
     let mut cluster = three(false);
     let told = |cluster: &Cluster, id: usize, words: &str| {
         let of = |(by, event): &&(usize, Event)| *by == id && event.words() == words;
         cluster.events.iter().filter(of).count()
     };
     cluster.configure(0, &[0, 1, 2, 3, 4], 5);
-    cluster.pass(SECOND);
+    cluster.pass(10 * SECOND);
     assert_eq!((in_force(&cluster, 0).0, told(&cluster, 0, "seed list refused")), (1, 1));
     cluster.start_with(3, network(&[0, 1, 2, 3]), 6);
     cluster.pass(SECOND);

@@ -3,7 +3,6 @@
 //! A peer keeps its newest list, and teaches it to seeds that have forgotten it. It gives that list up in
 //! two cases: a quorum of its own seeds cannot be taught, or the seeds of its CONFIG serve it instead.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,8 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::network::{BEHIND_ADVICE, Backing, Network};
+use crate::proto::machine::network::chain::Backing;
+use crate::proto::machine::network::{BEHIND_ADVICE, Network};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::seed_lists::ListNews;
 use crate::proto::peer::context::Context;
@@ -176,7 +176,7 @@ impl SeedLists {
         &mut self,
         cx: &mut Context,
         seeds: Vec<Addr>,
-        identities: Option<BTreeMap<Addr, Identity>>,
+        identities: Option<Vec<(Addr, Identity)>>,
     ) {
         let network = cx.config.network_mut();
         network.configure(seeds, identities);

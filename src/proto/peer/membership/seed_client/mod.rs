@@ -18,7 +18,6 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use self::connections::SeedConnections;
@@ -34,7 +33,8 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::network::{Network, SeedNotes};
+use crate::proto::machine::network::Network;
+use crate::proto::machine::network::notes::SeedNotes;
 use crate::proto::machine::{OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::Status;
 use crate::proto::message::{Breach, Envelope, Message, Records, Refused, ToPeer, ToSeed};
@@ -508,7 +508,7 @@ impl SeedClient {
         &mut self,
         cx: &mut Context,
         seeds: Vec<Addr>,
-        identities: Option<BTreeMap<Addr, Identity>>,
+        identities: Option<Vec<(Addr, Identity)>>,
     ) {
         if cx.config.network.has_seeds() {
             self.lists.configure(cx, seeds, identities);
