@@ -17,6 +17,7 @@ use clap::CommandFactory;
 use tokio::net::TcpListener;
 
 use self::exit_reason::{ExitReason, finish, parse, parse_node, told, warn, watch_panics};
+use self::own_seed::Memory;
 use self::signals::{SignalRequest, Signals};
 use self::startup::{Starting, Startup, bind};
 use crate::client::Client;
@@ -30,12 +31,13 @@ use crate::console::{self, AnyCommand, Command, Commands, Console, Failure, Styl
 use crate::http::{self, Gate, Origins};
 use crate::logging::{self, LogHandle, Screen};
 use crate::net::secure::{NetworkKey, NetworkKeys};
-use crate::node::{self, NodeLog, StartError};
+use crate::node::{self, Belongings, NodeLog, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig, SeedConfig};
 use crate::proto::machine::event::Severity;
+use crate::proto::machine::network::Network;
 use crate::proto::message::Role;
-use crate::storage::{OpenReplica, OpenStore, has_secret, open_secret, secret_file};
+use crate::storage::{OpenReplica, OpenStore, has_secret, keep_own_name, open_secret, secret_file};
 use crate::{maelstrom, os};
 
 mod data_dir;
@@ -90,13 +92,18 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
                 // Printing the identity opens no port, so it needs no key.
                 options.args.common.insecure |= options.args.print_identity;
                 let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
+                let dir = args.common.state_dir("seed", args.common.port);
+                let memory = Memory::read(dir.as_deref())?;
+                if options.node.advertise.ip().is_some() {
+                    check_listed(&options, &config, &memory, config.me)?;
+                }
                 if args.print_identity {
                     return print_identity(&args.common);
                 }
                 let keys = args.common.keys().map_err(ExitReason::usage)?;
                 let gate = gate(&args.common, &options.node)?;
                 run(&args.common, Screen::Stdout, |signals, log| {
-                    seed(&options, config, keys, gate, signals, log)
+                    seed(&options, config, &memory, keys, gate, signals, log)
                 })
             },
         ),
@@ -378,9 +385,22 @@ fn reread(
     }
 }
 
+/// Refuses an address that neither CONFIG nor the seed's last list has.
+fn check_listed(
+    options: &SeedOptions,
+    config: &SeedConfig,
+    memory: &Memory,
+    me: Addr,
+) -> Result<(), ExitReason> {
+    let was_listed = !config.forces_new_network && memory.former_entry(me).is_some();
+    let checked = options.args.check_address(&config.network, me);
+    checked.or_else(|error| was_listed.then_some(()).ok_or(error)).map_err(ExitReason::usage)
+}
+
 async fn seed(
     options: &SeedOptions,
     mut config: SeedConfig,
+    memory: &Memory,
     mut keys: Option<NetworkKeys>,
     gate: Gate,
     mut signals: Signals,
@@ -392,28 +412,35 @@ async fn seed(
     let (mut startup, port) =
         Startup::begin(&args.common, bind(&args.common, listen).await?, starting, gate, &log)
             .await?;
-    config.me = loop {
+    // The second address is the one that DNS has given the name, unless the disk has it.
+    let (entry, looked_up) = loop {
         let find = async {
+            if let Some(name) = memory.name_in(&config.network, advertise.address(listen)) {
+                return Ok((name, None));
+            }
             let me = own_address::find(advertise, listen, config.network.seeds(), &startup).await?;
-            args.check_address(&config.network, me).map_err(ExitReason::usage)?;
-            let listed = own_seed::find_myself(me, &config.network, &startup).await;
-            listed.map_err(|why| ExitReason::usage(why.in_file(&args.config)))
+            check_listed(options, &config, memory, me)?;
+            let former = memory.former_entry(me).filter(|_| !config.forces_new_network);
+            let listed = own_seed::find_myself(me, &config.network, former, &startup).await;
+            let entry = listed.map_err(|why| ExitReason::usage(why.in_file(&args.config)))?;
+            Ok::<_, ExitReason>((entry, Some(me).filter(|_| entry != me && Some(entry) != former)))
         };
         tokio::select! {
             asked = signals.asked(&log, &startup.log) => match asked {
                 SignalRequest::Stop => return Ok(()),
                 SignalRequest::Reread => reread(options, &mut config, &mut keys, &startup.log),
             },
-            me = find => break me?,
+            found = find => break found?,
         }
     };
-    let dir = args.common.state_dir("seed", args.common.port);
+    config.me = entry;
+    let (dir, has_key) = (args.common.state_dir("seed", args.common.port), keys.is_some());
     startup.known_as(config.me, dir.is_some());
     if let Some(dir) = &dir {
         data_dir::warn_of_former(dir, "seed", listen, &startup.log);
     }
     // Opening the store locks it, so that no other process creates an identity there.
-    let store = dir.as_deref().map(OpenStore::open).transpose()?;
+    let mut store = dir.as_deref().map(OpenStore::open).transpose()?;
     if config.forces_new_network
         && store.as_ref().is_none_or(|store| store.lists().lists.is_empty())
     {
@@ -421,24 +448,47 @@ async fn seed(
             "--force-new-network needs a seed that was one before: start one that still has its data directory",
         ));
     }
-    let port =
+    let mut port =
         signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &startup.log)?;
-    let mut seed = match store {
-        Some(store) => node::Seed::start_durable(port, config, store)?,
-        None => node::Seed::start(port, config).map_err(ExitReason::usage)?,
-    };
-    signals.rereads(&args.config, &seed.handle());
-    let routes = startup.sinks.followed.clone().map(|log| http::seed_routes(seed.handle(), log));
-    let (api, voice) = startup.finish(seed.handle(), routes, service_status::of_seed);
-    tokio::select! {
-        () = signals.stop_requested(&log, &voice) => {}
-        ended = seed.ended() => {
-            // The seed has been removed from the list and has logged that.
-            api.before(async {}).await;
-            return ended.map_err(ExitReason::running);
+    loop {
+        if looked_up.is_some() {
+            dir.iter().try_for_each(|dir| keep_own_name(dir, config.me))?;
+            startup.keep_port(&port)?;
         }
+        let mut seed = match store {
+            Some(store) => node::Seed::start_durable(port, config.clone(), store)?,
+            None => node::Seed::start(port, config.clone()).map_err(ExitReason::usage)?,
+        };
+        let handle = seed.handle();
+        signals.rereads(&args.config, &handle);
+        let routes =
+            startup.sinks.followed.clone().map(|log| http::seed_routes(seed.handle(), log));
+        startup.runs(seed.handle(), routes, service_status::of_seed);
+        // With a key, the other seeds have pinned this one under the name with which it has a quorum.
+        let may_change = async || !has_key || handle.status().await.is_ok_and(|it| !it.has_quorum);
+        let corrected = async {
+            let Some(me) = looked_up else { return std::future::pending().await };
+            own_seed::corrected_name((me, config.me), &config.network, may_change).await
+        };
+        let name = tokio::select! {
+            () = signals.stop_requested(&log, &startup.log) => {
+                let (api, voice) = startup.stops();
+                return signals.stopped(&log, &voice, api.before(seed.end())).await;
+            }
+            ended = seed.ended() => {
+                // The seed has been removed from the list and has logged that.
+                startup.stops().0.before(async {}).await;
+                return ended.map_err(ExitReason::running);
+            }
+            name = corrected => name,
+        };
+        port = startup.moves(name, "DNS has corrected the name of this address")?;
+        seed.halt(|_| ()).await.map_err(ExitReason::running)?;
+        config = options.resolve().unwrap_or(config);
+        config.me = name;
+        startup.known_as(name, dir.is_some());
+        store = dir.as_deref().map(OpenStore::open).transpose()?;
     }
-    signals.stopped(&log, &voice, api.before(seed.end())).await
 }
 
 async fn peer(
@@ -446,7 +496,7 @@ async fn peer(
     mut config: PeerConfig,
     keys: Option<NetworkKeys>,
     gate: Gate,
-    commands: Option<Commands>,
+    mut commands: Option<Commands>,
     mut signals: Signals,
     log: LogHandle,
 ) -> Result<(), ExitReason> {
@@ -456,10 +506,11 @@ async fn peer(
     let (me, seeds) = (advertise.address(listen), config.network.seeds().len());
     let starting = Starting { role: Role::Peer, me, seeds, has_console: commands.is_some() };
     let (mut startup, port) = Startup::begin(&args.common, listener, starting, gate, &log).await?;
-    let contacts = args.peers.as_deref().unwrap_or(config.network.seeds());
+    let contacts = |network: &Network| args.peers.clone().unwrap_or(network.seeds().to_vec());
+    let first_contacts = contacts(&config.network);
     config.me = tokio::select! {
         biased;
-        me = own_address::find(advertise, listen, contacts, &startup) => me?,
+        me = own_address::find(advertise, listen, &first_contacts, &startup) => me?,
         () = signals.stop_requested(&log, &startup.log) => return Ok(()),
     };
     args.check_address(&config.network, config.me).map_err(ExitReason::usage)?;
@@ -468,36 +519,56 @@ async fn peer(
     if let Some(dir) = &dir {
         data_dir::warn_of_former(dir, "peer", listen, &startup.log);
     }
-    let replica = dir.as_deref().map(OpenReplica::open).transpose()?;
-    let port =
+    let mut replica = dir.as_deref().map(OpenReplica::open).transpose()?;
+    let mut port =
         signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &startup.log)?;
-    let mut peer = match replica {
-        Some(replica) => node::Peer::start_durable(port, config, replica).map_err(not_started)?,
-        None => node::Peer::start(port, config).map_err(ExitReason::usage)?,
-    };
-    if let Some(config) = &args.config {
-        signals.rereads(config, &peer.handle());
-    }
-    let routes = startup.sinks.followed.clone().map(|log| http::peer_routes(peer.handle(), log));
-    let start = |(commands, routes)| {
-        let client = Client::within(http::within(routes, http::over_limits_of(&peer.handle())));
-        Console::start(commands, peer.handle(), client, signals.foreground.clone())
-    };
-    let console = commands.zip(routes.clone()).map(start);
-    let mut console = console.transpose()?;
-    let (api, voice) = startup.finish(peer.handle(), routes, service_status::of_peer);
-    let quit = async {
-        match &mut console {
-            Some(console) => console.ended().await,
-            None => std::future::pending().await,
+    let may_move = own_address::may_change(advertise, listen, config.me);
+    let (mut belongings, mut console) = (Belongings::default(), None);
+    loop {
+        if may_move {
+            startup.keep_port(&port)?;
         }
-    };
-    tokio::select! {
-        () = signals.stop_requested(&log, &voice) => {}
-        () = quit => {}
-        ended = peer.ended() => return ended.map_err(ExitReason::running),
+        let (me, contacts) = (config.me, contacts(&config.network));
+        let mut peer = match replica {
+            Some(it) => node::Peer::start_durable(port, config.clone(), it).map_err(not_started)?,
+            None => node::Peer::start_with(port, config.clone(), belongings)
+                .map_err(ExitReason::usage)?,
+        };
+        if let Some(config) = &args.config {
+            signals.rereads(config, &peer.handle());
+        }
+        let routes =
+            startup.sinks.followed.clone().map(|log| http::peer_routes(peer.handle(), log));
+        startup.runs(peer.handle(), routes, service_status::of_peer);
+        if let Some(commands) = commands.take() {
+            let foreground = signals.foreground.clone();
+            console = Some(Console::start(commands, peer.handle(), startup.client(), foreground)?);
+        }
+        let quit = async {
+            match &mut console {
+                Some(console) => console.ended().await,
+                None => std::future::pending().await,
+            }
+        };
+        let moved = tokio::select! {
+            () = signals.stop_requested(&log, &startup.log) => None,
+            () = quit => None,
+            ended = peer.ended() => return ended.map_err(ExitReason::running),
+            to = own_address::changed(advertise, listen, &contacts, me), if may_move => Some(to),
+        };
+        let Some(to) = moved else {
+            let (api, voice) = startup.stops();
+            return signals.stopped(&log, &voice, api.before(peer.leave_checked())).await;
+        };
+        port = startup.moves(to, "this machine has lost the address of the peer")?;
+        let has_dir = dir.is_some();
+        let taken = peer.halt(move |it| (!has_dir).then(|| Belongings::of(it, me))).await;
+        belongings = taken.map_err(ExitReason::running)?.flatten().unwrap_or_default();
+        config = options.resolve().unwrap_or(config);
+        config.me = to;
+        startup.known_as(to, has_dir);
+        replica = dir.as_deref().map(OpenReplica::open).transpose()?;
     }
-    signals.stopped(&log, &voice, api.before(peer.leave_checked())).await
 }
 
 fn not_started(error: StartError) -> ExitReason {

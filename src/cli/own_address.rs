@@ -1,9 +1,9 @@
 //! Finds the IP address for `--advertise NAME` and `--advertise auto`.
 //!
-//! Members are known by IP address, so it is looked up once, at the start.
+//! Members are known by IP address, so a peer whose machine loses that address starts again with another.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use tokio::net::lookup_host;
@@ -23,6 +23,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 /// Time after which a name that does not exist is a mistake. A container's name may appear just after
 /// its start.
 const UNKNOWN_NAME_TIME: Duration = Duration::from_secs(3);
+/// Interval at which a running peer checks that its machine still has its address.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for the addresses of all other nodes in one attempt.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// An address that only a default route leads to (RFC 5737). No packet is sent to it.
@@ -79,6 +81,35 @@ pub(super) async fn find(
     }
 }
 
+/// Whether `me` was looked up, and is an address that this machine may lose.
+pub(super) fn may_change(advertise: &Advertise, listen: SocketAddr, me: Addr) -> bool {
+    advertise.ip().is_none() && listen.ip().is_unspecified() && is_of_machine(me.ip())
+}
+
+/// Waits until this machine has lost the address `me`, and has another one to advertise.
+pub(super) async fn changed(
+    advertise: &Advertise,
+    listen: SocketAddr,
+    contacts: &[Addr],
+    me: Addr,
+) -> Addr {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let found = match &advertise.host {
+            _ if is_of_machine(me.ip()) => None,
+            Host::Name(name) => of_name(name, listen.ip()).await.ok(),
+            Host::Auto | Host::Ip(_) => of_routes(listen.ip(), me.port(), contacts).await,
+        };
+        if let Some(ip) = found.filter(|ip| is_of_machine(*ip)) {
+            return (ip, me.port()).into();
+        }
+    }
+}
+
+fn is_of_machine(ip: IpAddr) -> bool {
+    !ip.is_loopback() && interfaces::is_own((ip, ANYWHERE.port()).into())
+}
+
 fn warn_of_loopback(name: &str, ip: IpAddr, startup: &Startup) {
     let advice = "other machines cannot reach it: correct /etc/hosts, or write --advertise auto";
     let keys = vec![("found", format!("{name}={ip}")), ("advice", advice.to_owned())];
@@ -121,7 +152,18 @@ async fn of_routes(listen: IpAddr, port: u16, contacts: &[Addr]) -> Option<IpAdd
     let sources: Vec<_> = targets.iter().filter_map(|to| source_for(*to)).collect();
     let reaches_all = unresolved == 0 && sources.len() == targets.len();
     let own = interfaces::addresses();
-    Routes { sources, reaches_all, own, default: source_for(ANYWHERE) }.choose(listen)
+    let chosen =
+        Routes { sources, reaches_all, own, default: source_for(ANYWHERE) }.choose(listen)?;
+    Some(lasting(chosen, &os::ipv6_addresses()))
+}
+
+/// Replaces a temporary IPv6 address (RFC 8981), which ends within days, by a lasting one of its subnet.
+/// `all` has each address of this machine, and whether it is temporary.
+fn lasting(ip: IpAddr, all: &[(Ipv6Addr, bool)]) -> IpAddr {
+    let IpAddr::V6(chosen) = ip else { return ip };
+    let is_beside = |other: &Ipv6Addr| other.to_bits() >> 64 == chosen.to_bits() >> 64;
+    let other = all.iter().find(|(other, is_temporary)| !is_temporary && is_beside(other));
+    other.filter(|_| all.contains(&(chosen, true))).map_or(ip, |(other, _)| (*other).into())
 }
 
 /// The addresses from which this machine connects.
@@ -154,6 +196,20 @@ impl Routes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn auto_prefers_a_lasting_ipv6_address() {
+        let ip = |text: &str| text.parse::<Ipv6Addr>().unwrap();
+        let all = [("fe80::1", false), ("fd01::1", false), ("fd00::a", true), ("fd00::1", false)];
+        let all = [&all[..], &[("fd00::2", false), ("fd02::a", true)]].concat();
+        let all: Vec<_> =
+            all.into_iter().map(|(text, is_temporary)| (ip(text), is_temporary)).collect();
+        for (chosen, expected) in
+            [("fd00::a", "fd00::1"), ("fd00::2", "fd00::2"), ("fd02::a", "fd02::a")]
+        {
+            assert_eq!(lasting(ip(chosen).into(), &all), ip(expected));
+        }
+    }
 
     #[test]
     fn auto_prefers_the_route_to_other_nodes_and_does_not_guess() {

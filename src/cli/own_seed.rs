@@ -1,15 +1,15 @@
 //! Finds this seed's own entry in a seed list that contains host names.
 //!
 //! A seed is started with an IP address, but the list may identify it by host name. Exactly one
-//! entry must match. If the address is not listed, the seed waits until a listed name with the same
-//! port resolves to that address. This can take a while: the DNS record may not exist yet, or DNS
-//! or /etc/hosts may be stale.
+//! entry must match. A seed that has run before knows its name from its disk. Another one waits until a
+//! listed name with the same port resolves to its address. This can take a while: the DNS record may not
+//! exist yet, or DNS or /etc/hosts may be stale.
 
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::startup::Startup;
 use crate::config::read_seeds;
@@ -17,11 +17,43 @@ use crate::net::names::look_up;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
+use crate::storage::{SeedNotesFile, StorageError, read_own_name};
 
 /// Pause before unresolved names are looked up again.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// DNS timeout when checking that a seed listed by IP address is not also listed by name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of further lookups in which DNS may correct the name that it has just given. A minute outlasts
+/// the usual time to live of a stale answer.
+const SECOND_LOOKS: u32 = 60;
+
+/// What the data directory of a seed says about its entry.
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    name: Option<Addr>,
+    /// The seeds of the list that was last in force.
+    seeds: Vec<Addr>,
+}
+
+impl Memory {
+    pub fn read(dir: Option<&Path>) -> Result<Self, StorageError> {
+        let Some(dir) = dir.filter(|dir| dir.is_dir()) else { return Ok(Self::default()) };
+        let seeds = SeedNotesFile::open(dir)?.1.map(|notes| notes.seeds().to_vec());
+        Ok(Self { name: read_own_name(dir)?, seeds: seeds.unwrap_or_default() })
+    }
+
+    /// The stored name, if CONFIG lists it and not the address `me`.
+    pub fn name_in(&self, network: &Network, me: Addr) -> Option<Addr> {
+        let is_listed = |seed: &Addr| network.seeds().contains(seed);
+        self.name.filter(|name| name.port() == me.port() && is_listed(name) && !is_listed(&me))
+    }
+
+    /// The entry of this seed in its last list. The others need it to agree on a list without it.
+    pub fn former_entry(&self, me: Addr) -> Option<Addr> {
+        let own = [me].into_iter().chain(self.name.filter(|name| name.port() == me.port()));
+        own.into_iter().find(|entry| self.seeds.contains(entry))
+    }
+}
 
 /// Two entries of the list belong to this seed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,10 +72,11 @@ impl ListedTwice {
 }
 
 /// Returns this seed's entry in the list: its IP address or its host name. If no entry matches yet,
-/// waits until a listed name resolves to this seed.
+/// returns the `former` one, or else waits until a listed name resolves to this seed.
 pub(super) async fn find_myself(
     me: Addr,
     network: &Network,
+    former: Option<Addr>,
     startup: &Startup,
 ) -> Result<Addr, ListedTwice> {
     if network.seeds().contains(&me) {
@@ -58,7 +91,7 @@ pub(super) async fn find_myself(
     let mut told = Vec::new();
     loop {
         let names = look_up_names(me, network).await;
-        if let Some(name) = decide(me, &names)? {
+        if let Some(name) = decide(me, &names)?.or(former) {
             return Ok(name);
         }
         let keys = waits_for(me, &names);
@@ -68,8 +101,27 @@ pub(super) async fn find_myself(
             told = keys;
         }
         // Poll, because there is no notification when a DNS record changes.
-        tokio::time::sleep(LOOK_AGAIN).await;
+        sleep(LOOK_AGAIN).await;
     }
+}
+
+/// Returns another name than `name` if DNS soon leads that one to the address `me`, and `may_change`.
+/// Otherwise it never returns.
+pub(super) async fn corrected_name(
+    (me, name): (Addr, Addr),
+    network: &Network,
+    may_change: impl AsyncFn() -> bool,
+) -> Addr {
+    for _ in 0..SECOND_LOOKS {
+        sleep(LOOK_AGAIN).await;
+        let found = decide(me, &look_up_names(me, network).await).ok().flatten();
+        if let Some(other) = found.filter(|other| *other != name)
+            && may_change().await
+        {
+            return other;
+        }
+    }
+    std::future::pending().await
 }
 
 /// Resolves the listed host names that have the same port as this seed.

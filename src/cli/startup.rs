@@ -1,7 +1,8 @@
 //! The ports of a process, from their binding until its node runs.
 //!
 //! A node may wait for its name, or load a large store. Meanwhile the process answers `/health` and
-//! pings the watchdog, so that no supervisor kills it.
+//! pings the watchdog, so that no supervisor kills it. The same holds while a node starts again under
+//! another address.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,6 +14,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::exit_reason::ExitReason;
 use super::service_status::{self, Readiness};
+use crate::client::Client;
 use crate::config::Common;
 use crate::http::{self, Gate, Source, Stages};
 use crate::logging::LogHandle;
@@ -31,7 +33,7 @@ pub(super) struct Starting {
     pub has_console: bool,
 }
 
-/// A process whose node does not run yet.
+/// The parts of a process that outlast its node.
 pub(super) struct Startup {
     /// The node's log, for events outside the state machine, such as signals.
     pub log: NodeLog,
@@ -46,6 +48,8 @@ pub(super) struct Startup {
     status: watch::Sender<String>,
     /// Tasks that the node replaces. They end when this is dropped.
     tasks: Tasks<()>,
+    /// Keeps the port bound for the next node.
+    spare: Option<Port>,
 }
 
 impl Startup {
@@ -74,16 +78,21 @@ impl Startup {
             }
         };
         port.log = sinks.clone();
-        let (status, current) = watch::channel(String::new());
-        let read = move || std::future::ready(Some((false, current.borrow().clone())));
-        tasks.spawn(service_status::report(read));
         let (http, source) = source.unzip();
         let stages = Stages::new(gate, seeds);
         let api = Api::start(source, &stages);
         let log = NodeLog::new(sinks.clone(), role, me);
-        let startup = Self { log, sinks, who: (role, me), http, stages, api, status, tasks };
+        let (who, status) = ((role, me), watch::Sender::default());
+        let mut startup = Self { log, sinks, who, http, stages, api, status, tasks, spare: None };
+        startup.report_status();
         startup.log_http();
         Ok((startup, port))
+    }
+
+    fn report_status(&mut self) {
+        let status = self.status.subscribe();
+        let read = move || std::future::ready(Some((false, status.borrow().clone())));
+        self.tasks.spawn(service_status::report(read));
     }
 
     /// Logs the actual address, because port 0 picks any free port.
@@ -113,13 +122,13 @@ impl Startup {
     }
 
     /// Hands HTTP and the reports to systemd over to the running node.
-    pub fn finish<M: Hosted>(
-        self,
+    pub fn runs<M: Hosted>(
+        &mut self,
         node: Handle<M>,
         routes: Option<Router>,
         readiness: fn(&M) -> Readiness,
-    ) -> (Api, NodeLog) {
-        drop(self.tasks);
+    ) {
+        self.tasks = Tasks::new();
         if let Some(routes) = routes {
             self.stages.runs(routes, http::over_limits_of(&node));
         }
@@ -127,6 +136,30 @@ impl Startup {
             let node = node.clone();
             async move { node.look(readiness).await.ok() }
         }));
+    }
+
+    /// A client for the console of this process.
+    pub fn client(&self) -> Client {
+        Client::within(self.stages.within())
+    }
+
+    /// Keeps the port bound beyond the end of the node that gets it.
+    pub fn keep_port(&mut self, port: &Port) -> io::Result<()> {
+        self.spare = Some(port.try_clone()?);
+        Ok(())
+    }
+
+    /// Takes HTTP and the reports back from a node that is about to start again. Returns the port for that.
+    pub fn moves(&mut self, to: Addr, reason: &str) -> io::Result<Port> {
+        let keys = vec![("to", to.to_string()), ("reason", reason.to_owned())];
+        self.log.note(Severity::Warn, "address changed", keys);
+        self.stages.loads();
+        self.report_status();
+        self.spare.take().ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+
+    /// Frees the port once the node has ended. Returns the parts that its stop needs.
+    pub fn stops(self) -> (Api, NodeLog) {
         (self.api, self.log)
     }
 }

@@ -8,7 +8,7 @@ use crate::proto::base::address::Addr;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Host {
     Ip(IpAddr),
-    /// A name that is resolved once, at the start.
+    /// A name that is resolved at the start, and when the machine has lost that address.
     Name(String),
     /// This machine's address on the way to the other nodes.
     Auto,

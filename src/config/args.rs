@@ -314,10 +314,11 @@ impl SeedArgs {
     ///
     /// If arguments contradict each other, or CONFIG is faulty.
     pub fn resolve(&self) -> Result<SeedConfig, ArgsError> {
-        self.resolve_with(&self.common.advertised())
+        let config = self.resolve_with(&self.common.advertised())?;
+        self.check_address(&config.network, config.me).map(|()| config)
     }
 
-    /// Like `resolve`. If the IP address has to be looked up, the caller replaces and checks `me`.
+    /// Like `resolve`. The caller checks `me`, after it has looked up the IP address if that is needed.
     pub(crate) fn resolve_with(&self, advertise: &Advertise) -> Result<SeedConfig, ArgsError> {
         if self.common.port == 0 {
             return Err(ArgsError::SeedPort(self.config.clone()));
@@ -325,9 +326,6 @@ impl SeedArgs {
         self.common.check(advertise)?;
         let network = read_network(&self.common.network, &self.config)?;
         let me = advertise.address(self.common.listen());
-        if advertise.ip().is_some() {
-            self.check_address(&network, me)?;
-        }
         let (probe_timeout, suspect_timeout) = (self.common.probe_timeout, self.suspect_timeout);
         let mut config = SeedConfig::new(me, network);
         config.written = written(&self.config);

@@ -61,12 +61,20 @@ pub fn within(
     routes: Router,
     over_limit: OverLimit,
 ) -> impl Fn() -> DuplexStream + Send + Sync + 'static {
-    let (api, runtime) = (CheckedRoutes::new(routes, None, over_limit), Handle::current());
+    let api = CheckedRoutes::new(routes, None, over_limit);
+    within_changing(move || Arc::clone(&api))
+}
+
+/// As [`within`], with the routes that `current` returns at each request.
+pub(super) fn within_changing(
+    current: impl Fn() -> Arc<CheckedRoutes> + Clone + Send + Sync + 'static,
+) -> impl Fn() -> DuplexStream + Send + Sync + 'static {
+    let runtime = Handle::current();
     move || {
         let (client, server) = tokio::io::duplex(PIPE);
-        let api = Arc::clone(&api);
+        let current = current.clone();
         let routes = service_fn(move |request: Request<Incoming>| {
-            let answer = Arc::clone(&api).answer(request.map(Body::new));
+            let answer = current().answer(request.map(Body::new));
             async { Ok::<_, Infallible>(answer.await) }
         });
         let connection = http1::Builder::new().serve_connection(TokioIo::new(server), routes);

@@ -9,12 +9,13 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::any;
+use tokio::io::DuplexStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::answer::{ApiError, OverLimit, health, readiness};
 use super::auth::Gate;
-use super::checked_routes::CheckedRoutes;
+use super::checked_routes::{CheckedRoutes, within_changing};
 use super::routing::{fallback, get};
 use crate::proto::peer::Readiness;
 
@@ -60,6 +61,8 @@ pub(crate) const LOADING: &str = "loading its data";
 /// Changes the routes of a server. It begins with those of [`Stages::loads`].
 pub(crate) struct Stages {
     stage: watch::Sender<Stage>,
+    /// The routes of the last node, without the gate.
+    own: watch::Sender<Arc<CheckedRoutes>>,
     gate: Gate,
     /// The number of seeds, for `/ready`.
     seeds: usize,
@@ -68,7 +71,8 @@ pub(crate) struct Stages {
 impl Stages {
     pub fn new(gate: Gate, seeds: usize) -> Self {
         let routes = starting(&gate, seeds, LOADING);
-        Self { stage: watch::Sender::new(Stage { routes, holds: true }), gate, seeds }
+        let own = watch::Sender::new(Arc::clone(&routes));
+        Self { stage: watch::Sender::new(Stage { routes, holds: true }), own, gate, seeds }
     }
 
     pub fn current(&self) -> CurrentRoutes {
@@ -87,9 +91,16 @@ impl Stages {
         self.stage.send_replace(Stage { routes, holds: true });
     }
 
-    pub fn runs(self, routes: Router, over_limit: OverLimit) {
-        let routes = CheckedRoutes::new(routes, Some(self.gate), over_limit);
+    pub fn runs(&self, routes: Router, over_limit: OverLimit) {
+        self.own.send_replace(CheckedRoutes::new(routes.clone(), None, Arc::clone(&over_limit)));
+        let routes = CheckedRoutes::new(routes, Some(self.gate.clone()), over_limit);
         self.stage.send_replace(Stage { routes, holds: false });
+    }
+
+    /// Opens connections from this process to the node that runs.
+    pub fn within(&self) -> impl Fn() -> DuplexStream + Send + Sync + use<> {
+        let own = self.own.subscribe();
+        within_changing(move || Arc::clone(&own.borrow()))
     }
 }
 

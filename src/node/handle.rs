@@ -361,6 +361,20 @@ impl<M: Hosted> Node<M> {
         self.ended().await
     }
 
+    /// Ends the node without notice to others, but with all its writes on disk. Returns what `look` reads
+    /// from its last state, or None if it had ended by itself.
+    #[cfg(feature = "programs")]
+    pub(crate) async fn halt<T: Send + 'static>(
+        mut self,
+        look: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Result<Option<T>, String> {
+        let seen = |answer: oneshot::Sender<T>| {
+            Inbound::Halt(Box::new(|machine, _| _ = answer.send(look(machine))))
+        };
+        let seen = self.handle.call(seen).await.ok();
+        self.ended().await.map(|()| seen)
+    }
+
     /// Ends the node at once, as a crash would. Other processes are not notified.
     pub fn kill(self) {
         self.task.abort();

@@ -22,7 +22,7 @@ use tokio::time::{sleep_until, timeout};
 
 use super::connection::{Connection, Flushed};
 use super::connection_limits::ConnectionSlots;
-use super::inbox::{Hosted, Inbound};
+use super::inbox::{Hosted, Inbound, LookFn};
 use super::kept_notes::{KeepNotes, NotesKeeper};
 use super::listener::{self, Port};
 use super::log::{HostLog, NodeLog};
@@ -136,6 +136,7 @@ pub(super) struct Host<M: Hosted> {
     is_stalled: bool,
     /// `Ok` once the machine has stopped, or `Err` with the reason after a fatal failure.
     ended: Option<Result<(), String>>,
+    last_look: Option<LookFn<M>>,
 }
 
 impl<M: Hosted> Host<M> {
@@ -173,6 +174,7 @@ impl<M: Hosted> Host<M> {
             stalls_at: None,
             is_stalled: false,
             ended: None,
+            last_look: None,
         };
         (host, sender)
     }
@@ -269,6 +271,9 @@ impl<M: Hosted> Host<M> {
         let _ = timeout(FAREWELL_TIME, self.conns.farewells()).await;
         if let Some(notes) = self.notes.take() {
             notes.finish(limit).await;
+        }
+        if let Some(look) = self.last_look.take() {
+            look(&self.machine, self.clock.now());
         }
         self.ended.take().unwrap_or(Ok(()))
     }
@@ -379,6 +384,10 @@ impl<M: Hosted> Host<M> {
             Inbound::Look(look) => {
                 self.log.flush();
                 look(&self.machine, now);
+            }
+            Inbound::Halt(look) => {
+                self.last_look = Some(look);
+                self.ended.get_or_insert(Ok(()));
             }
             Inbound::Waiting(answer) => {
                 let _ = answer.send(self.conns.waiting());

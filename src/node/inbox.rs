@@ -38,6 +38,9 @@ pub enum Inbound<M: Hosted> {
     Ask(AskFn<M>),
     /// A function that reads the machine between two inputs.
     Look(LookFn<M>),
+    /// Ends the node without notice to others. The function reads the machine after its last input.
+    #[cfg_attr(not(feature = "programs"), allow(dead_code))]
+    Halt(LookFn<M>),
     /// A request for the size in bytes of each connection's send queue.
     #[cfg_attr(not(feature = "http"), allow(dead_code))] // only the HTTP API sends this
     Waiting(oneshot::Sender<SortedMap<Conn, usize>>),

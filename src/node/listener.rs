@@ -119,13 +119,20 @@ impl Port {
         (Self { other: Some(other), ..Self::from(listener) }, streams)
     }
 
+    /// The same port once more. It stays bound until both are dropped.
+    #[cfg(feature = "programs")]
+    pub(crate) fn try_clone(&self) -> std::io::Result<Self> {
+        let copy = socket2::SockRef::from(&self.listener).try_clone()?;
+        copy.set_nonblocking(true)?;
+        let (other, security, log) = (self.other.clone(), self.security.clone(), self.log.clone());
+        Ok(Self { listener: TcpListener::from_std(copy.into())?, other, security, log, ..*self })
+    }
+
     /// Serves the other protocol of a shared port before a node runs. Links are closed, and their
     /// callers dial again. Drop the future once the node has started.
     #[cfg(feature = "programs")]
     pub(crate) fn pass_on_others(&self) -> std::io::Result<impl Future<Output = ()> + use<>> {
-        let copy = socket2::SockRef::from(&self.listener).try_clone()?;
-        copy.set_nonblocking(true)?;
-        let (listener, other) = (TcpListener::from_std(copy.into())?, self.other.clone());
+        let Self { listener, other, .. } = self.try_clone()?;
         let slots = Arc::new(tokio::sync::Semaphore::new(MAX_HALF_OPEN));
         Ok(async move {
             while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {

@@ -63,6 +63,8 @@ pub(crate) use inbox::Hosted;
 pub use listener::Port;
 #[cfg(feature = "programs")]
 pub(crate) use log::{Log, NodeLog};
+#[cfg(feature = "programs")]
+pub(crate) use peer::Belongings;
 pub use peer::{Peer, PeerHandle};
 pub use peer_status::PeerStatus;
 #[cfg(feature = "http")]

@@ -12,9 +12,12 @@ use super::kept_lineage::keep_lineage;
 use super::kept_neighbours::keep_neighbours;
 use super::listener::Port;
 use super::named_contacts::follow_names;
+use crate::proto::base::address::Addr;
+use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::LeaveReport;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
 use crate::proto::machine::network::notes::SeedNotes;
+use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
 #[cfg(feature = "durable")]
 use crate::storage::{LineageFile, NeighboursFile, OpenReplica, SeedNotesFile, TagsFile};
@@ -52,6 +55,29 @@ pub type Peer = Node<PeerMachine>;
 /// ```
 pub type PeerHandle = Handle<PeerMachine>;
 
+/// What a peer without a data directory takes along to another address.
+#[derive(Default)]
+pub(crate) struct Belongings {
+    store: Option<StoreState>,
+    tags: Option<TagMap>,
+    lineage: String,
+    neighbours: Vec<Addr>,
+    notes: Option<SeedNotes>,
+}
+
+#[cfg(feature = "programs")]
+impl Belongings {
+    pub fn of(machine: &PeerMachine, me: Addr) -> Self {
+        Self {
+            store: Some(machine.replica().store().clone()),
+            tags: machine.tags_of(&me).cloned(),
+            lineage: machine.lineage(),
+            neighbours: machine.neighbours(),
+            notes: Some(machine.network().notes()),
+        }
+    }
+}
+
 /// Makes a peer, which signs its messages if the links of this port are encrypted.
 fn machine(config: PeerConfig, port: &Port, notes: Option<SeedNotes>) -> PeerMachine {
     let has_seeds = config.network.has_seeds();
@@ -78,10 +104,24 @@ impl Peer {
     ///
     /// Outside of a tokio runtime.
     pub fn start(port: impl Into<Port>, config: PeerConfig) -> Result<Self, InvalidConfig> {
+        Self::start_with(port.into(), config, Belongings::default())
+    }
+
+    /// As [`Peer::start`], with the belongings of a peer that had another address.
+    pub(crate) fn start_with(
+        port: Port,
+        mut config: PeerConfig,
+        Belongings { store, tags, lineage, neighbours, notes }: Belongings,
+    ) -> Result<Self, InvalidConfig> {
+        config.tags = tags.unwrap_or(config.tags);
         config.check()?;
-        let (me, network, port) = (config.me, config.network.clone(), port.into());
-        let membership = config.membership.clone();
-        let peer = Self::run(machine(config, &port, None), port, me, network);
+        let (me, network, membership) =
+            (config.me, config.network.clone(), config.membership.clone());
+        let mut machine = machine(config, &port, notes);
+        if let Some(store) = store {
+            machine = machine.recovered(store).with_lineage(&lineage).linked_before(neighbours);
+        }
+        let peer = Self::run(machine, port, me, network);
         follow_names(&peer.handle, &membership);
         Ok(peer)
     }

@@ -135,7 +135,12 @@ impl Seed {
         config: SeedConfig,
         store: OpenStore,
     ) -> Result<Self, StartError> {
-        config.check()?;
+        // A seed that CONFIG no longer lists is needed to agree on its own removal.
+        let last = store.lists().lists.last().filter(|_| !config.forces_new_network);
+        match config.check() {
+            Err(InvalidConfig::NotASeed(me)) if last.is_some_and(|list| list.contains(&me)) => {}
+            checked => checked?,
+        }
         let (me, network, port) = (config.me, config.network.clone(), port.into());
         let (file, notes) = SeedNotesFile::open(store.directory())?;
         let machine = machine(config, &port, notes);

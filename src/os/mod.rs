@@ -26,8 +26,8 @@ pub use system::files::{
     allocate, file_name, is_same_file, move_command, space_of, sync_dir, write_all_at,
 };
 pub use system::net::{
-    LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, is_host_down,
-    is_lookup_temporary,
+    LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, ipv6_addresses,
+    is_host_down, is_lookup_temporary,
 };
 pub use system::runtime::{allow_files, enable_colours, file_of, stopwatch};
 #[cfg(feature = "programs")]

@@ -9,6 +9,8 @@ mod identity;
 mod journal;
 mod lineage;
 mod neighbours;
+#[cfg(feature = "programs")]
+mod own_name;
 mod registry;
 mod replica;
 mod seed_notes;
@@ -32,6 +34,8 @@ pub(crate) use identity::secret_file;
 pub use identity::{has_secret, open_known_seeds, open_secret};
 pub(crate) use lineage::LineageFile;
 pub(crate) use neighbours::NeighboursFile;
+#[cfg(feature = "programs")]
+pub(crate) use own_name::{keep_own_name, read_own_name};
 pub use registry::{OpenStore, RegistryStore};
 pub use replica::{OpenReplica, ReplicaStore};
 pub(crate) use seed_notes::SeedNotesFile;

@@ -30,6 +30,10 @@ pub fn is_lookup_temporary(error: &io::Error) -> bool {
     error.raw_os_error() == Some(WSATRY_AGAIN)
 }
 
+pub fn ipv6_addresses() -> Vec<(std::net::Ipv6Addr, bool)> {
+    Vec::new()
+}
+
 pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
     let all = if_addrs::get_if_addrs()?.into_iter();
     Ok(all.filter(|it| it.is_oper_up() && !it.is_loopback()).map(|it| it.ip()).collect())

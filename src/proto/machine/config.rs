@@ -215,9 +215,6 @@ impl SeedConfig {
         if self.network.seeds().len() > MAX_SEEDS {
             return Err(InvalidConfig::TooManySeeds(self.network.seeds().len()));
         }
-        if !self.network.seeds().contains(&self.me) {
-            return Err(InvalidConfig::NotASeed(self.me));
-        }
         for (what, most) in [
             ("max_members", self.max_members),
             ("max_members_per_source", self.max_members_per_source),
@@ -229,7 +226,12 @@ impl SeedConfig {
         check_times(&[
             ("probe_timeout", self.probe_timeout),
             ("suspect_timeout", self.suspect_timeout),
-        ])
+        ])?;
+        self.network
+            .seeds()
+            .contains(&self.me)
+            .then_some(())
+            .ok_or(InvalidConfig::NotASeed(self.me))
     }
 
     /// The defect that a test has planted in this seed.

@@ -140,3 +140,20 @@ fn a_member_keeps_its_identity_at_a_new_address_and_is_not_suspected() {
     let life = after.as_object().unwrap().keys().find(|other| *other != name).unwrap();
     assert!(life.starts_with(&present.to_string()), "{after}");
 }
+
+#[test]
+fn a_peer_that_finds_its_address_follows_a_new_one_with_its_store() {
+    require!(Namespaces);
+    let seed = SocketAddr::new(Namespaces::host(0), 5_000);
+    let mut machines = Machines::new(2, &[seed]);
+    machines.start(0, SEED, &[&seed.ip().to_string(), "5000", "c"]);
+    let options = ["--advertise", "auto", "--http", "0.0.0.0:8000", "--insecure", "--ephemeral"];
+    machines.start(1, PEER, &[&["0.0.0.0", &PORT.to_string(), "c"], &options[..]].concat());
+    let [former, present] = [1, 8].map(|place| SocketAddr::new(Namespaces::host(place), PORT));
+    machines.wait_for("it is registered", |log| log.of_node(former, "registered").count() > 0);
+    let before = machines.put(former, "before");
+    machines.namespaces.renumber(1, present.ip());
+    machines.wait_for("it has moved", |log| log.about(former, "leave committed").count() == 1);
+    let (name, count) = before.as_object().unwrap().iter().next().unwrap();
+    assert_eq!(machines.put(present, "after")[name], *count);
+}

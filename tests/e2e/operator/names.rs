@@ -128,6 +128,56 @@ fn seeds_are_found_when_their_names_resolve_late_or_change() {
 }
 
 #[test]
+fn a_stale_or_missing_dns_answer_does_harm_only_while_it_lasts() {
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test", "two.test", "three.test"]);
+    hosts.lead(&[("one.test", 1), ("two.test", 2), ("three.test", 3)]);
+    let (port, swapped, _three) = (hosts.port, [hosts.seed(1), hosts.seed(2)], hosts.seed(3));
+    let _first = hosts.register(11);
+    for name in ["one", "two"] {
+        hosts.wait_for_line(&format!("seed {name}.test:{port} voting from now on"));
+    }
+    // Two seeds come back with each other's IP, and a peer starts, before DNS has followed.
+    drop(swapped);
+    let dir = |last| hosts.sandbox.path(&format!("data/seed-{}-{port}", ip(last)));
+    for (from, to) in [(1, 9), (2, 1), (9, 2)] {
+        fs::rename(dir(from), dir(to)).unwrap();
+    }
+    let before = hosts.sandbox.log().len();
+    let _swapped = [hosts.seed(1), hosts.seed(2)];
+    let answered = format!("answered as one.test:{port}");
+    until(&answered, || hosts.sandbox.log()[before..].contains(&answered).then_some(()));
+    let start = || hosts.run(&format!("exec {PEER} {} {port} c --key-file key", ip(12)));
+    let registrations =
+        || hosts.sandbox.log().matches(&format!("{} registered", hosts.at(12))).count();
+    let second = start();
+    hosts.wait_for_line(&format!("peer {} listening", hosts.at(12)));
+    hosts.lead(&[("one.test", 2), ("two.test", 1), ("three.test", 3)]);
+    let notes = hosts.sandbox.path(&format!("data/peer-{}-{port}/seeds.json", ip(12)));
+    until("the peer has registered, and has kept where two seeds are", || {
+        let hints = fs::read_to_string(&notes).ok()?.matches(r#""reached":""#).count();
+        (registrations() == 2 && hints >= 2).then_some(())
+    });
+    hosts.lead(&[]);
+    drop(second);
+    let _second = start();
+    until("it registers without DNS", || (registrations() == 4).then_some(()));
+}
+
+#[test]
+fn a_new_seed_gives_up_a_name_that_dns_corrects() {
+    require!(Mounts);
+    let hosts = Hosts::new(&["one.test", "two.test"]);
+    hosts.lead(&[("one.test", 2)]);
+    let _two = hosts.seed(2);
+    hosts.wait_for_line(&format!("seed one.test:{} listening", hosts.port));
+    hosts.lead(&[("one.test", 1), ("two.test", 2)]);
+    hosts.wait_for_line(&format!("address changed to=two.test:{}", hosts.port));
+    let _one = hosts.seed(1);
+    hosts.register(11);
+}
+
+#[test]
 fn a_seed_whose_name_resolves_elsewhere_waits_and_logs_the_address() {
     require!(Mounts);
     let hosts = Hosts::new(&["one.test", "two.test"]);

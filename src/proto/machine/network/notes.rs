@@ -25,6 +25,14 @@ pub struct SeedNotes {
     pub identities: Vec<(Addr, Identity)>,
 }
 
+#[cfg(feature = "programs")]
+impl SeedNotes {
+    /// The seeds of the last list.
+    pub(crate) fn seeds(&self) -> &[Addr] {
+        self.lists.last().map_or(&[], |list| &list.seeds)
+    }
+}
+
 impl Network {
     /// A number that rises whenever the notes may have changed.
     #[doc(hidden)]
