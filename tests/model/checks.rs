@@ -6,10 +6,11 @@ use rumormill::proto::base::address::Addr;
 use rumormill::proto::machine::commands::SeedChange;
 use rumormill::proto::membership::registry::{Record, Status};
 use rumormill::proto::membership::seed_list::SeedList;
+use rumormill::proto::message::seed_lists::ListNews;
 
 use super::ledger::entry;
 use super::scenario::{Fault, PEERS, SEEDS, Scenario};
-use super::seed_process::{SeedProcess, peer_addr, peer_at, seed_at};
+use super::seed_process::{SeedProcess, peer_addr, peer_at, seed_addr, seed_at};
 use super::world::{PeerProcess, World};
 
 /// Each record names a quorum of distinct seeds, and each of them accepted it after a probe of its
@@ -56,7 +57,7 @@ pub fn granted_records_are_kept(world: &World) -> bool {
 
 /// Before a seed list is in force anywhere, a quorum of its seeds and one of the list before have
 /// it on disk (docs/design/membership.md). A removed seed has dropped all its lists.
-pub fn the_current_list_is_agreed_on(world: &World) -> bool {
+pub fn the_current_list_is_agreed_on(scenario: &Scenario, world: &World) -> bool {
     // Without a list on disk, a voting seed would start as a new one after a restart.
     let has_any = |process: &Arc<SeedProcess>| {
         !process.is_relied_on() || !process.disk.lists.lists.is_empty()
@@ -74,7 +75,39 @@ pub fn the_current_list_is_agreed_on(world: &World) -> bool {
             };
             of.seeds.iter().filter(has).count() >= of.quorum()
         };
-        list.number == 1 || agreed(list) && world.list(list.number - 1).is_none_or(agreed)
+        list.number <= scenario.remembered.len().max(1) as u64
+            || agreed(list) && world.list(list.number - 1).is_none_or(agreed)
+    })
+}
+
+/// Whether a quorum of the newest list that peers remember still exists.
+pub fn can_come_back(scenario: &Scenario) -> bool {
+    let exists = |seed: &&usize| !scenario.configs[**seed].is_empty();
+    scenario.remembered.last().is_some_and(|it| it.iter().filter(exists).count() > it.len() / 2)
+}
+
+/// Once a peer has polled all seeds, the newest list that it remembers is in force, and removed seeds have
+/// stopped. Without a quorum of that list, the seeds keep theirs.
+pub fn forgotten_lists_come_back(scenario: &Scenario, world: &World) -> bool {
+    let lists = scenario.remembered_lists();
+    let Some(newest) = lists.last() else { return true };
+    if !can_come_back(scenario) {
+        return world.latest_list().is_some_and(|list| list.number == 1);
+    }
+    if !world.is_quiet() {
+        return true;
+    }
+    let mut world = world.clone();
+    (0..SEEDS).for_each(|seed| world.say(scenario, seed, 0, ListNews::Forgotten(lists.clone())));
+    for seed in (0..SEEDS).filter(|seed| newest.contains(&seed_addr(*seed))) {
+        if world.processes[seed].machine.is_none() {
+            world.start(scenario, seed);
+        }
+    }
+    world.settle(scenario);
+    (0..SEEDS).all(|seed| match &world.processes[seed].machine {
+        Some(machine) => machine.seed_list().is_same(newest) && machine.is_voting(),
+        None => !newest.contains(&seed_addr(seed)),
     })
 }
 

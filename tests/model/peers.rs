@@ -10,6 +10,7 @@ use rumormill::proto::machine::interface::Input;
 use rumormill::proto::message::claims::{
     ClaimVote, FencingToken, ToClaimant, ToVoter, VoteRequest,
 };
+use rumormill::proto::message::seed_lists::ListNews;
 use rumormill::proto::message::{Envelope, Message, Purpose, Role, ToPeer, ToSeed};
 
 use super::ledger::{LISTS_FROM, entry, request_of};
@@ -93,6 +94,9 @@ impl World {
                     written: 1 + line as u64,
                 };
                 self.give(scenario, seed, Input::Command(SeedCommand::Configure(read).into()));
+            }
+            Step::Teach { peer, seed } => {
+                self.say(scenario, seed, peer, ListNews::Forgotten(scenario.remembered_lists()));
             }
             Step::Claim { peer, seed, list } => self.claim(scenario, (peer, seed), list, false),
             Step::Confirm { peer, seed, list } => self.claim(scenario, (peer, seed), list, true),

@@ -1,4 +1,4 @@
-//! Changes of the seed list while a peer registers and a seed crashes.
+//! Changes of the seed list while a peer registers and a seed crashes, and seeds that have forgotten one.
 
 use rumormill::proto::base::planted::Flaw;
 
@@ -62,6 +62,49 @@ fn a_seed_is_removed_despite_any_crash() {
 #[ignore = "757,000 states take a minute: cargo test --test model -- --ignored"]
 fn a_seed_is_added_despite_a_crash_between_two_writes() {
     holds_in_all_states(Scenario { slow_disks: true, ..crashing(growth(), 1) }, 500_000);
+}
+
+/// The seeds are back at their first list. A peer remembers these, and teaches one seed.
+fn forgetting(name: &'static str, remembered: &'static [&'static [usize]]) -> Scenario {
+    let script = vec![line(Step::Teach { peer: 0, seed: 1 })];
+    let faults = faults(1, &[(Fault::Crash, 1)]);
+    let peers = [Some((7, false)), None];
+    Scenario { name, remembered, script, peers, faults, slow_probes: false, ..Scenario::default() }
+}
+
+#[test]
+fn restored_seeds_learn_a_removal_again_despite_any_crash() {
+    let restored = Scenario {
+        configs: [&[0, 1], &[0, 1], &[]],
+        ..forgetting("restored seeds", &[&[0, 1], &[1]])
+    };
+    holds(registering(restored.clone()), 100);
+    holds(Scenario { slow_disks: true, ..restored }, 100);
+    let three = forgetting("three restored seeds", &[&[0, 1, 2], &[0, 1]]);
+    holds(Scenario { faults: faults(0, &[]), ..three }, 100);
+}
+
+#[test]
+fn wiped_seeds_learn_their_lists_again_while_they_found_a_network() {
+    let wiped = Scenario {
+        configs: [&[0, 1], &[0, 1], &[]],
+        before: |world, scenario| {
+            for seed in 0..2 {
+                world.process(seed).crash(0);
+                world.process(seed).lose_disk();
+                world.end(scenario, seed);
+            }
+            world.start(scenario, 1);
+        },
+        ..forgetting("wiped seeds", &[&[0, 1, 2], &[0, 1]])
+    };
+    holds(wiped, 100);
+}
+
+#[test]
+fn no_seed_retires_for_a_forgotten_list_without_a_quorum() {
+    let lost = forgetting("a list without a quorum", &[&[0, 1], &[0, 1, 2], &[1, 2]]);
+    holds(registering(Scenario { configs: [&[0, 1], &[0, 1], &[]], ..lost }), 100);
 }
 
 #[test]

@@ -6,7 +6,9 @@
 
 use rumormill::proto::base::address::Incarnation;
 use rumormill::proto::base::planted::{ClaimFlaw, Flaw};
+use rumormill::proto::membership::seed_list::SeedList;
 
+use super::seed_process::network;
 use super::world::World;
 use crate::support::depth::{from_env, is_deep};
 
@@ -32,6 +34,8 @@ pub enum Step {
     Departs { peer: usize },
     /// An operator has a seed read a CONFIG with these seeds.
     Configure { seed: usize, seeds: &'static [usize] },
+    /// The peer sends a seed the lists that it remembers.
+    Teach { peer: usize, seed: usize },
     /// The peer requests a name from one seed. It counts the votes under the seed list with this
     /// number.
     Claim { peer: usize, seed: usize, list: u64 },
@@ -123,6 +127,8 @@ pub struct Scenario {
     /// The seeds in the CONFIG of each seed. Those with the same CONFIG as the first seed found the
     /// network. Others start at any later time. A seed without a CONFIG does not exist.
     pub configs: [&'static [usize]; SEEDS],
+    /// The seeds of each list that was in force before the seeds lost their data. Peers remember them.
+    pub remembered: &'static [&'static [usize]],
     /// Number of lists of the first peer that readers request one after another, each from a quorum
     /// of seeds.
     pub lists: u8,
@@ -152,6 +158,7 @@ impl Default for Scenario {
             peers: [None; PEERS],
             script: Vec::new(),
             configs: [&[0, 1, 2]; SEEDS],
+            remembered: &[],
             lists: 0,
             slow_lists: false,
             may_crash: &[0, 1, 2],
@@ -188,6 +195,12 @@ impl Scenario {
             *lost = more.max(*lost);
         }
         self
+    }
+
+    /// The lists that peers remember.
+    pub fn remembered_lists(&self) -> Vec<SeedList> {
+        let list = |(number, seeds)| SeedList { number, ..network(seeds).list().clone() };
+        (1..).zip(self.remembered.iter().copied()).map(list).collect()
     }
 
     /// Returns this scenario with a planted bug.

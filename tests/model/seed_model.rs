@@ -104,6 +104,7 @@ impl SeedModel {
                     world.processes[seed].machine.is_some() && world.lines.has_read_quorum(peer)
                 }
                 Step::Configure { seed, .. }
+                | Step::Teach { seed, .. }
                 | Step::Claim { seed, .. }
                 | Step::Read { seed, .. }
                 | Step::Withdraw { seed, .. } => world.processes[seed].machine.is_some(),
@@ -271,7 +272,12 @@ impl Model for SeedModel {
         vec![
             Property::always(VOTED, |_, world| checks::each_record_was_voted_for(world)),
             Property::always(KEPT, |_, world| checks::granted_records_are_kept(world)),
-            Property::always(LISTED, |_, world| checks::the_current_list_is_agreed_on(world)),
+            Property::always(LISTED, |model: &SeedModel, world| {
+                checks::the_current_list_is_agreed_on(&model.scenario, world)
+            }),
+            Property::always(REMEMBERED, |model: &SeedModel, world| {
+                checks::forgotten_lists_come_back(&model.scenario, world)
+            }),
             Property::always(SAME, |_, world| checks::same_commits_make_same_registries(world)),
             Property::always(HEALED, |model: &SeedModel, world| {
                 checks::registries_converge(&model.scenario, world)
@@ -300,13 +306,17 @@ impl Model for SeedModel {
                 // changed something.
                 let Some(list) = world.latest_list() else { return false };
                 let number = list.number;
-                let changes =
-                    model.scenario.configs.iter().any(|of| *of != model.scenario.configs[0])
-                        || model
-                            .scenario
-                            .script
-                            .iter()
-                            .any(|line| matches!(line.step, Step::Configure { .. }));
+                let changes = model
+                    .scenario
+                    .configs
+                    .iter()
+                    .any(|of| !of.is_empty() && *of != model.scenario.configs[0])
+                    || checks::can_come_back(&model.scenario)
+                    || model
+                        .scenario
+                        .script
+                        .iter()
+                        .any(|line| matches!(line.step, Step::Configure { .. }));
                 let processes = list.seeds.iter().filter_map(|seed| seed_at(*seed));
                 let processes: Vec<&Arc<SeedProcess>> =
                     processes.map(|seed| &world.processes[seed]).collect();
@@ -332,6 +342,8 @@ pub const VOTED: &str = "1: each record was accepted by a quorum that looked for
 pub const KEPT: &str = "2: what was granted is known to every quorum";
 pub const LISTED: &str =
     "2: a seed list in force is on disk at a quorum of it and of the one before";
+pub const REMEMBERED: &str =
+    "seeds take a forgotten list back if a quorum of it runs, and only then";
 pub const SAME: &str = "3: seeds that heard the same commits hold the same registry";
 pub const HEALED: &str = "3: after faults stop, all hold the same registry";
 pub const LIVING: &str = "4: a peer that answers probes is not committed dead";

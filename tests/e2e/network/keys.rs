@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use super::harness::Network;
 use crate::support::process::{PEER, clean_command};
+use crate::support::wait::until;
 
 /// Options of peers that send two messages at once.
 const TALKATIVE: [&str; 4] = ["--gossip-interval", "200ms", "--gossip-count", "2"];
@@ -119,7 +120,7 @@ fn keys_change_while_the_network_runs() {
 }
 
 #[test]
-fn an_impostor_of_a_known_seed_is_refused() {
+fn a_seed_with_another_identity_is_refused_until_config_names_it() {
     let mut network = Network::of_seeds(3);
     give_keys(&mut network, "key", &[&fresh_key()]);
     network.start_three_seeds();
@@ -129,7 +130,6 @@ fn an_impostor_of_a_known_seed_is_refused() {
     let seed = network.seeds()[0];
     network.kill(seed);
     let dir = network.path(&format!("data/seed-{}-{}", seed.ip(), seed.port()));
-    let identity = fs::read(dir.join("identity")).unwrap();
     fs::remove_file(dir.join("identity")).unwrap();
     network.start_seed(seed);
     let others = network.seeds()[1..].to_vec();
@@ -143,12 +143,19 @@ fn an_impostor_of_a_known_seed_is_refused() {
         };
         others.iter().all(refused).then_some(())
     });
-    // With its own identity the seed is accepted again.
-    network.kill(seed);
-    fs::write(dir.join("identity"), identity).unwrap();
-    let before = network.log.events("seed connected").count();
-    network.start_seed(seed);
-    network.wait_for("the seed is back", |log| {
-        (log.events("seed connected").count() >= before + 4).then_some(())
+    // Only the seeds get the new identity. The peers learn it from their list.
+    let started = network.log.of_node(seed, "links encrypted").last().unwrap();
+    let identity = started.value("identity").to_owned();
+    let config = format!("{seed} {identity}\n{}\n{}\n", others[0], others[1]);
+    fs::write(network.path("config.txt"), config).unwrap();
+    others.iter().for_each(|other| network.signal(*other, "HUP"));
+    let dirs: Vec<_> =
+        peers.iter().map(|it| format!("data/peer-{}-{}", it.ip(), it.port())).collect();
+    until("each peer has pinned it", || {
+        let pins = |dir| fs::read_to_string(network.path(dir).join("known-seeds"));
+        dirs.iter().all(|dir| pins(dir).is_ok_and(|it| it.contains(&identity))).then_some(())
     });
+    network.kill(others[0]);
+    let newcomer = network.start_peer(&TALKATIVE);
+    network.wait_for("a join with its vote", |log| log.is_registered(newcomer).then_some(()));
 }
