@@ -20,11 +20,11 @@ impl SeedNotesFile {
     pub fn open(dir: &Path) -> Result<(Self, Option<SeedNotes>), StorageError> {
         let file = SmallFile::new(dir, "seeds.json");
         let parse = |text: &str| {
-            let notes = serde_json::from_str(text).map_err(|error| error.to_string())?;
-            Ok((text.to_owned(), notes))
+            let notes = (!text.trim().is_empty()).then(|| serde_json::from_str(text)).transpose();
+            Ok((text.to_owned(), notes.map_err(|error| error.to_string())?))
         };
-        let (text, notes) = file.read(parse)?.unzip();
-        Ok((Self { file, text: text.unwrap_or_default() }, notes))
+        let (text, notes) = file.read(parse)?.unwrap_or_default();
+        Ok((Self { file, text }, notes))
     }
 
     /// Stores these notes, and returns once they are on disk. Those of thousands of seeds are not stored,
@@ -36,5 +36,30 @@ impl SeedNotesFile {
             self.text = text;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::proto::base::address::Addr;
+    use crate::proto::machine::network::Network;
+
+    #[test]
+    fn notes_outlast_a_restart_and_an_empty_file_counts_as_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = || SeedNotesFile::open(dir.path()).map(|(_, notes)| notes);
+        let seeds = ["one.test:5000", "[::1]:5000"].map(|seed| Addr::listed(seed).unwrap());
+        let mut network = Network::new("test", seeds);
+        network.follow(vec![network.list().clone()]);
+        network.add_reached(seeds[0], ([10, 0, 0, 1], 5000).into());
+        SeedNotesFile::open(dir.path()).unwrap().0.keep(&network.notes()).unwrap();
+        assert_eq!(read().unwrap(), Some(network.notes()));
+        fs::write(dir.path().join("seeds.json"), "").unwrap();
+        assert_eq!(read().unwrap(), None);
+        fs::write(dir.path().join("seeds.json"), "{").unwrap();
+        assert!(read().unwrap_err().to_string().contains("seeds.json is damaged"));
     }
 }
