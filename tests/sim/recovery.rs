@@ -11,6 +11,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
+use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm};
 use rumormill::proto::machine::config::SeedConfig;
 use rumormill::proto::machine::network::Network;
@@ -150,9 +151,12 @@ impl Site {
 
     /// Waits until `lacks` finds nothing any more.
     fn wait(&mut self, what: &str, lacks: impl Fn(&Self) -> Option<String>) {
-        let end = self.world.now + HEALS_WITHIN;
+        self.wait_since(self.world.now, what, lacks);
+    }
+
+    fn wait_since(&mut self, start: Time, what: &str, lacks: impl Fn(&Self) -> Option<String>) {
         while let Some(lack) = lacks(self) {
-            if self.world.now >= end {
+            if self.world.now >= start + HEALS_WITHIN {
                 self.fail(&format!("30 s after {what}: {lack}"));
             }
             self.pass(STEP);
@@ -164,9 +168,12 @@ impl Site {
         self.world.claim(peer, request, ClaimTerm::Program)
     }
 
+    fn stage(&self, program: ProgramId) -> Stage {
+        self.world.programs.as_ref().unwrap().all[program].stage
+    }
+
     fn holds(&self, program: ProgramId) -> bool {
-        let stage = self.world.programs.as_ref().unwrap().all[program].stage;
-        matches!(stage, Stage::Holds { until, .. } if self.world.now < until)
+        matches!(self.stage(program), Stage::Holds { until, .. } if self.world.now < until)
     }
 
     /// Takes a lock that must be kept.
@@ -209,9 +216,17 @@ impl Site {
         }
         self.add_peer();
         let (now, peers) = (self.world.now, self.peers.clone());
-        let claim = |id| self.claim(id, &format!("{id} at {now}"), secs(5));
-        let programs: Vec<ProgramId> = peers.into_iter().map(claim).collect();
-        self.wait(what, |site| {
+        let claim = |site: &mut Self, id| site.claim(id, &format!("{id} at {now}"), secs(5));
+        let mut programs: Vec<ProgramId> = peers.iter().map(|id| claim(self, *id)).collect();
+        self.wait_since(now, what, Self::without_the_list);
+        // A network that was given up may have granted one.
+        for (program, id) in programs.iter_mut().zip(peers) {
+            if self.stage(*program) != Stage::Waits && !self.holds(*program) {
+                self.world.finish_program(*program);
+                *program = claim(self, id);
+            }
+        }
+        self.wait_since(now, what, |site| {
             let waits = programs.iter().position(|it| !site.holds(*it));
             let waits = waits.map(|at| format!("node {} has no lock", site.peers[at]));
             let unsettled = || unsettled(&site.world).first().map(ToString::to_string);
@@ -647,6 +662,35 @@ fn a_request_survives_a_restart_and_an_old_config_is_none() {
         site.world.hangup(3);
         site.pass(secs(10));
         site.heals("a touched CONFIG");
+    });
+}
+
+#[test]
+fn a_replaced_seed_returns_with_its_old_config_only_if_the_others_want_it() {
+    both(|number| {
+        let mut site = Site::new(number, false, &[0, 1, 2]);
+        site.change_seeds(&[0, 1, 3]);
+        site.write_seeds(2, &[0, 1, 2]);
+        site.world.start(2);
+        site.heals("a touched CONFIG");
+        site.pass(secs(1));
+        site.change_seeds(&[0, 1, 2]);
+    });
+}
+
+#[test]
+fn seeds_that_are_newer_than_the_backup_do_not_keep_a_network_of_their_own() {
+    both(|number| {
+        let mut site = Site::new(number, false, &[0]);
+        let backup = site.back_up();
+        site.change_seeds(&[0, 1, 2]);
+        site.stop_seeds();
+        site.put_back(&[0, 1, 2], &backup);
+        site.write_seeds(0, &[0]);
+        site.start_seeds(vec![1, 2]);
+        site.pass(secs(15));
+        site.world.start(0);
+        site.heals("restored seeds");
     });
 }
 

@@ -1,6 +1,6 @@
 //! The network that a process belongs to: its name and its history of seed lists.
 //!
-//! The number of a list never changes. Each list has one seed more or one less than the list before
+//! The number of a list never changes. Each list has at most one seed more or less than the list before
 //! it, so that quorums of the two always overlap (docs/design/seed-list.md). CONFIG is only the
 //! starting point. Until seeds report the list in force, the process treats its CONFIG as list
 //! number 1.
@@ -178,6 +178,12 @@ impl Network {
         self.lists.values().map(|(list, _)| list).filter(|_| !self.assumed)
     }
 
+    /// The time of the list that has brought the seeds in force. A new identity does not count.
+    pub(crate) fn seeds_since(&self) -> u64 {
+        let same = self.known_lists().rev().take_while(|list| list.seeds == self.seeds());
+        same.last().map_or(0, |list| list.since)
+    }
+
     /// The seeds in CONFIG, in sorted order.
     pub(crate) fn configured(&self) -> &[Addr] {
         &self.config.seeds
@@ -198,6 +204,13 @@ impl Network {
     #[doc(hidden)]
     pub fn lists_after(&self, number: u64) -> Vec<SeedList> {
         self.lists.range(number + 1..).map(|(_, (list, _))| list.clone()).collect()
+    }
+
+    /// The lists for a seed that has those up to this number. The earlier ones show it whether its own are
+    /// of a second founding.
+    pub(crate) fn lists_for_seed(&self, number: u64) -> Vec<SeedList> {
+        let first = self.latest_lists().first().map_or(u64::MAX, |list| list.number - 1);
+        self.lists_after(number.min(first))
     }
 
     /// Whether the consecutive `lists` extend this process's history without a gap. Votes cast
@@ -309,7 +322,10 @@ impl Network {
             let is_near = !hello.config.is_empty() && self.list().admits(&hello.config);
             !founds && (is_near || hello.config == self.config.seeds)
         } else {
-            self.assumed || !self.lists.contains_key(&hello.list)
+            let is_listed = hello.role == Role::Seed && self.list().contains(&hello.from);
+            self.assumed
+                || !self.lists.contains_key(&hello.list)
+                || is_listed && self.is_broken_after(hello.list)
         };
         (!belongs).then_some(Refused::SeedList)
     }

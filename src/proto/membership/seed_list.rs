@@ -1,6 +1,6 @@
 //! A seed list, and the rules for replacing it with the next.
 //!
-//! A list differs from the one before it by one seed more or one less, so that quorums of the two
+//! A list differs from the one before it by at most one seed, so that quorums of the two
 //! always overlap (docs/design/seed-list.md).
 
 use std::collections::BTreeMap;

@@ -52,7 +52,7 @@ impl Adoption {
         }
         // The operator may have decided against these lists, and changed the seeds since.
         let is_newer = newest.number > waiting.map_or(network.told_number(), |it| it.number)
-            && (newest.since >= ours.since || newest.seeds == ours.seeds);
+            && (newest.since >= network.seeds_since() || newest.seeds == ours.seeds);
         let seeds: usize = lists.iter().map(|list| list.seeds.len()).sum();
         if !is_newer || seeds > MAX_TAUGHT || !self.checks.allows(cx.turn.now, CHECKS_A_MINUTE) {
             return false;
@@ -125,7 +125,11 @@ pub(super) fn lists_received(
     }
     let newest = lists.last().map_or(0, |list| list.number);
     let checked = check(cx, seed, &lists);
-    if !checked.lists.is_empty() {
+    if network.is_disproved_by(&lists, &checked.lists) && bootstrap.is_young(cx) {
+        // The two seeds could not check each other's records.
+        cx.events
+            .extend([SeedEvent::GiveUpNetwork { holder: seed, lists }, SeedEvent::LossNoticed]);
+    } else if !checked.lists.is_empty() {
         adopt(cx, checked);
     } else if bootstrap.gives_way_to_forced(cx, &seed, &lists) {
         cx.events.push(SeedEvent::GiveUpNetwork { holder: seed, lists });

@@ -387,11 +387,17 @@ impl Bootstrap {
             let mut records = cx.registry.iter().filter(|(_, record)| record.list == 1);
             records.any(|(_, record)| record.voters.contains(&index))
         };
-        let founded = self.founders.last().map(|mark| Time::from_micros(mark / MARK_FACTOR));
-        let is_young = founded.is_some_and(|founded| cx.turn.wall().since(founded) < YOUNG);
+        let has_no_vote = network.list().index_of(seed).is_some_and(|index| !has_voted(index));
         network.told_number() == 1
-            && (cx.voting.stage != BootstrapStage::Voting
-                || is_young && network.list().index_of(seed).is_some_and(|index| !has_voted(index)))
+            && self.is_young(cx)
+            && (has_no_vote || cx.voting.stage != BootstrapStage::Voting)
+    }
+
+    /// Whether this seed's network was founded less than a day ago, or it does not vote yet.
+    pub fn is_young(&self, cx: &SeedContext<'_>) -> bool {
+        let founded = self.founders.last().map(|mark| Time::from_micros(mark / MARK_FACTOR));
+        cx.voting.stage != BootstrapStage::Voting
+            || founded.is_some_and(|founded| cx.turn.wall().since(founded) < YOUNG)
     }
 
     /// Lets a test set the founding of this seed's registry.

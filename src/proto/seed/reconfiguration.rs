@@ -43,6 +43,9 @@ const MAX_AHEAD: Duration = Duration::from_secs(86_400);
 /// starting, or waiting for their SIGHUP.
 const ALONE: Duration = Duration::from_secs(5);
 
+/// Time for which a removed seed waits to be added again, if its CONFIG was written anew with the same seeds.
+const RETURN_TIME: Duration = Duration::from_secs(10);
+
 /// Flag bit in the stored modification time of CONFIG. It is set if this seed was removed from the
 /// list while using that file. If the process is restarted with the same file, it does not apply to
 /// become a seed again.
@@ -59,6 +62,10 @@ pub(super) struct SeedListChanges {
     written: u64,
     /// Whether this seed was removed from the list while it had this version of the file.
     was_removed: bool,
+    /// Whether it was removed with an earlier version. It then proposes nothing, but the others may add it.
+    may_return: bool,
+    /// Time since which it waits for that.
+    waits_since: IgnoredInEq<Option<Time>>,
     paxos: Paxos,
     goals: Goals,
     adoption: Adoption,
@@ -77,6 +84,8 @@ impl SeedListChanges {
         Self {
             written,
             was_removed: false,
+            may_return: false,
+            waits_since: IgnoredInEq(None),
             paxos: Paxos::new(rng_seed),
             goals: Goals::default(),
             adoption: Adoption::default(),
@@ -90,7 +99,9 @@ impl SeedListChanges {
     /// Sets the state that was on disk.
     pub fn recover(&mut self, kept: &KeptLists) {
         self.paxos.recover(kept.vow.clone());
-        self.was_removed = kept.config == Some(self.written | REMOVED) && kept.lists.is_empty();
+        let removed = kept.config.filter(|it| it & REMOVED != 0 && kept.lists.is_empty());
+        self.was_removed = removed == Some(self.written | REMOVED);
+        self.may_return = removed.is_some() && !self.was_removed;
     }
 
     /// Begins again with an empty disk and the seeds of CONFIG.
@@ -138,8 +149,8 @@ impl SeedListChanges {
         if network.is_assumed() {
             return;
         }
-        let applies =
-            course != Course::Behind && network.configured().contains(&cx.electorate.me());
+        let applies = (course != Course::Behind || self.may_return)
+            && network.configured().contains(&cx.electorate.me());
         // A list that has a removed seed again is an old one, unless the operator has forced it.
         let is_forced_back = network.list().is_forced() && cx.electorate.is_listed();
         if self.was_removed && !is_forced_back || !applies && !self.may_be_seed(cx.electorate) {
@@ -175,6 +186,18 @@ impl SeedListChanges {
             return;
         };
         self.warn_of_config(cx, "seed list refused", advice);
+    }
+
+    /// Ends the wait of a removed seed that the others do not want back.
+    fn check_return(&mut self, cx: &mut SeedContext<'_>) {
+        self.may_return &= cx.electorate.network().is_assumed() || !cx.electorate.is_listed();
+        if self.may_return && course_of(cx) == Course::Behind {
+            let since = *self.waits_since.get_or_insert(cx.turn.now);
+            if cx.turn.now.since(since) >= RETURN_TIME {
+                self.may_return = false;
+                self.check_config(cx);
+            }
+        }
     }
 
     fn warn_of_config(&self, cx: &mut SeedContext<'_>, what: &'static str, advice: &str) {
@@ -287,6 +310,7 @@ impl SeedListChanges {
     pub fn check_obstacles(&mut self, cx: &mut SeedContext<'_>) {
         self.check_quorum(cx);
         self.check_request(cx);
+        self.check_return(cx);
         if self.adoption.check_waiting(cx) {
             self.connect(cx);
         }
@@ -427,7 +451,7 @@ impl SeedListChanges {
         self.proposed = None;
         self.paxos.decided(cx.turn.now);
         let new = cx.electorate.network().lists_after(known);
-        cx.broadcast(Reconfiguration::InForce(new.clone()));
+        cx.broadcast(Reconfiguration::InForce(cx.electorate.network().lists_for_seed(known)));
         cx.turn.send_many(cx.connections.peers().collect(), ToPeer::SeedLists(new));
         if was_seed && !cx.electorate.is_listed() {
             self.retire(cx);
@@ -726,12 +750,14 @@ fn note_delay(cx: &mut SeedContext<'_>, next: &SeedList, by: Addr, reason: &str)
 /// Sends a caller the lists that it lacks, and the addresses of the seeds with host names.
 pub(super) fn send_lists(cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
     let network = cx.electorate.network();
-    if network.told_number() > hello.list {
-        let lists = network.lists_after(hello.list);
-        match hello.role {
-            Role::Seed => cx.turn.send(conn, Reconfiguration::InForce(lists)),
-            Role::Peer => cx.turn.send(conn, ToPeer::SeedLists(lists)),
+    match (hello.role, network.told_number()) {
+        (Role::Seed, ours) if ours > hello.list || ours > 1 => {
+            cx.turn.send(conn, Reconfiguration::InForce(network.lists_for_seed(hello.list)));
         }
+        (Role::Peer, ours) if ours > hello.list => {
+            cx.turn.send(conn, ToPeer::SeedLists(network.lists_after(hello.list)));
+        }
+        _ => {}
     }
     let connected = network.seeds().iter().filter(|seed| cx.connections.list_at(seed).is_some());
     let addresses: Vec<_> =

@@ -93,6 +93,25 @@ impl Network {
         backers.take(by.quorum()).count() == by.quorum()
     }
 
+    /// Whether a later list has not the hash of this process's list before it. That happens to empty seeds
+    /// that found a network, and then learn the lists of an earlier one.
+    pub(super) fn is_broken_after(&self, number: u64) -> bool {
+        self.lists.range(number..).any(|(number, (list, _))| {
+            self.list_of(number + 1).is_some_and(|next| next.before != list.statement(&self.name).0)
+        })
+    }
+
+    /// Whether one of the `sent` lists has other seeds than this process's, and the next list has its hash.
+    /// `newer` are the lists that are about to be adopted.
+    pub(crate) fn is_disproved_by(&self, sent: &[SeedList], newer: &[SeedList]) -> bool {
+        let differs = |it: &&SeedList| self.list_of(it.number).is_some_and(|own| !own.is_same(it));
+        sent.iter().filter(|list| !self.assumed && differs(list)).any(|list| {
+            let next = newer.first().filter(|next| next.number == list.number + 1);
+            let next = self.list_of(list.number + 1).or(next);
+            next.is_some_and(|next| next.before == list.statement(&self.name).0)
+        })
+    }
+
     /// Adds a seed's own signatures to the lists of this process. The more of them a list has, the more
     /// seeds can check it after a loss of their data.
     pub(crate) fn add_signatures(&mut self, seed: Addr, sent: &[SeedList]) {
