@@ -155,6 +155,8 @@ fn is_since_12(envelope: &Envelope) -> bool {
             | Envelope::Numbered(_)
             | Envelope::TagSync(_)
             | Envelope::MemberSum(_)
+            | Envelope::KeyProof(_)
+            | Envelope::ListNews(_)
     )
 }
 

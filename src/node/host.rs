@@ -7,9 +7,12 @@
 //!
 //! An event is always logged before any message or reply can reveal it to another process.
 
+mod key_changes;
+
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -19,7 +22,8 @@ use tokio::time::{sleep_until, timeout};
 
 use super::connection::{Connection, Flushed};
 use super::connection_limits::ConnectionSlots;
-use super::inbox::{Hosted, Inbound};
+use super::inbox::{Hosted, Inbound, LookFn};
+use super::kept_notes::{KeepNotes, NotesKeeper};
 use super::listener::{self, Port};
 use super::log::{HostLog, NodeLog};
 use super::queue::Priority;
@@ -33,6 +37,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::machine::commands::AboutSeeds;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::interface::{Effect, EffectOf, Input, OpenFailure};
 use crate::proto::machine::network::Network;
@@ -112,6 +117,7 @@ pub(super) struct Host<M: Hosted> {
     listener: AbortHandle,
     /// The task that owns the port, for the one who waits until the port is free.
     pub listener_task: Option<Task<()>>,
+    _key_changes: Option<task::AbortOnDrop>,
     conns: Conns<M>,
     effects: Vec<EffectOf<M>>,
     /// Inputs that result from effects. The machine handles them next.
@@ -119,6 +125,8 @@ pub(super) struct Host<M: Hosted> {
     /// Writes changes to disk before they are reported as durable. If `None`, changes are reported
     /// as durable at once and not stored.
     pub writer: Option<Box<dyn DiskWriter<M::Change>>>,
+    /// None if there is nowhere to keep them.
+    notes: Option<NotesKeeper>,
     /// Changes that wait for the end of the turn. They are written in one commit, because each commit
     /// is expensive. They reach the disk in the order in which the machine requested them.
     unwritten: Vec<Batch<M::Change>>,
@@ -130,6 +138,7 @@ pub(super) struct Host<M: Hosted> {
     is_stalled: bool,
     /// `Ok` once the machine has stopped, or `Err` with the reason after a fatal failure.
     ended: Option<Result<(), String>>,
+    last_look: Option<LookFn<M>>,
 }
 
 impl<M: Hosted> Host<M> {
@@ -141,6 +150,7 @@ impl<M: Hosted> Host<M> {
         me: Addr,
         log: NodeLog,
         network: Network,
+        notes: Option<KeepNotes>,
     ) -> (Self, mpsc::Sender<Inbound<M>>) {
         let (sender, inbox) = mpsc::channel(INBOX);
         let (security, most) = (port.security.clone(), port.most.in_all);
@@ -154,6 +164,8 @@ impl<M: Hosted> Host<M> {
             inbox,
             listener: listener.abort_handle(),
             listener_task: Some(listener),
+            _key_changes: security.as_ref().map(|it| key_changes::follow(it, sender.clone())),
+            notes: NotesKeeper::start(security.clone(), notes),
             conns: Conns::new(sender.clone(), security, most),
             effects: Vec::new(),
             follow_up: VecDeque::new(),
@@ -164,6 +176,7 @@ impl<M: Hosted> Host<M> {
             stalls_at: None,
             is_stalled: false,
             ended: None,
+            last_look: None,
         };
         (host, sender)
     }
@@ -258,6 +271,12 @@ impl<M: Hosted> Host<M> {
             self.log.flush();
         }
         let _ = timeout(FAREWELL_TIME, self.conns.farewells()).await;
+        if let Some(notes) = self.notes.take() {
+            notes.finish(limit).await;
+        }
+        if let Some(look) = self.last_look.take() {
+            look(&self.machine, self.clock.now());
+        }
         self.ended.take().unwrap_or(Ok(()))
     }
 
@@ -333,15 +352,23 @@ impl<M: Hosted> Host<M> {
                 match self.conns.accept(opened, &hello, slots) {
                     Some(conn) => {
                         self.handle(now, Input::Incoming { conn, hello });
-                        self.conns.listen(conn);
+                        self.take_over(conn);
                     }
                     None => self.over_limit(Limit::Connections, Some(hello.from)),
                 }
             }
             Inbound::Dialled { conn, result } => {
+                let named = result.as_ref().ok().filter(|(_, welcome)| welcome.from.is_of_name());
+                let reached = named.and_then(|(opened, welcome)| {
+                    let at = opened.stream.peer_addr().ok()?.into();
+                    Some(AboutSeeds::Reached { seed: welcome.from, at })
+                });
                 if let Some(input) = self.conns.dialled(conn, result) {
                     self.handle(now, input);
-                    self.conns.listen(conn);
+                    if let Some(reached) = reached.filter(|_| self.conns.is_open(conn)) {
+                        self.handle(now, Input::Command(reached.into()));
+                    }
+                    self.take_over(conn);
                     self.log_version(conn);
                 }
             }
@@ -349,6 +376,8 @@ impl<M: Hosted> Host<M> {
                 self.on_connection_lost(now, conn, reason.as_deref())
             }
             Inbound::Writable { conn } => self.conns.writable(conn),
+            Inbound::KeysChanged => self.prove_keys(self.conns.open.keys().copied().collect()),
+            Inbound::ProofsDue(conns) => self.end_unproved(now, conns),
             Inbound::Ask(ask) => {
                 if let Some(command) = ask(&mut self.waiters) {
                     self.handle(now, Input::Command(command));
@@ -357,6 +386,10 @@ impl<M: Hosted> Host<M> {
             Inbound::Look(look) => {
                 self.log.flush();
                 look(&self.machine, now);
+            }
+            Inbound::Halt(look) => {
+                self.last_look = Some(look);
+                self.ended.get_or_insert(Ok(()));
             }
             Inbound::Waiting(answer) => {
                 let _ = answer.send(self.conns.waiting());
@@ -381,11 +414,23 @@ impl<M: Hosted> Host<M> {
         }
     }
 
+    /// Starts to serve a new connection, if the machine has kept it open.
+    fn take_over(&mut self, conn: Conn) {
+        if self.conns.is_open(conn) {
+            self.conns.listen(conn);
+            self.prove_keys(vec![conn]);
+        }
+    }
+
     /// Lets the machine handle messages that arrived together over one connection.
     fn on_messages(&mut self, now: Time, conn: Conn, messages: Vec<Envelope>) {
         // The machine may have closed the connection after these messages arrived.
         if self.conns.is_open(conn) {
             for message in messages {
+                if let Envelope::KeyProof(proof) = &message {
+                    self.keys_proved(conn, proof);
+                    continue;
+                }
                 let input = match self.conns.restore(conn, message) {
                     Ok(message) => Input::Received { conn, message },
                     Err(error) => {
@@ -446,7 +491,9 @@ impl<M: Hosted> Host<M> {
             Effect::Reply(reply) => {
                 M::on_reply(&mut self.waiters, &mut self.log, self.clock, reply)
             }
-            Effect::Open { conn, to, hello, within } => self.conns.open(conn, to, hello, within),
+            Effect::Open { conn, to, hello, within } => {
+                self.conns.open(conn, (to, self.machine.network().hints(&to)), hello, within);
+            }
             Effect::Answer { conn, answer } => self.conns.answer(&mut self.log, conn, &answer),
             Effect::Close { conn } => self.conns.close(&mut self.log, conn),
             Effect::Persist { batch, changes } => match self.writer {
@@ -479,6 +526,9 @@ impl<M: Hosted> Host<M> {
     /// have new bytes.
     fn flush(&mut self, now: Time) {
         self.write_changes(now);
+        if let Some(notes) = &mut self.notes {
+            notes.follow(self.machine.network());
+        }
         self.log.flush();
         while let Some((conn, flushed)) = self.conns.flush_next() {
             match flushed {
@@ -636,10 +686,16 @@ impl<M: Hosted> Conns<M> {
     }
 
     /// Opens a connection in a task of its own, which reports the result to the inbox.
-    pub fn open(&mut self, conn: Conn, to: Addr, hello: Greeting, within: Duration) {
+    pub fn open(
+        &mut self,
+        conn: Conn,
+        to: (Addr, Vec<SocketAddr>),
+        hello: Greeting,
+        within: Duration,
+    ) {
         let (inbox, security) = (self.inbox.clone(), self.security.clone());
         let task = task::spawn(async move {
-            let result = handshake::greet(to, &hello, within, security.as_ref()).await;
+            let result = handshake::greet_with_hints(to, &hello, within, security.as_ref()).await;
             let _ = inbox.send(Inbound::Dialled { conn, result }).await;
         });
         self.dialling.insert(conn, task.abort_handle());

@@ -21,11 +21,13 @@ mod inbox;
 mod kept_lineage;
 #[cfg(feature = "durable")]
 mod kept_neighbours;
+mod kept_notes;
 mod listener;
 mod log;
 mod member_events;
 #[cfg(feature = "http")]
 pub(crate) mod message_feed;
+mod named_contacts;
 mod peer_status;
 mod peer_subscriptions;
 mod publisher;
@@ -61,6 +63,8 @@ pub(crate) use inbox::Hosted;
 pub use listener::Port;
 #[cfg(feature = "programs")]
 pub(crate) use log::{Log, NodeLog};
+#[cfg(feature = "programs")]
+pub(crate) use peer::Belongings;
 pub use peer::{Peer, PeerHandle};
 pub use peer_status::PeerStatus;
 #[cfg(feature = "http")]

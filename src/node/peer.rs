@@ -11,11 +11,16 @@ use super::kept_lineage::keep_lineage;
 #[cfg(feature = "durable")]
 use super::kept_neighbours::keep_neighbours;
 use super::listener::Port;
+use super::named_contacts::follow_names;
+use crate::proto::base::address::Addr;
+use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::LeaveReport;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
+use crate::proto::machine::network::notes::SeedNotes;
+use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::PeerMachine;
 #[cfg(feature = "durable")]
-use crate::storage::{LineageFile, NeighboursFile, OpenReplica, TagsFile};
+use crate::storage::{LineageFile, NeighboursFile, OpenReplica, SeedNotesFile, TagsFile};
 
 /// A running peer.
 ///
@@ -50,12 +55,41 @@ pub type Peer = Node<PeerMachine>;
 /// ```
 pub type PeerHandle = Handle<PeerMachine>;
 
-/// Makes a peer sign its messages if the links of this port are encrypted.
-fn signing(machine: PeerMachine, port: &Port) -> PeerMachine {
-    match &port.security {
-        Some(security) => machine.signing(Arc::new(security.clone())),
-        None => machine,
+/// What a peer without a data directory takes along to another address.
+#[derive(Default)]
+pub(crate) struct Belongings {
+    store: Option<StoreState>,
+    tags: Option<TagMap>,
+    lineage: String,
+    neighbours: Vec<Addr>,
+    notes: Option<SeedNotes>,
+}
+
+#[cfg(feature = "programs")]
+impl Belongings {
+    pub fn of(machine: &PeerMachine, me: Addr) -> Self {
+        Self {
+            store: Some(machine.replica().store().clone()),
+            tags: machine.tags_of(&me).cloned(),
+            lineage: machine.lineage(),
+            neighbours: machine.neighbours(),
+            notes: Some(machine.network().notes()),
+        }
     }
+}
+
+/// Makes a peer, which signs its messages if the links of this port are encrypted.
+fn machine(config: PeerConfig, port: &Port, notes: Option<SeedNotes>) -> PeerMachine {
+    let has_seeds = config.network.has_seeds();
+    let (machine, mut pins) = (PeerMachine::new(config, super::random_seed()), Vec::new());
+    let machine = match &port.security {
+        Some(security) => {
+            pins = security.known_seeds();
+            machine.signing(Arc::new(security.clone()))
+        }
+        None => machine,
+    };
+    if has_seeds { machine.recalling(notes, pins) } else { machine }
 }
 
 impl Peer {
@@ -70,10 +104,26 @@ impl Peer {
     ///
     /// Outside of a tokio runtime.
     pub fn start(port: impl Into<Port>, config: PeerConfig) -> Result<Self, InvalidConfig> {
+        Self::start_with(port.into(), config, Belongings::default())
+    }
+
+    /// As [`Peer::start`], with the belongings of a peer that had another address.
+    pub(crate) fn start_with(
+        port: Port,
+        mut config: PeerConfig,
+        Belongings { store, tags, lineage, neighbours, notes }: Belongings,
+    ) -> Result<Self, InvalidConfig> {
+        config.tags = tags.unwrap_or(config.tags);
         config.check()?;
-        let (me, network, port) = (config.me, config.network.clone(), port.into());
-        let machine = signing(PeerMachine::new(config, super::random_seed()), &port);
-        Ok(Self::run(machine, port, me, network))
+        let (me, network, membership) =
+            (config.me, config.network.clone(), config.membership.clone());
+        let mut machine = machine(config, &port, notes);
+        if let Some(store) = store {
+            machine = machine.recovered(store).with_lineage(&lineage).linked_before(neighbours);
+        }
+        let peer = Self::run(machine, port, me, network);
+        follow_names(&peer.handle, &membership);
+        Ok(peer)
     }
 
     /// Starts a peer that keeps its replica of the store on disk, and resumes from the stored
@@ -100,16 +150,18 @@ impl Peer {
         let neighbours = (!network.has_seeds()).then(|| NeighboursFile::of(replica.directory()));
         let lineage =
             (!network.has_seeds()).then(|| LineageFile::open(replica.directory())).transpose()?;
-        let machine = signing(PeerMachine::new(config, super::random_seed()), &port);
-        let machine = machine
+        let (file, notes) = SeedNotesFile::open(replica.directory())?;
+        let membership = config.membership.clone();
+        let machine = machine(config, &port, notes)
             .recovered(replica.take_store())
             .with_lineage(lineage.as_ref().map_or("", LineageFile::text))
             .linked_before(
                 neighbours.as_ref().map(NeighboursFile::read).transpose()?.unwrap_or_default(),
             );
-        let peer = Self::run_durable(machine, port, me, network, |(durable, failed)| {
-            replica.start(durable, failed)
-        })?;
+        let peer =
+            Self::run_durable(machine, port, me, network, Some(file), |(durable, failed)| {
+                replica.start(durable, failed)
+            })?;
         // The inbox of a peer that has just started has room.
         #[cfg(feature = "http")]
         let _ = peer.handle.inbox.try_send(super::inbox::Inbound::Ask(Box::new(
@@ -119,6 +171,7 @@ impl Peer {
                 None
             },
         )));
+        follow_names(&peer.handle, &membership);
         if let Some(neighbours) = neighbours {
             crate::task::spawn(keep_neighbours(peer.handle(), neighbours));
         }

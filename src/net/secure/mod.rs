@@ -6,6 +6,7 @@
 //! each message comes from a process that has a key of the network. The [`Identity`] in a hello or
 //! a welcome belongs to the process at the other end.
 
+mod admission;
 mod keys;
 mod known_seeds;
 mod noise;
@@ -14,9 +15,12 @@ mod secret;
 mod short_probe;
 mod signatures;
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+
+use tokio::sync::watch;
 
 pub use crate::os::{exposes_given, exposes_made};
+pub(crate) use admission::Admission;
 pub use keys::{BadKeys, KEY, MAX_KEYS, NetworkKey, NetworkKeys};
 pub use known_seeds::{KnownSeeds, NotKept};
 pub use noise::{Accepting, Dialling, Heard, MAX_RECORD, NoiseError, Opener, Sealer, Session};
@@ -29,8 +33,7 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 
 /// The keys and identities that a process needs for encrypted links.
 ///
-/// Cheap to clone. Clones share the keys, so that a change applies to all links that are opened
-/// later.
+/// Cheap to clone. Clones share the keys, so that a change applies to all links.
 ///
 /// Needs the feature `encryption`.
 ///
@@ -53,11 +56,19 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Security(Arc<Inner>);
+pub struct Security(Arc<Inner>, SeedChecks);
+
+/// Who checks the identities of seeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SeedChecks {
+    Handshake,
+    /// The machine of a node, which also knows the seed lists.
+    Machine,
+}
 
 #[derive(Debug)]
 struct Inner {
-    keys: RwLock<NetworkKeys>,
+    keys: watch::Sender<NetworkKeys>,
     secret: Secret,
     seeds: KnownSeeds,
 }
@@ -66,7 +77,10 @@ impl Security {
     /// Encrypts links with these network keys. `secret` proves the identity of this process.
     /// `seeds` has the identities of the seeds, and new ones are added to it.
     pub fn new(keys: NetworkKeys, secret: Secret, seeds: KnownSeeds) -> Self {
-        Self(Arc::new(Inner { keys: RwLock::new(keys), secret, seeds }))
+        Self(
+            Arc::new(Inner { keys: watch::Sender::new(keys), secret, seeds }),
+            SeedChecks::Handshake,
+        )
     }
 
     /// The identity of this process.
@@ -74,30 +88,52 @@ impl Security {
         self.0.secret.identity()
     }
 
-    /// The fingerprints of the present network keys. The first key is that of outgoing connections.
+    /// The fingerprints of the present network keys. Outgoing connections try them in this order.
     pub fn fingerprints(&self) -> Vec<String> {
         self.keys().fingerprints()
     }
 
-    /// Replaces the network keys. Links that are open stay open.
+    /// Replaces the network keys. An open link ends a second later, unless its other side has one of
+    /// the new keys.
     pub fn replace_keys(&self, keys: NetworkKeys) {
-        *self.0.keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        self.0.keys.send_if_modified(|own| std::mem::replace(own, keys) != *own);
     }
 
-    /// The identities of the seeds, as far as this process knows them now.
+    /// Notifies of each later change of the keys.
+    pub(crate) fn key_changes(&self) -> watch::Receiver<NetworkKeys> {
+        self.0.keys.subscribe()
+    }
+
+    pub(crate) fn key_count(&self) -> usize {
+        self.0.keys.borrow().count()
+    }
+
+    /// For a node, whose machine pins and checks the identities of seeds.
+    pub(crate) fn for_machine(self) -> Self {
+        Self(self.0, SeedChecks::Machine)
+    }
+
+    /// Persists the identities that a machine has pinned.
+    pub(crate) fn keep_seeds(&self, pins: &[(Addr, Identity)]) -> Result<(), NotKept> {
+        pins.iter().try_for_each(|(seed, identity)| self.0.seeds.keep(*seed, *identity))
+    }
+
+    /// The identities of the seeds that were given or persisted, oldest first.
     pub(crate) fn known_seeds(&self) -> Vec<(Addr, Identity)> {
         self.0.seeds.all()
     }
 
     fn keys(&self) -> NetworkKeys {
-        self.0.keys.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.keys.borrow().clone()
     }
 
     /// Whether `identity` belongs to the seed at this address. `called` means that the address was
     /// dialled as a seed. Only then is the identity pinned, if none is known yet.
     #[doc(hidden)]
     pub fn is_the_seed(&self, address: Addr, identity: &Identity, called: bool) -> bool {
-        if called {
+        if self.1 == SeedChecks::Machine {
+            true
+        } else if called {
             self.0.seeds.answered(address, identity)
         } else {
             self.0.seeds.known(&address) == Some(*identity)
@@ -109,7 +145,7 @@ impl Security {
     /// callers, because a member could impersonate a seed that was never reached.
     #[doc(hidden)]
     pub fn objection_to(&self, hello: &Hello, identity: &Identity) -> Option<Refused> {
-        if hello.role == Role::Peer {
+        if hello.role == Role::Peer || self.1 == SeedChecks::Machine {
             return None;
         }
         match self.0.seeds.known(&hello.from) {

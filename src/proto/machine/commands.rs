@@ -13,6 +13,7 @@ use super::claims::{ClaimCommand, ClaimError, ClaimReply, ClaimRequest, StoredCl
 use super::members::MemberDiff;
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::identity::Identity;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, Seen};
 use crate::proto::kv::request::{KeyChange, Reply, Request};
@@ -48,6 +49,12 @@ pub enum ToPeerMachine {
     },
     /// Report each change of a member from now on, as [`ToHost::Member`].
     FollowMembers,
+    Seeds(AboutSeeds),
+    /// A host name in the settings of a peer without seeds has these addresses now.
+    Resolved {
+        name: Addr,
+        addresses: Vec<Addr>,
+    },
 }
 
 /// A command to a seed. Unlike [`SeedCommand`] it may gain variants.
@@ -55,6 +62,17 @@ pub enum ToPeerMachine {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ToSeedMachine {
     Base(SeedCommand),
+    Seeds(AboutSeeds),
+}
+
+/// What a host has learned about the seeds, for a peer or a seed.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum AboutSeeds {
+    /// CONFIG was read again. Without `identities`, those of the last one stay.
+    Config { read: ConfiguredSeeds, identities: Option<Vec<(Addr, Identity)>> },
+    /// The open connection with a seed that has a host name leads to this address.
+    Reached { seed: Addr, at: Addr },
 }
 
 /// A peer's reply to a command, or a notification for its program. Unlike [`PeerReply`] it may gain
@@ -110,6 +128,7 @@ macro_rules! into_outer {
 
 into_outer! {
     ToPeerMachine::Claim(ClaimCommand) ToPeerMachine::Call(CallCommand) ToSeedMachine::Base(SeedCommand)
+    ToPeerMachine::Seeds(AboutSeeds) ToSeedMachine::Seeds(AboutSeeds)
     ToHost::Base(PeerReply) ToHost::Claim(ClaimReply) ToHost::Call(CallReply)
 }
 
@@ -318,7 +337,7 @@ pub enum MemberEvent {
     Left(Addr),
     /// The seeds committed a member dead or, without seeds, peers found it dead.
     Dead(Addr),
-    /// Fewer than a quorum of seeds still have this member's record. The rest lost or dropped it.
+    /// The seeds have lost or dropped this member's record, and it does not answer.
     Forgotten(Addr),
     /// This peer suspects a member.
     Suspected(Addr),

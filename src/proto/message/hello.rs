@@ -185,8 +185,7 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// Whether the refusal is a mismatch of version, network or seed list. That can happen during a
-    /// rolling upgrade or reconfiguration, so it is no evidence that the member is dead.
+    /// Whether the refusal is a mismatch of version, network or seed list.
     pub const fn is_of_a_stranger(self) -> bool {
         matches!(self, Refused::Version | Refused::Network | Refused::SeedList)
     }
@@ -214,7 +213,7 @@ impl Refused {
             Refused::WrongKey => "no key in common: compare the key files",
             Refused::WrongIdentity => {
                 "another process is known at that address: put its file `identity` back, or for a \
-                 seed write the new one into CONFIG (--print-identity)"
+                 seed write the new one into CONFIG (--print-identity) and send SIGHUP"
             }
             Refused::UnknownIdentity => "the seed at that address has to be reached first",
         }

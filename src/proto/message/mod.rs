@@ -21,6 +21,8 @@ pub mod peer;
 pub mod progress;
 pub mod seed;
 #[doc(hidden)]
+pub mod seed_lists;
+#[doc(hidden)]
 pub mod signal;
 pub mod tags;
 pub mod topic;
@@ -45,6 +47,7 @@ use self::lineage::Founding;
 pub use self::peer::{Calls, Detection, Members, Parting};
 use self::progress::Progress;
 pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
+use self::seed_lists::ListNews;
 use self::signal::{Exchange, Signal};
 use self::tags::TagSync;
 pub use self::tags::Tags;
@@ -94,6 +97,10 @@ pub enum Envelope {
     TagSync(TagSync),
     /// The sum of the present members in a network without seeds. Since protocol version 12.
     MemberSum(u64),
+    /// Proves the network keys of the sender. The host handles it. Since protocol version 12.
+    KeyProof(Vec<[u8; 16]>),
+    /// Keeps the seed lists of all nodes equal. Since protocol version 12.
+    ListNews(ListNews),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -159,7 +166,7 @@ into_envelope! {
     base: Parting Broadcast AntiEntropy Detection ToSeed ToPeer Council StoreSync Members Inspection
         Reconfiguration Claims Calls Tags;
     Base(Message) Flow(Signal) Exchange(Exchange) ToClaimant(ToClaimant) Call(Call)
-        Inquiry(Inquiry) Custody(Custody) Progress(Progress) TagSync(TagSync)
+        Inquiry(Inquiry) Custody(Custody) Progress(Progress) TagSync(TagSync) ListNews(ListNews)
 }
 
 impl Envelope {
@@ -199,7 +206,9 @@ impl Envelope {
             | Self::Inquiry(_)
             | Self::EarlierRun { .. }
             | Self::MemberSum(_)
-            | Self::DiskStalled(_) => true,
+            | Self::DiskStalled(_)
+            | Self::KeyProof(_)
+            | Self::ListNews(_) => true,
             Self::Custody(message) => message.goes_ahead(),
             Self::Numbered(message) => message.goes_ahead(),
             Self::Call(_) | Self::Progress(_) | Self::TagSync(_) => false,

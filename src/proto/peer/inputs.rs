@@ -18,6 +18,7 @@ use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::message::Envelope::Base;
 use crate::proto::message::custody::Custody;
 use crate::proto::message::inquiry::Inquiry;
+use crate::proto::message::seed_lists::ListNews;
 use crate::proto::message::{
     AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Inspection, Message,
     Parting, Purpose, Refused, Response, Role, Welcome,
@@ -265,6 +266,10 @@ impl PeerMachine {
             (Session::Seed(seed), Base(Message::ToPeer(message))) => {
                 self.seeds.received(cx, seed, message)
             }
+            (Session::Seed(_), Envelope::ListNews(ListNews::Addresses(addresses))) => {
+                self.seeds.lists.addresses_received(cx, &addresses);
+                Ok(())
+            }
             (Session::Seed(seed), Envelope::ToClaimant(message)) => {
                 self.claims.received(cx, seed, message);
                 Ok(())
@@ -427,6 +432,8 @@ impl PeerMachine {
             | Envelope::EarlierRun { .. }
             | Envelope::DiskStalled(_)
             | Envelope::Numbered(_)
+            | Envelope::KeyProof(_)
+            | Envelope::ListNews(_)
             | Envelope::Call(_) => return Err(Breach),
         }
         Ok(())

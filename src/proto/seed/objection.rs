@@ -21,7 +21,10 @@ pub(super) fn judge_answer(
     result: &OpenResult,
 ) -> Result<String, Objection> {
     match result {
-        Err(OpenError::Refused(refusal)) if refusal.reason.is_of_a_stranger() => {
+        Err(error @ OpenError::Refused(refusal))
+            if error.proves_nothing()
+                || change.kind == ChangeKind::Join && refusal.reason.is_of_a_stranger() =>
+        {
             return Err(Objection::RefusedProbe(refusal.reason));
         }
         Err(error) if error.proves_nothing() => return Err(Objection::CannotProbe),
@@ -124,7 +127,7 @@ pub(super) enum Objection {
     // The answer to the probe.
     /// The probe of a peer that joins has timed out.
     Late,
-    /// The probe was refused for a version, network or seed list mismatch, which proves nothing.
+    /// The probe was refused for a version, network or seed list mismatch.
     RefusedProbe(Refused),
     /// This seed could not open a connection.
     CannotProbe,
@@ -413,7 +416,8 @@ mod tests {
     #[test]
     fn a_member_whose_votes_cannot_be_checked_can_be_voted_dead() {
         let mut fixture = Fixture::new(3);
-        fixture.electorate.sign_with(Arc::new(Toy(0)), [(seed(2), Toy(2).identity())]);
+        fixture.electorate.sign_with(Arc::new(Toy(0)));
+        fixture.electorate.network_mut().meet(seed(2), Toy(2).identity());
         let (kind, reporters, identity) = (ChangeKind::Dead, Vec::new(), None);
         let change = Change { kind, peer: peer(1), incarnation: 5, at: 1, reporters, identity };
         let few = Evidence { reporters: 1, needed: 2 };

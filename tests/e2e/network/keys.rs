@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use super::harness::Network;
 use crate::support::process::{PEER, clean_command};
+use crate::support::wait::until;
 
 /// Options of peers that send two messages at once.
 const TALKATIVE: [&str; 4] = ["--gossip-interval", "200ms", "--gossip-count", "2"];
@@ -80,23 +81,35 @@ fn keys_change_while_the_network_runs() {
     network.start_three_seeds();
     let mut peers = network.start_peers(2, &TALKATIVE);
     network.wait_for_members(&peers);
-    // First all processes accept the new key, then all use it, then the old one is removed.
-    let everybody: Vec<_> = network.seeds().into_iter().chain(peers.clone()).collect();
-    for (round, keys) in [vec![&old, &new], vec![&new, &old], vec![&new]].iter().enumerate() {
+    let mut everybody: Vec<_> = network.seeds().into_iter().chain(peers.clone()).collect();
+    give_keys(&mut network, "old-key", &[&old]);
+    let outdated = network.start_peer(&TALKATIVE);
+    network.wait_for_overlay(&[peers[0], peers[1], outdated]);
+    let mut rereads = 0;
+    for keys in [vec![&new, &old], vec![&new]] {
         let keys: Vec<&str> = keys.iter().map(|key| key.as_str()).collect();
         give_keys(&mut network, "key", &keys);
         for process in &everybody {
             network.signal(*process, "HUP");
         }
+        rereads += everybody.len();
         network.wait_for("everybody has reread the keys", |log| {
-            (log.events("keys reread").count() == everybody.len() * (round + 1)).then_some(())
+            (log.events("keys reread").count() == rereads).then_some(())
         });
-        peers.push(network.start_peer(&TALKATIVE));
-        network.wait_for_members(&peers);
+        // The seeds have two keys for this peer, and the one with the old key has only their second.
+        let joined = network.start_peer(&TALKATIVE);
+        network.wait_for("a join", |log| log.is_registered(joined).then_some(()));
+        peers.push(joined);
+        everybody.push(joined);
     }
-    give_keys(&mut network, "old-key", &[&old]);
-    let late = network.start_peer(&TALKATIVE);
-    wait_for_refusal(&mut network, late, "no key in common");
+    // The links of the peer with the old key end, and no others.
+    wait_for_refusal(&mut network, outdated, "no key in common");
+    network.wait_for_members(&peers);
+    let name = outdated.to_string();
+    assert!(network.log.events("link closed").all(|line| line.value("from") == name));
+    let mut suspicions = network.log.events("suspected").filter(|line| line.addr != outdated);
+    assert!(suspicions.all(|line| line.value("peer") == name));
+    drop(suspicions);
     // An invalid key file changes nothing.
     fs::write(network.path("key"), "mistake\n").unwrap();
     network.signal(peers[0], "HUP");
@@ -107,7 +120,7 @@ fn keys_change_while_the_network_runs() {
 }
 
 #[test]
-fn an_impostor_of_a_known_seed_is_refused() {
+fn a_seed_with_another_identity_is_refused_until_config_names_it() {
     let mut network = Network::of_seeds(3);
     give_keys(&mut network, "key", &[&fresh_key()]);
     network.start_three_seeds();
@@ -117,7 +130,6 @@ fn an_impostor_of_a_known_seed_is_refused() {
     let seed = network.seeds()[0];
     network.kill(seed);
     let dir = network.path(&format!("data/seed-{}-{}", seed.ip(), seed.port()));
-    let identity = fs::read(dir.join("identity")).unwrap();
     fs::remove_file(dir.join("identity")).unwrap();
     network.start_seed(seed);
     let others = network.seeds()[1..].to_vec();
@@ -131,12 +143,19 @@ fn an_impostor_of_a_known_seed_is_refused() {
         };
         others.iter().all(refused).then_some(())
     });
-    // With its own identity the seed is accepted again.
-    network.kill(seed);
-    fs::write(dir.join("identity"), identity).unwrap();
-    let before = network.log.events("seed connected").count();
-    network.start_seed(seed);
-    network.wait_for("the seed is back", |log| {
-        (log.events("seed connected").count() >= before + 4).then_some(())
+    // Only the seeds get the new identity. The peers learn it from their list.
+    let started = network.log.of_node(seed, "links encrypted").last().unwrap();
+    let identity = started.value("identity").to_owned();
+    let config = format!("{seed} {identity}\n{}\n{}\n", others[0], others[1]);
+    fs::write(network.path("config.txt"), config).unwrap();
+    others.iter().for_each(|other| network.signal(*other, "HUP"));
+    let dirs: Vec<_> =
+        peers.iter().map(|it| format!("data/peer-{}-{}", it.ip(), it.port())).collect();
+    until("each peer has pinned it", || {
+        let pins = |dir| fs::read_to_string(network.path(dir).join("known-seeds"));
+        dirs.iter().all(|dir| pins(dir).is_ok_and(|it| it.contains(&identity))).then_some(())
     });
+    network.kill(others[0]);
+    let newcomer = network.start_peer(&TALKATIVE);
+    network.wait_for("a join with its vote", |log| log.is_registered(newcomer).then_some(()));
 }
