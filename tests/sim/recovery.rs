@@ -11,7 +11,6 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
-use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm};
 use rumormill::proto::machine::config::SeedConfig;
 use rumormill::proto::machine::network::Network;
@@ -150,11 +149,8 @@ impl Site {
     }
 
     /// Waits until `lacks` finds nothing any more.
-    fn wait(&mut self, what: &str, lacks: impl Fn(&Self) -> Option<String>) {
-        self.wait_since(self.world.now, what, lacks);
-    }
-
-    fn wait_since(&mut self, start: Time, what: &str, lacks: impl Fn(&Self) -> Option<String>) {
+    fn wait(&mut self, what: &str, mut lacks: impl FnMut(&mut Self) -> Option<String>) {
+        let start = self.world.now;
         while let Some(lack) = lacks(self) {
             if self.world.now >= start + HEALS_WITHIN {
                 self.fail(&format!("30 s after {what}: {lack}"));
@@ -218,15 +214,14 @@ impl Site {
         let (now, peers) = (self.world.now, self.peers.clone());
         let claim = |site: &mut Self, id| site.claim(id, &format!("{id} at {now}"), secs(5));
         let mut programs: Vec<ProgramId> = peers.iter().map(|id| claim(self, *id)).collect();
-        self.wait_since(now, what, Self::without_the_list);
-        // A network that was given up may have granted one.
-        for (program, id) in programs.iter_mut().zip(peers) {
-            if self.stage(*program) != Stage::Waits && !self.holds(*program) {
-                self.world.finish_program(*program);
-                *program = claim(self, id);
+        self.wait(what, |site| {
+            // A network that is given up may have granted one, which then ends.
+            for (program, id) in programs.iter_mut().zip(&peers) {
+                if site.stage(*program) != Stage::Waits && !site.holds(*program) {
+                    site.world.finish_program(*program);
+                    *program = claim(site, *id);
+                }
             }
-        }
-        self.wait_since(now, what, |site| {
             let waits = programs.iter().position(|it| !site.holds(*it));
             let waits = waits.map(|at| format!("node {} has no lock", site.peers[at]));
             let unsettled = || unsettled(&site.world).first().map(ToString::to_string);
@@ -669,7 +664,11 @@ fn a_request_survives_a_restart_and_an_old_config_is_none() {
 fn a_replaced_seed_returns_with_its_old_config_only_if_the_others_want_it() {
     both(|number| {
         let mut site = Site::new(number, false, &[0, 1, 2]);
-        site.change_seeds(&[0, 1, 3]);
+        site.seeds = vec![0, 1, 3];
+        [0, 1, 3].into_iter().for_each(|id| site.write_config(id));
+        [0, 1].into_iter().for_each(|id| site.world.hangup(id));
+        site.world.start(3);
+        site.heals("an edit of CONFIG");
         site.write_seeds(2, &[0, 1, 2]);
         site.world.start(2);
         site.heals("a touched CONFIG");
