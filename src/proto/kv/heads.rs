@@ -104,9 +104,13 @@ impl StoreState {
 }
 
 impl Replication {
-    /// Sets the number of older members, up to [`JOINERS`].
-    pub(crate) fn set_rank(&mut self, rank: usize) {
-        self.rank = rank;
+    /// Sets the number of older members, up to [`JOINERS`]. This replica no longer waits for those that have gone.
+    pub(crate) fn set_rank(&mut self, turn: &mut PeerTurn<'_>, rank: usize) {
+        if rank < std::mem::replace(&mut self.rank, rank) {
+            self.timers.cancel(&ReplicaTimer::CompactClocks);
+            self.schedule_compaction(turn);
+            self.schedule_join(turn.now);
+        }
     }
 
     pub(super) fn schedule_join(&mut self, now: Time) {

@@ -275,7 +275,8 @@ impl PeerMachine {
 
     /// Updates what depends on the list of members after a change.
     fn members_changed(&mut self) {
-        self.replica.set_rank(older(&self.cx.members, &self.cx.me(), JOINERS));
+        let rank = older(&self.cx.members, &self.cx.me(), JOINERS);
+        self.replica.set_rank(&mut self.cx.turn(), rank);
         self.detector.check_all(&mut self.cx);
         self.fill_links();
         self.check_caught_up();

@@ -537,6 +537,20 @@ fn stopped_replicas_are_sealed_after_two_checks() {
 }
 
 #[test]
+fn a_replica_that_becomes_the_oldest_seals_without_waiting_for_others() {
+    let mut stage = TestReplica::new();
+    let set_rank = |stage: &mut TestReplica, rank| {
+        let turn = &mut PeerTurn { now: stage.now, ahead: 0, effects: &mut stage.effects };
+        stage.replica.set_rank(turn, rank);
+    };
+    set_rank(&mut stage, 3);
+    assert!(stage.hear(Message::StoreSync(StoreSync::Writes(lives(5)))));
+    set_rank(&mut stage, 0);
+    (0..2).for_each(|_| stage.pass(Duration::from_secs(5)));
+    assert_eq!(stage.replica.counters().seals, 1);
+}
+
+#[test]
 fn replicas_at_unused_addresses_are_sealed() {
     let mut stage = TestReplica::new();
     stage.replica.store.rename("127.0.0.1:1@1".into());
