@@ -51,7 +51,8 @@ impl Version {
     /// A version vector with this write and all that its writer had seen. It is shown as the vector
     /// clock.
     pub fn clock(&self) -> VersionVector {
-        let mut clock = self.past.bound();
+        // Release 0.1.1 stores every floor, and all replicas have to show the same.
+        let mut clock = kept_past(&self.past, self.own).bound();
         clock.add(&self.dot);
         clock
     }
@@ -62,6 +63,19 @@ impl Version {
         seen.clock.merge(&self.past.clock);
         seen.clock.raise(&self.dot.replica, self.own);
         seen.extra.extend(self.past.extra.iter().chain([&self.dot]).cloned());
+    }
+}
+
+/// Whether a version has the floor of its write. The dot stands for that anyway, so only a write that shows a whole
+/// vector clock keeps it.
+fn keeps_floor(past: &Seen, own: u64) -> bool {
+    own > 0 || !past.clock.is_empty()
+}
+
+fn kept_past(past: &Seen, own: u64) -> Seen {
+    match keeps_floor(past, own) {
+        true => past.clone(),
+        false => Seen { extra: past.extra.clone(), ..Seen::default() },
     }
 }
 
@@ -108,10 +122,7 @@ impl Write {
     pub fn version(&self) -> Option<Version> {
         self.value.as_ref().map(|value| Version {
             dot: self.dot.clone(),
-            past: match self.keeps_floor() {
-                true => self.past.clone(),
-                false => Seen { extra: self.past.extra.clone(), ..Seen::default() },
-            },
+            past: kept_past(&self.past, self.own),
             own: self.own,
             lamport: self.lamport,
             at: self.at,
@@ -119,15 +130,9 @@ impl Write {
         })
     }
 
-    /// Whether its version has the floor. The dot stands for that anyway, so only a write that shows a whole
-    /// vector clock keeps it.
-    fn keeps_floor(&self) -> bool {
-        self.own > 0 || !self.past.clock.is_empty()
-    }
-
     /// Approximate size in bytes of the version that this write creates.
     pub(super) fn version_size(&self) -> usize {
-        let left_out = if self.keeps_floor() { 0 } else { self.past.floor.size() };
+        let left_out = if keeps_floor(&self.past, self.own) { 0 } else { self.past.floor.size() };
         let of = |value: &Value| OVERHEAD + self.past.size() - left_out + value.text().len();
         self.value.as_ref().map_or(0, of)
     }

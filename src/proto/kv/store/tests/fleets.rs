@@ -112,6 +112,16 @@ fn a_restarted_replica_takes_the_heads_of_a_neighbour_once_it_has_them() {
     assert_eq!((new.heads.len(), new.deletes.len()), (1, 1));
 }
 
+#[test]
+fn a_version_that_release_0_1_1_has_stored_shows_the_same_vector_clock() {
+    let (mut store, _) = work(100, 300, 9_999);
+    store.rename(name(100, 0));
+    let (write, _) = store.put(NOW, "new", value(json!(1)), None);
+    let ours = write.version().unwrap();
+    let theirs = Version { past: write.past.clone(), ..ours.clone() };
+    assert!(ours != theirs && ours.clock() == theirs.clock());
+}
+
 proptest! {
     #[test]
     fn a_damaged_packed_list_never_panics(text in "p1\\.[a-z2-8]{0,60}") {
