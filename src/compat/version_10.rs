@@ -93,7 +93,7 @@ fn read_signal(have: &[(Tag, Runs)]) -> Option<Signal> {
     let words = &mut have.iter().map(|(word, _)| u64::from_be_bytes(*word));
     Some(match words.next()? {
         HELLO => Signal::Hello,
-        MARK => Signal::Mark { total: words.next()?, served: words.next()? },
+        MARK => Signal::Mark { serial: words.next()?, served: words.next()? },
         RECEIPT => Signal::Receipt(words.next()?, read_intake(words)?),
         OFFER => Signal::Offer(Offer {
             tag: words.next()?.to_be_bytes(),
@@ -131,7 +131,7 @@ fn write_signal(signal: &Signal) -> Option<Broadcast> {
     let word = u64::from_be_bytes;
     let words = match *signal {
         Signal::Hello => vec![HELLO],
-        Signal::Mark { total, served } => vec![MARK, total, served],
+        Signal::Mark { serial, served } => vec![MARK, serial, served],
         Signal::Receipt(total, Intake { rate, is_backlogged }) => {
             vec![RECEIPT, total, rate, is_backlogged.into()]
         }
@@ -143,7 +143,7 @@ fn write_signal(signal: &Signal) -> Option<Broadcast> {
             [head, words_of(wanted), words_of(declined)].concat()
         }
         Signal::Fetching(tag, number) => vec![FETCHING, word(tag), number],
-        Signal::Evicted(_) | Signal::Stream(_) => return None,
+        _ => return None,
     };
     Some(Broadcast::Have(words.into_iter().map(|word| (word.to_be_bytes(), Runs::new())).collect()))
 }
@@ -511,7 +511,7 @@ mod tests {
         let (runs, declined) = (vec![(3, 2), (9, 1)], vec![(5, 4)]);
         let all = [
             Signal::Hello,
-            Signal::Mark { total: 1, served: 2 },
+            Signal::Mark { serial: 1, served: 2 },
             Signal::Receipt(1, intake),
             Signal::Offer(Offer { tag, floor: 3, dropped_from: 1, bytes: 9, runs: runs.clone() }),
             Signal::Answer(signal::Answer { tag, serial: 1, intake, wanted: runs, declined }),

@@ -33,6 +33,7 @@ pub use self::version::{
 pub use crate::compat::net::codec::*;
 use crate::compat::version_10;
 use crate::proto::base::address::Addr;
+use crate::proto::message::signal::Signal;
 use crate::proto::message::{Envelope, Message, Records, ToPeer};
 
 /// Minimum size in bytes at which send queues share part of a frame instead of copying it. Below
@@ -149,7 +150,8 @@ impl Encoder {
 fn is_since_12(envelope: &Envelope) -> bool {
     matches!(
         envelope,
-        Envelope::Custody(_)
+        Envelope::Flow(Signal::Busy | Signal::RoundTrip(_))
+            | Envelope::Custody(_)
             | Envelope::DiskStalled(_)
             | Envelope::Progress(_)
             | Envelope::Numbered(_)

@@ -86,6 +86,8 @@ kinds! {
     "TagSync::End" Envelope::TagSync(TagSync::End),
     "MemberSum" Envelope::MemberSum(_),
     "KeyProof" Envelope::KeyProof(_),
+    "Flow::Busy" Envelope::Flow(Signal::Busy),
+    "Flow::RoundTrip" Envelope::Flow(Signal::RoundTrip(_)),
     "ListNews::Forgotten" Envelope::ListNews(ListNews::Forgotten(_)),
     "ListNews::Intent" Envelope::ListNews(ListNews::Intent(_)),
     "ListNews::Earlier" Envelope::ListNews(ListNews::Earlier { .. }),
@@ -109,7 +111,7 @@ fn of_flow() -> Vec<Envelope> {
     let (runs, declined) = (vec![(3, 2), (9, 1)], vec![(5, 4)]);
     vec![
         Signal::Hello.into(),
-        Signal::Mark { total: 70_000, served: 2 }.into(),
+        Signal::Mark { serial: 70_000, served: 2 }.into(),
         Signal::Receipt(70_000, intake).into(),
         Signal::Offer(Offer { tag, floor: 3, dropped_from: 1, bytes: 9, runs: runs.clone() })
             .into(),
@@ -190,6 +192,8 @@ fn of_version_12() -> Vec<Envelope> {
         .into(),
         ListNews::Earlier { founders: vec![9], lists: Vec::new() }.into(),
         ListNews::Addresses(vec![(addr(5000), addr(5001))]).into(),
+        Signal::Busy.into(),
+        Signal::RoundTrip(Duration::from_millis(100)).into(),
     ]
 }
 

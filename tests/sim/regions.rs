@@ -100,6 +100,51 @@ fn small_writes_cross_without_a_wait() {
     });
 }
 
+/// The seconds that 200 messages of 16 kB take between two peers whose round trip has changed 30 s before.
+fn after_a_change(number: u64, round_trips: [Duration; 2], is_loaded: bool) -> (Workload, f64) {
+    let route = |round_trip: Duration| {
+        let mut one_way = [[Duration::ZERO; 3]; 3];
+        (one_way[0][1], one_way[1][0]) = (round_trip / 2, round_trip / 2);
+        Some(Regions { of: vec![0, 0, 0, 0, 1], one_way, loss: 0.0 })
+    };
+    let mut load = Workload::apart(number, 3, 2, route(round_trips[0]));
+    let (peers, publisher) = (load.peers.clone(), load.peers[number as usize / 2 % 2]);
+    load.set_all_rates(RATES);
+    load.offer(publisher, &Job::Publish(16_000), 20, Duration::ZERO);
+    deliver(&mut load, &peers);
+    load.world.conditions.regions = route(round_trips[1]);
+    load.offer(publisher, &Job::Publish(16_000), if is_loaded { 600 } else { 0 }, 50 * MS);
+    load.run_for(30_000 * MS);
+    load.offer(publisher, &Job::Publish(16_000), 200, Duration::ZERO);
+    let took = ratio(deliver(&mut load, &peers), 1_000 * MS);
+    (load, took)
+}
+
+#[test]
+fn a_link_whose_route_has_changed_is_as_fast_as_a_new_one_within_30_s() {
+    for (from, to) in [(0, 100), (100, 300), (300, 20)] {
+        judge(&format!("from {from} to {to} ms"), 6, |number| {
+            let is_loaded = number % 3 == 0;
+            let (load, changed) = after_a_change(number, [from * MS, to * MS], is_loaded);
+            let (_, new) = after_a_change(number, [to * MS; 2], is_loaded);
+            (load, vec![("times a new link", changed / new, Goal::Always(1.3))])
+        });
+    }
+}
+
+#[test]
+fn a_standing_queue_is_no_distance() {
+    judge("standing queue", 3, |number| {
+        let mut load = Workload::new(number, 3, 4);
+        load.set_all_rates(Rates::mbit(2.0));
+        load.offer(load.peers[3], &Job::Publish(100_000), 200, Duration::ZERO);
+        load.run_for(60_000 * MS);
+        let peers = load.peers.iter().filter_map(|id| load.world.nodes[*id].peer());
+        let longest = peers.filter_map(|peer| peer.longest_distance()).max();
+        (load, vec![("longest distance, ms", ratio(longest, MS), Goal::Always(10.0))])
+    });
+}
+
 /// Lets a peer with this round trip and loss join and claim free names.
 fn far_peer(number: u64, round_trip: Duration, loss: f64) -> (Workload, Vec<Figure>) {
     let (of, mut one_way) = (vec![0, 0, 0, 0, 0, 0, 1], [[Duration::ZERO; 3]; 3]);

@@ -40,7 +40,8 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(90);
 const MAX_SLOWNESS: f64 = 20.0;
 
 /// Kinds of events that must occur at least once in all runs together.
-const COVERED: [&str; 12] = [
+const COVERED: [&str; 13] = [
+    "changed routes",
     "runs with a timed delivery",
     "runs in regions",
     "floods",
@@ -73,6 +74,11 @@ struct Run {
     offered: usize,
     lowest_rate: f64,
     has_faults: bool,
+    /// Draws the changes of routes, apart from the rest.
+    routes: SmallRng,
+    /// The least rates of each peer, and the longest way between two regions before a change.
+    rates: Vec<(NodeId, Rates)>,
+    longest: Duration,
 }
 
 /// Spreads nodes over three regions that are 10 to 150 ms apart one way.
@@ -95,8 +101,9 @@ impl Run {
         load.world.tally.add("runs without seeds", u64::from(seeds == 0));
         let latency = *[2, 2, 10, 40].choose(&mut rng).unwrap();
         load.world.conditions.latency.1 = Duration::from_millis(latency);
-        let (excused, undo, offered, lowest_rate, has_faults) = Default::default();
-        Self { rng, load, excused, undo, offered, lowest_rate, has_faults }
+        let (excused, undo, offered, lowest_rate, has_faults, rates, longest) = Default::default();
+        let routes = SmallRng::seed_from_u64(number);
+        Self { rng, load, excused, undo, offered, lowest_rate, has_faults, routes, rates, longest }
     }
 
     /// Draws a number such that each order of magnitude is equally likely.
@@ -124,6 +131,7 @@ impl Run {
             let rates = Rates { up, down };
             self.load.world.note(id, || format!("== has {rates:.0?} in bytes a second"));
             self.load.world.set_rates(id, rates);
+            self.rates.push((id, rates));
             lower.push((rates.lower(), id));
         }
         lower.sort_by(|one, other| one.0.total_cmp(&other.0));
@@ -156,6 +164,22 @@ impl Run {
         self.load.world.note(id, || format!("== floods with {count} messages of {bytes} bytes"));
         self.offered += count * bytes;
         self.load.offer(id, &Job::Publish(bytes), count as u32, Duration::ZERO);
+    }
+
+    /// Sometimes changes the delays between the regions, and the rates of a peer, up or down.
+    fn change_routes(&mut self) {
+        if !self.routes.random_bool(0.15) {
+            return;
+        }
+        let (rng, world) = (&mut self.routes, &mut self.load.world);
+        world.tally.one("changed routes");
+        if let Some(regions) = &mut world.conditions.regions {
+            self.longest = regions.one_way.into_iter().flatten().fold(self.longest, Duration::max);
+            regions.one_way = draw_regions(rng, 0).one_way;
+        }
+        let (id, Rates { up, down }) = *self.rates.choose(rng).unwrap();
+        let [up, down] = [up, down].map(|rate| rate * rng.random_range(1.0..2.0));
+        world.set_rates(id, Rates { up, down });
     }
 
     fn inject_fault(&mut self) {
@@ -215,6 +239,7 @@ impl Run {
                 self.offer_flood();
             }
             self.offer_burst();
+            self.change_routes();
             // Short pauses let a fault hit a frame on its way, long ones let timeouts expire.
             let pause = Duration::from_secs_f64(self.log_uniform(0.01, 10.0));
             self.load.run_for(pause);
@@ -251,7 +276,8 @@ impl Run {
     fn slowness(&self) -> Option<f64> {
         let conditions = &self.load.world.conditions;
         let distances = conditions.regions.iter().flat_map(|it| it.one_way.as_flattened());
-        let round_trip = 2 * (distances.copied().max().unwrap_or_default() + conditions.latency.1);
+        let round_trip =
+            2 * (distances.copied().fold(self.longest, Duration::max) + conditions.latency.1);
         let unit = self.offered as f64 / self.lowest_rate + round_trip.as_secs_f64();
         let times = self.load.accepted.keys().filter_map(|message| {
             let arrivals = self.load.delivered.values().filter_map(|of| of.get(message));

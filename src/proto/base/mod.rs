@@ -12,6 +12,7 @@ pub mod planted;
 #[cfg(not(feature = "planted"))]
 pub(super) mod planted;
 pub mod replica_name;
+pub(crate) mod round_trip;
 pub mod signature;
 pub mod sorted;
 pub mod time;

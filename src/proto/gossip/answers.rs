@@ -24,8 +24,6 @@ const LONG_FETCH: Duration = Duration::from_millis(100);
 const MAX_LONG_FETCHES: usize = 2;
 /// Maximum number of fetches under way over one link.
 const MAX_FETCHES_OF_LINK: usize = 16;
-/// Bytes of a message from which the other neighbours are notified that it is being fetched.
-const NOTIFIED_BYTES: usize = 64 << 10;
 
 impl Plumtree {
     /// Handles a signal. Returns a breach if it is malformed.
@@ -40,19 +38,19 @@ impl Plumtree {
         }
         self.uplink.add(conn);
         match signal {
-            Signal::Hello => {}
+            // Only earlier releases send `Fetching`.
+            Signal::Hello | Signal::Busy | Signal::RoundTrip(_) | Signal::Fetching(..) => {}
             Signal::Stream(is_wanted) => self.uplink.set_stream(conn, is_wanted),
-            Signal::Mark { total, served } => {
+            Signal::Mark { serial, served } => {
                 self.end_fetches(turn.now, conn, served);
-                turn.send(conn, Signal::Receipt(total, self.intake(turn.now)));
+                turn.send(conn, Signal::Receipt(serial, self.intake(turn.now)));
             }
-            Signal::Receipt(total, intake) => {
-                self.uplink.confirm(turn.now, conn, total);
+            Signal::Receipt(serial, intake) => {
+                self.uplink.confirm(turn.now, conn, serial);
                 self.uplink.set_intake(turn.now, conn, intake);
             }
             Signal::Offer(offer) => return self.on_offer(turn, conn, &offer),
             Signal::Answer(answer) => return self.on_answer(turn, conn, &answer),
-            Signal::Fetching(tag, number) => self.on_fetching(turn.now, conn, tag, number),
             Signal::Evicted(evicted) => {
                 let tag = tag(&evicted.origin, evicted.life);
                 self.remove_announcer(turn.now, conn, tag, evicted.floor);
@@ -130,14 +128,6 @@ impl Plumtree {
         declined.iter().for_each(|number| self.add_announcer(conn, (*tag, *number)));
         if let Some(link) = self.links.get_mut(&conn).filter(|_| !wanted.is_empty()) {
             link.inflow.fetches.push_back(fetch);
-        }
-        if let [number] = wanted[..]
-            && fetch.bytes >= NOTIFIED_BYTES
-        {
-            let pace = self.uplink.pace(now);
-            let others = self.links.keys().copied().filter(|other| *other != conn);
-            let others = others.filter(|other| self.uplink.has(*other) && !pace.is_slow(*other));
-            turn.send_many(others.collect(), Signal::Fetching(*tag, number));
         }
         let (wanted, declined, intake) = (gather(wanted), gather(declined), self.intake(now));
         turn.send(conn, Signal::Answer(Answer { tag: *tag, serial, intake, wanted, declined }));

@@ -35,7 +35,7 @@ impl Plumtree {
     }
 
     /// Sends the large messages that are owed over streams with room.
-    pub(super) fn feed_streams(&mut self, turn: &mut PeerTurn<'_>) {
+    pub(crate) fn feed_streams(&mut self, turn: &mut PeerTurn<'_>) {
         let streams = self.creditors.iter().filter(|conn| self.uplink.is_stream(**conn));
         for conn in streams.copied().collect::<Vec<_>>() {
             while self.uplink.can_stream(conn)
@@ -47,10 +47,9 @@ impl Plumtree {
 
     /// Sends the next owed messages of a stream. Returns whether more may follow now.
     fn send_part(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) -> bool {
-        let link = self.links.get_mut(&conn).filter(|link| link.owed.next_offer_at() <= turn.now);
+        let link = self.links.get_mut(&conn).filter(|link| link.owed.paused_until <= turn.now);
         let Some(link) = link else { return false };
-        let Some((offer, bytes)) = link.owed.next_offer(&self.list, &link.known, STREAM_BYTES)
-        else {
+        let Some(offer) = link.owed.next_offer(&self.list, &link.known, STREAM_BYTES) else {
             return false;
         };
         let positions = self.positions_of(&offer.tag, &offer.runs);
@@ -61,7 +60,7 @@ impl Plumtree {
             || positions.iter().any(|position| link.sent.get(*position))
             || offer.bytes < (positions.len() * LARGE) as u64
         {
-            self.send_offer(turn, conn, offer, bytes);
+            self.send_offer(turn, conn, offer);
             return false;
         }
         link.owed.mark_moved(&offer.tag);

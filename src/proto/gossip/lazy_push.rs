@@ -7,10 +7,9 @@
 use std::time::Duration;
 
 use super::MAX_PAYLOAD;
-use super::plumtree::{
-    ANNOUNCE_BATCH, ANNOUNCE_INTERVAL, Announcement, Link, MissingMessage, Plumtree, PlumtreeTimer,
-};
+use super::plumtree::{Link, MissingMessage, Plumtree, PlumtreeTimer};
 use super::runs::{gather, is_sane};
+use super::uplink::Mode;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -225,7 +224,6 @@ impl Plumtree {
                 want.push((tag, gather(numbers)));
             }
             turn.send(conn, Broadcast::Want(want));
-            self.compare_parent(turn, conn);
             // Each further stand-in would push one more copy.
             let stands_in =
                 |link: &Link| link.edge.grafted_until > Some(turn.now + GRAFTED_FOR / 2);
@@ -299,7 +297,7 @@ impl Plumtree {
                 positions.extend(self.list.positions_in(index, *first, *many).take(room));
             }
         }
-        if self.uplink.is_backed_up(turn.now, conn) {
+        if self.uplink.mode(turn.now, conn) == Mode::BackedUp {
             // The other side may have declined them while another source seemed to send them.
             positions.retain(|at| self.links.get(&conn).is_some_and(|link| !link.sent.get(*at)));
             self.owe_lacking(conn, &positions, false);
@@ -331,15 +329,12 @@ impl Plumtree {
         positions: &[u64],
         lost: bool,
     ) -> usize {
-        let Some(link) = self.links.get_mut(&conn) else { return 0 };
         let (mut sent, mut bytes) = (0, 0);
         for position in positions {
-            if link.backpressure.congested
-                || sent >= MAX_ANSWER_MESSAGES
-                || bytes >= MAX_ANSWER_BYTES
-            {
-                break;
-            }
+            let has_room = sent < MAX_ANSWER_MESSAGES && bytes < MAX_ANSWER_BYTES;
+            let link =
+                self.links.get_mut(&conn).filter(|it| has_room && !it.backpressure.congested);
+            let Some(link) = link else { break };
             let Some(entry) = self.list.entry(*position) else { continue };
             if link.sent.get(*position) && !lost {
                 continue;
@@ -347,30 +342,16 @@ impl Plumtree {
             link.mark_sent(*position);
             sent += 1;
             bytes += entry.bytes();
+            self.counters.payloads_sent += 1;
             self.sent.send_gossip(turn, vec![conn], entry.outgoing(turn.now));
         }
-        self.counters.payloads_sent += sent as u64;
         sent
     }
 
-    /// Sends the announcements queued for each link. The announcement of a long message waits until
-    /// the push has had time to arrive.
+    /// Sends the announcements queued for each link.
     pub(super) fn send_announcements(&mut self, turn: &mut PeerTurn<'_>) {
         for (conn, link) in &mut self.links {
-            // Fewer and larger announcements leave a slow link to the payloads.
-            if (1..ANNOUNCE_BATCH).contains(&link.announce.len())
-                && self.uplink.is_late(turn.now, *conn)
-            {
-                self.timers.set_earlier(PlumtreeTimer::Announce, turn.now + ANNOUNCE_INTERVAL);
-                continue;
-            }
             let mut announce = std::mem::take(&mut link.announce);
-            let is_early =
-                |announcement: &mut Announcement| announcement.in_transit_until > turn.now;
-            link.announce = announce.extract_if(.., is_early).collect();
-            if let Some(first) = link.announce.iter().map(|early| early.in_transit_until).min() {
-                self.timers.set_earlier(PlumtreeTimer::Announce, first);
-            }
             announce.retain(|announcement| !link.known.get(announcement.position));
             announce.sort_unstable();
             let mut have = Vec::new();
@@ -383,7 +364,6 @@ impl Plumtree {
             if have.is_empty() {
                 continue;
             }
-            self.uplink.count_announcement(*conn);
             turn.send(*conn, Broadcast::Have(have));
         }
     }

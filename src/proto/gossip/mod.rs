@@ -1,7 +1,7 @@
 //! Gossip: spreads messages to all peers, and finds those that were lost on the way.
 //!
 //! - `plumtree` pushes messages along a tree. `lazy_push` announces them over all other links, and
-//!   requests those that did not arrive. `parent_check` and `parent_watch` notice when the pushes stop.
+//!   requests those that did not arrive. `parent_watch` notices when the pushes stop.
 //! - `offers` passes on the messages in `owed` when `uplink` has room: large ones, and all over a slow
 //!   link. `answers` requests them, and `downlink` follows them on their way. `missed` reports the
 //!   messages that a slow or absent peer did not get (docs/design/slow-links.md). `hand_over` passes on a
@@ -29,7 +29,6 @@ mod missed;
 mod offers;
 pub(crate) mod origins;
 mod owed;
-mod parent_check;
 mod parent_watch;
 pub mod plumtree;
 pub mod reconcile;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::MAX_PAYLOAD;
 use super::list::{MAX_BYTES, MAX_BYTES_OF_PEER, MAX_MESSAGES, MAX_MESSAGES_OF_PEER, cost_of};
 use super::owed::{MAX_OFFERED, fits_offer};
-use super::plumtree::{Link, Plumtree, PlumtreeTimer};
-use super::uplink::NextOffer;
+use super::plumtree::{Link, Plumtree};
+use super::uplink::Lane;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -29,41 +29,27 @@ const MARGIN: (usize, usize) = (512, 5 * MAX_PAYLOAD);
 const FIRST_COMPARISON: Duration = Duration::from_secs(2);
 
 impl Plumtree {
-    /// Makes the offers for which the uplink has room.
-    pub(crate) fn make_offers(&mut self, turn: &mut PeerTurn<'_>) {
-        self.feed_streams(turn);
-        while !self.creditors.is_empty() {
-            let pause = |conn: &Conn| Some((*conn, self.links.get(conn)?.owed.next_offer_at()));
-            let next = self.uplink.next_offer(turn.now, self.creditors.iter().filter_map(pause));
-            let (conn, pipe) = match next {
-                NextOffer::Now(conn, pipe) => (conn, pipe),
-                NextOffer::Wait(None) => return,
-                NextOffer::Wait(Some(at)) => {
-                    return self.timers.set_earlier(PlumtreeTimer::Offer, at);
-                }
-            };
-            let Some(link) = self.links.get_mut(&conn) else { return };
-            if let Some((offer, bytes)) = link.owed.next_offer(&self.list, &link.known, pipe) {
-                self.send_offer(turn, conn, offer, bytes);
-                continue;
-            }
-            self.creditors.remove(&conn);
-            if std::mem::take(&mut link.owed.resumes_sync) {
-                self.next_round(turn, conn, false);
-            }
+    /// The links that need an offer, each with the time before which it gets none.
+    pub(crate) fn creditors(&self) -> impl Iterator<Item = (Lane, Conn, Time)> {
+        let pause =
+            |conn: &Conn| Some((Lane::Messages, *conn, self.links.get(conn)?.owed.paused_until));
+        self.creditors.iter().filter_map(pause)
+    }
+
+    /// Makes the next offer over a link, which has room for `pipe` bytes because of its length.
+    pub(crate) fn make_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, pipe: usize) {
+        let Some(link) = self.links.get_mut(&conn) else { return };
+        if let Some(offer) = link.owed.next_offer(&self.list, &link.known, pipe) {
+            return self.send_offer(turn, conn, offer);
+        }
+        self.creditors.remove(&conn);
+        if std::mem::take(&mut link.owed.resumes_sync) {
+            self.next_round(turn, conn, false);
         }
     }
 
-    /// Sends an offer for which this many bytes are expected to follow.
-    pub(super) fn send_offer(
-        &mut self,
-        turn: &mut PeerTurn<'_>,
-        conn: Conn,
-        offer: Offer,
-        bytes: usize,
-    ) {
-        self.uplink.begin_offer(turn, conn, bytes);
-        self.uplink.was_last_offer_of_store = false;
+    pub(super) fn send_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, offer: Offer) {
+        self.uplink.begin_offer(turn, Lane::Messages, conn, offer.bytes as usize);
         self.counters.announced += offer.runs.iter().map(|(_, many)| many).sum::<u64>();
         turn.send(conn, Signal::Offer(offer));
     }
@@ -124,20 +110,6 @@ impl Plumtree {
         let positions =
             runs.iter().flat_map(|(first, many)| self.list.positions_in(index, *first, *many));
         positions.take(2 * MAX_OFFERED).collect()
-    }
-
-    /// Handles a neighbour's report that it has requested a message elsewhere. The message is then only
-    /// announced to it, in case that source fails.
-    pub(super) fn on_fetching(&mut self, now: Time, conn: Conn, tag: Tag, number: u64) {
-        let position = self.positions_of(&tag, &vec![(number, 1)]).first().copied();
-        let Some(link) = self.links.get_mut(&conn) else { return };
-        match position {
-            Some(position) if link.owed.remove(position) => {
-                self.announce_later(now, conn, position)
-            }
-            Some(_) => {}
-            None => link.owed.add_fetched_elsewhere((tag, number)),
-        }
     }
 
     /// The links for which this peer keeps its owed messages.

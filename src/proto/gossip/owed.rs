@@ -4,7 +4,6 @@
 //! push had to be left out. Owed messages are offered by origin and in order of their numbers, until the
 //! neighbour requests or declines them.
 
-use std::collections::VecDeque;
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -19,15 +18,8 @@ use crate::proto::message::{Runs, Tag};
 pub(super) const MAX_OFFERED: usize = 256;
 /// Bytes after which an offer ends, in addition to those that a distant link needs.
 const OFFER_BYTES: usize = 32 << 10;
-/// Number of offers of one origin in a row that a neighbour declines before it counts as served by others.
-const DECLINES_UNTIL_LAZY: u32 = 3;
-/// Interval and bytes of the offers to such a neighbour. Offering each message of a stream over each link
-/// would add a tenth to the traffic.
-const LAZY_OFFERS: (Duration, usize) = (Duration::from_millis(200), 128 << 10);
 /// Initial and maximum pause after a neighbour has put off an offer.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
-/// Maximum number of messages that are remembered as fetched elsewhere by one neighbour.
-const MAX_FETCHED_ELSEWHERE: usize = 64;
 
 /// The owed messages of one origin.
 #[derive(Clone, Copy, Debug)]
@@ -41,14 +33,6 @@ struct OwedRange {
     has_moved: bool,
 }
 
-/// The last offers, if the neighbour has declined them.
-#[derive(Clone, Copy, Debug, Default)]
-struct Declined {
-    origin: Tag,
-    times: u32,
-    at: Time,
-}
-
 #[derive(Debug)]
 pub(super) struct Owed {
     /// Log positions of the messages. Those that the neighbour is known to have no longer count.
@@ -60,10 +44,8 @@ pub(super) struct Owed {
     first_due: u64,
     /// Number of offers in a row that were put off, and the time of the first.
     put_off: Option<(u32, Time)>,
-    paused_until: Time,
-    declined: Declined,
-    /// Messages that the neighbour has requested elsewhere, and that this peer does not have yet.
-    fetched_elsewhere: VecDeque<(Tag, u64)>,
+    /// The time before which the neighbour gets no offer.
+    pub paused_until: Time,
     /// Whether a comparison goes on once nothing is owed.
     pub resumes_sync: bool,
 }
@@ -77,8 +59,6 @@ impl Owed {
             first_due: list.next_position(),
             put_off: None,
             paused_until: Time::default(),
-            declined: Declined::default(),
-            fetched_elsewhere: VecDeque::new(),
             resumes_sync: false,
         }
     }
@@ -93,13 +73,6 @@ impl Owed {
         range.next = range.next.min(number);
         range.is_due |= position >= self.first_due;
         self.positions.set(position);
-    }
-
-    /// Returns false if the message was not owed.
-    pub fn remove(&mut self, position: u64) -> bool {
-        let was_owed = self.positions.get(position);
-        self.positions.clear(position);
-        was_owed
     }
 
     pub fn contains(&self, position: u64) -> bool {
@@ -120,15 +93,6 @@ impl Owed {
         self.origins.iter().filter(|(_, range)| range.is_due).map(|(tag, range)| (*tag, range.next))
     }
 
-    pub fn add_fetched_elsewhere(&mut self, name: (Tag, u64)) {
-        self.fetched_elsewhere.truncate(MAX_FETCHED_ELSEWHERE - 1);
-        self.fetched_elsewhere.push_front(name);
-    }
-
-    pub fn is_fetched_elsewhere(&self, name: (Tag, u64)) -> bool {
-        self.fetched_elsewhere.contains(&name)
-    }
-
     pub fn forget_before(&mut self, position: u64) {
         self.positions.forget_before(position);
     }
@@ -138,27 +102,14 @@ impl Owed {
         self.put_off.map(|(_, since)| since)
     }
 
-    /// Whether all owed messages are of a stream that the neighbour gets from others.
-    fn is_lazy(&self) -> bool {
-        let Declined { origin, times, .. } = self.declined;
-        times >= DECLINES_UNTIL_LAZY && self.origins.keys().all(|owed| *owed == origin)
-    }
-
-    pub fn next_offer_at(&self) -> Time {
-        let lazy = self.is_lazy().then(|| self.declined.at + LAZY_OFFERS.0);
-        self.paused_until.max(lazy.unwrap_or_default())
-    }
-
-    /// The next offer, and the bytes that are expected to be sent for it. It may be longer by `pipe`
-    /// bytes. None if nothing is owed.
+    /// The next offer, which may be longer by `pipe` bytes. None if nothing is owed.
     pub fn next_offer(
         &mut self,
         list: &MessageList,
         known: &BitWindow,
         pipe: usize,
-    ) -> Option<(Offer, usize)> {
-        let is_lazy = self.is_lazy();
-        let most = if is_lazy { LAZY_OFFERS.1 } else { OFFER_BYTES } + pipe;
+    ) -> Option<Offer> {
+        let most = OFFER_BYTES + pipe;
         while let Some((tag, range)) = self.next_origin() {
             self.last_origin = tag;
             let index = list.by_tag(&tag).unwrap_or(usize::MAX);
@@ -168,8 +119,6 @@ impl Owed {
                 held.filter(|position| self.positions.get(*position) && !known.get(*position));
             for entry in owed.filter_map(|position| list.entry(position)) {
                 if bytes > 0 && bytes + entry.cost() > most || numbers.len() >= MAX_OFFERED {
-                    // The rest does not wait for the next lazy offer.
-                    self.declined.at = Time::default();
                     break;
                 }
                 bytes += entry.cost();
@@ -182,12 +131,8 @@ impl Owed {
                 None => self.origins.remove(&tag),
             };
             if bytes > 0 || dropped_from < floor {
-                let expected = if is_lazy && bytes <= most { 0 } else { bytes };
                 let runs = gather(numbers);
-                return Some((
-                    Offer { tag, floor, dropped_from, bytes: bytes as u64, runs },
-                    expected,
-                ));
+                return Some(Offer { tag, floor, dropped_from, bytes: bytes as u64, runs });
             }
         }
         self.put_off = None;
@@ -216,11 +161,6 @@ impl Owed {
         if let Some(range) = self.origins.get_mut(tag) {
             range.has_moved |= self.put_off.is_none();
         }
-        let last = self.declined;
-        let goes_on = last.origin == *tag && now.since(last.at) < 2 * LAZY_OFFERS.0;
-        let times = if goes_on { last.times.saturating_add(1) } else { 1 };
-        let times = if wanted.is_empty() && !declined.is_empty() { times } else { 0 };
-        self.declined = Declined { origin: *tag, times, at: now };
     }
 }
 

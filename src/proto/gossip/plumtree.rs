@@ -32,14 +32,15 @@ use super::downlink::{DownlinkRate, Inflow};
 use super::list::{MessageList, Offer, Rejection};
 use super::missed::{MAX_UNKNOWN_ORIGINS, MissedMessages};
 use super::owed::Owed;
-use super::parent_watch::ParentWatch;
+use super::parent_watch::{ParentWatch, WatchStep};
 use super::reconcile::Comparison;
 use super::runs::BitWindow;
-use super::uplink::{LARGE, Payloads, Uplink};
+use super::uplink::{LARGE, Mode, Payloads, Uplink};
 use super::{Counters, MAX_PAYLOAD, Paths};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
+use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::signature::Signing;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
@@ -51,18 +52,13 @@ use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::id::{MessageId, message_id};
 use crate::proto::message::signal::Signal;
-use crate::proto::message::{Breach, Broadcast, Gossip, Tag};
+use crate::proto::message::{Breach, Broadcast, Gossip, Message, Tag};
 
 /// Batching interval for announcements. A peer that misses a push waits up to this long for an
 /// announcement. But pushes are usually missed because a link was lost, and grafts repair that at
 /// once. So saving bytes matters more than this wait. At 100 messages a second, ten announcements
 /// share one frame.
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Time allowed for each byte of a message to come down the tree. It assumes four links of 100
-/// Mbit/s, each of which forwards the message once it is complete. The message is announced only
-/// after that. Otherwise neighbours would request it while it arrives.
-pub(super) const PUSH_TIME_PER_BYTE: Duration = Duration::from_nanos(320);
 
 /// Interval at which messages that are too old are dropped.
 pub(super) const EXPIRE_INTERVAL: Duration = Duration::from_secs(30);
@@ -91,10 +87,6 @@ pub(super) enum PlumtreeTimer {
     Confirm(Conn),
     /// Check whether the parent still pushes.
     WatchParent,
-    /// Check whether the parent has answered as fast as another neighbour.
-    CompareParent,
-    /// The uplink may have room for an offer.
-    Offer,
     /// Report the missed messages of an origin.
     Missed(Tag),
 }
@@ -221,11 +213,8 @@ pub(super) struct TreePosition {
     pub parent: Option<Conn>,
     pub is_root: bool,
     pub watch: ParentWatch,
-    /// The link to a stalled parent and the least time for which it is avoided, until
-    /// `take_hanging_parent` collects them.
-    pub hanging: Option<(Conn, Duration)>,
-    /// The parent and another neighbour that were pinged together, and when.
-    pub compared: Option<([Conn; 2], Time)>,
+    /// The link to a stalled parent, until `take_hanging_parent` collects it.
+    pub hanging: Option<Conn>,
 }
 
 /// A message to announce, unless the other side gets it first.
@@ -234,8 +223,6 @@ pub(super) struct Announcement {
     pub origin: usize,
     pub number: u64,
     pub position: u64,
-    /// Time until which a long message may still be on its way to the other side.
-    pub in_transit_until: Time,
 }
 
 /// A message that was announced and has not arrived.
@@ -509,19 +496,23 @@ impl Plumtree {
         }
     }
 
-    /// Records a measured round trip of a link.
-    pub(crate) fn round_trip(&mut self, now: Time, conn: Conn, sample: Duration) {
-        self.uplink.add_round_trip(conn, sample);
+    /// Notes the answer to a ping, which has taken this long.
+    pub(crate) fn ping_answered(&mut self, now: Time, conn: Conn, took: Duration) {
         if let Some(link) = self.links.get_mut(&conn) {
-            let micros = u64::try_from(sample.as_micros()).unwrap_or(u64::MAX);
+            let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
             link.answered = now;
             link.answered_ping = Time::from_micros(now.micros().saturating_sub(micros));
-            // Smoothed as in RFC 6298, section 2: 7/8 old and 1/8 new.
-            link.round_trip = Some(match link.round_trip {
-                None => sample,
-                Some(old) => old.mul_f64(0.875) + sample.mul_f64(0.125),
-            });
         }
+    }
+
+    pub(crate) fn set_round_trip(&mut self, conn: Conn, round_trip: RoundTrip) {
+        round_trip.least().into_iter().for_each(|least| self.uplink.set_round_trip(conn, least));
+        self.links.entry(conn).and_modify(|link| link.round_trip = round_trip.smoothed());
+    }
+
+    /// Whether payloads are on their way from or to this peer, so that a ping may wait behind them.
+    pub(crate) fn is_busy(&self, now: Time) -> bool {
+        self.uplink.is_busy() || self.is_receiving(now)
     }
 
     /// Records that the queue of a link has filled up or emptied.
@@ -540,7 +531,7 @@ impl Plumtree {
         let eager = |(conn, link): &(&Conn, &Link)| {
             (link.edge.eager || self.tree.parent == Some(**conn))
                 && !link.backpressure.congested
-                && !self.uplink.is_backed_up(now, **conn)
+                && self.uplink.mode(now, **conn) != Mode::BackedUp
         };
         Paths {
             eager: links.clone().filter(eager).map(|(conn, _)| *conn).collect(),
@@ -630,10 +621,7 @@ impl Plumtree {
             Some(entry) => (*entry.id, entry.origin_index(), entry.origin.tag),
             None => (crate::proto::message::id::message_id(&gossip), usize::MAX, Tag::default()),
         };
-        let bytes = u32::try_from(gossip.payload.len()).unwrap_or(u32::MAX);
-        let under_way = turn.now + PUSH_TIME_PER_BYTE.saturating_mul(bytes);
-        let announcement =
-            Announcement { origin, number: gossip.number, position, in_transit_until: under_way };
+        let announcement = Announcement { origin, number: gossip.number, position };
         let (from, peer) = from.map(|from| (from.conn, from.addr)).unzip();
         turn.over_limit_times(Limit::Messages, None, self.list.take_dropped());
         self.report_unfetched(turn);
@@ -668,15 +656,16 @@ impl Plumtree {
         let (now, is_own) = (turn.now, from.is_none());
         let position = announcement.position;
         let (mut push, links) = (Vec::new(), self.links.len());
-        let (mut announced, mut backed_up_parent) = (false, false);
+        let mut announced = false;
         let is_said = self.is_full_mesh && from.is_some();
         for (conn, link) in self.links.iter_mut().filter(|_| !is_said) {
             if Some(*conn) == from || link.known.get(position) || link.guest {
                 continue;
             }
             let eager = link.edge.eager || self.tree.parent == Some(*conn);
-            let is_backed_up = eager && self.uplink.is_backed_up(now, *conn);
-            let is_offered = is_backed_up || bytes >= LARGE && self.uplink.has(*conn);
+            let mode = self.uplink.mode(now, *conn);
+            let is_backed_up = eager && mode == Mode::BackedUp;
+            let is_offered = is_backed_up || bytes >= LARGE && mode != Mode::Unpaced;
             let withheld = eager && !is_offered && link.must_withhold(is_own, bytes);
             if withheld {
                 link.backpressure.withheld.set(position);
@@ -684,13 +673,11 @@ impl Plumtree {
             if withheld || is_backed_up {
                 let limit = if is_own { Limit::Own } else { Limit::Forwarded };
                 turn.over_limit(limit, Some(link.peer));
-                backed_up_parent |= bytes < LARGE && self.tree.parent == Some(*conn);
             }
-            let name = (tag, announcement.number);
-            if is_offered && !link.owed.is_fetched_elsewhere(name) {
-                link.owed.add(name, position);
+            if is_offered {
+                link.owed.add((tag, announcement.number), position);
                 self.creditors.insert(*conn);
-            } else if !eager || withheld || is_offered {
+            } else if !eager || withheld {
                 link.announce.push(announcement);
                 announced = true;
                 if link.announce.len() >= ANNOUNCE_BATCH {
@@ -709,22 +696,7 @@ impl Plumtree {
         if announced {
             self.timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
         }
-        if backed_up_parent {
-            let is_free =
-                |conn: &Conn| self.uplink.has(*conn) && !self.uplink.is_backed_up(now, *conn);
-            let other = self.links.keys().copied().find(is_free);
-            other.into_iter().for_each(|other| self.compare_parent(turn, other));
-        }
         push
-    }
-
-    /// Queues the announcement of a held message.
-    pub(super) fn announce_later(&mut self, now: Time, conn: Conn, position: u64) {
-        if let (Some(link), Some(entry)) = (self.links.get_mut(&conn), self.list.entry(position)) {
-            let (origin, number) = (entry.origin_index(), entry.number());
-            link.announce.push(Announcement { origin, number, position, in_transit_until: now });
-            self.timers.set_if_unset(PlumtreeTimer::Announce, now + self.announce_interval);
-        }
     }
 
     /// Handles a message that arrived over a link.
@@ -892,19 +864,46 @@ impl Plumtree {
     }
 
     fn push_gathered(&mut self, turn: &mut PeerTurn<'_>) {
-        for (conn, link) in &mut self.links {
-            for position in std::mem::take(&mut link.gathered) {
+        let gathered =
+            self.links.iter_mut().map(|(conn, link)| (*conn, std::mem::take(&mut link.gathered)));
+        for (conn, positions) in gathered.collect::<Vec<_>>() {
+            for position in positions {
                 // Skip messages that were dropped meanwhile, and those that the other side has
                 // received by now.
-                let Some(entry) = self.list.entry(position).filter(|_| !link.known.get(position))
-                else {
-                    continue;
-                };
+                let link = self.links.get_mut(&conn).filter(|link| !link.known.get(position));
+                let Some((link, entry)) = link.zip(self.list.entry(position)) else { continue };
                 link.mark_sent(position);
                 self.counters.payloads_sent += 1;
-                self.sent.send_gossip(turn, vec![*conn], entry.outgoing(turn.now));
+                self.sent.send_gossip(turn, vec![conn], entry.outgoing(turn.now));
             }
         }
+    }
+
+    /// Checks whether the parent still pushes messages, or at least answers.
+    fn watch_parent(&mut self, turn: &mut PeerTurn<'_>) {
+        let Some(conn) = self.tree.parent else { return };
+        let Some(link) = self.links.get(&conn) else { return };
+        let round_trip = link.round_trip.unwrap_or_default();
+        // The answer may wait behind a large message.
+        let answered = if link.is_receiving(turn.now) { turn.now } else { link.answered };
+        let next = match self.tree.watch.check(turn.now, answered, round_trip) {
+            WatchStep::Wait(next) => next,
+            WatchStep::Ping(next) => {
+                turn.send(conn, Message::Ping(turn.wall().micros()));
+                next
+            }
+            WatchStep::Rest => return,
+            WatchStep::ParentHangs => {
+                self.tree.hanging = Some(conn);
+                return;
+            }
+        };
+        self.timers.set(PlumtreeTimer::WatchParent, next);
+    }
+
+    /// Takes the link to a stalled parent, so that the caller can choose a new parent.
+    pub(crate) fn take_hanging_parent(&mut self) -> Option<Conn> {
+        self.tree.hanging.take()
     }
 
     fn expire(&mut self, turn: &mut PeerTurn<'_>) {
@@ -951,9 +950,6 @@ impl Plumtree {
                 PlumtreeTimer::Expire => self.expire(turn),
                 PlumtreeTimer::Confirm(conn) => self.confirm_sync(turn, conn),
                 PlumtreeTimer::WatchParent => self.watch_parent(turn),
-                PlumtreeTimer::CompareParent => self.judge_parent(turn.now),
-                // Each turn ends with the offers that are due, or with the stop.
-                PlumtreeTimer::Offer => {}
                 PlumtreeTimer::Missed(tag) => self.report_missed(turn, tag),
             }
         }

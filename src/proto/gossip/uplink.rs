@@ -34,8 +34,6 @@ const ROUND_TRIPS: u32 = 4;
 /// Pushed bytes after which a mark follows: the first number if `MAX_DELAY` has passed since the last
 /// mark, and the second one otherwise. Each receipt costs a packet.
 const MARK_BYTES: (u64, u64) = (16 << 10, 64 << 10);
-/// Number of announcements after which a mark follows. On a link that was late, each one gets a mark.
-const MARKED_ANNOUNCEMENTS: u32 = 16;
 /// Time for which an unanswered offer keeps its share of the window.
 const OFFER_HOLD: Duration = Duration::from_millis(50);
 /// Time without an offer after which a link comes before those that accept every offer.
@@ -54,9 +52,29 @@ const SLOW_FACTOR: u32 = 4;
 /// times the duration of its transfer.
 const SILENCE: Duration = Duration::from_secs(1);
 
+/// How a new payload goes over a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// The other side has sent no signal, so it takes no offers. All payloads are pushed.
+    Unpaced,
+    /// Small payloads are pushed. Large ones are offered, or streamed if the neighbour has requested that.
+    Open,
+    /// A pushed payload would wait, or the neighbour wants no pushes. All payloads are offered.
+    BackedUp,
+}
+
+/// The two parts that share the uplink.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Lane {
+    #[default]
+    Messages,
+    Writes,
+}
+
 /// Payloads that wait for their receipt.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
+    serial: u64,
     /// Bytes sent over the link up to this mark.
     total: u64,
     at: Time,
@@ -74,8 +92,10 @@ struct Outflow {
     marks: VecDeque<Mark>,
     last_mark: Time,
     last_receipt: Time,
-    /// Number of announcements that may still be sent without a mark.
-    announcements_left: u32,
+    /// The serial of the last mark.
+    serial: u64,
+    /// Whether a receipt was requested in this turn.
+    wants_receipt: bool,
     /// The serial of the last answer that was served.
     served: u64,
     /// Whether an offer was served in this turn.
@@ -123,6 +143,14 @@ impl Outflow {
     fn is_late(&self, now: Time) -> bool {
         let since = self.marks.front().map(|mark| mark.at).or(self.waits_since());
         since.is_some_and(|since| now.since(since) > MAX_DELAY + self.round_trips())
+    }
+
+    fn mode(&self, now: Time) -> Mode {
+        let is_full = self.is_congested || self.under_way() > PUSH_WINDOW + self.pipe();
+        match is_full || self.is_late(now) || self.intake.0.is_backlogged {
+            true => Mode::BackedUp,
+            false => Mode::Open,
+        }
     }
 
     fn has_room(&self) -> bool {
@@ -238,7 +266,7 @@ impl Payloads {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextOffer {
     /// Over this link, which has room for this many bytes because of its length.
-    Now(Conn, usize),
+    Now(Lane, Conn, usize),
     /// Not before this time. None if only a receipt or an answer can make room.
     Wait(Option<Time>),
 }
@@ -252,14 +280,14 @@ pub(crate) struct Uplink {
     own_rate: Option<u64>,
     /// During a stop: when a neighbour that was passed over may next show whether it is faster.
     next_trial: Option<Time>,
-    pub was_last_offer_of_store: bool,
+    /// The lane of the last offer. The two take turns.
+    last_lane: Lane,
 }
 
 impl Uplink {
     /// Adds a link over which a signal has arrived.
     pub fn add(&mut self, conn: Conn) {
-        let new = || Outflow { announcements_left: MARKED_ANNOUNCEMENTS, ..Outflow::default() };
-        self.links.entry(conn).or_insert_with(new);
+        self.links.entry(conn).or_default();
     }
 
     /// Serves one neighbour for as long as it keeps up. At a stop, a second copy of anything would only take time.
@@ -276,10 +304,19 @@ impl Uplink {
         self.links.contains_key(&conn)
     }
 
-    pub fn add_round_trip(&mut self, conn: Conn, sample: Duration) {
+    pub fn mode(&self, now: Time, conn: Conn) -> Mode {
+        self.links.get(&conn).map_or(Mode::Unpaced, |link| link.mode(now))
+    }
+
+    pub fn set_round_trip(&mut self, conn: Conn, least: Duration) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.window.add_round_trip(sample);
+            link.window.set_round_trip(least);
         }
+    }
+
+    /// Whether payloads are offered or under way, so that a ping may wait behind them.
+    pub fn is_busy(&self) -> bool {
+        self.links.values().any(|link| link.under_way() > 0 || link.offer.is_some())
     }
 
     /// The time that every wait for this neighbour has to allow for its distance.
@@ -369,26 +406,18 @@ impl Uplink {
         }
     }
 
-    /// Counts an announcement that is sent in this turn.
-    pub fn count_announcement(&mut self, conn: Conn) {
-        let Some(link) = self.links.get_mut(&conn) else { return };
-        link.announcements_left = link.announcements_left.saturating_sub(1);
-        if link.announcements_left == 0 && link.marks.is_empty() {
-            link.sent += 1;
-            self.unmarked.push(conn);
-        }
-    }
-
     /// Ends a turn with the marks that are due.
     pub fn send_marks(&mut self, turn: &mut PeerTurn<'_>) {
         for conn in self.unmarked.drain(..) {
             let Some(link) = self.links.get_mut(&conn) else { continue };
             let was_offered = std::mem::take(&mut link.has_served);
-            if link.sent > link.marked {
+            if std::mem::take(&mut link.wants_receipt) || link.sent > link.marked {
                 if link.marks.is_empty() {
                     link.window.begin(turn.now, link.confirmed);
                 }
-                link.marks.push_back(Mark { total: link.sent, at: turn.now, was_offered });
+                link.serial += 1;
+                let (serial, total) = (link.serial, link.sent);
+                link.marks.push_back(Mark { serial, total, at: turn.now, was_offered });
             } else if !was_offered {
                 continue;
             }
@@ -410,7 +439,7 @@ impl Uplink {
     /// Requests a receipt for all that was sent over a link.
     pub fn request_receipt(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.sent += 1;
+            link.wants_receipt = true;
             self.unmarked.push(conn);
             self.send_marks(turn);
         }
@@ -422,11 +451,10 @@ impl Uplink {
     }
 
     /// Handles a receipt.
-    pub fn confirm(&mut self, now: Time, conn: Conn, total: u64) {
+    pub fn confirm(&mut self, now: Time, conn: Conn, serial: u64) {
         let Some(link) = self.links.get_mut(&conn) else { return };
-        while let Some(mark) = link.marks.front().filter(|mark| mark.total <= total) {
+        while let Some(mark) = link.marks.front().filter(|mark| mark.serial <= serial) {
             let was_late = now.since(mark.at) > MAX_DELAY + link.round_trips();
-            link.announcements_left = if was_late { 0 } else { MARKED_ANNOUNCEMENTS };
             (link.confirmed, link.last_receipt) = (mark.total, now);
             link.marks.pop_front();
             link.window.confirm(now, link.confirmed, was_late);
@@ -434,8 +462,9 @@ impl Uplink {
     }
 
     /// Records an offer of this many bytes.
-    pub fn begin_offer(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, bytes: usize) {
+    pub fn begin_offer(&mut self, turn: &mut PeerTurn<'_>, lane: Lane, conn: Conn, bytes: usize) {
         let now = turn.now;
+        self.last_lane = lane;
         if let Some(link) = self.links.get_mut(&conn) {
             if link.offer.is_some() {
                 turn.timed_out("answer to an offer");
@@ -466,21 +495,6 @@ impl Uplink {
         }
     }
 
-    /// Whether a receipt or an answer is overdue.
-    pub fn is_late(&self, now: Time, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| link.is_late(now))
-    }
-
-    /// Whether a pushed payload would wait on this link, or the neighbour wants no pushes.
-    pub fn is_backed_up(&self, now: Time, conn: Conn) -> bool {
-        self.links.get(&conn).is_some_and(|link| {
-            link.is_late(now)
-                || link.is_congested
-                || link.intake.0.is_backlogged
-                || link.under_way() > PUSH_WINDOW + link.pipe()
-        })
-    }
-
     /// Compares the neighbours. If most of them seem slow, the cause is at this peer, and none is slow.
     pub fn pace(&self, now: Time) -> Pace {
         let reported = self.links.values().filter_map(|link| link.rate(now));
@@ -505,14 +519,14 @@ impl Uplink {
     pub fn next_offer(
         &self,
         now: Time,
-        candidates: impl Iterator<Item = (Conn, Time)>,
+        candidates: impl Iterator<Item = (Lane, Conn, Time)>,
     ) -> NextOffer {
         let (mut ready, mut later) = (Vec::new(), None::<Time>);
         let mut wake = |at: Time| later = Some(later.map_or(at, |later| later.min(at)));
-        for (conn, not_before) in candidates {
+        for (lane, conn, not_before) in candidates {
             let Some(link) = self.links.get(&conn) else { continue };
             match link.ready_at().map(|at| at.max(not_before)) {
-                Some(at) if at <= now => ready.push((conn, link)),
+                Some(at) if at <= now => ready.push((lane, conn, link)),
                 Some(at) => wake(at),
                 None => {}
             }
@@ -527,13 +541,14 @@ impl Uplink {
             load += bytes;
             wake(until);
         }
-        ready.retain(|(conn, _)| load < WINDOW || pace.is_slow(*conn));
-        match ready
-            .into_iter()
-            .min_by_key(|(_, link)| link.rank(now, self.next_trial.is_some_and(|at| now < at)))
-        {
-            Some((conn, link)) => {
-                NextOffer::Now(conn, usize::try_from(link.offer_room()).unwrap_or(0))
+        ready.retain(|(_, conn, _)| load < WINDOW || pace.is_slow(*conn));
+        let prefers_one = self.next_trial.is_some_and(|at| now < at);
+        let place = |(lane, _, link): &(Lane, Conn, &Outflow)| {
+            (*lane == self.last_lane, link.rank(now, prefers_one))
+        };
+        match ready.into_iter().min_by_key(place) {
+            Some((lane, conn, link)) => {
+                NextOffer::Now(lane, conn, usize::try_from(link.offer_room()).unwrap_or(0))
             }
             None => NextOffer::Wait(later),
         }
@@ -541,5 +556,5 @@ impl Uplink {
 }
 
 fn mark_of(link: &Outflow) -> Signal {
-    Signal::Mark { total: link.marked, served: link.served }
+    Signal::Mark { serial: link.serial, served: link.served }
 }

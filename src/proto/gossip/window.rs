@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use crate::proto::base::round_trip::is_longer;
 use crate::proto::base::time::Time;
 
 /// Bytes a second that a link is expected to carry before it is measured: 100 Mbit/s.
@@ -19,7 +20,6 @@ const GAIN: u64 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    /// The shortest round trip so far.
     round_trip: Option<Duration>,
     /// None until the first measurement.
     pipe: Option<u64>,
@@ -30,8 +30,15 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub fn add_round_trip(&mut self, sample: Duration) {
-        self.round_trip = Some(self.round_trip.map_or(sample, |least| least.min(sample)));
+    pub fn set_round_trip(&mut self, least: Duration) {
+        // Another route has another rate.
+        if self
+            .round_trip
+            .replace(least)
+            .is_some_and(|old| is_longer(least, old) || is_longer(old, least))
+        {
+            self.pipe = None;
+        }
     }
 
     pub fn round_trip(&self) -> Duration {
@@ -78,7 +85,7 @@ mod tests {
     /// The window after each of some round trips over a link that carries this many bytes in each.
     fn pipes(capacity: u64, count: usize) -> Vec<u64> {
         let (mut window, mut now, mut confirmed) = (Window::default(), Time::default(), 0);
-        window.add_round_trip(ROUND_TRIP);
+        window.set_round_trip(ROUND_TRIP);
         let step = |_| {
             (now, confirmed) = (now + ROUND_TRIP, confirmed + window.pipe().min(capacity));
             window.confirm(now, confirmed, window.pipe() > 4 * capacity);

@@ -91,8 +91,6 @@ pub(super) enum ReplicaTimer {
     Expire,
     /// Continue the long jobs.
     Step,
-    /// The uplink may have room for an offer.
-    Offer,
     /// Check whether the requested writes still arrive.
     SourceSilent,
 }
@@ -851,8 +849,6 @@ impl Replication {
                 ReplicaTimer::Join => self.join(turn),
                 ReplicaTimer::Expire => self.delete_expired(turn),
                 ReplicaTimer::Step => self.step(turn, paths),
-                // Each turn ends with the offers that are due.
-                ReplicaTimer::Offer => {}
                 ReplicaTimer::SourceSilent => self.check_source(turn),
                 ReplicaTimer::Progress => self.announce_progress(turn, paths),
                 ReplicaTimer::Missing(conn) => self.request_missing(turn, conn),

@@ -8,12 +8,10 @@ use std::time::Duration;
 use super::config::PROBE_TIMEOUT;
 use super::{Conn, OpenError};
 use crate::proto::base::address::Addr;
+use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 
-/// Round trip below which a process counts as local, and gets no allowance. Shorter ones mostly show how
-/// busy the two machines are.
-pub(crate) const LOCAL: Duration = Duration::from_millis(10);
 /// Longest round trip that counts as distance. A later answer shows that a process has paused.
 const MAX_ROUND_TRIP: Duration = Duration::from_secs(2);
 /// Number of round trips in an allowance. An encrypted handshake takes three.
@@ -72,6 +70,12 @@ impl TimeLimits {
             path.round_trip = path.round_trip.filter(stays).or(Some((sample, now)));
             path.timeouts = 0;
         }
+    }
+
+    /// Takes over the distance of a link, which is known better than by the dials.
+    pub fn set_round_trip(&mut self, now: Time, to: Addr, least: Duration) {
+        self.path(now, to).round_trip.take_if(|_| least <= MAX_ROUND_TRIP);
+        self.add_round_trip(now, to, least);
     }
 
     fn allowance_of(&self, round_trip: Option<Duration>) -> Duration {

@@ -15,12 +15,12 @@ pub enum Signal {
     Hello,
     /// Follows payloads, and requests a `Receipt`.
     Mark {
-        /// Bytes of all payloads before it.
-        total: u64,
+        /// Counts the marks of this link. Before protocol version 12 it counted their bytes, which no receiver used.
+        serial: u64,
         /// The `serial` of the last `Answer` whose messages were sent before it.
         served: u64,
     },
-    /// The `Mark` with this total has arrived.
+    /// The `Mark` with this serial has arrived.
     Receipt(u64, Intake),
     Offer(Offer),
     Answer(Answer),
@@ -31,6 +31,10 @@ pub enum Signal {
     Evicted(Evicted),
     /// Whether the sender wants large messages and writes over this link without offers.
     Stream(bool),
+    /// The next pong may have waited behind payloads. Since protocol version 12.
+    Busy,
+    /// The sender has found that the round trip of this link has changed to this. Since protocol version 12.
+    RoundTrip(Duration),
 }
 
 /// The messages of one origin that the sender has dropped before their time.

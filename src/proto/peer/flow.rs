@@ -1,10 +1,15 @@
 //! The flow of payloads over the links, which gossip and the store share (docs/design/slow-links.md).
 
+use std::time::Duration;
+
 use super::PeerMachine;
 use super::connections::Session;
+use super::pings::ping;
 use crate::proto::base::address::Addr;
+use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::Paths;
+use crate::proto::gossip::uplink::{Lane, NextOffer};
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::progress::Progress;
@@ -15,6 +20,12 @@ impl PeerMachine {
     /// The links over which writes can be pushed now, and all links.
     pub(super) fn paths(&self) -> Paths {
         self.gossip.paths(self.cx.now())
+    }
+
+    /// The longest round trip to a neighbour, without waits in queues.
+    #[doc(hidden)]
+    pub fn longest_distance(&self) -> Option<Duration> {
+        self.cx.neighbours.values().filter_map(|it| it.round_trip()).max()
     }
 
     /// Whether a payload of this length would be published now.
@@ -35,7 +46,18 @@ impl PeerMachine {
     }
 
     /// Handles a signal. The first one shows that the neighbour understands offers.
-    pub(super) fn signal_received(&mut self, conn: Conn, signal: Signal) -> Result<(), Breach> {
+    pub(super) fn signal_received(&mut self, link: Remote, signal: Signal) -> Result<(), Breach> {
+        let conn = link.conn;
+        match signal {
+            Signal::Busy => self.pings.mark_busy(conn),
+            Signal::RoundTrip(least) => {
+                let least = least.min(self.cx.config.detection.suspect_timeout);
+                self.update_round_trip(link, |it| it.set(least));
+                // A quicker answer corrects it.
+                ping(&mut self.cx, vec![conn]);
+            }
+            _ => {}
+        }
         let (turn, had_signals) = (&mut self.cx.turn(), self.gossip.uplink.has(conn));
         let result = self.gossip.on_signal(turn, conn, signal);
         if !had_signals && self.gossip.uplink.has(conn) {
@@ -43,6 +65,35 @@ impl PeerMachine {
         }
         self.replica.set_stream(conn, self.gossip.uplink.is_stream(conn));
         result
+    }
+
+    /// Handles the answer to a ping, which has taken this long.
+    pub(super) fn round_trip_measured(&mut self, link: Remote, took: Duration) {
+        let now = self.cx.now();
+        let is_quiet = self.pings.is_quiet(now, link.conn, took);
+        self.gossip.ping_answered(now, link.conn, took);
+        let longer = self.update_round_trip(link, |it| it.add(now, took, is_quiet)).flatten();
+        // The other side may never be quiet enough to find that out.
+        if let Some(least) = longer.filter(|_| self.states.is_known(link.conn)) {
+            self.cx.turn().send(link.conn, Signal::RoundTrip(least));
+        }
+        self.pings.round_trip_measured(&mut self.cx, link);
+    }
+
+    /// Changes the estimate of a link's round trip, and passes it to all that use it.
+    fn update_round_trip<T>(
+        &mut self,
+        link: Remote,
+        change: impl FnOnce(&mut RoundTrip) -> T,
+    ) -> Option<T> {
+        let cx = &mut self.cx;
+        let mut estimate = cx.neighbours.get(&link.addr)?.measured;
+        let (result, least) = (change(&mut estimate), estimate.least()?);
+        self.gossip.set_round_trip(link.conn, estimate);
+        self.tree.set_round_trip(cx, link, least);
+        cx.limits.set_round_trip(cx.now(), link.addr, least);
+        self.overlay.set_round_trip(cx, link.addr, estimate);
+        Some(result)
     }
 
     /// Handles a message of gossip.
@@ -137,15 +188,26 @@ impl PeerMachine {
         if is_leaving {
             return;
         }
-        self.replica.feed_streams(turn, &mut plumtree.uplink);
-        // Gossip and the store take turns, so that neither keeps the uplink to itself.
-        let was_store = plumtree.uplink.was_last_offer_of_store;
-        if was_store {
-            plumtree.make_offers(turn);
+        let pause = self.pings.measure(&mut self.cx, &self.gossip);
+        if let Some(at) = pause.or_else(|| self.use_uplink()) {
+            self.next_offer.set_earlier(at);
         }
-        self.replica.make_offers(turn, &mut plumtree.uplink);
-        if !was_store {
-            plumtree.make_offers(turn);
+    }
+
+    /// Feeds the streams, and makes the offers for which there is room. Returns when there may be room again.
+    fn use_uplink(&mut self) -> Option<Time> {
+        let (turn, gossip, replica) = (&mut self.cx.turn(), &mut self.gossip, &mut self.replica);
+        replica.feed_streams(turn, &mut gossip.uplink);
+        gossip.feed_streams(turn);
+        loop {
+            match gossip.uplink.next_offer(turn.now, gossip.creditors().chain(replica.creditors()))
+            {
+                NextOffer::Now(Lane::Messages, conn, pipe) => gossip.make_offer(turn, conn, pipe),
+                NextOffer::Now(Lane::Writes, conn, pipe) => {
+                    replica.make_offer(turn, &mut gossip.uplink, conn, pipe)
+                }
+                NextOffer::Wait(at) => return at,
+            }
         }
     }
 

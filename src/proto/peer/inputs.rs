@@ -19,6 +19,7 @@ use crate::proto::message::Envelope::Base;
 use crate::proto::message::custody::Custody;
 use crate::proto::message::inquiry::Inquiry;
 use crate::proto::message::seed_lists::ListNews;
+use crate::proto::message::signal::Signal;
 use crate::proto::message::{
     AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Inspection, Message,
     Parting, Purpose, Refused, Response, Role, Welcome,
@@ -354,7 +355,7 @@ impl PeerMachine {
         self.contact.reset(cx.now());
         match message {
             Base(Message::Broadcast(message)) => return self.broadcast_received(link, message),
-            Envelope::Flow(signal) => return self.signal_received(conn, signal),
+            Envelope::Flow(signal) => return self.signal_received(link, signal),
             Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
             Base(Message::Tags(message)) => {
                 let paths = self.gossip.paths(cx.now());
@@ -403,17 +404,16 @@ impl PeerMachine {
                 let (mut turn, clocks) = cx.turn_with_clocks();
                 clocks.observe_ping(&mut turn, peer, number);
                 turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);
+                if self.gossip.is_busy(cx.now()) && self.states.is_known(conn) {
+                    cx.turn().send(conn, Signal::Busy);
+                }
                 cx.turn().send(conn, Message::Pong(number));
             }
             Base(Message::Pong(number)) => {
                 cx.turn().note(Severity::Debug, "pong received", vec![("from", peer.to_string())]);
                 self.tags.pong_received(cx.now(), conn);
                 if let Some(sample) = self.pings.round_trip(cx, number) {
-                    self.gossip.round_trip(cx.now(), conn, sample);
-                    self.tree.add_round_trip(cx, link, sample);
-                    cx.limits.add_round_trip(cx.now(), peer, sample);
-                    self.overlay.add_round_trip(cx, peer, sample);
-                    self.pings.round_trip_measured(cx, link);
+                    self.round_trip_measured(link, sample);
                     self.with_hand_over(|it, cx, own| it.ping_answered(cx, own, link, sample));
                 }
             }

@@ -89,7 +89,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signer;
 use crate::proto::base::time::{Time, offset_words};
-use crate::proto::base::timers::earliest;
+use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::gossip::Counters;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::replica::Replication;
@@ -145,6 +145,8 @@ pub struct PeerMachine {
     inspector: Inspector,
     claims: PeerClaims,
     tags: TagTable,
+    /// When the uplink may have room for an offer.
+    next_offer: Alarm,
     member_watch: Option<MemberWatch>,
     calls: DirectCalls,
 }
@@ -249,6 +251,7 @@ impl PeerMachine {
             inspector: Inspector::default(),
             claims: PeerClaims::default(),
             tags: TagTable::default(),
+            next_offer: Alarm::default(),
             member_watch: None,
             calls: DirectCalls::default(),
             cx: Context::new(config, SmallRng::seed_from_u64(rng_seed)),
@@ -436,6 +439,7 @@ enum Part {
     Copies,
     HandOver,
     Tags,
+    Flow,
 }
 
 /// Turns and timers.
@@ -491,6 +495,7 @@ impl PeerMachine {
             (self.copies.wake_at(), Part::Copies),
             (self.hand_over.as_ref().and_then(HandOver::wake_at), Part::HandOver),
             (self.tags.wake_at(), Part::Tags),
+            (self.next_offer.next(), Part::Flow),
         ];
         let set = timers.into_iter().filter_map(|(at, part)| Some((at?, part)));
         // Of timers due at the same time, `min_by_key` returns the first in the list.
@@ -529,6 +534,8 @@ impl PeerMachine {
             Part::DataCheck => self.data_check.wake(),
             Part::Copies => self.copies.wake(cx, self.replica.store()),
             Part::HandOver => _ = self.with_hand_over(HandOver::wake),
+            // Each turn ends with the offers that are due.
+            Part::Flow => self.next_offer.cancel(),
             Part::Tags => self.tags.wake(&mut self.cx),
         }
     }
@@ -551,7 +558,7 @@ impl PeerMachine {
             self.seedless.call_lost(&mut self.cx);
         }
         let cx = &mut self.cx;
-        self.pings.wake(cx);
+        self.pings.wake(cx, self.gossip.is_busy(cx.now()));
         if cx.is_scale_free() {
             self.seeds.polling.refresh_with_pings(cx);
             self.sync_rounds.run_with_pings(cx);
@@ -581,8 +588,8 @@ impl PeerMachine {
         }
         let (mut turn, rng) = self.cx.turn_with_rng();
         self.gossip.tick(&mut turn, rng);
-        if let Some((conn, avoided)) = self.gossip.take_hanging_parent() {
-            self.overlay.mark_hanging(&mut self.cx, conn, avoided);
+        if let Some(conn) = self.gossip.take_hanging_parent() {
+            self.overlay.mark_hanging(&mut self.cx, conn);
         }
         if std::mem::take(&mut self.lifecycle.is_leave_over) {
             self.stop();

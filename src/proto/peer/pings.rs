@@ -8,9 +8,10 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::context::{Context, seniority};
-use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
+use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Message;
 
@@ -23,6 +24,8 @@ const SILENT_INTERVALS: f64 = 1.1;
 /// Interval of the pings to a neighbour whose message takes long to arrive. Its own pings wait behind
 /// that message, so it gets no answers.
 const PING_WHILE_ARRIVING: Duration = Duration::from_secs(1);
+/// Longest doubted round trip for which payloads are held back. They wait for at most three of them.
+const MAX_DOUBT: Duration = Duration::from_millis(500);
 
 /// The rounds of pings.
 #[derive(Debug, Default)]
@@ -32,6 +35,12 @@ pub(super) struct Pings {
     reassured: SortedMap<Conn, Time>,
     /// When the wall clock was last set. Pings carry its time, so earlier ones measure nothing.
     clock_set: Time,
+    /// Until when the links whose distance is in doubt wait for an empty uplink, to be pinged then.
+    measures: Option<Time>,
+    /// When that was last done without any payload on its way.
+    quiet_ping: Option<Time>,
+    /// The neighbours that were busy when they sent their next pong.
+    busy: SortedSet<Conn>,
 }
 
 impl Pings {
@@ -51,11 +60,15 @@ impl Pings {
         self.next_round.set(cx.now() + first);
     }
 
-    /// Pings the neighbours that are due, and schedules the next round.
-    pub fn wake(&mut self, cx: &mut Context) {
+    /// Pings the neighbours that are due, and schedules the next round. A peer that `is_busy` pings all, because
+    /// the others cannot tell its queues from a distance.
+    pub fn wake(&mut self, cx: &mut Context, is_busy: bool) {
+        let doubts = cx.neighbours.values().filter_map(|it| it.measured.doubt());
+        self.measures =
+            doubts.max().filter(|_| cx.is_scale_free()).map(|it| cx.now() + it.min(MAX_DOUBT) * 3);
         self.next_round.set(cx.now() + cx.config.detection.ping_interval);
         if cx.is_scale_free() {
-            ping_neighbours(cx);
+            ping_neighbours(cx, is_busy);
         } else {
             ping_silent_neighbours(cx);
         }
@@ -78,7 +91,29 @@ impl Pings {
         }
     }
 
+    /// Pings the neighbours whose distance is in doubt, once no payload is under way. Returns until when
+    /// further payloads have to wait for that.
+    pub fn measure(&mut self, cx: &mut Context, gossip: &Plumtree) -> Option<Time> {
+        let is_over = |until: &mut Time| *until <= cx.now() || !gossip.uplink.is_busy();
+        if self.measures.take_if(is_over).is_some() && !gossip.is_busy(cx.now()) {
+            self.quiet_ping = Some(cx.now());
+            let doubted = cx.neighbours.values().filter(|it| it.measured.doubt().is_some());
+            ping(cx, doubted.map(|it| it.conn).collect());
+        }
+        self.measures
+    }
+
+    pub fn mark_busy(&mut self, conn: Conn) {
+        self.busy.insert(conn);
+    }
+
+    /// Whether the pong that has just arrived cannot have waited behind payloads.
+    pub fn is_quiet(&mut self, now: Time, conn: Conn, took: Duration) -> bool {
+        !self.busy.remove(&conn) && self.quiet_ping.is_some_and(|at| at + took == now)
+    }
+
     pub fn link_down(&mut self, conn: Conn) {
+        self.busy.remove(&conn);
         self.reassured.remove(&conn);
     }
 
@@ -102,8 +137,8 @@ pub(super) fn ping(cx: &mut Context, conns: Vec<Conn>) {
 /// Pings the neighbours. One ping and its answer show both sides that the other is alive, and
 /// pings are most of an idle peer's work. So in a large network only the younger of two
 /// neighbours pings regularly. The older one pings now and then, to measure the round trip.
-fn ping_neighbours(cx: &mut Context) {
-    let all = !cx.is_large() || cx.rng.random_ratio(1, ROUNDS_PER_MEASUREMENT);
+fn ping_neighbours(cx: &mut Context, is_busy: bool) {
+    let all = is_busy || !cx.is_large() || cx.rng.random_ratio(1, ROUNDS_PER_MEASUREMENT);
     let detection = &cx.config.detection;
     let (interval, timeout) = (detection.ping_interval, detection.suspect_timeout);
     // Cap the silence, so that after a skipped ping the next one still has a full interval to

@@ -30,9 +30,6 @@ use crate::proto::message::Broadcast;
 /// Penalty added to a path's latency for each hop. It accounts for forwarding and for noise in the
 /// measurement.
 const HOP: Duration = Duration::from_millis(10);
-/// Number of round-trip samples per window. The estimate is the minimum over the current and
-/// previous windows.
-const SAMPLES: u8 = 4;
 /// Round trip that is assumed until one is measured.
 const ASSUMED_ROUND_TRIP: Duration = Duration::from_millis(50);
 
@@ -161,9 +158,9 @@ impl Tree {
         }
     }
 
-    /// Adds a measured round trip to a neighbour.
-    pub fn add_round_trip(&mut self, cx: &mut Context, link: Remote, sample: Duration) {
-        if self.paths.entry(link.conn).or_default().add_round_trip(sample) {
+    pub fn set_round_trip(&mut self, cx: &mut Context, link: Remote, least: Duration) {
+        let before = self.paths.entry(link.conn).or_default().round_trip.replace(least);
+        if before.is_none_or(|before| before.as_millis() != least.as_millis()) {
             path_changed(cx, &link.addr);
         }
     }
@@ -182,13 +179,7 @@ fn path_changed(cx: &mut Context, peer: &Addr) {
 struct RootDistance {
     /// The neighbour's own distance, as it last announced it.
     reported: Option<Duration>,
-    /// The shortest of the last four to eight round trips. Longer samples reflect queueing rather
-    /// than distance.
     round_trip: Option<Duration>,
-    /// The shortest round trip of this window of `SAMPLES`.
-    latest: Option<Duration>,
-    before: Option<Duration>,
-    samples: u8,
     /// This peer's distance, as it last announced it to the neighbour.
     announced: Option<Duration>,
 }
@@ -198,20 +189,6 @@ impl RootDistance {
     fn total(&self) -> Option<Duration> {
         let there = self.round_trip.unwrap_or(ASSUMED_ROUND_TRIP) / 2;
         Some(self.reported?.saturating_add(there + HOP))
-    }
-
-    /// Adds a measured round trip. Returns whether the distance has changed by a millisecond.
-    fn add_round_trip(&mut self, sample: Duration) -> bool {
-        let old = self.round_trip;
-        let latest = self.latest.get_or_insert(sample);
-        *latest = sample.min(*latest);
-        let least = self.before.map_or(*latest, |before| before.min(*latest));
-        self.samples += 1;
-        if self.samples == SAMPLES {
-            (self.before, self.latest, self.samples) = (self.latest, None, 0);
-        }
-        self.round_trip = Some(least);
-        old.is_none_or(|old| old.as_millis() != least.as_millis())
     }
 }
 
@@ -372,15 +349,5 @@ mod tests {
         assert_eq!([22, 13, 12, 24].map(&mut parent), [1, 1, 3, 3].map(|n| Some(addr(n))));
         choose(&mut tree, &[(1, Some(20), Some(2))]);
         assert_eq!(tree.parent, Some(addr(1)));
-    }
-
-    #[test]
-    fn one_slow_round_trip_changes_nothing() {
-        let mut distance = RootDistance::default();
-        let mut add = |millis| distance.add_round_trip(Duration::from_millis(millis));
-        assert!(add(20) && add(4) && !add(4));
-        (0..5).for_each(|_| assert!(!add(1_000)));
-        assert!(add(1_000), "by now all are slow");
-        assert_eq!(distance.round_trip, Some(Duration::from_millis(1_000)));
     }
 }

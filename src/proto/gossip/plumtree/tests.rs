@@ -187,30 +187,6 @@ fn a_message_confirmed_by_a_comparison_is_not_reported_as_lost() {
     assert_eq!(stage.over(Limit::Unfetched), (0, None));
 }
 
-#[test]
-fn a_long_message_is_announced_only_after_its_push_is_overdue() {
-    let mut stage = TestPeer::new();
-    stage.act(|plumtree, turn| plumtree.set_eager(turn, FAST, false));
-    stage.publish(1 << 20);
-    stage.publish(100);
-    let announced = |stage: &mut TestPeer| -> Vec<(u64, u64)> {
-        let runs = std::mem::take(&mut stage.said).into_iter().filter_map(|said| match said {
-            Effect::Send {
-                conn: FAST,
-                message: Envelope::Base(Message::Broadcast(Broadcast::Have(have))),
-            } => have.into_iter().next().map(|(_, runs)| runs),
-            _ => None,
-        });
-        runs.flatten().collect()
-    };
-    stage.pass(Duration::from_millis(200));
-    assert_eq!(announced(&mut stage), [(2, 1)]);
-    stage.pass(Duration::from_millis(100));
-    assert_eq!(announced(&mut stage), []);
-    stage.pass(Duration::from_millis(200));
-    assert_eq!(announced(&mut stage), [(1, 1)]);
-}
-
 /// The two peers receive each message from elsewhere over connection 1 at the same time. Over
 /// connection 3 they only announce it to each other.
 #[test]

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::gossip::crossing::STREAM_BYTES;
-use crate::proto::gossip::uplink::{LARGE, NextOffer, Uplink};
+use crate::proto::gossip::uplink::{LARGE, Lane, Uplink};
 use crate::proto::kv::durability::DeferredAction;
 use crate::proto::message::Breach;
 use crate::proto::message::signal::Exchange;
@@ -245,28 +245,27 @@ impl Replication {
         }
     }
 
-    /// Makes the offers for which the uplink has room.
-    pub(crate) fn make_offers(&mut self, turn: &mut PeerTurn<'_>, uplink: &mut Uplink) {
-        while !self.feeds.creditors.is_empty() {
-            let Feeds { links, creditors, .. } = &mut self.feeds;
+    /// The links that need an offer, each with the time before which it gets none.
+    pub(crate) fn creditors(&self) -> impl Iterator<Item = (Lane, Conn, Time)> {
+        self.feeds.creditors.iter().filter_map(|conn| {
             // The answer to an offer would request the writes of the stream again.
-            let pause = |conn: &Conn| {
-                Some((*conn, links.get(conn).filter(|it| !it.has_queue())?.next_offer))
-            };
-            let (conn, pipe) = match uplink.next_offer(turn.now, creditors.iter().filter_map(pause))
-            {
-                NextOffer::Now(conn, pipe) => (conn, pipe),
-                NextOffer::Wait(None) => return,
-                NextOffer::Wait(Some(at)) => {
-                    return self.timers.set_earlier(ReplicaTimer::Offer, at);
-                }
-            };
-            creditors.remove(&conn);
-            links.entry(conn).or_default().offered = Some(FRAME + pipe);
-            uplink.begin_offer(turn, conn, FRAME);
-            uplink.was_last_offer_of_store = true;
-            turn.send(conn, Exchange::Offer(self.store.context().clone()));
-        }
+            let feed = self.feeds.links.get(conn).filter(|it| !it.has_queue())?;
+            Some((Lane::Writes, *conn, feed.next_offer))
+        })
+    }
+
+    /// Makes an offer over a link, which has room for `pipe` bytes because of its length.
+    pub(crate) fn make_offer(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        uplink: &mut Uplink,
+        conn: Conn,
+        pipe: usize,
+    ) {
+        self.feeds.creditors.remove(&conn);
+        self.feeds.links.entry(conn).or_default().offered = Some(FRAME + pipe);
+        uplink.begin_offer(turn, Lane::Writes, conn, FRAME);
+        turn.send(conn, Exchange::Offer(self.store.context().clone()));
     }
 
     /// Handles a step of an offer. Returns a breach if its context is invalid.

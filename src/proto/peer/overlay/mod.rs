@@ -24,13 +24,13 @@ use super::event::PeerEvent;
 use super::failure_detector::FailureDetector;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
+use crate::proto::base::round_trip::{LOCAL, RoundTrip};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::commands::MemberEvent;
 use crate::proto::machine::config::Overlay as Shape;
 use crate::proto::machine::event::{Event, Severity};
-use crate::proto::machine::time_limits::LOCAL;
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::{MAX_RISE_MILLIS, Record, Status};
 use crate::proto::message::{Hello, Parting, Purpose, Refused};
@@ -191,9 +191,8 @@ impl Overlay {
                 unregistered_since: now,
                 opened_here,
                 is_hanging: false,
-                avoided_until: Time::default(),
                 is_near_link: false,
-                measured: (Duration::MAX, 0),
+                measured: RoundTrip::default(),
             },
         );
         cx.connections.insert(conn, Session::Neighbour(peer));
@@ -351,7 +350,7 @@ impl Overlay {
         let now = cx.now();
         if let Some(neighbour) = cx.neighbours.edit().get_mut(peer) {
             neighbour.heard = now;
-            if neighbour.avoided_until <= now && std::mem::take(&mut neighbour.is_hanging) {
+            if std::mem::take(&mut neighbour.is_hanging) {
                 cx.report(PeerEvent::PathChanged);
             }
         }
@@ -364,24 +363,22 @@ impl Overlay {
     }
 
     /// Notes that a neighbour has stalled. It is not chosen as the gossip parent until it sends a
-    /// message after the time `avoided`.
-    pub fn mark_hanging(&mut self, cx: &mut Context, conn: Conn, avoided: Duration) {
-        let until = cx.now() + avoided;
+    /// message.
+    pub fn mark_hanging(&mut self, cx: &mut Context, conn: Conn) {
         let of_link = cx.neighbours.edit().values_mut().find(|neighbour| neighbour.conn == conn);
         if let Some(neighbour) = of_link {
-            (neighbour.is_hanging, neighbour.avoided_until) = (true, until);
+            neighbour.is_hanging = true;
             cx.report(PeerEvent::NeighbourStalled);
         }
     }
 
     // Distances.
 
-    /// Adds a measured round trip to a neighbour.
-    pub fn add_round_trip(&mut self, cx: &mut Context, peer: Addr, sample: Duration) {
+    pub fn set_round_trip(&mut self, cx: &mut Context, peer: Addr, measured: RoundTrip) {
         let Some(neighbour) = cx.neighbours.edit().get_mut(&peer) else { return };
-        let (before, (least, samples)) = (neighbour.round_trip(), neighbour.measured);
-        neighbour.measured = (least.min(sample), samples.saturating_add(1));
-        if before.is_none_or(|before| before >= LOCAL) && before != neighbour.round_trip() {
+        let (before, after) =
+            (std::mem::replace(&mut neighbour.measured, measured).distance(), measured.distance());
+        if before != after && (before.is_none() || before.max(after) >= Some(LOCAL)) {
             cx.report(PeerEvent::DistanceChanged);
         }
     }
@@ -736,9 +733,8 @@ mod tests {
                 unregistered_since: time,
                 opened_here: *opened_here,
                 is_hanging: false,
-                avoided_until: Time::default(),
                 is_near_link: false,
-                measured: (Duration::MAX, 0),
+                measured: RoundTrip::default(),
             };
             cx.neighbours.edit().insert(addr(*number), neighbour);
         }

@@ -10,8 +10,8 @@ use rand::RngExt;
 
 use super::neighbours::{Neighbour, is_far};
 use crate::proto::base::address::Addr;
+use crate::proto::base::round_trip::LOCAL;
 use crate::proto::base::time::{Time, backoff};
-use crate::proto::machine::time_limits::LOCAL;
 use crate::proto::message::Purpose;
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::{Context, seniority};

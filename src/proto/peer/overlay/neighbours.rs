@@ -4,13 +4,10 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::round_trip::{LOCAL, RoundTrip};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
-use crate::proto::machine::time_limits::LOCAL;
-
-/// Number of slow answers that show a distance. A single one may come from a busy machine.
-const SAMPLES: u8 = 4;
 
 /// Whether a round trip leads to another region than the `nearest` one does.
 pub fn is_far(round_trip: Duration, nearest: Duration) -> bool {
@@ -28,21 +25,17 @@ pub struct Neighbour {
     pub unregistered_since: Time,
     /// Whether this peer opened the link.
     pub opened_here: bool,
-    /// Whether this neighbour stalled while it was the tree parent, and has sent nothing since
-    /// `avoided_until`.
+    /// Whether this neighbour stalled while it was the tree parent, and has sent nothing since.
     pub is_hanging: bool,
-    pub avoided_until: Time,
     /// Whether this peer opened the link because the neighbour is near. It is none of the `--links`.
     pub is_near_link: bool,
-    /// The shortest round trip so far, and the number of measurements.
-    pub(super) measured: (Duration, u8),
+    pub(crate) measured: RoundTrip,
 }
 
 impl Neighbour {
     /// The round trip without waits in queues. None until it is known.
     pub fn round_trip(&self) -> Option<Duration> {
-        let (least, samples) = self.measured;
-        (least < LOCAL || samples >= SAMPLES).then_some(least)
+        self.measured.distance()
     }
 }
 

@@ -138,8 +138,8 @@ fn a_replica_that_keeps_nothing_of_a_stream_does_not_get_all_of_it_again() {
                     accepted += 1;
                     stage.hear(conn, Exchange::Accept(VersionVector::new()));
                 }
-                Envelope::Flow(Signal::Mark { total, .. }) => {
-                    stage.hear(conn, Signal::Receipt(total, Default::default()));
+                Envelope::Flow(Signal::Mark { serial, .. }) => {
+                    stage.hear(conn, Signal::Receipt(serial, Default::default()));
                 }
                 Envelope::Base(Message::StoreSync(StoreSync::Write(_))) => received += 1,
                 Envelope::Base(Message::StoreSync(StoreSync::Writes(all))) => received += all.len(),
