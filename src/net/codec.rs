@@ -159,6 +159,7 @@ fn is_since_12(envelope: &Envelope) -> bool {
             | Envelope::MemberSum(_)
             | Envelope::KeyProof(_)
             | Envelope::ListNews(_)
+            | Envelope::Burst(_)
     )
 }
 

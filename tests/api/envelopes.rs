@@ -9,9 +9,11 @@ use rumormill::net::codec::{
     VERSION_12, VersionRange,
 };
 use rumormill::proto::base::identity::Identity;
+use rumormill::proto::base::signature::Signature;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::base::version_vector::Dot;
 use rumormill::proto::membership::seed_list::SeedList;
+use rumormill::proto::message::burst::Burst;
 use rumormill::proto::message::call::{Call, CallKind, Undelivered};
 use rumormill::proto::message::claims::{
     ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
@@ -86,6 +88,7 @@ kinds! {
     "TagSync::End" Envelope::TagSync(TagSync::End),
     "MemberSum" Envelope::MemberSum(_),
     "KeyProof" Envelope::KeyProof(_),
+    "Burst" Envelope::Burst(_),
     "Flow::Busy" Envelope::Flow(Signal::Busy),
     "Flow::RoundTrip" Envelope::Flow(Signal::RoundTrip(_)),
     "ListNews::Forgotten" Envelope::ListNews(ListNews::Forgotten(_)),
@@ -192,6 +195,11 @@ fn of_version_12() -> Vec<Envelope> {
         .into(),
         ListNews::Earlier { founders: vec![9], lists: Vec::new() }.into(),
         ListNews::Addresses(vec![(addr(5000), addr(5001))]).into(),
+        Envelope::Burst(Arc::new(Burst {
+            first: 3,
+            stamps: vec![[1; 16], [2; 16]],
+            signature: Signature::from_bytes(&[7; 64]),
+        })),
         Signal::Busy.into(),
         Signal::RoundTrip(Duration::from_millis(100)).into(),
     ]

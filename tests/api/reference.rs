@@ -50,7 +50,7 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("payload of a message", Bytes, "MAX_PAYLOAD", ""),
     ("topic", Bytes, "MAX_TOPIC", ""),
     ("messages of a publisher in a second", Rate, "MESSAGE_COST", ""),
-    ("signed messages of a publisher in a second", Rate, "SIGNED_MESSAGE_COST", ""),
+    ("checks of a publisher's signatures in a second", Rate, "CHECK_COST", ""),
     ("age of a message", Time, "MAX_AGE", "age of a message"),
     ("messages that a peer keeps", Count, "MAX_MESSAGES", ""),
     ("bytes of messages that a peer keeps", Bytes, "MAX_BYTES", "budget for gossip"),

@@ -17,6 +17,7 @@ use rand::rngs::SmallRng;
 
 use super::authenticity::MAX_PLACEHOLDERS;
 use super::list::{MAX_MESSAGES, MessageList};
+use super::owed::MAX_OFFERED;
 use super::plumtree::{Plumtree, PlumtreeTimer};
 use super::reconcile::{self, Findings, PendingQuestion};
 use super::uplink::LARGE;
@@ -202,7 +203,9 @@ impl Plumtree {
         // Other neighbours may find the same messages missing, and the receiver may have dropped those
         // that it got before.
         let is_offered = self.uplink.has(conn)
-            && (bytes.sum::<usize>() >= LARGE || lacking.iter().any(was_sent));
+            && (bytes.sum::<usize>() >= LARGE
+                || lacking.len() > MAX_OFFERED
+                || lacking.iter().any(was_sent));
         let sent = if is_offered {
             self.owe_lacking(conn, &lacking, cut);
             lacking.len()
@@ -254,6 +257,9 @@ impl Plumtree {
             let has_to_wait = is_unoffered && !self.creditors.is_empty();
             if is_old
                 || has_to_wait
+                || !self.uplink.has(conn)
+                    && self.is_too_fast(now, conn, entry.origin_index())
+                    && !settled(now)
                 || link.declined.get(*position)
                 || MessageList::is_near_age_limit(now, &entry)
             {

@@ -21,6 +21,7 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::Remote;
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::network::Network;
+use crate::proto::message::burst::{self, Burst, Stamp};
 use crate::proto::message::id::{MessageId, message_id, statement, tag};
 use crate::proto::message::{Gossip, Tag};
 
@@ -145,12 +146,36 @@ impl Author {
         self.positions.push_back(position);
     }
 
-    /// Checks that the origin of a message has signed it. `origin` is the signer's identity, if
-    /// already known from an earlier message of the same incarnation. Returns the identity of the
+    pub fn is_signing(&self) -> bool {
+        self.signing.is_some()
+    }
+
+    /// Signs consecutive own messages together.
+    pub fn sign_burst(&self, first: u64, stamps: Vec<Stamp>) -> Option<Burst> {
+        let signature =
+            self.signing.as_ref()?.sign(&burst::statement(&self.network.name, first, &stamps));
+        Some(Burst { first, stamps, signature })
+    }
+
+    /// Whether a message of this origin has a valid signature of its own.
+    pub fn is_signed_alone(
+        &self,
+        gossip: &Gossip,
+        id: &MessageId,
+        origin: Option<Identity>,
+    ) -> bool {
+        let all = self.signing.as_ref().zip(origin).zip(gossip.signature.as_deref());
+        all.is_none_or(|((signer, who), it)| {
+            signer.has_signed(&who, &statement(&self.network.name, id), it)
+        })
+    }
+
+    /// Checks that the origin of a message has signed it, or the burst that has it. `origin` is the signer's
+    /// identity, if already known from an earlier message of the same incarnation. Returns the identity of the
     /// origin, or none if signatures are off.
     pub fn check(
         &self,
-        gossip: &Gossip,
+        (gossip, burst): (&Gossip, Option<&Burst>),
         id: &MessageId,
         origin: Option<Identity>,
         census: &impl KnownMembers,
@@ -159,8 +184,11 @@ impl Author {
             return Ok(None);
         };
         let Some(signature) = gossip.signature.as_deref() else { return Err(Rejection::Forged) };
-        let (peer, incarnation) = (&gossip.origin, gossip.life);
-        let statement = statement(&self.network.name, id);
+        let (peer, incarnation, network) = (&gossip.origin, gossip.life, &self.network.name);
+        let (statement, signature) = match burst {
+            Some(it) => (burst::statement(network, it.first, &it.stamps), &it.signature),
+            None => (statement(network, id), signature),
+        };
         let mut can_be =
             origin.map_or_else(|| census.identities(peer, incarnation), |known| vec![known]);
         can_be.retain(|who| signer.has_signed(who, &statement, signature));
@@ -346,7 +374,7 @@ mod tests {
         let who = |number| Toy(number).identity();
         let genuine = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
         let check = |gossip: &Gossip, census: &TestMembers| {
-            other.check(gossip, &message_id(gossip), None, census)
+            other.check((gossip, None), &message_id(gossip), None, census)
         };
         let known =
             |numbers: &[u8]| TestMembers { can_be: numbers.to_vec(), news: false, present: 1_000 };
@@ -357,7 +385,8 @@ mod tests {
         assert_eq!(check(&genuine, &later), Err(Rejection::Former), "perhaps a former owner's");
         let news = TestMembers { can_be: vec![3], news: true, present: 0 };
         assert_eq!(check(&genuine, &news), Err(Rejection::Unknown), "perhaps a new life's");
-        let bound = |origin| other.check(&genuine, &message_id(&genuine), Some(origin), &news);
+        let bound =
+            |origin| other.check((&genuine, None), &message_id(&genuine), Some(origin), &news);
         assert_eq!((bound(who(1)), bound(who(3))), (Ok(Some(who(1))), Err(Rejection::Forged)));
         let unsigned = Gossip { signature: None, ..genuine.clone() };
         assert_eq!(check(&unsigned, &news), Err(Rejection::Forged), "nobody's");
@@ -381,7 +410,10 @@ mod tests {
         let gossip = one.next_message(Time::from_millis(1_005), Bytes::from_static(b"said"));
         assert_eq!(gossip.signature, None);
         let nobody = TestMembers { can_be: Vec::new(), news: false, present: 0 };
-        assert_eq!(author(2, 0).check(&gossip, &message_id(&gossip), None, &nobody), Ok(None));
+        assert_eq!(
+            author(2, 0).check((&gossip, None), &message_id(&gossip), None, &nobody),
+            Ok(None)
+        );
     }
 
     fn gossip(number: u64, length: usize) -> Gossip {

@@ -278,7 +278,7 @@ impl Plumtree {
         if !within_bounds(want) {
             return Err(Breach);
         }
-        let mut positions = Vec::new();
+        let (mut positions, mut is_too_fast) = (Vec::new(), false);
         let mine = self.author.tag();
         let peer = self.links.get(&conn).map(|link| link.peer);
         for (tag, runs) in want {
@@ -286,6 +286,7 @@ impl Plumtree {
                 turn.over_limit_times(Limit::Gone, peer, self.count_dropped_own(runs));
             }
             let Some(index) = self.list.by_tag(tag) else { continue };
+            is_too_fast |= self.uplink.has(conn) && self.is_too_fast(turn.now, conn, index);
             if runs.first().is_some_and(|(first, _)| *first < self.list.floor_of(index))
                 && self.uplink.has(conn)
                 && let Some(evicted) = self.list.evicted_of(turn.now, index)
@@ -297,7 +298,7 @@ impl Plumtree {
                 positions.extend(self.list.positions_in(index, *first, *many).take(room));
             }
         }
-        if self.uplink.mode(turn.now, conn) == Mode::BackedUp {
+        if is_too_fast || self.uplink.mode(turn.now, conn) == Mode::BackedUp {
             // The other side may have declined them while another source seemed to send them.
             positions.retain(|at| self.links.get(&conn).is_some_and(|link| !link.sent.get(*at)));
             self.owe_lacking(conn, &positions, false);
@@ -342,8 +343,7 @@ impl Plumtree {
             link.mark_sent(*position);
             sent += 1;
             bytes += entry.bytes();
-            self.counters.payloads_sent += 1;
-            self.sent.send_gossip(turn, vec![conn], entry.outgoing(turn.now));
+            self.send(turn, vec![conn], *position, entry.outgoing(turn.now));
         }
         sent
     }

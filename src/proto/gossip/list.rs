@@ -15,6 +15,7 @@
 //! deliveries do not pay for it.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,9 +29,10 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
+use crate::proto::message::burst::Burst;
 use crate::proto::message::id::{MessageId, message_id, published};
 use crate::proto::message::signal::Evicted;
-use crate::proto::message::{Gossip, Tag};
+use crate::proto::message::{Gossip, Runs, Tag};
 
 /// Maximum number of messages held: an hour at 18 messages a second.
 pub const MAX_MESSAGES: usize = 65_536;
@@ -217,13 +219,13 @@ impl MessageList {
     }
 
     /// Like [`MessageList::offer`], but `check` has to verify the origin of the message. `check`
-    /// runs last, and gets the message ID and the origin's identity, if known.
+    /// runs last, and gets the message ID and the origin, if that is known.
     pub(super) fn offer_checked(
         &mut self,
         now: Time,
         gossip: &Gossip,
         is_member: impl Fn(&Addr, Incarnation) -> bool,
-        check: impl FnOnce(&MessageId, Option<Identity>) -> Result<Option<Identity>, Rejection>,
+        check: impl FnOnce(&MessageId, Option<&OriginState>) -> Result<Option<Identity>, Rejection>,
     ) -> Offer {
         let name = (gossip.origin, gossip.life);
         let known = self.origins.by_name(name);
@@ -234,8 +236,7 @@ impl MessageList {
             return Offer::Refused(refusal);
         }
         let id = message_id(gossip);
-        let origin = known.and_then(|index| self.origin(index)?.identity);
-        let identity = match check(&id, origin) {
+        let identity = match check(&id, known.and_then(|index| self.origin(index))) {
             Ok(identity) => identity,
             Err(refusal) => return Offer::Refused(refusal),
         };
@@ -244,6 +245,20 @@ impl MessageList {
             return Offer::Refused(Rejection::Crowded);
         };
         Offer::New(self.insert(now, gossip, index, identity, id))
+    }
+
+    /// Counts the check of a signature against the origin of a held message, and keeps the burst that was checked.
+    pub(super) fn count_check(&mut self, now: Time, gossip: &Gossip, burst: Option<Arc<Burst>>) {
+        let Some(index) = self.origins.by_name((gossip.origin, gossip.life)) else { return };
+        self.origins.count_check(now, gossip, index);
+        if let Some((origin, burst)) = self.origins.get_mut(index).zip(burst) {
+            origin.add_burst(burst);
+        }
+    }
+
+    /// The numbers of all messages that were ever accepted, by origin.
+    pub(super) fn numbers(&self) -> impl Iterator<Item = (Tag, Runs)> {
+        self.origins.iter().map(|(_, origin)| (origin.tag, origin.seen.to_wire()))
     }
 
     /// Adds a message and returns its log position.
@@ -405,6 +420,7 @@ impl MessageList {
             if let Ok(at) = origin.held.binary_search_by(order) {
                 origin.held.remove(at);
                 origin.in_order.start = origin.in_order.start.max(number + 1);
+                origin.forget_bursts(if at == 0 { number + 1 } else { 0 });
             }
         }
         self.origins.count_dropped(origin.into(), cost_of(length));

@@ -8,7 +8,7 @@
 //!   peer's own messages when it leaves.
 //! - `list` holds the messages, packed in `message_log`. `origins` has their publishers, and limits
 //!   their rates.
-//! - `authenticity` signs messages and checks signatures.
+//! - `authenticity` signs messages and checks signatures. Those in `bursts` share one check.
 //! - `anti_entropy` finds lost messages. It compares two sets with `reconcile`, which walks the
 //!   trie in `index` (docs/design/gossip.md).
 //! - `runs` has compact sets of numbers.
@@ -18,6 +18,7 @@
 mod answers;
 mod anti_entropy;
 pub(crate) mod authenticity;
+mod bursts;
 pub(crate) mod crossing;
 mod downlink;
 pub(crate) mod hand_over;

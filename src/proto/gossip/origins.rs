@@ -6,6 +6,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::runs::RunSet;
@@ -14,7 +15,8 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
-use crate::proto::message::id::{published, tag};
+use crate::proto::message::burst::{Burst, stamp};
+use crate::proto::message::id::{MessageId, published, tag};
 use crate::proto::message::{Gossip, Tag};
 
 /// Maximum number of known origins. Messages of further ones are refused.
@@ -28,20 +30,23 @@ pub(super) const MAX_NON_MEMBERS: usize = 256;
 /// below this limit.
 const MAX_LIVES: usize = 128;
 
-/// Leaky-bucket cost of one message, which limits each publisher to 5,000 a second. Every receiver
-/// enforces it, so a flood cannot exhaust CPU, links or logs.
-const MESSAGE_COST: Duration = Duration::from_micros(200);
-/// Leaky-bucket cost of one signed message, which limits each publisher to 1,000 a second. The cost
-/// exceeds `MESSAGE_COST` because a signature takes 25 to 70 µs to check.
-const SIGNED_MESSAGE_COST: Duration = Duration::from_millis(1);
-/// Burst limit: the size of a publisher's leaky bucket. It allows 5,000 messages at once, or 1,000
-/// signed ones.
+/// Leaky-bucket cost of one message and of each of its bytes, which limits each publisher to 50,000 messages or
+/// 1 GB a second. Every receiver enforces it, so a flood cannot take all of its processor.
+const MESSAGE_COST: Duration = Duration::from_micros(20);
+const BYTE_COST: Duration = Duration::from_nanos(1);
+/// Leaky-bucket cost of one check of a signature, which takes 25 to 70 µs.
+const CHECK_COST: Duration = Duration::from_micros(200);
+/// Leaky-bucket cost of a message at a peer of an earlier release: without a signature, and with one.
+const EARLIER_COST: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(1)];
+/// The part of its bucket that such a peer gets as pushes. It fills the rest with the offers that it accepts.
+const EARLIER_BURST: Duration = Duration::from_millis(200);
+/// Burst limit: the size of a publisher's leaky bucket.
 const BURST: Duration = Duration::from_secs(1);
 /// Burst limit for this peer's own messages. It is half of `BURST`, because delays on the way can
 /// bunch them up.
 const OWN_BURST: Duration = Duration::from_millis(500);
 /// Burst limit for messages that are older than `LATE_AGE` when they arrive. Anti-entropy delivers
-/// them in bulk to a peer that was offline. The limit fits `MAX_MESSAGES_OF_PEER` signed messages.
+/// them in bulk to a peer that was offline. The limit fits `MAX_MESSAGES_OF_PEER` signed messages of any release.
 const LATE_BURST: Duration = Duration::from_secs(17);
 const LATE_AGE: Duration = Duration::from_secs(5);
 
@@ -135,9 +140,42 @@ pub struct OriginState {
     /// Anti-entropy skips messages published before this time, by the origin's clock.
     pub(super) compared_from: Time,
     pub(super) evictions: Evictions,
+    /// The checked bursts of the stored messages, by their first numbers.
+    bursts: SortedMap<u64, Arc<Burst>>,
+    /// The time at which a peer of an earlier release would have an empty bucket for these messages.
+    earlier_paid_until: Time,
 }
 
 impl OriginState {
+    /// Whether a peer of an earlier release might refuse its next message because of the rate.
+    pub(super) fn is_too_fast_for_earlier(&self, now: Time) -> bool {
+        self.earlier_paid_until.since(now) > EARLIER_BURST
+    }
+
+    /// The checked burst that has a message.
+    pub(super) fn burst_of(&self, id: &MessageId, gossip: &Gossip) -> Option<&Arc<Burst>> {
+        let (_, burst) = self.bursts.range(..=gossip.number).next_back()?;
+        (*burst.stamp_of(gossip.number)? == stamp(id, gossip.signature.as_deref())).then_some(burst)
+    }
+
+    /// Keeps a checked burst. An honest one has two messages or more, so older ones are not needed.
+    pub(super) fn add_burst(&mut self, burst: Arc<Burst>) {
+        self.bursts.insert(burst.first, burst);
+        self.forget_bursts(0);
+    }
+
+    /// Forgets the bursts that end below a number.
+    pub(super) fn forget_bursts(&mut self, below: u64) {
+        let is_over = |(first, it): (&u64, &Arc<Burst>)| {
+            first.saturating_add(it.stamps.len() as u64) <= below
+        };
+        while self.bursts.len() > self.held.len() / 2 + 2
+            || self.bursts.first_key_value().is_some_and(is_over)
+        {
+            self.bursts.pop_first();
+        }
+    }
+
     /// By how much its clock is ahead of this peer's, in microseconds. 0 if the two seem to agree.
     pub fn ahead(&self) -> i64 {
         if self.clock.ahead.abs() < CLOCK_TOLERANCE { 0 } else { self.clock.ahead }
@@ -341,12 +379,31 @@ impl OriginTable {
 
     /// Counts a message of this size that is accepted at `now`.
     pub fn count_held(&mut self, now: Time, gossip: &Gossip, origin_index: usize, bytes: usize) {
-        let is_late = self.is_late(now, gossip, Some(origin_index));
-        self.get_mut(origin_index).into_iter().for_each(|origin| origin.bytes += bytes);
+        if let Some(origin) = self.get_mut(origin_index) {
+            origin.bytes += bytes;
+            let paid = now.max(origin.earlier_paid_until)
+                + EARLIER_COST[usize::from(gossip.signature.is_some())];
+            origin.earlier_paid_until = paid.min(now + LATE_BURST);
+        }
         let Some(peer) = self.peers.get_mut(&gossip.origin) else { return };
         peer.held.0 += 1;
         peer.held.1 += bytes;
-        let cost = if gossip.signature.is_some() { SIGNED_MESSAGE_COST } else { MESSAGE_COST };
+        self.charge(
+            now,
+            gossip,
+            origin_index,
+            MESSAGE_COST + BYTE_COST * gossip.payload.len() as u32,
+        );
+    }
+
+    /// Counts the check of a signature that an accepted message has taken.
+    pub fn count_check(&mut self, now: Time, gossip: &Gossip, origin_index: usize) {
+        self.charge(now, gossip, origin_index, CHECK_COST);
+    }
+
+    fn charge(&mut self, now: Time, gossip: &Gossip, origin_index: usize, cost: Duration) {
+        let is_late = self.is_late(now, gossip, Some(origin_index));
+        let Some(peer) = self.peers.get_mut(&gossip.origin) else { return };
         let PaidUntil { prompt: soon, late } = peer.paid_until_mut(gossip.life);
         let paid = if is_late { late } else { soon };
         *paid = now.max(*paid) + cost;
@@ -432,6 +489,8 @@ impl OriginTable {
             is_excess_incarnation: surplus,
             compared_from: Time::default(),
             evictions: Evictions::default(),
+            bursts: SortedMap::new(),
+            earlier_paid_until: Time::default(),
         };
         let index = self.insert(origin);
         let peer = self.peers.entry(name.0).or_default();

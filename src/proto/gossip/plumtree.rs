@@ -21,6 +21,7 @@
 //! once.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +29,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::authenticity::{Author, KnownMembers, UnverifiedMessages};
+use super::bursts::OpenBurst;
 use super::downlink::{DownlinkRate, Inflow};
 use super::list::{MessageList, Offer, Rejection};
 use super::missed::{MAX_UNKNOWN_ORIGINS, MissedMessages};
@@ -50,9 +52,10 @@ use crate::proto::machine::config::{Overlay, PeerConfig};
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
+use crate::proto::message::burst::{Burst, MAX_BURST, Stamp, stamp};
 use crate::proto::message::id::{MessageId, message_id};
 use crate::proto::message::signal::Signal;
-use crate::proto::message::{Breach, Broadcast, Gossip, Message, Tag};
+use crate::proto::message::{Breach, Broadcast, Envelope, Gossip, Message, Tag};
 
 /// Batching interval for announcements. A peer that misses a push waits up to this long for an
 /// announcement. But pushes are usually missed because a link was lost, and grafts repair that at
@@ -123,6 +126,10 @@ pub(super) struct Link {
     pub former: u32,
     /// Number of missing messages that this link announced first.
     pub missing: usize,
+    /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
+    pub is_current: bool,
+    /// The last burst that was received, and the last one that was sent.
+    pub bursts: [Option<Arc<Burst>>; 2],
     pub round_trip: Option<Duration>,
     /// Time of the last answer to a ping, and of that ping.
     pub answered: Time,
@@ -286,6 +293,7 @@ pub struct Plumtree {
     pub(super) creditors: SortedSet<Conn>,
     pub(super) missed: MissedMessages,
     pub(super) handed: HandOver,
+    burst: OpenBurst,
     /// The payloads of the present turn.
     pub(crate) sent: Payloads,
     pub(super) timers: Timers<PlumtreeTimer>,
@@ -313,6 +321,7 @@ impl Plumtree {
             creditors: SortedSet::new(),
             missed: MissedMessages::default(),
             handed: HandOver::default(),
+            burst: OpenBurst::default(),
             sent: Payloads::default(),
             timers: Timers::default(),
             counters: Counters::default(),
@@ -347,6 +356,11 @@ impl Plumtree {
         self.missed.expect_since(now, ended);
     }
 
+    /// Notes that the other side of a link speaks protocol version 12.
+    pub(crate) fn set_current(&mut self, conn: Conn) {
+        self.links.entry(conn).and_modify(|link| link.is_current = true);
+    }
+
     /// Tells a new neighbour which messages the list has had no room for.
     pub(crate) fn send_evicted(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
         for evicted in self.list.evicted(turn.now).take(MAX_UNKNOWN_ORIGINS) {
@@ -372,7 +386,7 @@ impl Plumtree {
 
     /// Time at which the next timer is due.
     pub fn wake_at(&self) -> Option<Time> {
-        self.timers.next()
+        self.timers.next().into_iter().chain(self.burst.due()).min()
     }
 
     /// Adds a link, which starts eager. A guest link is open for one comparison only, and nothing
@@ -408,6 +422,8 @@ impl Plumtree {
                 forged: 0,
                 former: 0,
                 missing: 0,
+                is_current: false,
+                bursts: [None, None],
                 round_trip: None,
                 answered: Time::default(),
                 answered_ping: Time::default(),
@@ -597,7 +613,15 @@ impl Plumtree {
             Offer::New(position) => {
                 self.author.record_published(position);
                 self.add_unconfirmed(position);
-                Ok(self.spread(turn, None, gossip, position))
+                let id = self.deliver(turn, None, &gossip, position);
+                if !self.author.is_signing() {
+                    self.pass_on(turn, None, gossip, position);
+                } else if (gossip.payload.len() >= LARGE)
+                    | self.burst.add(turn.now, position, gossip)
+                {
+                    self.send_burst(turn);
+                }
+                Ok(id)
             }
             // A new message of this peer has a new number and no age, so it can only be refused
             // because the list of origins is full.
@@ -609,38 +633,117 @@ impl Plumtree {
         }
     }
 
-    /// Delivers a new message to the application, pushes it and announces it.
-    fn spread(
+    /// Sends the own messages that have waited for others, if their time has come.
+    pub(crate) fn send_due_burst(&mut self, turn: &mut PeerTurn<'_>) {
+        if self.burst.due().is_some_and(|due| due <= turn.now) {
+            self.send_burst(turn);
+        }
+    }
+
+    fn send_burst(&mut self, turn: &mut PeerTurn<'_>) {
+        let messages = self.burst.take();
+        let Some((_, first)) = messages.first() else { return };
+        let stamp = |(position, gossip): &(u64, Gossip)| {
+            Some(stamp(self.list.entry(*position)?.id, gossip.signature.as_deref()))
+        };
+        let stamps =
+            messages.iter().map(stamp).collect::<Option<Vec<_>>>().filter(|it| it.len() > 1);
+        let burst = stamps.and_then(|stamps| self.author.sign_burst(first.number, stamps));
+        // The receivers count this check too.
+        self.list.count_check(turn.now, first, burst.map(Arc::new));
+        messages
+            .into_iter()
+            .for_each(|(position, gossip)| self.pass_on(turn, None, gossip, position));
+    }
+
+    /// Notes the burst of the messages that follow over a link. It is checked with the first new one.
+    pub(crate) fn on_burst(&mut self, conn: Conn, burst: Arc<Burst>) -> Result<(), Breach> {
+        if burst.stamps.len() > MAX_BURST {
+            return Err(Breach);
+        }
+        self.links.entry(conn).and_modify(|link| link.bursts[0] = Some(burst));
+        Ok(())
+    }
+
+    /// Logs a new message, and delivers it to the application.
+    fn deliver(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        from: Option<Remote>,
-        gossip: Gossip,
+        from: Option<Addr>,
+        gossip: &Gossip,
         position: u64,
     ) -> MessageId {
-        let (id, origin, tag) = match self.list.entry(position) {
-            Some(entry) => (*entry.id, entry.origin_index(), entry.origin.tag),
-            None => (crate::proto::message::id::message_id(&gossip), usize::MAX, Tag::default()),
-        };
-        let announcement = Announcement { origin, number: gossip.number, position };
-        let (from, peer) = from.map(|from| (from.conn, from.addr)).unzip();
+        let entry = self.list.entry(position);
+        let id = entry.map_or_else(|| message_id(gossip), |entry| *entry.id);
+        match from {
+            Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
+            None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
+        }
         turn.over_limit_times(Limit::Messages, None, self.list.take_dropped());
         self.report_unfetched(turn);
-        let push = self.choose_links(turn, from, tag, announcement, gossip.payload.len());
-        self.counters.payloads_sent += push.len() as u64;
-        if self.flaw == Flaw::ForwardTwice {
-            self.sent.send_gossip(turn, push.clone(), gossip.clone());
-        }
-        turn.log(match peer {
-            Some(from) => Event::GossipReceived { message: gossip.payload.clone(), from },
-            None => Event::GossipSent { message: gossip.payload.clone() },
-        });
         if std::mem::replace(&mut self.delivered_at, turn.now) != turn.now {
             turn.reply(ToHost::DeliveriesAt(turn.now));
         }
-        let delivery = Delivery { id, gossip: gossip.clone(), from: peer };
-        turn.reply(PeerReply::Deliver(delivery));
-        self.sent.send_gossip(turn, push, gossip);
+        turn.reply(PeerReply::Deliver(Delivery { id, gossip: gossip.clone(), from }));
         id
+    }
+
+    /// Pushes, offers or announces a new message.
+    fn pass_on(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        from: Option<Conn>,
+        gossip: Gossip,
+        position: u64,
+    ) {
+        let (origin, tag) = match self.list.entry(position) {
+            Some(entry) => (entry.origin_index(), entry.origin.tag),
+            None => (usize::MAX, Tag::default()),
+        };
+        let announcement = Announcement { origin, number: gossip.number, position };
+        let push = self.choose_links(turn, from, tag, announcement, gossip.payload.len());
+        if self.flaw == Flaw::ForwardTwice {
+            self.send(turn, push.clone(), position, gossip.clone());
+        }
+        self.send(turn, push, position, gossip);
+    }
+
+    /// Sends a held message. One of a burst follows that burst, or has its own signature checked first.
+    pub(super) fn send(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        mut conns: Vec<Conn>,
+        position: u64,
+        gossip: Gossip,
+    ) {
+        if let Some(entry) = self.list.entry(position).filter(|_| !conns.is_empty())
+            && let Some(burst) = entry.origin.burst_of(entry.id, &gossip)
+        {
+            let mut is_signed = None;
+            conns.retain(|conn| match self.links.get_mut(conn).filter(|link| link.is_current) {
+                Some(Link { bursts: [_, sent], .. }) => {
+                    if !sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, burst)) {
+                        turn.send(
+                            *conn,
+                            Envelope::Burst(Arc::clone(sent.insert(Arc::clone(burst)))),
+                        );
+                    }
+                    true
+                }
+                None => *is_signed.get_or_insert_with(|| {
+                    self.author.is_signed_alone(&gossip, entry.id, entry.origin.identity)
+                }),
+            });
+        }
+        self.counters.payloads_sent += conns.len() as u64;
+        self.sent.send_gossip(turn, conns, gossip);
+    }
+
+    /// Whether the other side of a link is of an earlier release, and might refuse the messages of an origin
+    /// because of their rate. It takes offers at its own pace.
+    pub(super) fn is_too_fast(&self, now: Time, conn: Conn, origin: usize) -> bool {
+        self.links.get(&conn).is_some_and(|link| !link.is_current)
+            && self.list.origin(origin).is_some_and(|it| it.is_too_fast_for_earlier(now))
     }
 
     /// Returns the links over which a new message is pushed at once. For the other links that need
@@ -658,6 +761,8 @@ impl Plumtree {
         let (mut push, links) = (Vec::new(), self.links.len());
         let mut announced = false;
         let is_said = self.is_full_mesh && from.is_some();
+        let is_fast =
+            self.list.origin(announcement.origin).is_some_and(|it| it.is_too_fast_for_earlier(now));
         for (conn, link) in self.links.iter_mut().filter(|_| !is_said) {
             if Some(*conn) == from || link.known.get(position) || link.guest {
                 continue;
@@ -665,8 +770,11 @@ impl Plumtree {
             let eager = link.edge.eager || self.tree.parent == Some(*conn);
             let mode = self.uplink.mode(now, *conn);
             let is_backed_up = eager && mode == Mode::BackedUp;
-            let is_offered = is_backed_up || bytes >= LARGE && mode != Mode::Unpaced;
-            let withheld = eager && !is_offered && link.must_withhold(is_own, bytes);
+            let is_too_fast = eager && is_fast && !link.is_current;
+            let is_offered =
+                is_backed_up || (bytes >= LARGE || is_too_fast) && mode != Mode::Unpaced;
+            let withheld =
+                eager && !is_offered && (is_too_fast || link.must_withhold(is_own, bytes));
             if withheld {
                 link.backpressure.withheld.set(position);
             }
@@ -745,17 +853,28 @@ impl Plumtree {
     ) -> Result<(), Breach> {
         self.list.add_delay(turn.now, &mut gossip);
         let (author, early) = (&self.author, &self.unverified);
-        let former = self.links.get(&conn).map_or(0, |link| link.former);
+        let link = self.links.get(&conn);
+        let (former, burst) =
+            (link.map_or(0, |link| link.former), link.and_then(|it| it.bursts[0].as_ref()));
         let is_member = |peer: &Addr, incarnation| census.is_member(peer, incarnation);
+        // Set once a signature is checked, to the burst if that had it.
+        let mut checked = None;
         let offer = self.list.offer_checked(turn.now, &gossip, is_member, |id, origin| {
+            let identity = origin.and_then(|origin| origin.identity);
             let is_former =
-                origin.is_none() && census.is_former_incarnation(&gossip.origin, gossip.life);
+                identity.is_none() && census.is_former_incarnation(&gossip.origin, gossip.life);
+            if origin.is_some_and(|origin| origin.burst_of(id, &gossip).is_some()) {
+                return Ok(identity);
+            }
             // Rate-limit only links that sent many unverifiable old messages. The budget is shared,
             // so one neighbour could otherwise get all the others throttled.
-            match is_former && former > MAX_FORGED && early.is_over_budget(turn.now) {
-                true => Err(Rejection::Flood),
-                false => author.check(&gossip, id, origin, census),
+            if is_former && former > MAX_FORGED && early.is_over_budget(turn.now) {
+                return Err(Rejection::Flood);
             }
+            let has_it = |it: &Stamp| *it == stamp(id, gossip.signature.as_deref());
+            let burst = burst.filter(|burst| burst.stamp_of(gossip.number).is_some_and(has_it));
+            checked = author.is_signing().then(|| burst.cloned());
+            author.check((&gossip, burst.map(|it| &**it)), id, identity, census)
         });
         if let (Offer::New(position) | Offer::Known(position), Some(link)) =
             (offer, self.links.get_mut(&conn))
@@ -766,7 +885,11 @@ impl Plumtree {
             Offer::New(position) => {
                 self.clear_missing(&gossip, position);
                 self.counters.received += 1;
-                self.spread(turn, Some(Remote { conn, addr: peer }), gossip, position);
+                checked
+                    .into_iter()
+                    .for_each(|burst| self.list.count_check(turn.now, &gossip, burst));
+                self.deliver(turn, Some(peer), &gossip, position);
+                self.pass_on(turn, Some(conn), gossip, position);
             }
             Offer::Known(_) => self.counters.duplicates += 1,
             Offer::Refused(Rejection::Unknown) => {
@@ -873,8 +996,7 @@ impl Plumtree {
                 let link = self.links.get_mut(&conn).filter(|link| !link.known.get(position));
                 let Some((link, entry)) = link.zip(self.list.entry(position)) else { continue };
                 link.mark_sent(position);
-                self.counters.payloads_sent += 1;
-                self.sent.send_gossip(turn, vec![conn], entry.outgoing(turn.now));
+                self.send(turn, vec![conn], position, entry.outgoing(turn.now));
             }
         }
     }

@@ -297,8 +297,8 @@ pub enum PublishError {
     #[error("the peer is leaving the network")]
     Leaving,
     /// The network has not passed on enough of this peer's earlier messages, or this peer is over the
-    /// rate limit that other peers enforce. The limit is 5,000 messages a second, or 1,000 if they are
-    /// signed.
+    /// rate limit that other peers enforce. The limit is 50,000 messages a second, or 4,500 if each needs its
+    /// own check of a signature.
     #[error("the peer is busy; try again")]
     Busy,
 }

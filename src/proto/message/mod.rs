@@ -5,6 +5,8 @@
 
 mod breach;
 #[doc(hidden)]
+pub mod burst;
+#[doc(hidden)]
 pub mod call;
 pub mod claims;
 #[doc(hidden)]
@@ -27,11 +29,13 @@ pub mod signal;
 pub mod tags;
 pub mod topic;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::breach::Breach;
+use self::burst::Burst;
 use self::call::Call;
 pub use self::claims::Claims;
 use self::claims::{ToClaimant, ToVoter};
@@ -101,6 +105,8 @@ pub enum Envelope {
     KeyProof(Vec<[u8; 16]>),
     /// Keeps the seed lists of all nodes equal. Since protocol version 12.
     ListNews(ListNews),
+    /// Vouches for the gossip messages that follow. Since protocol version 12.
+    Burst(Arc<Burst>),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -211,7 +217,7 @@ impl Envelope {
             | Self::ListNews(_) => true,
             Self::Custody(message) => message.goes_ahead(),
             Self::Numbered(message) => message.goes_ahead(),
-            Self::Call(_) | Self::Progress(_) | Self::TagSync(_) => false,
+            Self::Call(_) | Self::Progress(_) | Self::TagSync(_) | Self::Burst(_) => false,
         }
     }
 }

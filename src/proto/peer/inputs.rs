@@ -356,6 +356,7 @@ impl PeerMachine {
         match message {
             Base(Message::Broadcast(message)) => return self.broadcast_received(link, message),
             Envelope::Flow(signal) => return self.signal_received(link, signal),
+            Envelope::Burst(burst) => return self.gossip.on_burst(conn, burst),
             Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
             Base(Message::Tags(message)) => {
                 let paths = self.gossip.paths(cx.now());

@@ -97,7 +97,7 @@ use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::Conn;
 use crate::proto::machine::clock_skew::Clocks;
-use crate::proto::machine::commands::{ReplyTo, ToHost, ToPeerMachine};
+use crate::proto::machine::commands::{PeerCommand, ReplyTo, ToHost, ToPeerMachine};
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
@@ -455,7 +455,12 @@ impl PeerMachine {
         {
             self.step(|peer| peer.wake_up(now.since(due)));
         }
+        let is_publishing =
+            matches!(input, Input::Command(ToPeerMachine::Base(PeerCommand::Publish { .. })));
         self.step(|peer| peer.input(input));
+        if !is_publishing {
+            self.gossip.send_due_burst(&mut self.cx.turn());
+        }
         while let Some((due, part)) = self.next_timer()
             && due <= now
         {

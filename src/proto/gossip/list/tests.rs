@@ -2,7 +2,6 @@
 
 use super::super::origins::MAX_NON_MEMBERS;
 use super::*;
-use crate::proto::base::signature::Signature;
 use crate::proto::gossip::reconcile;
 use bytes::Bytes;
 use std::time::Duration;
@@ -145,10 +144,10 @@ fn messages_of_an_old_incarnation_do_not_block_the_current_one() {
     let said = |incarnation: u64, number: u64| Gossip { life: incarnation, ..gossip(number, "a") };
     let mut list = MessageList::default();
     list.offer(START, &said(2, 1), anybody);
-    for number in 1..6_000 {
+    for number in 1..60_000 {
         list.offer(START, &said(1, number), anybody);
     }
-    assert_eq!(list.offer(START, &said(1, 6_000), anybody), Offer::Refused(Rejection::Flood));
+    assert_eq!(list.offer(START, &said(1, 60_000), anybody), Offer::Refused(Rejection::Flood));
     assert!(matches!(list.offer(START, &said(2, 2), anybody), Offer::New(_)));
 }
 
@@ -256,39 +255,34 @@ fn large_messages_of_one_origin_leave_room_for_others_and_the_newest_is_held() {
 }
 
 #[test]
-fn a_flooding_origin_is_rate_limited() {
-    let signature = Some(Box::new(Signature::from_bytes(&[0; 64])));
-    for (signature, at_once, a_second) in [(None, 5_000, 5_000), (signature, 1_000, 1_000)] {
-        let mut list = MessageList::default();
-        let mut numbers = 1..;
-        let mut taken = |list: &mut MessageList, now: Time, age: u64, many| {
-            let offset = i64::try_from(now.since(START).as_millis()).unwrap();
-            let offset = offset - i64::try_from(age).unwrap();
-            let offers = numbers.by_ref().take(many).filter(|number| {
-                let signature = signature.clone();
-                let gossip = Gossip { signature, offset, age, ..gossip(*number, "x") };
+fn a_flooding_origin_is_limited_by_its_messages_bytes_and_checks() {
+    for (bytes, is_checked, a_second) in
+        [(0, false, 50_000), (0, true, 4_545), (5_000, false, 40_000)]
+    {
+        let (mut list, mut numbers) = (MessageList::default(), 1..);
+        let said = gossip(1, &"x".repeat(bytes));
+        let mut taken = |list: &mut MessageList, now: Time, age: u64| {
+            let offset =
+                i64::try_from(now.since(START).as_millis()).unwrap() - i64::try_from(age).unwrap();
+            let offers = numbers.by_ref().take_while(|number| {
+                let gossip = Gossip { number: *number, offset, age, ..said.clone() };
                 match list.offer(now, &gossip, anybody) {
-                    Offer::New(_) => true,
-                    Offer::Refused(Rejection::Flood) => false,
+                    Offer::New(_) if is_checked => list.count_check(now, &gossip, None),
+                    Offer::New(_) => {}
+                    Offer::Refused(Rejection::Flood) => return false,
                     other => panic!("{other:?}"),
                 }
+                true
             });
             offers.count()
         };
-        assert_eq!(taken(&mut list, START, 0, 10_000), at_once + 1);
-        let mut later = START;
-        for _ in 0..3 {
-            later = later + Duration::from_secs(1);
-            assert_eq!(taken(&mut list, later, 0, 10_000), a_second.min(at_once + 1));
-            let half = later + Duration::from_millis(400);
-            assert_eq!(taken(&mut list, half, 0, 10_000), a_second * 2 / 5);
-            later = half;
-        }
+        assert_eq!(taken(&mut list, START, 0), a_second + 1);
+        let later = START + Duration::from_millis(200);
+        assert_eq!(taken(&mut list, later, 0), a_second / 5);
         let other = Gossip { origin: ([127, 0, 0, 1], 6001).into(), ..gossip(1, "heard") };
         assert!(matches!(list.offer(later, &other, anybody), Offer::New(_)));
         // A comparison delivers old messages all at once, which has a limit too.
-        assert_eq!(taken(&mut list, later, 600_000, 16_000), 16_000);
-        assert!(taken(&mut list, later, 600_000, 400_000) < 100_000);
+        assert!(!is_checked || (16_384..100_000).contains(&taken(&mut list, later, 600_000)));
     }
 }
 

@@ -11,6 +11,8 @@ use crate::proto::machine::interface::Effect;
 use crate::proto::machine::network::Network;
 use crate::proto::message::{AntiEntropy, Envelope, Gossip, Message};
 
+mod bursts;
+
 const START: Time = Time::from_millis(1_800_000_000_000);
 /// Two links of the tested peer: the first neighbour reads slowly, the second one does not.
 const SLOW: Conn = 1;

@@ -1,0 +1,52 @@
+//! Collects the own messages that share one signature (docs/design/gossip.md).
+//!
+//! A burst has the messages of one turn of the host. While messages follow each other closely, it stays open for
+//! a millisecond. A lone message waits for nothing.
+
+use std::time::Duration;
+
+use crate::proto::base::time::Time;
+use crate::proto::message::Gossip;
+use crate::proto::message::burst::MAX_BURST;
+
+/// Time between two messages below which the second one waits for more, and the time for which it does.
+const GATHER: Duration = Duration::from_millis(1);
+/// Number of bursts that do not wait after one has waited in vain. The program may publish only in answer to a
+/// delivery.
+const UNGATHERED: u32 = 32;
+
+#[derive(Debug, Default)]
+pub(super) struct OpenBurst {
+    /// The messages, each with its log position.
+    messages: Vec<(u64, Gossip)>,
+    opened: Time,
+    due: Time,
+    last_message: Time,
+    ungathered: u32,
+}
+
+impl OpenBurst {
+    /// The time at which the messages have to be sent.
+    pub fn due(&self) -> Option<Time> {
+        (!self.messages.is_empty()).then_some(self.due)
+    }
+
+    /// Returns whether the burst is full.
+    pub fn add(&mut self, now: Time, position: u64, gossip: Gossip) -> bool {
+        if self.messages.is_empty() {
+            let gathers = self.ungathered == 0 && now.since(self.last_message) < GATHER;
+            (self.opened, self.due) = (now, if gathers { now + GATHER } else { now });
+            self.ungathered = self.ungathered.saturating_sub(1);
+        }
+        self.last_message = now;
+        self.messages.push((position, gossip));
+        self.messages.len() >= MAX_BURST
+    }
+
+    pub fn take(&mut self) -> Vec<(u64, Gossip)> {
+        if self.messages.len() == 1 && self.due > self.opened {
+            self.ungathered = UNGATHERED;
+        }
+        std::mem::take(&mut self.messages)
+    }
+}

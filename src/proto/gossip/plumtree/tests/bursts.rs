@@ -1,0 +1,146 @@
+//! Messages that share one check of a signature.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::*;
+use crate::proto::base::identity::Identity;
+use crate::proto::base::signature::toy::Toy;
+use crate::proto::base::signature::{Signature, Signer, Statement};
+
+/// A link to a peer of this release, and one to a peer of 0.1.1.
+const NEW: Conn = 5;
+const OLD: Conn = 6;
+/// The link over which a relay gets the messages.
+const SOURCE: Conn = 7;
+
+/// A signer that counts its checks.
+#[derive(Debug)]
+struct Counting(Toy, AtomicUsize);
+
+impl Signer for Counting {
+    fn identity(&self) -> Identity {
+        self.0.identity()
+    }
+
+    fn sign(&self, statement: &Statement) -> Signature {
+        self.0.sign(statement)
+    }
+
+    fn has_signed(&self, who: &Identity, statement: &Statement, signature: &Signature) -> bool {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.has_signed(who, statement, signature)
+    }
+}
+
+/// Every address belongs to the first signer.
+struct Members;
+
+impl KnownMembers for Members {
+    fn is_member(&self, _: &Addr, _: Incarnation) -> bool {
+        true
+    }
+
+    fn identities(&self, _: &Addr, _: Incarnation) -> Vec<Identity> {
+        vec![Toy(1).identity()]
+    }
+
+    fn may_be_new_incarnation(&self, _: &Addr, _: Incarnation) -> bool {
+        false
+    }
+
+    fn is_former_incarnation(&self, _: &Addr, _: Incarnation) -> bool {
+        false
+    }
+}
+
+fn peer(number: u8, links: &[Conn]) -> (TestPeer, Arc<Counting>) {
+    let config = PeerConfig::new(addr(number.into()), Network::new("test", [addr(100)]));
+    let (mut plumtree, signer) =
+        (Plumtree::new(&config), Arc::new(Counting(Toy(number), 0.into())));
+    plumtree.sign_with(Some(signer.clone()));
+    plumtree.start(START, START.millis());
+    links.iter().for_each(|conn| plumtree.link_up(START, *conn, addr(*conn as u16), false));
+    plumtree.set_current(NEW);
+    (TestPeer { plumtree, now: START, said: Vec::new() }, signer)
+}
+
+/// The frames of messages that are published in one turn.
+fn published(count: usize) -> Vec<Envelope> {
+    let (mut origin, _) = peer(1, &[NEW]);
+    (0..count).for_each(|_| origin.publish(10));
+    origin.act(|plumtree, turn| plumtree.send_due_burst(turn));
+    let frame = |effect| match effect {
+        Effect::Send { message, .. } | Effect::SendMany { message, .. } => Some(message),
+        _ => None,
+    };
+    origin.said.into_iter().filter_map(frame).collect()
+}
+
+/// A relay after these frames, and the number of its checks.
+fn relay(links: &[Conn], frames: Vec<Envelope>) -> (TestPeer, usize) {
+    let (mut relay, signer) = peer(2, &[links, &[SOURCE]].concat());
+    for frame in frames {
+        let heard = relay.act(|plumtree, turn| match frame {
+            Envelope::Burst(burst) => plumtree.on_burst(SOURCE, burst),
+            Envelope::Base(Message::Broadcast(Broadcast::Gossip(it))) => {
+                plumtree.on_gossip(turn, SOURCE, it, &Members)
+            }
+            other => panic!("{other:?}"),
+        });
+        assert!(heard.is_ok());
+    }
+    (relay, signer.1.load(Ordering::Relaxed))
+}
+
+fn gossip_of(frame: &mut Envelope) -> &mut Gossip {
+    let Envelope::Base(Message::Broadcast(Broadcast::Gossip(gossip))) = frame else { panic!() };
+    gossip
+}
+
+#[test]
+fn a_burst_takes_one_check_and_a_lone_message_has_no_burst() {
+    assert_eq!(published(1).len(), 1);
+    let (relay, checks) = relay(&[NEW], published(40));
+    assert_eq!((relay.plumtree.counters.received, relay.pushed(NEW), checks), (40, 40, 1));
+}
+
+#[test]
+fn a_message_that_is_not_of_its_burst_is_refused() {
+    let mut frames = published(3);
+    gossip_of(&mut frames[2]).payload = "forged".into();
+    gossip_of(&mut frames[3]).signature = Some(Box::new(Signature::from_bytes(&[0; 64])));
+    let (relay, _) = relay(&[NEW], frames);
+    assert_eq!((relay.plumtree.counters.forged, relay.pushed(NEW)), (2, 1));
+}
+
+#[test]
+fn a_burst_needs_the_signature_of_the_origin() {
+    let mut frames = published(3);
+    let Envelope::Burst(burst) = &mut frames[0] else { panic!() };
+    Arc::make_mut(burst).signature = Signature::from_bytes(&[0; 64]);
+    assert_eq!(relay(&[NEW], frames).0.plumtree.counters.received, 0);
+}
+
+/// Such a peer would blame the relay.
+#[test]
+fn a_peer_of_an_earlier_release_gets_no_message_with_a_wrong_signature_of_its_own() {
+    let mut frames = published(3).split_off(1);
+    gossip_of(&mut frames[1]).signature = Some(Box::new(Signature::from_bytes(&[0; 64])));
+    let stamp_of = |frame: &mut Envelope| {
+        let gossip = gossip_of(frame);
+        stamp(&message_id(gossip), gossip.signature.as_deref())
+    };
+    let burst =
+        peer(1, &[]).0.plumtree.author.sign_burst(1, frames.iter_mut().map(stamp_of).collect());
+    frames.insert(0, Envelope::Burst(burst.unwrap().into()));
+    let (relay, checks) = relay(&[NEW, OLD], frames);
+    assert_eq!((relay.pushed(NEW), relay.pushed(OLD), checks), (3, 2, 4));
+}
+
+#[test]
+fn a_peer_of_an_earlier_release_is_pushed_no_more_than_it_accepts() {
+    let (mut origin, _) = peer(1, &[NEW, OLD]);
+    (0..3_200).for_each(|_| origin.publish(10));
+    assert_eq!(origin.pushed(NEW), 3_200);
+    assert!((100..500).contains(&origin.pushed(OLD)), "{}", origin.pushed(OLD));
+}
