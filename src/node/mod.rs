@@ -19,6 +19,7 @@ mod in_flight;
 mod inbox;
 #[cfg(feature = "durable")]
 mod kept_lineage;
+mod kept_logged;
 #[cfg(feature = "durable")]
 mod kept_neighbours;
 mod kept_notes;

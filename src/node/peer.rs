@@ -152,7 +152,9 @@ impl Peer {
             (!network.has_seeds()).then(|| LineageFile::open(replica.directory())).transpose()?;
         let (file, notes) = SeedNotesFile::open(replica.directory())?;
         let membership = config.membership.clone();
+        let (logged, text) = super::kept_logged::LoggedFile::open(replica.directory());
         let machine = machine(config, &port, notes)
+            .with_logged(text.as_deref())
             .recovered(replica.take_store())
             .with_lineage(lineage.as_ref().map_or("", LineageFile::text))
             .linked_before(
@@ -162,12 +164,15 @@ impl Peer {
             Self::run_durable(machine, port, me, network, Some(file), |(durable, failed)| {
                 replica.start(durable, failed)
             })?;
+        crate::task::spawn(Arc::clone(&logged).keep(peer.handle()));
         // The inbox of a peer that has just started has room.
-        #[cfg(feature = "http")]
         let _ = peer.handle.inbox.try_send(super::inbox::Inbound::Ask(Box::new(
             |waiting: &mut super::waiters::PeerWaiters| {
-                let keeper = super::tag_keeper::TagKeeper::of(tags);
-                waiting.tag_keeper = Arc::new(keeper.into());
+                waiting.logged = Some(logged);
+                #[cfg(feature = "http")]
+                {
+                    waiting.tag_keeper = Arc::new(super::tag_keeper::TagKeeper::of(tags).into());
+                }
                 None
             },
         )));
@@ -219,6 +224,9 @@ impl Peer {
 
     async fn hand_over(&self) -> Result<LeaveReport, Stopped> {
         self.handle.post_room.close();
+        if let Some(file) = self.handle.with_waiters(|waiting| waiting.logged.clone()).await? {
+            file.write_last(&self.handle).await;
+        }
         self.handle
             .ask(|waiting, left| {
                 waiting.left = Some(left);

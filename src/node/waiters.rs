@@ -13,6 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use super::backlog::{ChangeBacklog, MessageBacklog};
 use super::claim_waiters::ClaimWaiters;
 use super::inbox::Hosted;
+use super::kept_logged::LoggedFile;
 use super::log::HostLog;
 use super::member_events::events_of;
 use super::recent::Recent;
@@ -57,6 +58,7 @@ pub struct PeerWaiters {
     pub posted: VecDeque<Posted>,
     /// Whether the peer was told to stop, so that no message is added to `posted`.
     pub is_stopping: bool,
+    pub logged: Option<Arc<LoggedFile>>,
     pub left: Option<oneshot::Sender<LeaveReport>>,
     pub copied: HashMap<RequestId, oneshot::Sender<usize>>,
     pub stored: HashMap<RequestId, oneshot::Sender<Reply>>,
@@ -168,7 +170,10 @@ impl Hosted for PeerMachine {
             }
             ToHost::Copied { request, copies } => answer(&mut waiting.copied, log, request, copies),
             ToHost::Left(report) => _ = waiting.left.take().map(|left| left.send(report)),
-            ToHost::DeliveriesAt(now) => waiting.deliveries_at = now,
+            ToHost::DeliveriesAt(now) => {
+                waiting.deliveries_at = now;
+                waiting.logged.iter().for_each(|file| file.changed.notify_one());
+            }
             ToHost::Member(diff) => {
                 log.flush();
                 notify_watchers(waiting, &diff);

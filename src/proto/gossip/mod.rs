@@ -9,6 +9,7 @@
 //! - `list` holds the messages, packed in `message_log`. `origins` has their publishers, and limits
 //!   their rates.
 //! - `authenticity` signs messages and checks signatures. Those in `bursts` share one check.
+//! - `logged` has the messages that an earlier run has logged.
 //! - `anti_entropy` finds lost messages. It compares two sets with `reconcile`, which walks the
 //!   trie in `index` (docs/design/gossip.md).
 //! - `runs` has compact sets of numbers.
@@ -25,6 +26,7 @@ pub(crate) mod hand_over;
 pub mod index;
 mod lazy_push;
 pub mod list;
+mod logged;
 mod message_log;
 mod missed;
 mod offers;

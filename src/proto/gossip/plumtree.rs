@@ -32,6 +32,7 @@ use super::authenticity::{Author, KnownMembers, UnverifiedMessages};
 use super::bursts::OpenBurst;
 use super::downlink::{DownlinkRate, Inflow};
 use super::list::{MessageList, Offer, Rejection};
+use super::logged::Logged;
 use super::missed::{MAX_UNKNOWN_ORIGINS, MissedMessages};
 use super::owed::Owed;
 use super::parent_watch::{ParentWatch, WatchStep};
@@ -294,6 +295,7 @@ pub struct Plumtree {
     pub(super) missed: MissedMessages,
     pub(super) handed: HandOver,
     burst: OpenBurst,
+    logged: Logged,
     /// The payloads of the present turn.
     pub(crate) sent: Payloads,
     pub(super) timers: Timers<PlumtreeTimer>,
@@ -322,6 +324,7 @@ impl Plumtree {
             missed: MissedMessages::default(),
             handed: HandOver::default(),
             burst: OpenBurst::default(),
+            logged: Logged::default(),
             sent: Payloads::default(),
             timers: Timers::default(),
             counters: Counters::default(),
@@ -333,6 +336,7 @@ impl Plumtree {
     pub fn start(&mut self, now: Time, incarnation: Incarnation) {
         self.author.start_incarnation(incarnation);
         self.missed.expect_since(now, Duration::ZERO);
+        self.logged.started = now;
         self.timers.set(PlumtreeTimer::Expire, now + EXPIRE_INTERVAL);
     }
 
@@ -354,6 +358,15 @@ impl Plumtree {
     /// Counts as missed also what was published since an earlier run of this peer `ended`.
     pub(crate) fn expect_since(&mut self, now: Time, ended: Duration) {
         self.missed.expect_since(now, ended);
+        self.logged.set_end(now, ended);
+    }
+
+    pub(crate) fn read_logged(&mut self, text: &str) {
+        self.logged.read(text);
+    }
+
+    pub(crate) fn logged_text(&self, now: Time) -> String {
+        self.logged.to_text(now, &self.list)
     }
 
     /// Notes that the other side of a link speaks protocol version 12.
@@ -676,6 +689,7 @@ impl Plumtree {
         let entry = self.list.entry(position);
         let id = entry.map_or_else(|| message_id(gossip), |entry| *entry.id);
         match from {
+            Some(_) if entry.is_some_and(|entry| self.logged.has(&entry)) => {}
             Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
             None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
         }

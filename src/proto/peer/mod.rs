@@ -442,6 +442,20 @@ enum Part {
     Flow,
 }
 
+/// The messages that were logged.
+impl PeerMachine {
+    /// Takes the result of [`logged_text`](Self::logged_text) from the last run, if there is one.
+    #[cfg_attr(not(feature = "durable"), allow(dead_code))]
+    pub(crate) fn with_logged(mut self, text: Option<&str>) -> Self {
+        text.into_iter().for_each(|text| self.gossip.read_logged(text));
+        self
+    }
+
+    pub(crate) fn logged_text(&self) -> String {
+        self.gossip.logged_text(self.cx.now())
+    }
+}
+
 /// Turns and timers.
 impl PeerMachine {
     /// Handles an input, and then all timers that are due.

@@ -176,6 +176,26 @@ fn a_copy_that_has_waited_in_a_connection_is_no_new_message_after_a_restart() {
 }
 
 #[test]
+fn a_restart_logs_only_the_messages_that_are_new_to_the_member() {
+    let fleet = Fleet::new();
+    let (publisher, mut peer) = (fleet.start(""), fleet.start("--log-file own.log"));
+    for (round, signal) in ["TERM", "KILL", "TERM"].into_iter().enumerate() {
+        publisher.publish("t", &format!("heard-{round}"));
+        fleet.until_file("own.log", |log| log.contains(&format!("heard-{round}")));
+        // A crash repeats the lines of its last half second.
+        std::thread::sleep(std::time::Duration::from_secs(u64::from(signal == "KILL") * 2));
+        peer.process.signal(&[signal]);
+        peer.process.0.wait().unwrap();
+        publisher.publish("t", &format!("absent-{round}"));
+        peer = fleet.start_at(peer.addr, "--log-file own.log");
+        until("it has all", || peer.get("/gossip")["messages"].get(2 * round + 1).cloned());
+    }
+    publisher.publish("t", "last");
+    let log = fleet.until_file("own.log", |log| log.contains("last"));
+    assert_eq!(log.matches("gossip received").count(), 7, "{log}");
+}
+
+#[test]
 fn the_end_of_a_burst_that_a_member_has_read_late_is_not_new_for_a_newcomer() {
     let fleet = Fleet::new();
     let [publisher, late] = [(); 2].map(|()| fleet.start(""));
