@@ -160,6 +160,9 @@ fn is_since_12(envelope: &Envelope) -> bool {
             | Envelope::KeyProof(_)
             | Envelope::ListNews(_)
             | Envelope::Burst(_)
+            | Envelope::NotReached { .. }
+            | Envelope::SyncDeclined
+            | Envelope::Expiring(..)
     )
 }
 
@@ -170,8 +173,19 @@ fn put_envelope(
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
     buffer.extend(version.mark());
+    let ttls = match envelope {
+        Envelope::Base(Message::StoreSync(message)) => Some((message, message.ttls())),
+        _ => None,
+    };
+    let ttls = ttls.filter(|(_, ttls)| !ttls.is_empty());
+    if version >= VERSION_12 {
+        return match ttls {
+            Some((message, ttls)) => put(&Envelope::Expiring(message.clone(), ttls), buffer),
+            None => put(envelope, buffer),
+        };
+    }
     // An older process would close the link on receiving a message that its version lacks.
-    if version < VERSION_12 && is_since_12(envelope) {
+    if is_since_12(envelope) {
         return Err(EncodeError::Version(version));
     } else if version >= VERSION_11 {
         put(envelope, buffer)?;
@@ -183,16 +197,8 @@ fn put_envelope(
         let message = version_10::write(envelope).filter(is_known);
         put::<Message>(&*message.ok_or(EncodeError::Version(version))?, buffer)?;
     }
-    match envelope {
-        // In version 9, a value expires only when the replica that wrote it deletes it.
-        Envelope::Base(Message::StoreSync(message)) if version >= VERSION_10 => {
-            match message.ttls() {
-                ttls if ttls.is_empty() => Ok(()),
-                ttls => put(&ttls, buffer),
-            }
-        }
-        _ => Ok(()),
-    }
+    // In version 9, a value expires only when the replica that wrote it deletes it.
+    ttls.filter(|_| version >= VERSION_10).map_or(Ok(()), |(_, ttls)| put(&ttls, buffer))
 }
 
 /// Decodes the message in a frame, in the form that it has in this version. `sender` is the process at
@@ -219,18 +225,24 @@ pub(crate) fn take_envelope(
 ) -> Result<Envelope, DecodeError> {
     let mark = version.mark();
     let frame = frame.strip_prefix(mark.as_slice()).ok_or(DecodeError::Version(version))?;
-    let (mut envelope, rest) = match version < VERSION_11 {
+    let (envelope, rest) = match version < VERSION_11 {
         true => take(frame).map(|(message, rest)| (Envelope::Base(message), rest))?,
         false => take(frame)?,
     };
-    let is_whole = match &mut envelope {
-        _ if rest.is_empty() => true,
-        Envelope::Base(Message::StoreSync(message)) if version >= VERSION_10 => {
-            message.set_ttls(whole(rest)?)
+    let (mut message, ttls) = match envelope {
+        Envelope::Expiring(message, ttls) if rest.is_empty() => (message, ttls),
+        envelope if rest.is_empty() => return Ok(envelope),
+        Envelope::Base(Message::StoreSync(message))
+            if (VERSION_10..VERSION_12).contains(&version) =>
+        {
+            (message, whole(rest)?)
         }
-        _ => false,
+        _ => return Err(DecodeError::LeftOver(rest.len())),
     };
-    if is_whole { Ok(envelope) } else { Err(DecodeError::LeftOver(rest.len())) }
+    match message.set_ttls(ttls) {
+        true => Ok(message.into()),
+        false => Err(DecodeError::Format("a time to live of no value".to_owned())),
+    }
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ macro_rules! kinds {
 
         fn kind(message: &Envelope) -> &'static str {
             match message {
-                Envelope::Base(_) => unreachable!("wire.rs has these"),
+                Envelope::Base(_) | Envelope::Expiring(..) => unreachable!("wire.rs has these"),
                 $($pattern => $name,)*
             }
         }
@@ -89,6 +89,8 @@ kinds! {
     "MemberSum" Envelope::MemberSum(_),
     "KeyProof" Envelope::KeyProof(_),
     "Burst" Envelope::Burst(_),
+    "NotReached" Envelope::NotReached { .. },
+    "SyncDeclined" Envelope::SyncDeclined,
     "Flow::Busy" Envelope::Flow(Signal::Busy),
     "Flow::RoundTrip" Envelope::Flow(Signal::RoundTrip(_)),
     "ListNews::Forgotten" Envelope::ListNews(ListNews::Forgotten(_)),
@@ -200,6 +202,8 @@ fn of_version_12() -> Vec<Envelope> {
             stamps: vec![[1; 16], [2; 16]],
             signature: Signature::from_bytes(&[7; 64]),
         })),
+        Envelope::NotReached { address: addr(6001), incarnation: 5 },
+        Envelope::SyncDeclined,
         Signal::Busy.into(),
         Signal::RoundTrip(Duration::from_millis(100)).into(),
     ]

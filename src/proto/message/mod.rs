@@ -107,6 +107,13 @@ pub enum Envelope {
     ListNews(ListNews),
     /// Vouches for the gossip messages that follow. Since protocol version 12.
     Burst(Arc<Burst>),
+    /// The probe that `ProbeMe` has requested has failed. Since protocol version 12.
+    NotReached { address: address::Addr, incarnation: address::Incarnation },
+    /// The sender has no room for a comparison now, and closes the connection. Since protocol version 12.
+    SyncDeclined,
+    /// A message of the store with the times to live of its values. Only the codec uses it, since protocol
+    /// version 12.
+    Expiring(StoreSync, Vec<(u32, Duration)>),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -212,12 +219,18 @@ impl Envelope {
             | Self::Inquiry(_)
             | Self::EarlierRun { .. }
             | Self::MemberSum(_)
+            | Self::NotReached { .. }
             | Self::DiskStalled(_)
             | Self::KeyProof(_)
             | Self::ListNews(_) => true,
             Self::Custody(message) => message.goes_ahead(),
             Self::Numbered(message) => message.goes_ahead(),
-            Self::Call(_) | Self::Progress(_) | Self::TagSync(_) | Self::Burst(_) => false,
+            Self::Call(_)
+            | Self::Progress(_)
+            | Self::TagSync(_)
+            | Self::Burst(_)
+            | Self::SyncDeclined
+            | Self::Expiring(..) => false,
         }
     }
 }

@@ -242,7 +242,7 @@ impl PeerMachine {
             Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),
             Dial::Name(name) => self.seedless.name_answered(cx, name, result),
             Dial::Search(_) => result.iter().for_each(|welcome| self.seedless.found(cx, welcome)),
-            Dial::Back(peer) => Reachability::probe_ended(cx, peer, &result),
+            Dial::Back(peer) => Reachability::probe_ended(cx, &self.states, peer, &result),
             Dial::Inquiry { peer, seed } => inquiries::probe_ended(cx, seed, peer, &result),
         }
         self.cx.connections.set_proven(conn, identity);
@@ -302,11 +302,15 @@ impl PeerMachine {
             (Session::Sync { .. }, Base(Message::Broadcast(Broadcast::Gossip(gossip)))) => {
                 self.gossip_received(conn, gossip)
             }
-            // A guest makes no offers, so it would send messages that are on their way. The close declines
-            // its comparison.
+            // A guest makes no offers, so it would send messages that are on their way.
             (Session::Sync { .. }, Base(Message::AntiEntropy(AntiEntropy::Digest { .. })))
                 if self.gossip.is_receiving(cx.now()) =>
             {
+                cx.turn().send(conn, Envelope::SyncDeclined);
+                cx.turn().close(conn);
+                return self.connection_lost(conn, false);
+            }
+            (Session::Sync { .. }, Envelope::SyncDeclined) => {
                 cx.turn().close(conn);
                 return self.connection_lost(conn, false);
             }
@@ -381,8 +385,14 @@ impl PeerMachine {
                     self.reachability.probe(cx, peer);
                 }
             }
+            Envelope::NotReached { address, .. } => {
+                if is_open && address == cx.me() {
+                    self.reachability.failed(cx, peer);
+                }
+            }
+            // That is the same report of an earlier release.
             Base(Message::Detection(Detection::Witness { peer: probed, .. }))
-                if is_open && probed == cx.me() =>
+                if is_open && probed == cx.me() && !self.states.is_known(conn) =>
             {
                 self.reachability.failed(cx, peer);
             }
@@ -435,6 +445,8 @@ impl PeerMachine {
             | Envelope::Numbered(_)
             | Envelope::KeyProof(_)
             | Envelope::ListNews(_)
+            | Envelope::Expiring(..)
+            | Envelope::SyncDeclined
             | Envelope::Call(_) => return Err(Breach),
         }
         Ok(())

@@ -16,6 +16,7 @@ use crate::proto::message::{Detection, Envelope, Purpose};
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
+use crate::proto::peer::peer_states::PeerStates;
 
 /// Maximum number of probes in one minute that neighbours can request. It is enough for 64
 /// neighbours that each request one in every ping interval.
@@ -67,12 +68,16 @@ impl Reachability {
 
     /// Reports a failed probe to the neighbour that has requested it. A probe that arrives needs no
     /// report.
-    pub fn probe_ended(cx: &mut Context, peer: Addr, result: &OpenResult) {
+    pub fn probe_ended(cx: &mut Context, states: &PeerStates, peer: Addr, result: &OpenResult) {
         let neighbour = cx.neighbours.get(&peer).map(|it| (it.conn, it.incarnation));
         if let (Err(error), Some((conn, incarnation))) = (result, neighbour)
             && !error.proves_nothing()
         {
-            cx.turn().send(conn, Detection::Witness { peer, incarnation });
+            let report = match states.is_known(conn) {
+                true => Envelope::NotReached { address: peer, incarnation },
+                false => Detection::Witness { peer, incarnation }.into(),
+            };
+            cx.turn().send(conn, report);
         }
     }
 
