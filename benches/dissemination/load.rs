@@ -40,6 +40,10 @@ pub enum Mode {
     Paced,
     Flight,
     Sustained,
+    /// As `Sustained`, but only this many nodes publish.
+    Few(usize),
+    /// One node publishes to five others.
+    Publisher,
     /// Payloads of this size in KiB, with a few in flight.
     Large(usize),
 }
@@ -50,6 +54,9 @@ impl Mode {
             "paced" => Mode::Paced,
             "flight" => Mode::Flight,
             "sustained" => Mode::Sustained,
+            "one" => Mode::Few(1),
+            "three" => Mode::Few(3),
+            "publisher" => Mode::Publisher,
             kib => Mode::Large(kib.parse().unwrap()),
         }
     }
@@ -57,7 +64,8 @@ impl Mode {
     pub fn messages(self) -> usize {
         match self {
             Mode::Paced | Mode::Flight => 1_000,
-            Mode::Sustained => 20_000,
+            Mode::Sustained | Mode::Few(_) => 20_000,
+            Mode::Publisher => 100_000,
             // 30 MiB of payload.
             Mode::Large(kib) => 30_720 / kib,
         }
@@ -66,8 +74,17 @@ impl Mode {
     /// Size of a payload in bytes.
     pub fn payload(self) -> usize {
         match self {
-            Mode::Paced | Mode::Flight | Mode::Sustained => PAYLOAD,
             Mode::Large(kib) => kib << 10,
+            _ => PAYLOAD,
+        }
+    }
+
+    /// The number of the newest nodes that publish.
+    fn publishers(self, nodes: usize) -> usize {
+        match self {
+            Mode::Few(count) => count,
+            Mode::Publisher => 1,
+            _ => nodes,
         }
     }
 
@@ -250,7 +267,8 @@ pub async fn play(
             ledger.take_place(message).await;
         }
         *ledger.started[message].lock().unwrap() = Instant::now();
-        send(sender(rng.random_range(0..nodes)), payload(message, mode.payload())).await;
+        let node = rng.random_range(nodes - mode.publishers(nodes)..nodes);
+        send(sender(node), payload(message, mode.payload())).await;
     }
     let (last, used) = ledger.wait(SILENCE).await;
     let took = last - start;

@@ -7,7 +7,8 @@
 //! machine affects both.
 //!
 //! - `-- encrypted [ROUNDS]` compares encrypted links with plain ones.
-//! - `-- signed [ROUNDS]` compares encrypted links and signed messages with plain ones.
+//! - `-- signed [ROUNDS]` compares encrypted links and signed messages with plain ones. Both also run with three
+//!   publishers, with one, and with one `publisher` among six nodes.
 //! - `-- faults [ROUNDS]` kills or stops the best-linked node.
 //! - `-- large [ROUNDS]` sends payloads of 64 KiB and 1 MiB.
 
@@ -101,7 +102,7 @@ fn child(args: &[&str]) -> (Figures, String) {
 
 /// Compares encrypted links, with or without signed messages, with plain ones, in turns.
 fn compare_encrypted(how: &str, rounds: usize) {
-    for mode in ["paced", "flight", "sustained"] {
+    for mode in ["paced", "flight", "sustained", "three", "one", "publisher"] {
         println!("\n{mode}: {how} (ours) against plain links (floor), {rounds} rounds");
         let run = |links| child(&["run-ours", mode, links]).0;
         let (sealed, plain) =

@@ -63,10 +63,11 @@ pub async fn run(
         })
         .collect();
 
-    let ledger = Arc::new(Ledger::new(NODES, WARM_UP * NODES + mode.messages()));
+    let nodes = if mode == Mode::Publisher { 6 } else { NODES };
+    let ledger = Arc::new(Ledger::new(nodes, WARM_UP * nodes + mode.messages()));
     let (mut peers, mut hosts) = (Vec::new(), Vec::new());
     let mut numbers = Numbers::new();
-    for node in 0..NODES {
+    for node in 0..nodes {
         let listener = bind(any).await.unwrap();
         let me = listener.local_addr().unwrap();
         numbers.insert(me, node);
@@ -114,12 +115,12 @@ pub async fn run(
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let mut degree = [0; NODES];
+    let mut degree = vec![0; nodes];
     for (a, b) in &edges {
         degree[*a] += 1;
         degree[*b] += 1;
     }
-    let hub = (0..NODES).max_by_key(|node| degree[*node]).unwrap();
+    let hub = (0..nodes).max_by_key(|node| degree[*node]).unwrap();
 
     if fault != Fault::None {
         ledger.doom(hub);

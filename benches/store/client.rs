@@ -52,7 +52,7 @@ impl Client {
         }
     }
 
-    /// Writes a value in the protocol of `server`: `etcd`, `Redis`, or otherwise rumormill.
+    /// Writes a value in the protocol of `server`: `etcd`, `Redis`, or otherwise rumormill. `gossip` publishes it.
     async fn write(&mut self, server: &str, key: &str, value: &str) {
         let (method, path, body) = match server {
             "Redis" => {
@@ -60,6 +60,11 @@ impl Client {
                 let mut answer = [0; 64];
                 let length = self.stream.read(&mut answer).await.unwrap();
                 return assert_eq!(&answer[..length], b"+OK\r\n");
+            }
+            "gossip" => {
+                let body = format!(r#"{{"payload":"{value}"}}"#);
+                while self.ask("POST", "/gossip", &body).await.0 != 202 {}
+                return;
             }
             "etcd" => {
                 let [key, value] = [key, value].map(|text| BASE64_STANDARD.encode(text));

@@ -7,7 +7,8 @@
 //! namespace, so that no other traffic is counted.
 //!
 //! `-- rates` measures only writes a second. etcd and Redis take turns with the replica, if they are
-//! installed. `-- writers 10 100` measures fleets of these sizes in which every member writes.
+//! installed. `-- writers 10 100` measures fleets of these sizes in which every member writes. `-- publish`
+//! measures messages a second over HTTP from one member to five others.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
@@ -57,6 +58,10 @@ fn main() {
             println!("{}", runtime.unwrap().block_on(load));
         }
         ["rates"] => Runtime::new().unwrap().block_on(rates()),
+        ["publish"] => {
+            assert!(be_alone(), "this needs a network namespace, so run it as root");
+            Runtime::new().unwrap().block_on(writers::publish());
+        }
         ["writers", sizes @ ..] => {
             assert!(be_alone(), "this needs a network namespace, so run it as root");
             let runtime = Runtime::new().unwrap();
@@ -64,7 +69,7 @@ fn main() {
         }
         [] => all(),
         // `cargo test --benches` and name filters end up here. There is nothing to do.
-        _ => println!("usage: cargo bench --bench store [-- rates | writers SIZE...]"),
+        _ => println!("usage: cargo bench --bench store [-- rates | publish | writers SIZE...]"),
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::client::{Client, value};
+use super::client::{Client, load, value};
 use super::{usage, wire};
 
 /// Number of writes or messages in one measurement.
@@ -282,4 +282,23 @@ pub async fn measure(size: usize) {
     fleet.report("replaced three times").await;
     let [counted, memory, disk] = fleet.size_of_key().await;
     println!("  a key: {counted:.0} B counted, {memory:.0} B in memory, {disk:.0} B on disk");
+}
+
+/// Publishes at the newest of six members over 16 connections, and checks that the others receive all messages.
+pub async fn publish() {
+    let mut fleet = Fleet::start(6).await;
+    sleep(Duration::from_secs(1)).await;
+    let mut rates = Vec::new();
+    for _ in 0..5 {
+        rates.push(load("gossip", fleet.members[5].addr, 16, Duration::from_secs(2)).await);
+    }
+    super::show("messages a second over HTTP, one publisher and five peers", "/s", rates);
+    sleep(Duration::from_secs(2)).await;
+    for member in &mut fleet.members[..5] {
+        let metrics = String::from_utf8(member.client.ask("GET", "/metrics", "").await.1).unwrap();
+        let of = |name| metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        let (received, missed) =
+            (of("rumormill_gossip_received_total "), of("rumormill_gossip_missed_total "));
+        println!("{}: {received} received, {missed} missed", member.addr);
+    }
 }

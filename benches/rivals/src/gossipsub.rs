@@ -42,19 +42,32 @@ pub const LIMITED: Contestant = Contestant {
     },
 };
 
+/// The same, but a publisher sends only to its mesh.
+pub const LIMITED_MESH: Contestant = Contestant {
+    name: "mesh",
+    settings: || "as gossipsub, but without flood publishing".to_owned(),
+    run: |scenario, publisher| block_on(links::load::run(Gossipsub::mesh(), scenario, publisher)),
+};
+
 pub struct Gossipsub {
     signed: bool,
+    /// Whether a publisher sends to all nodes, which is the default.
+    floods: bool,
     started: Mutex<Vec<Multiaddr>>,
 }
 
 impl Gossipsub {
     pub fn new(signed: bool) -> Self {
-        Self { signed, started: Mutex::default() }
+        Self { signed, floods: true, started: Mutex::default() }
+    }
+
+    pub fn mesh() -> Self {
+        Self { floods: false, ..Self::new(true) }
     }
 
     fn behaviour(&self, key: &Keypair, max_message: usize) -> Result<Behaviour, &'static str> {
         let mut config = ConfigBuilder::default();
-        config.max_transmit_size(max_message);
+        config.max_transmit_size(max_message).flood_publish(self.floods);
         if self.signed {
             return Behaviour::new(
                 MessageAuthenticity::Signed(key.clone()),

@@ -92,7 +92,12 @@ fn main() -> ExitCode {
         // Arguments of a child process.
         ["run", contestant, scenario] => run(contestant, scenario),
         ["links", ..] => {
-            let contestants = [links::ours::CONTESTANT, iroh::LIMITED, gossipsub::LIMITED];
+            let contestants = [
+                links::ours::CONTESTANT,
+                iroh::LIMITED,
+                gossipsub::LIMITED,
+                gossipsub::LIMITED_MESH,
+            ];
             let scenarios = &links::scenarios::SCENARIOS[..links::scenarios::FOR_RIVALS];
             return links::rounds::main(&["links"], &args[1..], &contestants, scenarios);
         }
@@ -138,6 +143,7 @@ fn run(contestant: &str, scenario: &str) {
             }
             "iroh-gossip" => contest::run(iroh::Iroh::default(), mode, fault).await,
             "gossipsub" => contest::run(Gossipsub::new(true), mode, fault).await,
+            "mesh" => contest::run(Gossipsub::mesh(), mode, fault).await,
             "anonymous" => contest::run(Gossipsub::new(false), mode, fault).await,
             "chitchat" => contest::run(chitchat::Chitchat::default(), mode, fault).await,
             "foca" => contest::run(foca::Swim::default(), mode, fault).await,

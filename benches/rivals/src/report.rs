@@ -32,7 +32,7 @@ impl Contestant {
     }
 }
 
-pub const CONTESTANTS: [Contestant; 8] = [
+pub const CONTESTANTS: [Contestant; 9] = [
     Contestant {
         name: "rumormill",
         crates: &["rumormill"],
@@ -62,6 +62,12 @@ pub const CONTESTANTS: [Contestant; 8] = [
         crates: &["libp2p-gossipsub", "libp2p"],
         what: "TCP, Noise, Yamux, signed messages",
         settings: crate::gossipsub::settings,
+    },
+    Contestant {
+        name: "mesh",
+        crates: &["libp2p-gossipsub", "libp2p"],
+        what: "TCP, Noise, Yamux, signed messages",
+        settings: || "as gossipsub, but without flood publishing".to_owned(),
     },
     Contestant {
         name: "anonymous",
