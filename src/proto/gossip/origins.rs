@@ -148,8 +148,13 @@ pub struct OriginState {
 
 impl OriginState {
     /// Whether a peer of an earlier release might refuse its next message because of the rate.
-    pub(super) fn is_too_fast_for_earlier(&self, now: Time) -> bool {
-        self.earlier_paid_until.since(now) > EARLIER_BURST
+    pub(super) fn is_too_fast_for_earlier(&self, now: Time, takes_offers: bool) -> bool {
+        self.earlier_paid_until.since(now) > if takes_offers { EARLIER_BURST } else { BURST }
+    }
+
+    /// Whether a publisher of an earlier release would have to wait.
+    pub(super) fn is_at_earlier_rate(&self, now: Time) -> bool {
+        self.earlier_paid_until.since(now) > OWN_BURST
     }
 
     /// The checked burst that has a message.

@@ -603,9 +603,16 @@ fn count_refused(turn: &mut PeerTurn<'_>, refusal: Rejection, origin: Option<Add
 }
 
 impl Plumtree {
-    /// Whether this peer has published as fast as other peers allow.
+    /// Whether this peer has published as fast as other peers allow. A neighbour that takes no offers cannot make
+    /// it wait, so it keeps to the rate of earlier releases then.
     pub(crate) fn is_over_rate(&self, now: Time) -> bool {
+        let is_unpaced = |(conn, link): (&Conn, &Link)| {
+            !link.guest && !link.is_current && !self.uplink.has(*conn)
+        };
+        let own = self.list.by_tag(&self.author.tag()).and_then(|own| self.list.origin(own));
         self.list.is_over_publish_rate(now, &self.author.address_and_incarnation())
+            || own.is_some_and(|own| own.is_at_earlier_rate(now))
+                && self.links.iter().any(is_unpaced)
     }
 
     /// Publishes a message of this peer.
@@ -757,7 +764,10 @@ impl Plumtree {
     /// because of their rate. It takes offers at its own pace.
     pub(super) fn is_too_fast(&self, now: Time, conn: Conn, origin: usize) -> bool {
         self.links.get(&conn).is_some_and(|link| !link.is_current)
-            && self.list.origin(origin).is_some_and(|it| it.is_too_fast_for_earlier(now))
+            && self
+                .list
+                .origin(origin)
+                .is_some_and(|it| it.is_too_fast_for_earlier(now, self.uplink.has(conn)))
     }
 
     /// Returns the links over which a new message is pushed at once. For the other links that need
@@ -775,8 +785,7 @@ impl Plumtree {
         let (mut push, links) = (Vec::new(), self.links.len());
         let mut announced = false;
         let is_said = self.is_full_mesh && from.is_some();
-        let is_fast =
-            self.list.origin(announcement.origin).is_some_and(|it| it.is_too_fast_for_earlier(now));
+        let origin = self.list.origin(announcement.origin);
         for (conn, link) in self.links.iter_mut().filter(|_| !is_said) {
             if Some(*conn) == from || link.known.get(position) || link.guest {
                 continue;
@@ -784,7 +793,9 @@ impl Plumtree {
             let eager = link.edge.eager || self.tree.parent == Some(*conn);
             let mode = self.uplink.mode(now, *conn);
             let is_backed_up = eager && mode == Mode::BackedUp;
-            let is_too_fast = eager && is_fast && !link.is_current;
+            let is_too_fast = eager
+                && !link.is_current
+                && origin.is_some_and(|it| it.is_too_fast_for_earlier(now, mode != Mode::Unpaced));
             let is_offered =
                 is_backed_up || (bytes >= LARGE || is_too_fast) && mode != Mode::Unpaced;
             let withheld =

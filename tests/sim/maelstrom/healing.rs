@@ -45,17 +45,20 @@ fn healing(workload: Workload, batch: Duration, many: usize, number: u64) -> Dur
     network.now.since(healed)
 }
 
-/// Other nodes accept 5,000 messages of one node in a second.
+/// Over links without offers, a node publishes 5,000 messages in a second.
 #[test]
 fn a_burst_of_additions_is_queued_and_sent_later() {
-    let mut network = Network::new(3, DEFAULT_BATCH, 1);
-    let messages: Vec<u64> = (0..8_000).collect();
-    let reply = network.ask(0, json!({"type": "gossip_sync", "messages": messages}));
-    assert_eq!(reply["new_count"], json!(8_000));
-    assert!(network.nodes[0].has_unsaid());
-    network.run_for(ms(5_000));
-    assert!(!network.nodes[0].has_unsaid());
-    assert_eq!(network.nodes.iter().map(|node| node.known()).collect::<Vec<_>>(), [8_000; 3]);
+    for has_links in [true, false] {
+        let mut network = Network::new(3, DEFAULT_BATCH, 1);
+        network.run_for(ms(if has_links { 2_000 } else { 0 }));
+        let messages: Vec<u64> = (0..8_000).collect();
+        let reply = network.ask(0, json!({"type": "gossip_sync", "messages": messages}));
+        assert_eq!(reply["new_count"], json!(8_000));
+        assert_eq!(network.nodes[0].has_unsaid(), has_links);
+        network.run_for(ms(5_000));
+        assert!(!network.nodes[0].has_unsaid());
+        assert_eq!(network.nodes.iter().map(|node| node.known()).collect::<Vec<_>>(), [8_000; 3]);
+    }
 }
 
 #[test]

@@ -140,7 +140,17 @@ fn a_peer_of_an_earlier_release_gets_no_message_with_a_wrong_signature_of_its_ow
 #[test]
 fn a_peer_of_an_earlier_release_is_pushed_no_more_than_it_accepts() {
     let (mut origin, _) = peer(1, &[NEW, OLD]);
+    origin.plumtree.uplink.add(OLD);
     (0..3_200).for_each(|_| origin.publish(10));
     assert_eq!(origin.pushed(NEW), 3_200);
     assert!((100..500).contains(&origin.pushed(OLD)), "{}", origin.pushed(OLD));
+}
+
+#[test]
+fn a_publisher_keeps_to_the_rate_of_a_neighbour_that_takes_no_offers() {
+    let (mut origin, _) = peer(1, &[NEW, OLD]);
+    (0..501).for_each(|_| origin.publish(10));
+    assert!(origin.plumtree.is_over_rate(origin.now));
+    origin.plumtree.uplink.add(OLD);
+    assert!(!origin.plumtree.is_over_rate(origin.now));
 }
