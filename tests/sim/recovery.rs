@@ -673,6 +673,7 @@ fn a_replaced_seed_returns_with_its_old_config_only_if_the_others_want_it() {
         site.world.start(2);
         site.heals("a touched CONFIG");
         site.pass(secs(1));
+        assert!(site.world.nodes[2].seed().is_none_or(|it| !it.readiness().ready), "no seed");
         site.change_seeds(&[0, 1, 2]);
     });
 }

@@ -378,6 +378,11 @@ impl SeedMachine {
                 ObstacleKind::Quorum,
                 "no quorum of seeds has a disk that answers; see their logs",
             )
+        } else if !self.electorate.is_listed() {
+            Obstacle::new(
+                ObstacleKind::Quorum,
+                "not in the seed list in force; give a quorum of its seeds this CONFIG and SIGHUP",
+            )
         } else if !self.is_voting() {
             Obstacle::new(
                 ObstacleKind::Members,

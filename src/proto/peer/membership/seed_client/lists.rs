@@ -255,7 +255,10 @@ fn compare_config(cx: &mut Context) {
     let is_behind = network.seeds() != network.configured();
     cx.turn().note(severity, "seed list in force", keys.clone());
     if is_behind {
-        keys.push(("advice", BEHIND_ADVICE.to_owned()));
+        keys.push((
+            "advice",
+            format!("unless the seeds are about to adopt this CONFIG: {BEHIND_ADVICE}"),
+        ));
         cx.turn().note(Severity::Warn, "CONFIG is behind", keys);
     }
 }
