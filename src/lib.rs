@@ -44,7 +44,7 @@
 //! | run a peer, and use it from any task | [`Peer`], [`PeerConfig`], [`PeerHandle`] |
 //! | run a seed | [`Seed`], [`SeedConfig`], [`SeedHandle`] |
 //! | send messages to all members, and receive them | [`Publisher`], [`Messages`] |
-//! | follow the members and their tags | [`MemberEvents`], [`TagChanges`] |
+//! | follow the members and their tags | [`Members`], or each change: [`MemberEvents`], [`TagChanges`] |
 //! | send a request to one member, and serve those of others | [`Peer::request`], [`Requests`] |
 //! | read, write and follow the key-value store | [`Store`], [`Follower`] |
 //! | elect a leader, or take a lock | [`Claim`] |
@@ -145,8 +145,8 @@ pub use self::proto::{peer::PeerMachine, seed::SeedMachine};
 pub use self::{
     logging::Sink,
     node::{
-        Claim, EventLog, Follower, Found, Handle, Logged, MemberEvents, Messages, Missed, News,
-        Node, Peer, PeerHandle, PeerStatus, Port, Publisher, Received, Request, RequestError,
+        Claim, EventLog, Follower, Found, Handle, Logged, MemberEvents, Members, Messages, Missed,
+        News, Node, Peer, PeerHandle, PeerStatus, Port, Publisher, Received, Request, RequestError,
         Requests, Seed, SeedHandle, SeedStatus, Stopped, Store, TagChanges, Written, bind,
     },
     proto::base::address::{Addr, BadAddr, Incarnation},

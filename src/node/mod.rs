@@ -26,6 +26,7 @@ mod kept_notes;
 mod listener;
 mod log;
 mod member_events;
+mod members;
 #[cfg(feature = "http")]
 pub(crate) mod message_feed;
 mod named_contacts;
@@ -64,6 +65,7 @@ pub(crate) use inbox::Hosted;
 pub use listener::Port;
 #[cfg(feature = "programs")]
 pub(crate) use log::{Log, NodeLog};
+pub use members::Members;
 #[cfg(feature = "programs")]
 pub(crate) use peer::Belongings;
 pub use peer::{Peer, PeerHandle};

@@ -1,5 +1,6 @@
 //! The state of a running peer as a program reads and sets it: readiness, members and tags.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::handle::{Stopped, also_on_node};
@@ -98,6 +99,27 @@ also_on_node!(
             self.tell(|_| Some(PeerCommand::Tag(tags).into()))
                 .await
                 .map_err(|Stopped| InvalidConfig::Stopped)
+        }
+
+        /// Sets one tag of this peer, and keeps the others.
+        ///
+        /// # Errors
+        ///
+        /// As [`Peer::set_tags`].
+        pub async fn set_tag(
+            &self,
+            name: impl Into<Arc<str>>,
+            value: impl Into<Arc<str>>,
+        ) -> Result<(), InvalidConfig> {
+            let stopped = |Stopped| InvalidConfig::Stopped;
+            let lock = self
+                .with_waiters(|waiting| Arc::clone(&waiting.tag_lock))
+                .await
+                .map_err(stopped)?;
+            let _alone = lock.lock().await;
+            let mut tags = self.tags_of(self.address()).await.map_err(stopped)?;
+            tags.insert(name.into(), value.into());
+            self.set_tags(tags).await
         }
 
         /// The tags of a member. Empty if it has none.

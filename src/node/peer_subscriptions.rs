@@ -16,7 +16,6 @@ use super::subscription::Subscription;
 use super::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::{MemberEvent, ToPeerMachine};
-#[cfg(feature = "http")]
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::TagMap;
 
@@ -153,11 +152,9 @@ impl Stream for TagChanges {
     }
 }
 
-/// The changes of members, for the HTTP API.
-#[cfg(feature = "http")]
+/// The changes of members.
 pub(crate) struct MemberDiffs(Subscription<ChangeBacklog<Arc<MemberDiff>>>);
 
-#[cfg(feature = "http")]
 impl MemberDiffs {
     /// The next change, or the number of changes in a gap. The changes after a gap are all newer than
     /// it. None once the peer has stopped. Cancel safe.
@@ -245,7 +242,6 @@ also_on_node!(
 );
 
 impl PeerHandle {
-    #[cfg(feature = "http")]
     pub(crate) async fn member_diffs(&self) -> Result<MemberDiffs, Stopped> {
         self.follow_members(|waiting| MemberDiffs(waiting.diff_watchers.subscribe(None))).await
     }

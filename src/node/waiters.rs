@@ -75,6 +75,8 @@ pub struct PeerWaiters {
     pub arrivals: watch::Sender<()>,
     #[cfg(feature = "http")]
     pub(super) tag_keeper: Arc<tokio::sync::Mutex<super::tag_keeper::TagKeeper>>,
+    /// Held while one tag is changed, so that no concurrent change is lost.
+    pub tag_lock: Arc<tokio::sync::Mutex<()>>,
     pub watchers: Subscribers<ChangeBacklog<MemberEvent>>,
     pub tag_watchers: Subscribers<ChangeBacklog<(Addr, TagMap)>>,
     pub diff_watchers: Subscribers<ChangeBacklog<Arc<MemberDiff>>>,
