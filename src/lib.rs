@@ -46,7 +46,7 @@
 //! | send messages to all members, and receive them | [`Publisher`], [`Messages`] |
 //! | follow the members and their tags | [`Members`], or each change: [`MemberEvents`], [`TagChanges`] |
 //! | send a request to one member, and serve those of others | [`Peer::request`], [`Requests`] |
-//! | read, write and follow the key-value store | [`Store`], [`Follower`] |
+//! | read, write and follow the key-value store | [`Store`], [`Store::put_as`], [`Values`], [`Follower`] |
 //! | elect a leader, or take a lock | [`Claim`] |
 //! | read or redirect the log | [`EventLog`], [`Sink`] |
 //!
@@ -147,7 +147,7 @@ pub use self::{
     node::{
         Claim, EventLog, Follower, Found, Handle, Logged, MemberEvents, Members, Messages, Missed,
         News, Node, Peer, PeerHandle, PeerStatus, Port, Publisher, Received, Request, RequestError,
-        Requests, Seed, SeedHandle, SeedStatus, Stopped, Store, TagChanges, Written, bind,
+        Requests, Seed, SeedHandle, SeedStatus, Stopped, Store, TagChanges, Values, Written, bind,
     },
     proto::base::address::{Addr, BadAddr, Incarnation},
     proto::base::identity::{Identity, NoIdentity},

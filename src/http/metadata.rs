@@ -194,6 +194,7 @@ impl From<StoreError> for ApiError {
             | StoreError::NoKey
             | StoreError::Value(_)
             | StoreError::Step
+            | StoreError::Type { .. }
             | StoreError::TooManyEdits
             | StoreError::SameKey => StatusCode::BAD_REQUEST,
             StoreError::Behind

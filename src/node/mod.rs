@@ -45,6 +45,7 @@ mod subscription;
 pub(crate) mod tag_keeper;
 #[cfg(test)]
 mod tests;
+mod typed;
 mod waiters;
 
 use std::io;
@@ -80,6 +81,7 @@ pub use recent::{Follower, Missed, News};
 pub use requests::{Request, RequestError, Requests};
 pub use seed::{Seed, SeedHandle, SeedStatus};
 pub use store::{Found, Store, Written};
+pub use typed::Values;
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 4_096;

@@ -254,7 +254,15 @@ fn only_os_depends_on_the_operating_system() {
 /// (CONTRIBUTING.md, "Build times").
 const COSTLY: [(&str, &[&str]); 7] = [
     // Released types have these maps.
-    ("BTree", &["proto::membership::seed_list", "proto::membership::tags"]),
+    (
+        "BTree",
+        &[
+            "node::members",
+            "node::typed",
+            "proto::membership::seed_list",
+            "proto::membership::tags",
+        ],
+    ),
     ("tokio::spawn", &["task"]),
     ("tokio::task::spawn", &["task"]),
     ("runtime.spawn", &[]),

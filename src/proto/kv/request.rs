@@ -148,6 +148,14 @@ pub enum StoreError {
     /// The disk of this peer has stopped answering. A write that was waiting for it may still take effect.
     #[error("The disk of this replica does not answer; try another replica")]
     DiskStalled,
+    /// The value of a key is not of the type that the program has requested.
+    #[error("the value of {key:?} has another type: {reason}")]
+    Type {
+        /// The key.
+        key: Arc<str>,
+        /// What does not fit.
+        reason: String,
+    },
     /// The write was made, but fewer replicas than requested have confirmed it in time. It still spreads.
     #[error("{}", few_copies(*copies, *waited))]
     FewCopies {

@@ -6,6 +6,7 @@ mod readiness;
 mod requests;
 mod stopping;
 mod subscriptions;
+mod typed;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
