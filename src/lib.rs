@@ -41,6 +41,7 @@
 //!
 //! | task | begin with |
 //! | --- | --- |
+//! | start a peer or a seed in one call, with a key and a data directory | `Setup` |
 //! | run a peer, and use it from any task | [`Peer`], [`PeerConfig`], [`PeerHandle`] |
 //! | run a seed | [`Seed`], [`SeedConfig`], [`SeedHandle`] |
 //! | send messages to all members, and receive them | [`Publisher`], [`Messages`] |
@@ -110,6 +111,9 @@ pub mod node;
 mod os;
 #[doc(hidden)]
 pub mod proto;
+#[cfg(all(feature = "durable", feature = "encryption"))]
+#[warn(missing_docs)]
+mod setup;
 #[cfg(feature = "durable")]
 #[doc(hidden)]
 pub mod storage;
@@ -138,6 +142,8 @@ pub use self::client::{Client, ClientError};
 pub use self::net::secure::{
     BadKeys, KnownSeeds, NetworkKey, NetworkKeys, NotKept, Secret, SecretError, Security,
 };
+#[cfg(all(feature = "durable", feature = "encryption"))]
+pub use self::setup::Setup;
 // The parameters of `Node` and `Handle`.
 #[doc(hidden)]
 pub use self::proto::{peer::PeerMachine, seed::SeedMachine};

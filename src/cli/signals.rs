@@ -11,14 +11,14 @@ use super::terminal::Terminal;
 use crate::config::{Common, read_keys, read_with_identities};
 use crate::console::Foreground;
 use crate::logging::LogHandle;
-use crate::net::secure::{KnownSeeds, NetworkKeys, Secret, Security};
+use crate::net::secure::{NetworkKeys, Security};
 use crate::node::{self, NodeLog, Port};
 use crate::os::{Signal, SignalListener, notify};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::AboutSeeds;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
-use crate::storage::{open_known_seeds, open_secret};
+use crate::storage::open_security;
 use crate::task;
 
 /// Window in which a second stop signal is ignored as a duplicate. `timeout` and terminals signal
@@ -111,11 +111,7 @@ impl Signals {
         voice: &NodeLog,
     ) -> Result<Port, ExitReason> {
         let (Some(keys), Some(file)) = (keys, common.key_file.clone()) else { return Ok(port) };
-        let (secret, seeds) = match dir {
-            Some(dir) => (open_secret(dir)?, open_known_seeds(dir, network)?),
-            None => (Secret::fresh()?, KnownSeeds::of(network)),
-        };
-        let security = Security::new(keys, secret, seeds);
+        let security = open_security(keys, dir, network).map_err(ExitReason::Running)?;
         let identity = security.identity().to_string();
         let fields =
             vec![("identity", identity), ("fingerprints", security.fingerprints().join(","))];

@@ -82,6 +82,9 @@ pub enum StartError {
     /// Its disk cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// An address, the port or the keys of a `Setup` cannot be used, for this reason.
+    #[error("{0}")]
+    Setup(String),
 }
 
 /// The type behind [`PeerHandle`](crate::PeerHandle) and [`SeedHandle`](crate::SeedHandle).
@@ -378,6 +381,21 @@ impl<M: Hosted> Node<M> {
     /// Ends the node at once, as a crash would. Other processes are not notified.
     pub fn kill(self) {
         self.task.abort();
+    }
+
+    /// As [`kill`](Self::kill), and waits until the port and the data directory are free.
+    pub async fn kill_and_wait(mut self) {
+        self.task.abort();
+        let _ = self.ended().await;
+    }
+
+    /// As [`ended`](Self::ended), with an error that `?` converts to any common error type.
+    ///
+    /// # Errors
+    ///
+    /// The reason, if it has failed.
+    pub async fn wait(&mut self) -> std::io::Result<()> {
+        self.ended().await.map_err(std::io::Error::other)
     }
 
     /// Waits until the node has ended by itself. A seed does that when it is no longer in the seed

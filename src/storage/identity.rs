@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::small_file::SmallFile;
 use super::{StorageError, UNFINISHED, put_in_place, remove_if_there};
-use crate::net::secure::{KnownSeeds, Secret};
+use crate::net::secure::{KnownSeeds, NetworkKeys, Secret, Security};
 use crate::os::{create_private, exposes_made};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
@@ -93,6 +93,23 @@ pub fn open_known_seeds(dir: &Path, network: &Network) -> Result<KnownSeeds, Sto
         file.replace(&lines).map(|()| learned.push((seed, *identity)))
     });
     Ok(known.having_kept(kept))
+}
+
+/// The security of a node that keeps its identity and those of the seeds in `dir`. Without a directory, each start has
+/// a new identity.
+pub(crate) fn open_security(
+    keys: NetworkKeys,
+    dir: Option<&Path>,
+    network: &Network,
+) -> Result<Security, String> {
+    let text = |error: StorageError| error.to_string();
+    let (secret, seeds) = match dir {
+        Some(dir) => {
+            (open_secret(dir).map_err(text)?, open_known_seeds(dir, network).map_err(text)?)
+        }
+        None => (Secret::fresh().map_err(|error| error.to_string())?, KnownSeeds::of(network)),
+    };
+    Ok(Security::new(keys, secret, seeds))
 }
 
 #[cfg(test)]

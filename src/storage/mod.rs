@@ -9,7 +9,7 @@ mod identity;
 mod journal;
 mod lineage;
 mod neighbours;
-#[cfg(feature = "programs")]
+#[cfg(feature = "encryption")]
 mod own_name;
 mod registry;
 mod replica;
@@ -28,13 +28,15 @@ use crate::os;
 use crate::proto::machine::{Batch, DiskRoom};
 use redb::{Builder, Database, DatabaseError, ReadableTable, TableDefinition, WriteTransaction};
 
+#[cfg(feature = "encryption")]
+pub(crate) use identity::open_security;
 #[cfg(feature = "programs")]
 pub(crate) use identity::secret_file;
 #[cfg(feature = "encryption")]
 pub use identity::{has_secret, open_known_seeds, open_secret};
 pub(crate) use lineage::LineageFile;
 pub(crate) use neighbours::NeighboursFile;
-#[cfg(feature = "programs")]
+#[cfg(feature = "encryption")]
 pub(crate) use own_name::{keep_own_name, read_own_name};
 pub use registry::{OpenStore, RegistryStore};
 pub use replica::{OpenReplica, ReplicaStore};

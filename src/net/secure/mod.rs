@@ -35,7 +35,8 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 ///
 /// Cheap to clone. Clones share the keys, so that a change applies to all links.
 ///
-/// Needs the feature `encryption`.
+/// Needs the feature `encryption`. The secret below is fresh, which suits only a peer without data. A seed has to keep
+/// its secret across restarts, as `Setup` does.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
