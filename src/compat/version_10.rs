@@ -64,7 +64,7 @@ pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
         &Envelope::ProbeMe { address: peer, incarnation } => {
             Detection::SuspectNotice { peer, incarnation }.into()
         }
-        Envelope::Call(call) => write_call(call.clone()).into(),
+        Envelope::Call(call) => write_call(call.clone())?.into(),
         _ => return None,
     }))
 }
@@ -377,8 +377,9 @@ fn read_call(message: Calls) -> Call {
     }
 }
 
-fn write_call(message: Call) -> Calls {
-    match message {
+fn write_call(message: Call) -> Option<Calls> {
+    Some(match message {
+        Call::Dropped { .. } => return None,
         Call::Request { number, limit, kind, payload } => {
             let units = millis(limit.min(MAX_REPLY_TIMEOUT)).div_ceil(LIMIT_UNIT).max(1);
             let number = number % CALL_NUMBERS + units * CALL_NUMBERS;
@@ -387,7 +388,7 @@ fn write_call(message: Call) -> Calls {
         Call::Reply { number, result } => {
             Calls::Reply { number, result: result.map_err(|why| why.to_string()) }
         }
-    }
+    })
 }
 
 // Networks without seeds. A founding is a member that has left in the last incarnation. In a hello
@@ -552,12 +553,13 @@ mod tests {
     fn the_largest_query_with_the_last_number_and_the_longest_limit_fits() {
         let (number, kind, payload) =
             (CALL_NUMBERS - 1, CallKind::Query, vec![1; MAX_QUERY].into());
-        let sent = write_call(Call::Request { number, limit: Duration::MAX, kind, payload });
+        let sent =
+            write_call(Call::Request { number, limit: Duration::MAX, kind, payload }).unwrap();
         assert!(matches!(&sent, Calls::Request { payload, .. } if payload.len() == MAX_PAYLOAD));
         let Calls::Request { number: whole, .. } = sent else { panic!() };
         let Call::Request { number: echoed, limit, .. } = read_call(sent) else { panic!() };
         assert_eq!((echoed, limit), (whole, MAX_REPLY_TIMEOUT));
         let reply = |number| Call::Reply { number, result: Err(Undelivered::NotServed) };
-        assert_eq!(read_call(write_call(reply(echoed))), reply(number));
+        assert_eq!(read_call(write_call(reply(echoed)).unwrap()), reply(number));
     }
 }

@@ -4,7 +4,6 @@ use serde_json::Value;
 
 use crate::json::{self, NotExactly};
 use crate::proto::base::address::Addr;
-use crate::proto::kv::request::KeyError;
 use crate::proto::kv::store::MAX_KEY;
 
 /// The text of `help`.
@@ -198,7 +197,9 @@ fn key_of(text: &str) -> Result<(String, &str), String> {
     match key.chars().count() {
         0 => Err("a KEY is missing; try help".to_owned()),
         1..=MAX_KEY => Ok((key, rest)),
-        _ => Err(KeyError::TooLong.to_string()),
+        length => Err(format!(
+            "Key is too long: {length} characters, and no peer allows more than {MAX_KEY}"
+        )),
     }
 }
 
@@ -247,7 +248,7 @@ mod tests {
         for wrong in ["", "\"open", "\"\" 1"] {
             assert!(key_of(wrong).is_err(), "{wrong:?}");
         }
-        assert_eq!(key_of(&"x".repeat(MAX_KEY + 1)), Err("Key is too long".to_owned()));
+        assert!(key_of(&"x".repeat(MAX_KEY + 1)).unwrap_err().contains("more than 1024"));
         assert!(only_key("a b").is_err());
     }
 

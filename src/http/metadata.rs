@@ -207,7 +207,11 @@ impl From<StoreError> for ApiError {
                 return Self::from(StoreError::clone(error)).with("key", &**key);
             }
         };
-        let failure = ApiError::new(status, error.to_string());
+        let failure = match error {
+            // `explained` adds the limit.
+            StoreError::Key(KeyError::TooLong) => ApiError::new(status, "Key is too long"),
+            _ => ApiError::new(status, error.to_string()),
+        };
         match error {
             StoreError::NotFound(seen) => failure.with(METADATA, seen.to_metadata()),
             StoreError::FewCopies { copies, seen, .. } => failure.with("copies", copies).with(METADATA, seen.to_metadata()),
@@ -346,7 +350,13 @@ mod tests {
             (StoreError::Stopped, 503),
         ];
         for (error, status) in errors {
-            let row = format!("| {status} | `{error}` |");
+            // The library adds its own setting to this one.
+            let text = if error == KeyError::TooLong.into() {
+                "Key is too long".into()
+            } else {
+                error.to_string()
+            };
+            let row = format!("| {status} | `{text}` |");
             assert!(contract.contains(&row), "docs/reference/http.md has no row {row}");
             let response = ApiError::from(error).into_response();
             assert_eq!(response.status().as_u16(), status, "{row}");

@@ -33,6 +33,7 @@ pub use self::version::{
 pub use crate::compat::net::codec::*;
 use crate::compat::version_10;
 use crate::proto::base::address::Addr;
+use crate::proto::message::call::Call;
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{Envelope, Message, Records, ToPeer};
 
@@ -151,6 +152,7 @@ fn is_since_12(envelope: &Envelope) -> bool {
     matches!(
         envelope,
         Envelope::Flow(Signal::Busy | Signal::RoundTrip(_))
+            | Envelope::Call(Call::Dropped { .. })
             | Envelope::Custody(_)
             | Envelope::DiskStalled(_)
             | Envelope::Progress(_)

@@ -77,13 +77,14 @@ fn input_of(command: CallCommand) -> Inbound<PeerMachine> {
     Inbound::Ask(Box::new(|_| Some(command.into())))
 }
 
-/// Cancels a request if its caller stops waiting.
-struct CancelOnDrop(Option<(CommandSender, RequestId)>);
+/// Sends a command if a caller or a program gives a request up.
+#[derive(Debug)]
+struct SendOnDrop(Option<(CommandSender, CallCommand)>);
 
-impl Drop for CancelOnDrop {
+impl Drop for SendOnDrop {
     fn drop(&mut self) {
-        if let Some((commands, id)) = self.0.take() {
-            commands.send(CallCommand::Cancel { request: id });
+        if let Some((commands, command)) = self.0.take() {
+            commands.send(command);
         }
     }
 }
@@ -98,6 +99,7 @@ pub struct Request {
     reply_to: ReplyTo,
     deadline: Instant,
     peer: PeerHandle,
+    unanswered: SendOnDrop,
 }
 
 impl Request {
@@ -106,16 +108,17 @@ impl Request {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Sends the reply. Without one, the other program waits until its time limit ends.
+    /// Sends the reply. If the request is dropped without one, its caller gets an error.
     ///
     /// # Errors
     ///
     /// If the reply is longer than a message may be, or this peer has stopped.
-    pub async fn reply(self, payload: impl Into<Bytes>) -> Result<(), RequestError> {
+    pub async fn reply(mut self, payload: impl Into<Bytes>) -> Result<(), RequestError> {
         let (payload, to) = (payload.into(), self.reply_to);
         if payload.len() > MAX_PAYLOAD {
             return Err(RequestError::TooLong(payload.len()));
         }
+        self.unanswered.0 = None;
         let reply = move |_: &mut PeerWaiters| Some(CallCommand::Reply { to, payload }.into());
         self.peer.tell(reply).await.map_err(|_| RequestError::Stopped)
     }
@@ -143,6 +146,7 @@ pub struct Requests {
     /// The check whether the caller of `first` still waits.
     check: InFlight<bool>,
     commands: CommandSender,
+    kind: CallKind,
 }
 
 impl Requests {
@@ -159,7 +163,8 @@ impl Stream for Requests {
     type Item = Request;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Self { queue, first, check, commands: CommandSender { peer, .. } } = &mut *self;
+        let Self { queue, first, check, commands, kind } = &mut *self;
+        let peer = &commands.peer;
         loop {
             if first.is_none() {
                 *first = ready!(queue.poll_recv(cx));
@@ -179,7 +184,18 @@ impl Stream for Requests {
                 && is_awaited
             {
                 let (deadline, peer) = (arrived + reply_to.limit, peer.clone());
-                return Poll::Ready(Some(Request { from, payload, reply_to, deadline, peer }));
+                // A query without an answer ends at its own time limit.
+                let dropped = (*kind == CallKind::Program)
+                    .then(|| (commands.clone(), CallCommand::Dropped { to: reply_to }));
+                let unanswered = SendOnDrop(dropped);
+                return Poll::Ready(Some(Request {
+                    from,
+                    payload,
+                    reply_to,
+                    deadline,
+                    peer,
+                    unanswered,
+                }));
             }
         }
     }
@@ -256,7 +272,8 @@ impl PeerHandle {
         limit: Duration,
     ) -> Result<Result<Bytes, CallError>, Stopped> {
         let request = RequestId(REQUESTS_MADE.fetch_add(1, Ordering::Relaxed) + 1);
-        let mut guard = CancelOnDrop(Some((CommandSender::new(self), request)));
+        let mut guard =
+            SendOnDrop(Some((CommandSender::new(self), CallCommand::Cancel { request })));
         let reply = self.ask(move |waiting, answer| {
             waiting.replied.insert(request, answer);
             Some(CallCommand::Call { request, to, kind, payload, limit }.into())
@@ -289,6 +306,6 @@ impl PeerHandle {
         };
         self.tell(take).await?;
         let commands = CommandSender::new(self);
-        Ok(Requests { queue, first: None, check: InFlight::default(), commands })
+        Ok(Requests { queue, first: None, check: InFlight::default(), commands, kind })
     }
 }

@@ -88,6 +88,7 @@ kinds! {
     "TagSync::End" Envelope::TagSync(TagSync::End),
     "MemberSum" Envelope::MemberSum(_),
     "KeyProof" Envelope::KeyProof(_),
+    "Call::Dropped" Envelope::Call(Call::Dropped { .. }),
     "Burst" Envelope::Burst(_),
     "NotReached" Envelope::NotReached { .. },
     "SyncDeclined" Envelope::SyncDeclined,
@@ -206,6 +207,7 @@ fn of_version_12() -> Vec<Envelope> {
         Envelope::SyncDeclined,
         Signal::Busy.into(),
         Signal::RoundTrip(Duration::from_millis(100)).into(),
+        Call::Dropped { number: 3 }.into(),
     ]
 }
 

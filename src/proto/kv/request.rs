@@ -180,7 +180,7 @@ fn few_copies(copies: usize, waited: Duration) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum KeyError {
     /// It has more characters than this peer allows.
-    #[error("Key is too long")]
+    #[error("Key is too long: a peer allows 50 characters, unless `PeerConfig::max_key` is set")]
     TooLong,
     /// HTTP serves something else under this name.
     #[error("Key is reserved")]

@@ -20,6 +20,8 @@ pub enum CallCommand {
     Serve,
     /// Reply to a request.
     Reply { to: ReplyTo, payload: Bytes },
+    /// The program has dropped a request without a reply.
+    Dropped { to: ReplyTo },
     /// The program will not get these requests.
     Refuse { requests: Vec<ReplyTo>, why: Undelivered },
 }

@@ -432,7 +432,6 @@ impl PeerConfig {
     setters! {
         detection.probe_timeout: Duration,
         detection.ping_interval: Duration,
-        detection.suspect_timeout: Duration,
         broadcast.gossip_interval: Duration,
         broadcast.gossip_count: u64,
         broadcast.gather: Duration,
@@ -447,6 +446,17 @@ impl PeerConfig {
         store.causal_wait: Duration,
         store.seal_from: usize,
         store.max_key: usize,
+    }
+
+    /// Sets `detection.suspect_timeout`. If the default interval of pings is too long for it, that becomes a third of it.
+    #[must_use]
+    pub fn suspect_timeout(mut self, suspect_timeout: Duration) -> Self {
+        let ping = &mut self.detection.ping_interval;
+        if *ping == SUSPECT_TIMEOUT / 3 && *ping >= suspect_timeout {
+            *ping = suspect_timeout / 3;
+        }
+        self.detection.suspect_timeout = suspect_timeout;
+        self
     }
 
     /// Sets `store.max_bytes`.

@@ -35,6 +35,10 @@ pub enum Call {
         number: u64,
         result: Result<Bytes, Undelivered>,
     },
+    /// The program has received the request, and will not reply. Since protocol version 12.
+    Dropped {
+        number: u64,
+    },
 }
 
 /// The receiver of a request at the called peer.
@@ -72,7 +76,7 @@ impl Call {
                 payload.len()
             }
             Self::Reply { result: Err(Undelivered::Other(why)), .. } => why.len(),
-            Self::Reply { result: Err(Undelivered::NotServed), .. } => 0,
+            Self::Reply { result: Err(Undelivered::NotServed), .. } | Self::Dropped { .. } => 0,
         }
     }
 }

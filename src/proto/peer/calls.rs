@@ -110,6 +110,7 @@ impl DirectCalls {
             }
             CallCommand::Serve => self.is_serving = true,
             CallCommand::Reply { to, payload } => self.reply(cx, to, Ok(payload)),
+            CallCommand::Dropped { to } => self.answer(cx, to, Call::Dropped { number: to.number }),
             CallCommand::Refuse { requests, why } => {
                 requests.into_iter().for_each(|to| self.reply(cx, to, Err(why.clone())));
             }
@@ -255,9 +256,7 @@ impl DirectCalls {
         conn: Conn,
         message: Call,
     ) -> Result<(), Breach> {
-        let Call::Reply { number, result } = within_limit(message)? else { return Err(Breach) };
-        self.complete(cx, Some(conn), number, result);
-        Ok(())
+        self.complete(cx, Some(conn), within_limit(message)?)
     }
 
     fn deliver(
@@ -279,27 +278,38 @@ impl DirectCalls {
 
     /// Sends a reply, or the reason why there is none.
     fn reply(&mut self, cx: &mut Context, to: ReplyTo, result: Result<Bytes, Undelivered>) {
-        let ReplyTo { conn, number, limit } = to;
-        match conn {
-            None => self.complete(cx, None, number, result),
+        self.answer(cx, to, Call::Reply { number: to.number, result });
+    }
+
+    fn answer(&mut self, cx: &mut Context, to: ReplyTo, answer: Call) {
+        match to.conn {
+            None => _ = self.complete(cx, None, answer),
             Some(conn) if cx.connections.get(conn).is_some() => {
-                self.send(cx, conn, Call::Reply { number, result }, cx.now() + limit);
+                self.send(cx, conn, answer, cx.now() + to.limit)
             }
             Some(_) => {}
         }
     }
 
-    /// Passes a reply to the program, unless it is late or comes from another member.
+    /// Passes an answer to the program, unless it is late or comes from another member.
     fn complete(
         &mut self,
         cx: &mut Context,
         conn: Option<Conn>,
-        number: u64,
-        result: Result<Bytes, Undelivered>,
-    ) {
+        answer: Call,
+    ) -> Result<(), Breach> {
+        let (number, result) = match answer {
+            Call::Reply { number, result } => (number, result.map_err(CallError::Undelivered)),
+            Call::Dropped { number } => (
+                number,
+                Err(CallError::Unanswered("the other program has dropped the request".to_owned())),
+            ),
+            Call::Request { .. } => return Err(Breach),
+        };
         if self.pending.get(&number).is_some_and(|call| call.conn == conn) {
-            self.end(cx, number, result.map_err(CallError::Undelivered));
+            self.end(cx, number, result);
         }
+        Ok(())
     }
 
     /// Ends a pending request, and passes its result to the program.

@@ -4,6 +4,7 @@ mod backpressure;
 mod members;
 mod readiness;
 mod requests;
+mod setup;
 mod stopping;
 mod subscriptions;
 mod typed;

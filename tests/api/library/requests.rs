@@ -41,8 +41,9 @@ async fn requests_to_a_stuck_member_block_no_others_and_can_be_cancelled() {
     let (mut held, mut served) =
         (stuck.requests().await.unwrap(), healthy.requests().await.unwrap());
     let mut calls = start_calls(&caller, &stuck, 1_024).await;
+    let mut unanswered = Vec::new();
     for _ in 0..1_024 {
-        timeout(TIMEOUT, held.next()).await.unwrap().unwrap();
+        unanswered.push(timeout(TIMEOUT, held.next()).await.unwrap().unwrap());
     }
     assert_next_is_new(&caller, &healthy, &mut served).await;
     let refused = caller.request(stuck.address(), "one too many").await.unwrap_err();
