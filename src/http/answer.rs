@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, Bytes, to_bytes};
 use axum::extract::rejection::PathRejection;
-use axum::extract::{MatchedPath, Path, Query, Request, State};
+use axum::extract::{MatchedPath, NestedPath, Path, Query, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -314,7 +314,11 @@ pub fn flag_of(parameters: &mut SortedMap<String, String>, name: &str) -> Result
 
 async fn without_unknown(request: Request) -> Result<Request, ApiError> {
     let route = request.extensions().get::<MatchedPath>();
-    let takes = route.and_then(|route| openapi::takes(request.method(), route.as_str()));
+    // A program may serve the routes below a path of its own.
+    let prefix =
+        request.extensions().get::<NestedPath>().map_or("", |it| it.as_str().trim_end_matches('/'));
+    let route = route.and_then(|route| route.as_str().strip_prefix(prefix));
+    let takes = route.and_then(|route| openapi::takes(request.method(), route));
     // The export and the import share the route of keys, and have parameters of their own.
     let own = openapi::takes(request.method(), request.uri().path());
     let parameters = parameters_of(request.uri())?;

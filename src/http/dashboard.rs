@@ -5,8 +5,8 @@
 //! another page.
 
 use axum::Router;
-use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
+use axum::extract::{NestedPath, Path, Request};
 use axum::http::{HeaderName, StatusCode, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
@@ -56,8 +56,15 @@ fn shown(kind: &'static str, text: impl Into<String>) -> Response {
 pub fn routes(role: Role, me: &Addr) -> Router {
     let role = if role == Role::Seed { "seed" } else { "peer" };
     let page = PAGE.replace("{role}", role).replace("{address}", &me.to_string());
+    // At `/cluster`, a browser resolves relative links against `/`.
+    let page = async move |request: Request| {
+        let prefix =
+            request.extensions().get::<NestedPath>().and_then(|it| it.as_str().rsplit('/').next());
+        let base = prefix.filter(|it| !it.is_empty()).map(|it| format!("./{it}/"));
+        shown(HTML, page.replace("{base}", &base.unwrap_or_default()))
+    };
     Router::new()
-        .route("/", get(async move || shown(HTML, page)))
+        .route("/", get(page))
         .route("/dashboard/{file}", get(file))
         .route_layer(from_fn(as_documented))
 }

@@ -5,6 +5,8 @@ const SVG = 'http://www.w3.org/2000/svg';
 export const byId = (id) => document.getElementById(id);
 export const { role, address: me } = document.documentElement.dataset;
 export const isSeed = role === 'seed';
+// The routes may be nested.
+const urlOf = (path) => new URL(`../${path}`, import.meta.url);
 
 function fill(made, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
@@ -40,7 +42,7 @@ export async function ask(path, method = 'GET', body) {
     options.body = JSON.stringify(body);
     options.headers = { 'Content-Type': 'application/json' };
   }
-  const answer = await fetch(path, options);
+  const answer = await fetch(urlOf(path), options);
   const text = await answer.text();
   const said = text.startsWith('{') ? JSON.parse(text, kept) : text;
   // The 503 of `ready` is a state, not an error.
@@ -134,7 +136,7 @@ export class Stream {
   constructor(path, hear) { Object.assign(this, { path, hear, broken: 0 }); }
   open() {
     this.close();
-    const source = this.source = new EventSource(this.path);
+    const source = this.source = new EventSource(urlOf(this.path));
     source.onopen = () => { this.broken = 0; this.opened = performance.now(); };
     source.onerror = () => {
       this.broken ||= Date.now();

@@ -2,6 +2,7 @@
 
 mod backpressure;
 mod members;
+mod nesting;
 mod readiness;
 mod requests;
 mod setup;
