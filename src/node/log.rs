@@ -22,6 +22,8 @@ pub(crate) struct Log {
     pub followed: Option<EventLog>,
     /// Counters of everything that was dropped because of a limit.
     pub dropped: Dropped,
+    /// Whether `gossip received` names the origin. The released event has no field for it, so the line is then a note.
+    pub names_origins: bool,
 }
 
 /// Counts everything that a node drops because of a limit, anywhere in the process. Cheap to clone.
@@ -52,7 +54,12 @@ impl Dropped {
 impl Default for Log {
     /// Lines go to the logger of the process.
     fn default() -> Self {
-        Self { sink: Arc::new(LogCrate), followed: None, dropped: Dropped::default() }
+        Self {
+            sink: Arc::new(LogCrate),
+            followed: None,
+            dropped: Dropped::default(),
+            names_origins: false,
+        }
     }
 }
 
@@ -134,6 +141,16 @@ impl HostLog {
     /// Adds a line, which waits for the next [`HostLog::flush`].
     pub(super) fn push(&mut self, event: Event) {
         self.waiting.push(event);
+    }
+
+    /// Adds its origin to the line of the message that has just been received.
+    pub(super) fn name_origin(&mut self, origin: Addr) {
+        let line = self.waiting.last_mut().filter(|_| self.to.log.names_origins);
+        if let Some(line @ Event::GossipReceived { .. }) = line {
+            let keys = line.fields().into_iter().map(|(key, value)| (key, value.text()));
+            let keys = keys.chain([("origin", origin.to_string())]).collect();
+            *line = Event::Note { severity: line.severity(), what: "gossip received", keys };
+        }
     }
 
     /// Writes the buffered lines. Call this before their events can become visible to other

@@ -189,6 +189,9 @@ impl Hosted for PeerMachine {
 }
 
 fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply) {
+    if let PeerReply::Deliver(delivery) = &reply {
+        log.name_origin(delivery.gossip.origin);
+    }
     match reply {
         PeerReply::Published { token, result } => {
             answer(&mut waiting.published, log, RequestId(token), result);

@@ -695,15 +695,16 @@ impl Plumtree {
     ) -> MessageId {
         let entry = self.list.entry(position);
         let id = entry.map_or_else(|| message_id(gossip), |entry| *entry.id);
-        match from {
-            Some(_) if entry.is_some_and(|entry| self.logged.has(&entry)) => {}
-            Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
-            None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
-        }
+        let was_logged = entry.is_some_and(|entry| self.logged.has(&entry));
         turn.over_limit_times(Limit::Messages, None, self.list.take_dropped());
         self.report_unfetched(turn);
         if std::mem::replace(&mut self.delivered_at, turn.now) != turn.now {
             turn.reply(ToHost::DeliveriesAt(turn.now));
+        }
+        match from {
+            Some(_) if was_logged => {}
+            Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
+            None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
         }
         turn.reply(PeerReply::Deliver(Delivery { id, gossip: gossip.clone(), from }));
         id

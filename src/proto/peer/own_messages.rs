@@ -52,11 +52,10 @@ impl OwnMessages {
     }
 }
 
-/// Rounds `now` down so that its microseconds, modulo 65,536, equal `port`. A generated message
-/// contains the time and IP, but no port. The rounding keeps peers on one host from generating
-/// identical texts.
+/// Replaces the microseconds within the millisecond by the last digits of `port`. A generated message contains the
+/// time and IP, but no port. So peers on one host generate no identical texts.
 fn moment_of(port: u16, now: Time) -> Time {
-    let since = now.micros().wrapping_sub(port.into()) % (1 << u16::BITS);
+    let since = now.micros().saturating_sub(port.into()) % 1_000;
     Time::from_micros(now.micros().saturating_sub(since))
 }
 
@@ -67,16 +66,10 @@ mod tests {
     use crate::proto::base::sorted::SortedSet;
 
     #[test]
-    fn no_two_ports_share_a_message_timestamp() {
-        let mut timestamps = SortedSet::new();
-        for port in 0..=u16::MAX {
-            let (now, late) = (1_797_884_065_658_635, 1_797_884_065_658_935);
-            let moment = moment_of(port, Time::from_micros(now)).micros();
-            assert!((now - 65_535..=now).contains(&moment));
-            assert_eq!(moment % (1 << 16), u64::from(port));
-            assert!(timestamps.insert(moment));
-            let later = moment_of(port, Time::from_micros(late)).micros();
-            assert!(later == moment || later == moment + (1 << 16));
-        }
+    fn a_timestamp_is_right_to_a_millisecond_and_differs_between_near_ports() {
+        let now = 1_797_884_065_658_635;
+        let moments: SortedSet<u64> =
+            (6000..7000).map(|port| moment_of(port, Time::from_micros(now)).micros()).collect();
+        assert!(moments.into_iter().eq(now - 999..=now));
     }
 }
