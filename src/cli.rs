@@ -550,14 +550,23 @@ async fn peer(
                 None => std::future::pending().await,
             }
         };
+        let mut has_quit = false;
         let moved = tokio::select! {
             () = signals.stop_requested(&log, &startup.log) => None,
-            () = quit => None,
+            () = quit => { has_quit = true; None }
             ended = peer.ended() => return ended.map_err(ExitReason::running),
             to = own_address::changed(advertise, listen, &contacts, me), if may_move => Some(to),
         };
         let Some(to) = moved else {
             let (api, voice) = startup.stops();
+            if has_quit || signals.was_interrupted {
+                let advice = "this is a leave, which nobody reports; kill -9 shows a death";
+                voice.note(
+                    Severity::Info,
+                    "stopped by the user",
+                    vec![("advice", advice.to_owned())],
+                );
+            }
             let handle = peer.handle();
             let left = api.before(peer.leave_checked());
             return signals.stopped(&log, &voice, left, handle.leave_now()).await;

@@ -78,6 +78,8 @@ pub(super) struct Signals {
     /// The running console command. While there is one, SIGINT cancels it and the node keeps
     /// running.
     pub foreground: Foreground,
+    /// Whether the last request to stop was SIGINT, as from Ctrl-C.
+    pub was_interrupted: bool,
     /// Path of the key file, and the node's `Security`, which receives the reloaded keys.
     keys: Option<(PathBuf, Security)>,
     /// CONFIG, and the function that passes it to the node.
@@ -94,6 +96,7 @@ impl Signals {
             reopen: SignalListener::new(Signal::Reopen)?,
             reread: SignalListener::new(Signal::Hangup)?,
             foreground: Foreground::default(),
+            was_interrupted: false,
             keys: None,
             config: None,
         })
@@ -155,7 +158,10 @@ impl Signals {
     pub async fn asked(&mut self, log: &LogHandle, voice: &NodeLog) -> SignalRequest {
         loop {
             tokio::select! {
-                _ = self.interrupt.recv() => if !self.foreground.end() { return SignalRequest::Stop },
+                _ = self.interrupt.recv() => if !self.foreground.end() {
+                    self.was_interrupted = true;
+                    return SignalRequest::Stop;
+                },
                 _ = self.terminate.recv() => return SignalRequest::Stop,
                 _ = self.reread.recv() => {
                     if !self.terminal.sighup_received() {

@@ -55,6 +55,9 @@ pub(super) trait LineWriter: Write {
 
     /// Blanks a line that a killed process has left unfinished before the last `bytes` bytes written.
     fn mend_before(&mut self, _path: &Path, _bytes: usize) {}
+
+    /// Creates the file anew if it was deleted.
+    fn revive(&mut self, _path: &Path) {}
 }
 
 impl LineWriter for File {
@@ -73,6 +76,14 @@ impl LineWriter for File {
             return again.as_ref().unwrap_or(self).set_len(written.start).is_ok();
         }
         again.is_some_and(|again| blank(&again, written.end, bytes).is_ok())
+    }
+
+    fn revive(&mut self, path: &Path) {
+        if self.metadata().is_ok_and(|it| os::is_deleted(&it))
+            && let Ok(new) = append(path)
+        {
+            *self = new;
+        }
     }
 
     /// Before a write, this check would race with the writes of other processes. After it, the
@@ -147,6 +158,9 @@ impl<W: LineWriter> LogFile<W> {
     pub(super) fn write(&self, lines: &str) {
         let mut open = self.lock();
         let mut lines = lines.as_bytes();
+        if !lines.is_empty() {
+            open.to.revive(&self.path);
+        }
         while !lines.is_empty() {
             let end = if open.torn { 1 } else { 0 };
             let done = match end {
@@ -213,6 +227,15 @@ fn write_once(to: &mut impl Write, bytes: &[u8]) -> io::Result<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deleted_log_comes_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = LogFile::open(dir.path().join("log")).unwrap();
+        std::fs::remove_file(&log.path).unwrap();
+        log.write("line\n");
+        assert_eq!(std::fs::read_to_string(&log.path).unwrap(), "line\n");
+    }
 
     /// Records each write. If a number is given, the first write takes only that many bytes.
     #[derive(Default)]

@@ -23,7 +23,7 @@ pub use system::access::{
     access_advice, create_private, exposes_given, exposes_made, give_to_owner_of, mode_of,
 };
 pub use system::files::{
-    allocate, file_name, is_same_file, move_command, space_of, sync_dir, write_all_at,
+    allocate, file_name, is_deleted, is_same_file, move_command, space_of, sync_dir, write_all_at,
 };
 pub use system::net::{
     LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, ipv6_addresses,

@@ -15,6 +15,10 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
+pub fn is_deleted(file: &Metadata) -> bool {
+    file.is_file() && file.nlink() == 0
+}
+
 pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     (one.dev(), one.ino()) == (other.dev(), other.ino())
 }

@@ -20,6 +20,11 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Stable Rust does not show the number of links.
+pub fn is_deleted(_: &Metadata) -> bool {
+    false
+}
+
 /// Stable Rust does not show the number of a file, so this compares the times.
 pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     (one.creation_time(), one.last_write_time()) == (other.creation_time(), other.last_write_time())

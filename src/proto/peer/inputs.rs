@@ -400,6 +400,11 @@ impl PeerMachine {
             Base(Message::Parting(message)) => {
                 match message {
                     Parting::Leaving => {
+                        cx.turn().note(
+                            Severity::Info,
+                            "neighbour has left",
+                            vec![("peer", peer.to_string())],
+                        );
                         let neighbour = cx.neighbours.get(&peer);
                         let incarnation = neighbour.map(|neighbour| neighbour.incarnation);
                         self.detector.departs(cx, peer, incarnation);
