@@ -45,6 +45,7 @@ mod exit_reason;
 mod feed;
 mod followed_state;
 mod handlers;
+mod help;
 mod input_check;
 mod job;
 mod lock;

@@ -112,7 +112,8 @@ pub(super) fn parse_node<A: Parser>(
     parts: fn(&mut A) -> (&mut Common, &mut NodeOptions),
 ) -> Result<A, ExitReason> {
     const ID: &str = "advertise";
-    let command = command::<A>()
+    let args: Vec<OsString> = args.into_iter().collect();
+    let command = super::help::arranged(command::<A>(), &args)
         .mut_args(|arg| if arg.get_id() == ID { arg.value_parser(Advertise::parse) } else { arg });
     parse_with::<A, _>(command, args, |matches| {
         let given: Option<Advertise> = matches.remove_one(ID);

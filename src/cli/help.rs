@@ -1,0 +1,107 @@
+//! The help of `seed` and `peer`: one screen for `-h`, and all options in groups for `--help`.
+
+use std::ffi::OsString;
+
+use clap::{Arg, Command};
+
+const PEER: &str = "\
+A peer: registers with the seeds, links to other peers and gossips with them
+
+Examples:
+  peer 127.0.0.1 6000 config.txt               join the seeds in config.txt
+  peer 127.0.0.1 7001 --peers 127.0.0.1:7000   join a network without seeds
+  peer --attach 127.0.0.1:8000 members         ask a node that serves HTTP
+
+Usage: peer <IP> <PORT> <CONFIG> [OPTIONS]
+
+  --peers <IP:PORT,...>   Join through these peers, in place of CONFIG
+  --http <ADDR>           Serve the dashboard and the HTTP API there
+  --tag <NAME=VALUE>      Tell all members what this one is for
+  --gossip-count <N>      Messages to generate [default: 10]
+  --key-file <FILE>       Encrypt links; --generate-key prints a key
+  --advertise <HOST>      Address for others, if IP is 0.0.0.0
+  --data-dir <DIR>        Where the data is kept [default: data]
+  --log-file <PATH>       The shared log [default: outputfile.txt]
+  --attach <HTTP-ADDR>    Open the console of a running node
+  --maelstrom             Run as a Maelstrom node
+  --help                  All options
+";
+
+const SEED: &str = "\
+A seed: keeps the registry of peers and votes on changes to it
+
+Examples:
+  seed 127.0.0.1 5000 config.txt                 config.txt lists all seeds
+  seed 10.0.0.7 5000 config.txt --key-file key   beyond one machine
+
+Usage: seed <IP> <PORT> <CONFIG> [OPTIONS]
+
+  --http <ADDR>        Serve the dashboard and the HTTP API there
+  --key-file <FILE>    Encrypt links; peer --generate-key prints a key
+  --advertise <HOST>   Address for others, if IP is 0.0.0.0
+  --data-dir <DIR>     Where the data is kept [default: data]
+  --log-file <PATH>    The shared log [default: outputfile.txt]
+  --help               All options
+";
+
+/// The groups of options, in their order.
+const GROUPS: [(&str, &str); 9] = [
+    ("Joining", "peers network advertise tag max-members max-members-per-source force-new-network"),
+    ("Security", "key-file generate-key print-identity insecure unsigned-gossip"),
+    ("Data and log", "data-dir ephemeral drain-timeout log-file log-level"),
+    (
+        "HTTP and console",
+        "http http-token-file http-allow-origin http-allow-host console attach json",
+    ),
+    ("Gossip", "gossip-count gossip-interval sync-interval fanout"),
+    ("Store", "causal-wait max-store-bytes max-key-bytes"),
+    ("Failure detection", "ping-interval suspect-timeout probe-timeout"),
+    ("Overlay", "links max-links exponent"),
+    ("Maelstrom", "maelstrom batch workload"),
+];
+
+fn group_of(arg: &Arg) -> Option<&'static str> {
+    let has_it = |names: &str| names.split(' ').any(|name| Some(name) == arg.get_long());
+    GROUPS.iter().find(|(_, names)| has_it(names)).map(|(group, _)| *group)
+}
+
+/// Gives a node's command the help that these arguments request.
+pub(super) fn arranged(command: Command, args: &[OsString]) -> Command {
+    if args.iter().any(|arg| arg == "-h") {
+        let text = if command.get_name() == "seed" { SEED } else { PEER };
+        return command.override_help(text);
+    }
+    // clap shows the groups in the order of their first options, and `mut_arg` moves an option to the end.
+    let names = GROUPS.iter().flat_map(|(_, names)| names.split(' '));
+    let option = |name| command.get_arguments().find(|arg| arg.get_long() == Some(name));
+    let ids: Vec<clap::Id> = names.filter_map(option).map(|arg| arg.get_id().clone()).collect();
+    ids.into_iter().enumerate().fold(command, |command, (place, id)| {
+        command.mut_arg(id, |arg| {
+            let group = group_of(&arg);
+            arg.help_heading(group).display_order(place)
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::config::{PeerOptions, SeedOptions};
+
+    #[test]
+    fn the_short_help_fits_a_screen_and_each_option_has_a_group() {
+        for (command, text) in [(PeerOptions::command(), PEER), (SeedOptions::command(), SEED)] {
+            assert!(text.lines().count() < 24 && text.lines().all(|line| line.len() < 80));
+            for name in text.lines().filter_map(|line| line.strip_prefix("  --")?.split(' ').next())
+            {
+                assert!(
+                    name == "help" || command.get_opts().any(|it| it.get_long() == Some(name)),
+                    "{name}"
+                );
+            }
+            assert!(command.get_opts().all(|option| group_of(option).is_some()));
+        }
+    }
+}
