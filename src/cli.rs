@@ -8,7 +8,7 @@
 use std::ffi::OsString;
 use std::future::Future;
 use std::io::{self, Write};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -54,6 +54,7 @@ mod own_address;
 mod own_seed;
 mod service_status;
 mod signals;
+mod spellings;
 mod startup;
 mod state_handlers;
 mod supervisor;
@@ -84,6 +85,8 @@ pub fn peer_main() -> ExitCode {
 /// Runs the program `seed` with these arguments, the first of which is the program's name. It can
 /// run only once in a process, because the process has one log.
 pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let mut args: Vec<OsString> = args.into_iter().collect();
+    spellings::split_address(&mut args);
     watch_panics();
     warn_of_variables("seed");
     finish(
@@ -145,7 +148,9 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
     if args.len() <= 1 {
         args.extend(implied_by_environment()?);
     }
-    expand_port_option(args)?;
+    spellings::expand_port_option(args)?;
+    spellings::split_address(args);
+    spellings::join_peers(args);
     let options =
         parse_node(args.drain(..), |it: &mut PeerOptions| (&mut it.args.common, &mut it.node))?;
     let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
@@ -155,26 +160,6 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
     run(&args.common, screen, |signals, log| {
         peer(&options, config, keys, gate, commands, signals, log)
     })
-}
-
-/// Replaces `--port PORT` by the arguments `127.0.0.1 PORT`.
-fn expand_port_option(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
-    let joined = |arg: &OsString| Some(arg.to_str()?.strip_prefix("--port=")?.into());
-    let Some(at) = args.iter().position(|arg| arg == "--port" || joined(arg).is_some()) else {
-        return Ok(());
-    };
-    if begins_with_ip(args) {
-        return Err(ExitReason::usage("--port stands for IP and PORT; leave out one or the other"));
-    }
-    let has_value = args.get(at + 1).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
-    let port = joined(&args.remove(at)).or_else(|| has_value.then(|| args.remove(at)));
-    let port = port.ok_or_else(|| ExitReason::usage("--port needs a number, as in --port 9001"))?;
-    args.splice(1..1, ["127.0.0.1".into(), port]);
-    Ok(())
-}
-
-fn begins_with_ip(args: &[OsString]) -> bool {
-    args.get(1).and_then(|arg| arg.to_str()?.parse::<IpAddr>().ok()).is_some()
 }
 
 /// Reads the HTTP token and builds the access rules. Called before the node starts.
@@ -249,7 +234,7 @@ fn wants(args: &[OsString], option: &str) -> bool {
 fn wants_to_attach(args: &[OsString]) -> bool {
     let mut said = args.iter().filter_map(|arg| arg.to_str()).take_while(|arg| *arg != "--");
     let first = args.get(1).and_then(|arg| arg.to_str()?.split('=').next());
-    let is_a_peers = begins_with_ip(args) || first == Some("--port");
+    let is_a_peers = spellings::begins_with_ip(args) || first == Some("--port");
     said.any(|arg| arg == "--attach" || arg.starts_with("--attach="))
         || (std::env::var_os("RUMORMILL_ATTACH").is_some_and(|at| !at.is_empty()) && !is_a_peers)
 }

@@ -175,8 +175,16 @@ pub fn parse_seeds(path: &Path, text: &str) -> Result<Vec<ListedSeed>, ConfigErr
 
 /// Parses one line: a seed's address, optionally followed by its identity.
 fn parse_seed(entry: &str) -> Result<(Addr, Option<Identity>), &'static str> {
-    let mut words = entry.split_whitespace();
-    let address = Addr::listed(words.next().unwrap_or_default()).map_err(|BadAddr(why)| why)?;
+    let mut words =
+        entry.split(|c: char| c.is_whitespace() || c == ',').filter(|it| !it.is_empty()).peekable();
+    let host = words.next().unwrap_or_default();
+    // The port may follow after a space or a comma.
+    let address = match words.next_if(|word| word.len() <= 5 && word.parse::<u32>().is_ok()) {
+        Some(port) if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
+        Some(port) => format!("{host}:{port}"),
+        None => host.to_owned(),
+    };
+    let address = Addr::listed(&address).map_err(|BadAddr(why)| why)?;
     let identity = words.next().map(str::parse).transpose().map_err(|_| {
         "names no identity after its address; write the 64 hexadecimal digits that seed --print-identity shows, or nothing"
     })?;
@@ -208,6 +216,15 @@ mod tests {
         let seeds = parse(&format!("127.0.0.1:1 {digits} # one\n127.0.0.1:2\n")).unwrap();
         let identities: Vec<_> = seeds.iter().map(|seed| seed.identity).collect();
         assert_eq!(identities, [Some(Identity([0xa5; 32])), None]);
+    }
+
+    #[test]
+    fn a_port_may_follow_a_space_or_a_comma() {
+        let addresses = |text| parse(text).unwrap().iter().map(|it| it.address).collect::<Vec<_>>();
+        assert_eq!(
+            addresses("10.0.0.1 1\n10.0.0.1,2\n::1, 3\nseed\t4"),
+            addresses("10.0.0.1:1\n10.0.0.1:2\n[::1]:3\nseed:4")
+        );
     }
 
     #[test]

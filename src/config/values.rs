@@ -21,8 +21,9 @@ const SHORTEST_SILENCE: Duration = Duration::from_millis(100);
 /// Longest interval or timeout. A larger value probably has a mistyped unit.
 const LONGEST: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// Parses an IP address, with or without brackets. Host names are refused.
+/// Parses an IP address, with or without brackets. `localhost` is 127.0.0.1; other names are refused.
 pub(super) fn ip(text: &str) -> Result<IpAddr, String> {
+    let text = if text.eq_ignore_ascii_case("localhost") { "127.0.0.1" } else { text };
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     let parsed = bare.parse::<IpAddr>();
     let ip = parsed.map_err(|_| "not an IP address; write one such as 127.0.0.1 or ::1")?;
@@ -223,13 +224,14 @@ mod tests {
     fn addresses_are_numeric_and_canonical() {
         for (text, expected) in [
             ("127.0.0.1", "127.0.0.1"),
+            ("localhost", "127.0.0.1"),
             ("::1", "::1"),
             ("[::1]", "::1"),
             ("::ffff:127.0.0.1", "127.0.0.1"),
         ] {
             assert_eq!(ip(text).unwrap().to_string(), expected);
         }
-        for text in ["localhost", "127.0.0.1:5000", "", "[::1", "1.2.3"] {
+        for text in ["db1", "127.0.0.1:5000", "", "[::1", "1.2.3"] {
             assert!(ip(text).is_err(), "{text:?}");
         }
     }

@@ -83,7 +83,7 @@ impl Command {
         let bare = match name {
             "" => Self::Nothing,
             "help" => Self::Help,
-            "quit" => Self::Quit,
+            "quit" | "exit" => Self::Quit,
             "peers" | "members" => Self::Members,
             "seeds" => Self::Seeds,
             "ready" => Self::Ready,

@@ -163,7 +163,7 @@ fn a_mistake_in_the_arguments_is_one_line_and_exit_code_2() {
         };
         refused(&[], &["<IP>", "<PORT>", "<CONFIG>", "--help"]);
         refused(&["127.0.0.1"], &["<PORT>"]);
-        refused(&["localhost", "5000", "c"], &["'localhost'", "127.0.0.1"]);
+        refused(&["db1", "5000", "c"], &["'db1'", "127.0.0.1"]);
         refused(&["127.0.0.1", "70000", "c"], &["'70000'", "PORT"]);
         refused(&["127.0.0.1", "port", "c"], &["'port'", "PORT"]);
         refused(&["127.0.0.1", "5000", "c", "surplus"], &["'surplus'"]);

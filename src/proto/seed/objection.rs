@@ -48,7 +48,9 @@ pub(super) fn judge_answer(
 }
 
 fn judge_join(change: &Change, answer: Option<&Welcome>) -> Result<String, Objection> {
-    let answer = answer.ok_or(Objection::Unreachable)?;
+    let silence =
+        if change.peer.ip().is_loopback() { Objection::OnLoopback } else { Objection::Unreachable };
+    let answer = answer.ok_or(silence)?;
     if answer.leaving {
         Err(Objection::IsLeaving)
     } else if answer.incarnation != change.incarnation {
@@ -133,6 +135,8 @@ pub(super) enum Objection {
     CannotProbe,
     /// A peer that joins did not answer.
     Unreachable,
+    /// The same, at a loopback address.
+    OnLoopback,
     /// A peer that leaves did not answer.
     NoAnswer,
     /// The probe was ended early to make room for others, and the peer had not answered by then.
@@ -202,6 +206,10 @@ impl fmt::Display for Objection {
             Objection::Unreachable => {
                 "no answer at that address: its port has to be open to the seeds, and --advertise \
                  has to name an address that they reach"
+            }
+            Objection::OnLoopback => {
+                "no answer at that address: only its own machine reaches a loopback address, so start the peer \
+                 with an IP that the seeds reach, or --advertise one"
             }
             Objection::Late => {
                 "no answer at that address in time: the peer may be far away or busy, and the next \

@@ -1,0 +1,87 @@
+//! Rewrites other spellings of a node's arguments to those that the parser takes.
+
+use std::ffi::OsString;
+use std::net::{IpAddr, SocketAddr};
+
+use super::exit_reason::ExitReason;
+use crate::proto::base::address::Addr;
+
+/// Whether the first argument is the address of a node, with or without its port.
+pub(super) fn begins_with_ip(args: &[OsString]) -> bool {
+    let first = args.get(1).and_then(|arg| arg.to_str()).unwrap_or_default();
+    is_host(first) || split_port(first).is_some()
+}
+
+fn is_host(text: &str) -> bool {
+    text.parse::<IpAddr>().is_ok() || text.eq_ignore_ascii_case("localhost")
+}
+
+fn split_port(text: &str) -> Option<(&str, &str)> {
+    let (host, port) = text.rsplit_once(':')?;
+    (text.parse::<SocketAddr>().is_ok() || host.eq_ignore_ascii_case("localhost"))
+        .then_some((host, port))
+}
+
+/// Replaces a first argument `IP:PORT` by `IP PORT`.
+pub(super) fn split_address(args: &mut Vec<OsString>) {
+    if let Some((host, port)) = args.get(1).and_then(|arg| split_port(arg.to_str()?)) {
+        let parts = [host.into(), port.into()];
+        args.splice(1..2, parts);
+    }
+}
+
+/// Replaces `--peers A B` by `--peers A,B`.
+pub(super) fn join_peers(args: &mut Vec<OsString>) {
+    let is_address = |arg: &OsString| {
+        arg.to_str().is_some_and(|it| Addr::listed(it.trim_end_matches(',')).is_ok())
+    };
+    let Some(first) = args.iter().position(|arg| arg == "--peers").map(|at| at + 1) else { return };
+    while args.get(first + 1).is_some_and(is_address) {
+        let next = args.remove(first + 1);
+        let parts =
+            [&args[first], &next].map(|it| it.to_string_lossy().trim_end_matches(',').to_owned());
+        args[first] = parts.join(",").into();
+    }
+}
+
+/// Replaces `--port PORT` by the arguments `127.0.0.1 PORT`.
+pub(super) fn expand_port_option(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
+    let joined = |arg: &OsString| Some(arg.to_str()?.strip_prefix("--port=")?.into());
+    let Some(at) = args.iter().position(|arg| arg == "--port" || joined(arg).is_some()) else {
+        return Ok(());
+    };
+    if begins_with_ip(args) {
+        return Err(ExitReason::usage("--port stands for IP and PORT; leave out one or the other"));
+    }
+    let has_value = args.get(at + 1).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
+    let port = joined(&args.remove(at)).or_else(|| has_value.then(|| args.remove(at)));
+    let port = port.ok_or_else(|| ExitReason::usage("--port needs a number, as in --port 9001"))?;
+    args.splice(1..1, ["127.0.0.1".into(), port]);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ordinary_spellings_become_the_usual_ones() {
+        for (given, usual) in [
+            ("127.0.0.1:6000 config.txt", "127.0.0.1 6000 config.txt"),
+            ("[::1]:6000 config.txt", "[::1] 6000 config.txt"),
+            ("::1:6000 1 config.txt", "::1:6000 1 config.txt"),
+            (
+                "localhost:1 --peers a:1, b:2 c:3 --http d:4",
+                "localhost 1 --peers a:1,b:2,c:3 --http d:4",
+            ),
+            ("--peers a:1 127.0.0.1 6000", "--peers a:1 127.0.0.1 6000"),
+        ] {
+            let words =
+                |line| format!("peer {line}").split(' ').map(OsString::from).collect::<Vec<_>>();
+            let mut args = words(given);
+            split_address(&mut args);
+            join_peers(&mut args);
+            assert_eq!(args, words(usual));
+        }
+    }
+}
