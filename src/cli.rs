@@ -273,19 +273,18 @@ fn client_of(address: &str, token_file: Option<&Path>) -> Result<Client, Failure
 
 /// Runs the one command of `peer --attach`, or starts its prompt (docs/reference/console.md). This
 /// starts no part of a node, so a single command takes a few milliseconds.
-fn attached(ConsoleArgs { args, wait }: &ConsoleArgs) -> Result<(), Failure> {
-    let command = match Command::of_words(&args.command).map_err(Failure::mistake)? {
-        Command::Get(key) if args.versions => Command::Versions(key),
-        _ if args.versions => {
-            return Err(Failure::mistake("--versions goes only with get KEY".to_owned()));
-        }
-        command => command,
-    };
+fn attached(console: &ConsoleArgs) -> Result<(), Failure> {
+    let (ConsoleArgs { args, wait, .. }, command) = (console, one_command::command_of(console)?);
     let mut client = client_of(&args.attach, args.http_token_file.as_deref())?;
     let style = if args.json { Style::Json } else { Style::People };
     let running = |error: std::io::Error| Failure { text: error.to_string(), is_mistake: false };
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build().map_err(running)?;
+    if let Command::Get(key) = &command
+        && console.raw
+    {
+        return runtime.block_on(one_command::print_raw(client, key));
+    }
     if command != Command::Nothing {
         return runtime.block_on(one_command::run(
             client,

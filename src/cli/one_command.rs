@@ -1,15 +1,17 @@
 //! One command of `peer --attach`. After a write or a message it says whether another peer has that.
 
+use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::exit_reason::warn;
-use crate::client::{Client, ClientError};
-use crate::config::fleet_args::FleetCommand;
+use crate::client::{Client, ClientError, path_of};
+use crate::config::fleet_args::{ConsoleArgs, FleetCommand};
 use crate::console::fleet::failure_of;
 use crate::console::{self, AnyCommand, Command, Failure, Style};
+use crate::proto::kv::value::{MAX_VALUE, ValueError};
 use crate::task::Tasks;
 
 /// Pause between two rounds of questions to the neighbours.
@@ -18,6 +20,58 @@ const PAUSE: Duration = Duration::from_millis(50);
 const ROUND: Duration = Duration::from_secs(2);
 /// Maximum number of neighbours that are asked in one round.
 const MAX_ASKED: usize = 16;
+
+/// Reads a value from stdin.
+fn input() -> Result<String, Failure> {
+    let (mut text, most) = (String::new(), MAX_VALUE as u64);
+    match io::stdin().take(most + 1).read_to_string(&mut text) {
+        Ok(length) if length <= MAX_VALUE => Ok(text),
+        Ok(_) => Err(Failure::mistake(ValueError::TooLong.to_string())),
+        Err(error) => Err(Failure::mistake(format!(
+            "cannot read the value: {error}; encode binary data, as with base64"
+        ))),
+    }
+}
+
+/// The command that the arguments give, with its options.
+pub(super) fn command_of(
+    ConsoleArgs { args, text, raw, .. }: &ConsoleArgs,
+) -> Result<Command, Failure> {
+    let mut words = args.command.clone();
+    if let [put, key, value @ ..] = &args.command[..]
+        && put == "put"
+        && !value.is_empty()
+    {
+        let value = if value == ["-"] { input()? } else { value.join(" ") };
+        let json = if *text { Value::from(value).to_string() } else { value };
+        console::respelling(&format!("put key {json}")).iter().for_each(|it| warn("peer", it));
+        words = vec![put.clone(), key.clone(), json];
+    }
+    match Command::of_words(&words).map_err(Failure::mistake)? {
+        Command::Get(key) if args.versions => Ok(Command::Versions(key)),
+        _ if args.versions => Err(Failure::mistake("--versions goes only with get KEY")),
+        command if *raw && !matches!(command, Command::Get(_)) => {
+            Err(Failure::mistake("--raw goes only with get KEY"))
+        }
+        command if *text && !matches!(command, Command::Put(..)) => {
+            Err(Failure::mistake("--text goes only with put"))
+        }
+        command => Ok(command),
+    }
+}
+
+/// Prints the first value of a key: a text as it is, and anything else as JSON.
+pub(super) async fn print_raw(mut client: Client, key: &str) -> Result<(), Failure> {
+    let found =
+        client.ask("GET", &path_of(key), &Value::Null).await.map_err(|it| Failure::from(&it))?;
+    let text = found["value"].as_str().map_or_else(|| found["value"].to_string(), str::to_owned);
+    match io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Failure { text: format!("cannot write the answer: {error}"), is_mistake: false })
+        }
+        _ => Ok(()),
+    }
+}
 
 /// Runs the command and prints its answer. With `wait` it fails unless another peer has the result in time.
 pub(super) async fn run(

@@ -108,8 +108,17 @@ pub(crate) struct StateRun {
     pub program: Program,
 }
 
-fn key(text: &str) -> Result<String, StoreError> {
-    check_new_key(text, MAX_KEY).map(|()| text.to_owned())
+/// The key that one argument names: the content of a JSON string, or else the argument itself.
+pub(crate) fn key_of_word(word: &str) -> String {
+    serde_json::from_str(word)
+        .ok()
+        .filter(|_| word.starts_with('"'))
+        .unwrap_or_else(|| word.to_owned())
+}
+
+fn key(word: &str) -> Result<String, StoreError> {
+    let key = key_of_word(word);
+    check_new_key(&key, MAX_KEY).map(|()| key)
 }
 
 // The arguments of the console, and those that `AttachArgs` cannot gain. A doc comment would replace the
@@ -122,6 +131,12 @@ pub(crate) struct ConsoleArgs {
     /// With put, delete and publish: fail unless another peer has it within this time
     #[arg(long, value_name = "DUR", requires = "command", value_parser = values::duration)]
     pub wait: Option<Duration>,
+    /// With put: store the value as a text, and not as JSON. The value - is read from stdin
+    #[arg(long, requires = "command")]
+    pub text: bool,
+    /// With get: print a text as it is, without quotes and a newline
+    #[arg(long, requires = "command", conflicts_with = "versions")]
+    pub raw: bool,
 }
 
 #[derive(Args, Clone, Debug)]

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::config::fleet_args::key_of_word;
 use crate::json::{self, NotExactly};
 use crate::proto::base::address::Addr;
 use crate::proto::kv::store::MAX_KEY;
@@ -9,6 +10,7 @@ use crate::proto::kv::store::MAX_KEY;
 /// The text of `help`.
 pub const HELP: &str = "\
 put KEY JSON          write a value; a KEY with spaces is quoted as JSON is
+put --text KEY TEXT   write a text as it is
 get KEY               the value of a key; with --versions each version and its metadata
 delete KEY            delete it
 keys [PREFIX]         the keys of this replica, or those that begin so
@@ -151,10 +153,8 @@ impl Command {
             _ => usize::MAX,
         };
         let line = words.iter().enumerate().map(|(index, word)| {
-            let is_quoted = serde_json::from_str::<String>(word).is_ok();
-            let is_plain = !word.contains(char::is_whitespace) && !word.starts_with('"');
-            match index == key_at && !is_quoted && !is_plain {
-                true => Value::from(word.as_str()).to_string(),
+            match index == key_at && !word.is_empty() {
+                true => Value::from(key_of_word(word)).to_string(),
                 false => word.clone(),
             }
         });
@@ -217,14 +217,38 @@ fn address_of(command: &str, text: &str) -> Result<Addr, String> {
     text.parse().map_err(|_| format!("{text:?} is no IP:PORT; such as {command} 127.0.0.1:6000"))
 }
 
+/// A warning if the JSON of a line `put KEY JSON` has a number that is stored in another spelling.
+pub(crate) fn respelling(line: &str) -> Option<String> {
+    let (key, mut rest) = key_of(line.trim().strip_prefix("put")?).ok()?;
+    while let Some(start) =
+        rest.find(|c: char| c == '"' || c == '-' || c.is_ascii_digit()).filter(|_| key != "--text")
+    {
+        rest = &rest[start..];
+        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<Value>();
+        let (value, given) = (values.next()?.ok()?, rest.get(..values.byte_offset())?);
+        let stored = value.to_string();
+        if value.is_number() && stored != given {
+            return Some(format!(
+                "the number {given} is stored as {stored}; put --text keeps it as it is"
+            ));
+        }
+        rest = &rest[given.len()..];
+    }
+    None
+}
+
 fn put_of(text: &str) -> Result<Command, String> {
-    let (key, text) = key_of(text)?;
+    let as_text = text.strip_prefix("--text").filter(|rest| rest.starts_with(char::is_whitespace));
+    let (key, text) = key_of(as_text.unwrap_or(text))?;
     if text.is_empty() {
         return Err("a value is missing: put KEY JSON".to_owned());
     }
+    if as_text.is_some() {
+        return Ok(Command::Put(key, text.into()));
+    }
     let json: Value = json::exactly(text.as_bytes()).map_err(|error| match error {
         NotExactly::NotJson(error) => {
-            format!("that is no JSON ({error}); a text is written in quotes, as \"blue\"")
+            format!("that is no JSON ({error}); a text is written in quotes, as \"blue\", or with put --text")
         }
         other => format!("the value {other}"),
     })?;
@@ -267,6 +291,23 @@ mod tests {
         assert_eq!(parse(&["messages", "3"]), Ok(Command::Messages(Some(3))));
         assert_eq!(parse(&[]), Ok(Command::Nothing));
         assert!(parse(&["put", "k", "blue"]).unwrap_err().contains("in quotes"));
+    }
+
+    #[test]
+    fn a_number_that_changes_its_spelling_is_reported() {
+        for (line, given) in [("put v 1.10", "1.10"), (r#"put 1.0 {"1.10": [2, -1e2]}"#, "-1e2")] {
+            assert!(
+                respelling(line).unwrap().starts_with(&format!("the number {given} ")),
+                "{line}"
+            );
+        }
+        for line in ["put v 1.1", r#"put v "1.10""#, "put --text v 1.10", "get 1.10"] {
+            assert_eq!(respelling(line), None, "{line}");
+        }
+        assert_eq!(
+            Command::parse("put --text v 1.10"),
+            Ok(Command::Put("v".into(), "1.10".into()))
+        );
     }
 
     #[test]

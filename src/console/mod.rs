@@ -28,6 +28,7 @@ use tokio::time::timeout;
 use self::above_prompt::AbovePrompt;
 pub use self::answer::{Failure, Style};
 pub use self::command::Command;
+pub(crate) use self::command::respelling;
 use self::prompt::{Completion, Prompt, prompt};
 use crate::client::Client;
 use crate::config::fleet_args::FleetCommand;
@@ -330,6 +331,8 @@ impl CommandLoop {
         if let Err(Failure { text, .. }) = done {
             // Escape control characters, because the error may quote arbitrary input.
             writeln!(stdout, "error: {}", printable(&text))?;
+        } else if let Some(warning) = respelling(line) {
+            writeln!(io::stderr(), "warning: {warning}")?;
         }
         stdout.flush()?;
         Ok(true)

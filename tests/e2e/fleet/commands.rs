@@ -255,3 +255,15 @@ fn lock_says_that_it_ends_a_process_that_the_command_has_left() {
     assert!(code == 0 && error.contains("--keep-children"), "{error}");
     assert!(!process_in(&fleet, "pid")());
 }
+
+#[test]
+fn a_text_file_makes_the_round_trip_and_a_respelt_number_is_reported() {
+    let fleet = Fleet::new();
+    let (peer, text) = (fleet.start(""), "\u{feff} 1.10 \"ü\"\r\n\n");
+    std::fs::write(fleet.sandbox.path("file"), text).unwrap();
+    assert_eq!(fleet.attach(&peer, "put --text 'two words' - < file").0, 0);
+    assert_eq!(fleet.attach(&peer, "get --raw 'two words'").1, text);
+    let _handler = fleet.handler(&peer, "log", r#"on key '"two words"' -- sh -c 'cat > seen'"#);
+    fleet.until_file("seen", |seen| seen == text);
+    assert!(fleet.attach(&peer, "put version 1.10").2.contains("1.10 is stored as 1.1"));
+}
