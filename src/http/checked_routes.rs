@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
+use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -17,6 +18,7 @@ use tokio::runtime::Handle;
 
 use super::answer::{OverLimit, no_such_path, with_whole_body, wrong_method};
 use super::auth::{Gate, guarded};
+use super::openapi;
 use super::routing::fallback;
 use crate::task;
 
@@ -48,10 +50,18 @@ impl CheckedRoutes {
     }
 
     async fn route(&self, request: Request) -> Response {
-        match with_whole_body(&self.over_limit, request).await {
+        let uri = request.uri().clone();
+        let mut response = match with_whole_body(&self.over_limit, request).await {
             Ok(request) => self.routes.call(request).await.into_response(),
             Err(failure) => failure.into_response(),
+        };
+        // The router knows too little, because several documented paths share one route.
+        if response.status() == StatusCode::METHOD_NOT_ALLOWED
+            && let Some(Ok(methods)) = openapi::allowed(uri.path()).map(HeaderValue::try_from)
+        {
+            response.headers_mut().insert(header::ALLOW, methods);
         }
+        response
     }
 }
 

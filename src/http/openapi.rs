@@ -91,6 +91,26 @@ pub fn takes(method: &Method, path: &str) -> Option<&'static OperationInput> {
     OPERATIONS.get(path)?.get(method.as_str())
 }
 
+/// The value of the header `Allow` for a path. None if no operation has that path.
+pub fn allowed(path: &str) -> Option<String> {
+    let fits = |pattern: &str| {
+        let mut parts = path.split('/');
+        let takes = |wanted: &str| match wanted.starts_with("{*") {
+            true => parts.by_ref().count() > 0,
+            false => parts.next().is_some_and(|part| part == wanted || wanted.starts_with('{')),
+        };
+        pattern.split('/').all(takes) && parts.next().is_none()
+    };
+    let fitting = || OPERATIONS.iter().find(|(pattern, _)| fits(pattern)).map(|(_, it)| it);
+    let methods = OPERATIONS.get(path).or_else(fitting)?.keys();
+    Some(
+        methods
+            .map(|method| if method == "GET" { "GET,HEAD" } else { method })
+            .collect::<Vec<_>>()
+            .join(","),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -105,5 +125,13 @@ mod tests {
         let kvs = takes(&Method::HEAD, "/kvs").unwrap();
         assert!(kvs.body && kvs.query.contains("prefix"));
         assert!(takes(&Method::PATCH, "/kvs").is_none());
+    }
+
+    #[test]
+    fn a_path_allows_its_documented_methods() {
+        assert_eq!(allowed("/kvs/a/b").unwrap(), "DELETE,GET,HEAD,PUT");
+        assert_eq!(allowed("/kvs/import").unwrap(), "POST");
+        assert_eq!(allowed("/view/10.0.0.1:1/kvs").unwrap(), "GET,HEAD");
+        assert_eq!(allowed("/nothing"), None);
     }
 }

@@ -5,6 +5,7 @@ import { Graph } from './graph.js';
 import { Snapshot, ask, brief, byId, clock, count, day, el, entry, gently, isSeed, link, log, me, nameOf, renew, reveal, setNames, table } from './parts.js';
 
 const LASTS = 60_000; // so long somebody who is gone stays in the picture
+const FEW_GONE = 20;
 const ROWS = 100;
 const TABLES = 1000; // so often at most is what stands beside the picture made anew
 const graph = new Graph(byId('graph'), (id) => { location.hash = `overlay/${id}`; });
@@ -22,9 +23,11 @@ function show(all, links) {
   const now = Date.now();
   const first = !members.length;
   const is = { alive: 1, suspect: 1 };
+  // Many who are gone would crowd a new picture.
+  const hides = first && all.filter(({ status }) => !is[status]).length > FEW_GONE;
   for (const { address, status } of all) {
     if (is[status]) gone.delete(address);
-    else if (!gone.has(address)) gone.set(address, first ? 0 : now);
+    else if (!gone.has(address)) gone.set(address, hides ? 0 : now);
   }
   members = all;
   const here = all.filter(({ address }) => !gone.has(address) || now < gone.get(address) + LASTS);
