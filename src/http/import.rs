@@ -255,8 +255,14 @@ impl Import<'_> {
     }
 
     fn refused(&self, line: u64, error: StoreError) -> ApiError {
-        let why = error.to_string();
-        self.error(ApiError::from(error).status(), line, &why)
+        let failure = ApiError::from(error.clone());
+        let why = match error {
+            StoreError::Key(_) => {
+                failure.field("error").and_then(Value::as_str).unwrap_or_default().to_owned()
+            }
+            error => error.to_string(),
+        };
+        self.error(failure.status(), line, &why)
     }
 
     fn error(&self, status: StatusCode, line: u64, why: &str) -> ApiError {

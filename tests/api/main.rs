@@ -4,6 +4,7 @@
 
 mod architecture;
 mod envelopes;
+mod examples;
 mod library;
 mod reference;
 mod released_api;

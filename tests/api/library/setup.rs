@@ -9,7 +9,7 @@ async fn named_seeds_with_a_key_outlast_a_rolling_restart() {
     let (dir, keys) = (tempfile::tempdir().unwrap(), NetworkKeys::of(NetworkKey::fresh().unwrap()));
     let ports = [(); 3].map(|()| Reserved::new());
     let names: Vec<String> =
-        ports.iter().map(|it| format!("localhost:{}", it.addr().port())).collect();
+        ports.iter().map(|it| format!("localhost:{}", it.addr.port())).collect();
     let setup = |at: &str, name: &str| {
         Setup::at(at).seeds(&names).keys(keys.clone()).data_dir(dir.path().join(name))
     };
@@ -46,7 +46,7 @@ async fn a_mistake_in_a_setup_names_its_fix() {
 async fn a_killed_peer_frees_its_port_and_its_data() {
     let (dir, port) = (tempfile::tempdir().unwrap(), Reserved::new());
     for _ in 0..10 {
-        let setup = Setup::at(port.addr()).data_dir(dir.path());
+        let setup = Setup::at(port.addr).data_dir(dir.path());
         let peer =
             setup.peer_with(|config| config.suspect_timeout(Duration::from_secs(3))).await.unwrap();
         peer.kill_and_wait().await;
