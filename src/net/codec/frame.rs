@@ -1,4 +1,4 @@
-//! Frames: bincode 2 through serde, behind a four-byte length prefix (docs/design/security.md).
+//! Frames: bincode 2 through serde, behind a four-byte length prefix (SECURITY.md).
 //!
 //! Decoding never allocates more than a limit. A frame is consumed to its last byte, or refused.
 

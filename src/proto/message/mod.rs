@@ -1,7 +1,7 @@
 //! All messages that are sent over a link.
 //!
 //! A connection opens with a [`Greeting`], and the other side returns a [`Response`]. After a welcome,
-//! [`Envelope`]s flow both ways. Only `net::codec` converts them to bytes (docs/design/security.md).
+//! [`Envelope`]s flow both ways. Only `net::codec` converts them to bytes (SECURITY.md).
 
 mod breach;
 #[doc(hidden)]
