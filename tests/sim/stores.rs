@@ -113,6 +113,10 @@ pub struct Stores {
     gone: SortedMap<u64, SortedSet<Dot>>,
     gone_at: SortedMap<Dot, SortedSet<Dot>>,
     knew_at: SortedMap<Dot, SortedSet<Dot>>,
+    /// The versions that a client has read or written itself, by token.
+    used: SortedMap<u64, SortedSet<Dot>>,
+    /// Whether a store has had more than 16 writers. A value then does not pass on all that its writer had seen.
+    has_many_writers: bool,
 }
 
 impl Stores {
@@ -166,6 +170,9 @@ impl Stores {
         if !self.full(disk).covers(&seen) {
             return Some(format!("answers for {seen}, and has {disk} on its disk"));
         }
+        self.has_many_writers |= store.context().iter().count() > 16;
+        let used = before.and_then(|before| self.used.get(&before).cloned());
+        self.used.insert(token, used.unwrap_or_default());
         let known = before.map(|before| self.knew.get(&before).cloned().unwrap_or_default());
         let context = self.full(store.context());
         let lacks = known.iter().flatten().find(|dot| !context.contains(dot));
@@ -188,6 +195,7 @@ impl Stores {
                 let mut known = known.unwrap_or_default();
                 for version in versions {
                     known.extend(self.behind(&version.dot));
+                    self.used.entry(token).or_default().insert(version.dot.clone());
                 }
                 self.knew.insert(token, known);
                 let shown = versions.iter().map(|version| &version.dot);
@@ -302,12 +310,16 @@ impl Stores {
         store: &StoreState,
     ) -> Option<String> {
         let write = self.writes.get(&dot)?.clone();
+        let has_to_use = self.has_many_writers && known.is_some();
         // A client that sends no metadata counts as having seen all writes of the replica.
         let known = known.unwrap_or_else(|| self.told(&write));
         if let Some(lost) = write.replaces.iter().find(|replaced| !known.contains(replaced)) {
             return Some(format!("{write:?} replaces {lost:?}, which its client never saw"));
         }
-        let stands = store.get(&write.key).iter().find(|version| known.contains(&version.dot));
+        let used = self.used.entry(token).or_default();
+        let replaced = if has_to_use { &*used } else { &known };
+        let stands = store.get(&write.key).iter().find(|version| replaced.contains(&version.dot));
+        used.insert(dot.clone());
         if let Some(version) = stands {
             return Some(format!(
                 "{:?} stands beside {write:?}, whose client had seen it",
