@@ -115,6 +115,10 @@ impl World {
         let Some((network, identities)) = self.read_config(id) else { return };
         let written =
             if let Kind::Seed(config) = &self.nodes[id].kind { config.written } else { 0 };
+        // The file `known-seeds` has each pin, also those that this CONFIG replaces.
+        if let Some(network) = self.nodes[id].network() {
+            self.seed_files.entry(id).or_default().keep(network);
+        }
         let read = ConfiguredSeeds { seeds: network.seeds().to_vec(), written };
         let identities = Some(identities);
         self.command(id, AboutSeeds::Config { read, identities });
