@@ -6,6 +6,9 @@ use std::net::SocketAddr;
 use super::{Hint, Network};
 use crate::proto::base::address::Addr;
 
+/// Number of hints from which those of former seeds and of candidates are dropped.
+const MAX_HINTS: usize = 128;
+
 impl Network {
     /// The addresses at which a seed may be found without DNS.
     #[doc(hidden)]
@@ -28,7 +31,8 @@ impl Network {
     /// could choose the process that is pinned.
     pub(crate) fn add_reported(&mut self, addresses: &[(Addr, Addr)], is_signing: bool) {
         for &(seed, at) in addresses {
-            if (!is_signing || self.pin_of(&seed).is_some()) && at.is_for_peers() {
+            let is_known = self.is_named(&seed) && (!is_signing || self.pin_of(&seed).is_some());
+            if is_known && at.is_for_peers() {
                 self.change_hint(seed, |it| {
                     it.reported = Some(at).filter(|_| it.reached != Some(at))
                 });
@@ -37,8 +41,12 @@ impl Network {
     }
 
     fn change_hint(&mut self, seed: Addr, change: impl FnOnce(&mut Hint)) -> bool {
-        if !seed.is_of_name() || !self.is_named(&seed) {
+        if !seed.is_of_name() {
             return false;
+        }
+        if self.hints.len() >= MAX_HINTS {
+            let hints = std::mem::take(&mut self.hints).into_iter();
+            self.hints = hints.filter(|(seed, _)| self.is_named(seed)).collect();
         }
         let hint = self.hints.entry(seed).or_default();
         let before = *hint;
