@@ -485,6 +485,12 @@ fn networks_with_moved_and_forgetful_seeds_keep_invariants_and_heal() {
     assert!(!must_cover(&numbers, 24, 600) || missing.is_empty(), "never happened: {missing:?}");
 }
 
+/// Rare orders of starts after a restore or an edit, in which seeds have founded a second network.
+#[test]
+fn seeds_heal_in_rare_orders_of_their_starts() {
+    [757, 1243, 1572, 2662, 3827, 4037, 4087, 6314, 7791].into_iter().for_each(|it| _ = run(it));
+}
+
 /// Runs a case without a key and with one.
 fn both(case: impl Fn(u64) + Sync) {
     for_all(numbers(2, 40), case);

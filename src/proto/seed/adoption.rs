@@ -118,6 +118,13 @@ pub(super) fn lists_received(
     lists: Vec<SeedList>,
 ) {
     let network = cx.electorate.network();
+    // That seed was empty when it connected, and has joined a second founding. The next hellos find that out.
+    if let [theirs] = &lists[..]
+        && (theirs.number, network.told_number()) == (1, 1)
+        && theirs.seeds != network.seeds()
+    {
+        return cx.connections.disconnect(&mut cx.turn, &seed);
+    }
     // Over encrypted links the history of all seeds may begin late, at a list that was trusted.
     let is_history = cx.electorate.is_signing() && network.is_assumed() && lists.len() > 1;
     if !is_history && !network.is_continued_by(&lists) {

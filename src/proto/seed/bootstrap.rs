@@ -373,7 +373,8 @@ impl Bootstrap {
         seed: &Addr,
         founders: &[u64],
     ) -> bool {
-        let is_later = self.founders.first().is_none_or(|ours| founders.iter().min() < Some(ours));
+        // A seed of both networks may have passed on the earlier marks.
+        let is_later = self.founders.last().is_none_or(|ours| founders.iter().max() < Some(ours));
         is_later && self.may_give_way(cx, seed)
     }
 

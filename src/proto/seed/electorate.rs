@@ -336,10 +336,14 @@ impl Electorate {
             Some(list) => {
                 let is_in_force = list.number == self.list().number;
                 let quorum = if is_in_force { quorum } else { list.quorum() };
-                if !names_a_quorum(record, list, quorum) {
+                if names_a_quorum(record, list, quorum) {
+                    (Some(list), enough.min(list.quorum()))
+                } else if list.number == 1 && self.network().is_broken_after(1) {
+                    // Wiped seeds may each have begun with another first list.
+                    (None, enough)
+                } else {
                     return Proof::Invalid;
                 }
-                (Some(list), enough.min(list.quorum()))
             }
         };
         if !self.is_signing() {

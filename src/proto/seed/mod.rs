@@ -421,8 +421,7 @@ impl SeedParts {
             let copy = PendingWrite::SetAside(cx.turn.wall().millis());
             cx.persist(vec![copy, PendingWrite::Retire { stop: false }]);
         }
-        self.lists.persist_config(cx);
-        self.lists.check_config(cx);
+        self.lists.start(cx);
         cx.connections.dial_all(&mut cx.turn, cx.electorate);
         if cx.voting.stage == BootstrapStage::Voting && cx.electorate.network().is_assumed() {
             // The data on disk is from a version that did not store seed lists.

@@ -43,6 +43,10 @@ const MAX_AHEAD: Duration = Duration::from_secs(86_400);
 /// starting, or waiting for their SIGHUP.
 const ALONE: Duration = Duration::from_secs(5);
 
+/// Time after a start in which a seed takes no step towards a distant CONFIG. It may have been restored, and the peers
+/// may know the lists that have led there. Other steps would fork the history.
+const HEARS_PEERS: Duration = Duration::from_secs(4);
+
 /// Time for which a removed seed waits to be added again, if its CONFIG was written anew with the same seeds.
 const RETURN_TIME: Duration = Duration::from_secs(10);
 
@@ -66,6 +70,8 @@ pub(super) struct SeedListChanges {
     may_return: bool,
     /// Time since which it waits for that.
     waits_since: IgnoredInEq<Option<Time>>,
+    /// The end of `HEARS_PEERS`, if this seed has started with members.
+    hears_peers_until: IgnoredInEq<Time>,
     paxos: Paxos,
     goals: Goals,
     adoption: Adoption,
@@ -86,6 +92,7 @@ impl SeedListChanges {
             was_removed: false,
             may_return: false,
             waits_since: IgnoredInEq(None),
+            hears_peers_until: IgnoredInEq::default(),
             paxos: Paxos::new(rng_seed),
             goals: Goals::default(),
             adoption: Adoption::default(),
@@ -102,6 +109,18 @@ impl SeedListChanges {
         let removed = kept.config.filter(|it| it & REMOVED != 0 && kept.lists.is_empty());
         self.was_removed = removed == Some(self.written | REMOVED);
         self.may_return = removed.is_some() && !self.was_removed;
+    }
+
+    /// Handles the start of the process.
+    pub fn start(&mut self, cx: &mut SeedContext<'_>) {
+        if cx.registry.size() > 0 {
+            *self.hears_peers_until = cx.turn.now + HEARS_PEERS;
+        }
+        if self.was_removed || self.may_return {
+            cx.electorate.network_mut().forget_pins_outside_config();
+        }
+        self.persist_config(cx);
+        self.check_config(cx);
     }
 
     /// Begins again with an empty disk and the seeds of CONFIG.
@@ -677,6 +696,9 @@ impl SeedListChanges {
         }
         if !cx.voting.may_vote {
             return Some("has no registry yet that it can rely on".to_owned());
+        }
+        if cx.turn.now < *self.hears_peers_until && course_of(cx) == Course::Far {
+            return Some("has just started, and the peers may know a later list".to_owned());
         }
         if cx.electorate.flaw() == Flaw::EmptyVoter {
             return None;

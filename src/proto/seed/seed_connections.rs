@@ -522,6 +522,15 @@ impl SeedConnections {
         }
     }
 
+    /// Closes both connections with a seed.
+    pub fn disconnect(&mut self, turn: &mut SeedTurn<'_>, seed: &Addr) {
+        let Some(seed) = self.seeds.get(seed) else { return };
+        for conn in seed.calls.keys().copied().chain(seed.conn).collect::<Vec<_>>() {
+            turn.close(conn);
+            self.closed(turn, conn);
+        }
+    }
+
     fn redial_later(&mut self, now: Time, addr: Addr) {
         let jitter = self.random.random_range(0.5..1.0);
         let Some(seed) = self.seeds.get_mut(&addr) else { return };

@@ -95,7 +95,7 @@ impl Network {
 
     /// Whether a later list has not the hash of this process's list before it. That happens to empty seeds
     /// that found a network, and then learn the lists of an earlier one.
-    pub(super) fn is_broken_after(&self, number: u64) -> bool {
+    pub(crate) fn is_broken_after(&self, number: u64) -> bool {
         self.lists.range(number..).any(|(number, (list, _))| {
             self.list_of(number + 1).is_some_and(|next| next.before != list.statement(&self.name).0)
         })

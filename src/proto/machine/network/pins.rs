@@ -32,6 +32,11 @@ impl Network {
         self.meet(me, identity);
     }
 
+    /// Forgets the seeds that CONFIG does not have. A removed seed has missed the lists that renewed their identities.
+    pub(crate) fn forget_pins_outside_config(&mut self) {
+        self.identities.retain(|seed, _| self.config.seeds.contains(seed));
+    }
+
     /// The identities of a seed, the present one first.
     pub(crate) fn identities_of(&self, seed: &Addr) -> &[Identity] {
         self.identities.get(seed).map_or(&[], Vec::as_slice)
@@ -47,12 +52,15 @@ impl Network {
     }
 
     /// Whether a process that has proved `identity` may be this seed. The pin of a former seed does not
-    /// bind, so a new one can have its address.
+    /// bind, so a new one can have its address. The identity in CONFIG always counts, because it may be newer than
+    /// that of the last list.
     pub(crate) fn can_be(&self, seed: &Addr, identity: Option<Identity>) -> bool {
         let is_in_config = self.config.identities.iter().any(|(named, _)| named == seed);
         let binds = self.list().contains(seed) || is_in_config;
         let pin = self.pin_of(seed).filter(|_| binds);
-        pin.zip(identity).is_none_or(|(pin, identity)| pin == identity)
+        pin.zip(identity).is_none_or(|(pin, identity)| {
+            pin == identity || self.config.identities.contains(&(*seed, identity))
+        })
     }
 
     /// As [`Network::can_be`], for a process that was dialled as this seed and has answered as that. Only
