@@ -229,6 +229,9 @@ impl Stores {
             self.knew.insert(token, knows.clone());
             let gone = self.gone.remove(&token).unwrap_or_default();
             self.is_shown(token, key, gone, edited.dot());
+            // `wrote` judges the values that the write has left.
+            let stands = |dot: &Dot| store.get(key).iter().any(|version| version.dot == *dot);
+            self.gone.entry(token).or_default().retain(|dot| !stands(dot));
             if let Some(dot) = edited.dot() {
                 // A client that is shown this write may only use replicas that have the earlier
                 // ones as well.
