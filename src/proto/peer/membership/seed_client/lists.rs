@@ -200,6 +200,8 @@ impl SeedLists {
             self.tries_config &= is_request;
             cx.config.network_mut().forget_lists_aside();
         } else if self.tries_config && now >= self.trial_ends {
+            // The last word of a seed that is gone would lead back to its list.
+            self.sent.retain(|seed, _| connections.all_connected().any(|it| it == seed));
             match cx.config.network_mut() {
                 network if network.has_lists_aside() => network.return_to_lists(),
                 network => {
