@@ -381,6 +381,11 @@ fn a_fleet_that_is_replaced_loses_nothing() {
     );
 }
 
+#[test]
+fn a_leave_is_repeated_if_the_probes_of_the_seeds_lose_packets() {
+    assert_eq!(run(602).1, [""; 0]);
+}
+
 /// Runs a scenario with a fleet of five, with seeds and without. Their numbers have no earlier release.
 fn with_and_without_seeds(rates: Rates, scenario: impl Fn(&mut Fleet) + Sync) {
     for_all(0..2, |kind| {

@@ -61,6 +61,8 @@ pub struct Registration {
     timers: Timers<Timer>,
     /// The end of the wait for the seeds to grant this peer's leave, and for the record to spread.
     pub(super) leave_ends: Alarm,
+    /// Whether the seeds were asked for the leave a second time.
+    has_repeated_leave: bool,
 }
 
 impl Registration {
@@ -197,6 +199,14 @@ impl Registration {
     }
 
     pub(super) fn ask_next_to_leave(&mut self, cx: &mut Context, requests: &mut Requests) {
+        let is_open = requests.iter().any(|open| open.request == SeedRequest::Leave);
+        // The probes of the seeds may only have lost packets.
+        if self.next.is_empty()
+            && !is_open
+            && !std::mem::replace(&mut self.has_repeated_leave, true)
+        {
+            self.next.extend(requests.connections.first_connected());
+        }
         if let Some(seed) = self.next.pop() {
             let incarnation = cx.own.incarnation();
             requests.send(cx, seed, SeedRequest::Leave, |request| ToSeed::Leave {
@@ -204,7 +214,7 @@ impl Registration {
                 incarnation,
             });
             self.timers.set(Timer::NextSeed, cx.now() + NEXT_SEED_AFTER);
-        } else if !requests.iter().any(|open| open.request == SeedRequest::Leave) {
+        } else if !is_open {
             cx.report(PeerEvent::LeaveEnded);
         }
     }
