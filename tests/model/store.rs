@@ -19,7 +19,6 @@ use rumormill::proto::kv::write::Write;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use self::Step::{Delete, Get, Join, OtherDelete, OtherPut, Put, Restart, Seal};
-use super::scenario::is_exhaustive;
 
 const NOW: Time = Time::from_millis(1);
 const REPLICAS: usize = 3;
@@ -31,7 +30,7 @@ const NO_OLDER: &str = "9: no read is older than what its client has seen";
 const STAYS_GONE: &str = "9: no value comes back that its client has found gone";
 const FORGETS: &str = "the client forgets a write";
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
     /// Requests of the client that sends its metadata back.
     Get(&'static str),
@@ -52,7 +51,7 @@ const FLOOR: &[Step] = &[OtherPut("a"), OtherPut("b"), Get("a"), Get("b"), Get("
 const DELETES: &[Step] =
     &[OtherPut("a"), OtherPut("b"), OtherDelete("a"), OtherDelete("b"), Get("a"), Get("a")];
 const SEALED: &[Step] = &[Put("a"), OtherPut("b"), Restart, Seal, Get("b"), Put("b"), Put("a")];
-/// The scripts of the deep suite.
+/// The scripts of `.ci/long`.
 const LONG: [&[Step]; 3] = [
     &[OtherPut("a"), OtherPut("a"), Get("a"), Restart, Delete("a"), Seal, Get("a"), Put("a")],
     &[OtherPut("a"), Put("b"), OtherDelete("a"), Join, Get("a"), Restart, Seal, Get("a")],
@@ -273,7 +272,7 @@ impl Model for Stores {
         let lacking = state.writes.keys().enumerate().filter(|(_, dot)| !store.has(dot));
         actions.extend(lacking.map(|(index, _)| Action::Receive(index)));
         // A snapshot matters to the heads and the deletes, which only a later step can show.
-        if is_exhaustive() && state.step == self.script.len() / 2 {
+        if LONG.contains(&self.script) && state.step == self.script.len() / 2 {
             actions.extend(
                 (0..REPLICAS)
                     .filter(|from| !store.covers(state.stores[*from].context()))
@@ -323,9 +322,19 @@ impl Model for Stores {
 
 #[test]
 fn a_client_that_forgets_leaves_siblings_and_breaks_no_other_promise() {
-    let long = LONG.into_iter().filter(|_| is_exhaustive());
+    assert!(explore(&[RECENT, GAP, FLOOR, DELETES, SEALED]), "no client has forgotten a value");
+}
+
+#[test]
+#[ignore = "takes some minutes: cargo test --test model -- --ignored"]
+fn long_scripts_with_restarts_and_seals_break_no_promise() {
+    explore(&LONG);
+}
+
+/// Visits all states of each script. Returns whether the client has forgotten a value in one.
+fn explore(scripts: &[&'static [Step]]) -> bool {
     let (mut states, mut has_forgotten) = (0, false);
-    for script in [RECENT, GAP, FLOOR, DELETES, SEALED].into_iter().chain(long) {
+    for &script in scripts {
         let writes = if script.iter().any(|step| matches!(step, Seal)) { 2 } else { 1 };
         let checker = Stores::new(script, writes, StoreFlaw::None).checker().spawn_dfs().join();
         let mut found = checker.discoveries();
@@ -336,7 +345,8 @@ fn a_client_that_forgets_leaves_siblings_and_breaks_no_other_promise() {
         println!("store: {} states of {script:?}", checker.unique_state_count());
         states += checker.unique_state_count();
     }
-    assert!(has_forgotten && states > 10_000, "only {states} states");
+    assert!(states > 10_000, "only {states} states");
+    has_forgotten
 }
 
 #[test]
