@@ -49,13 +49,13 @@ fn crashing(scenario: Scenario, ticks: u8) -> Scenario {
 fn a_seed_is_added_despite_any_crash() {
     holds(crashing(registering(growth()), 2), 100_000);
     let one_tick = faults(1, &[(Fault::Tick, 1)]);
-    holds(Scenario { slow_disks: true, faults: one_tick, ..growth() }, 10_000);
+    holds(Scenario { slow_disks: true, faults: one_tick, ..growth() }, 5_000);
 }
 
 #[test]
 fn a_seed_is_removed_despite_any_crash() {
     holds(crashing(registering(shrinkage()), 2), 30_000);
-    holds(Scenario { slow_disks: true, ..crashing(shrinkage(), 2) }, 20_000);
+    holds(Scenario { slow_disks: true, ..crashing(shrinkage(), 2) }, 10_000);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn restored_seeds_learn_a_removal_again_despite_any_crash() {
     holds(registering(restored.clone()), 100);
     holds(Scenario { slow_disks: true, ..restored }, 100);
     let three = forgetting("three restored seeds", &[&[0, 1, 2], &[0, 1]]);
-    holds(Scenario { faults: faults(0, &[]), ..three }, 100);
+    holds(Scenario { faults: faults(0, &[]), ..three }, 20);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use super::event::SeedEvent;
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
+use crate::proto::base::planted::Flaw;
 use crate::proto::base::time::Time;
 use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::network::chain::{Backing, Checked};
@@ -122,6 +123,7 @@ pub(super) fn lists_received(
     if let [theirs] = &lists[..]
         && (theirs.number, network.told_number()) == (1, 1)
         && theirs.seeds != network.seeds()
+        && cx.electorate.flaw() != Flaw::EmptyVoter
     {
         return cx.connections.disconnect(&mut cx.turn, &seed);
     }
