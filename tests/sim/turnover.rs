@@ -278,9 +278,8 @@ impl Fleet {
             load.unaccepted() == 0 && contexts.all(|context| Some(context) == first)
         };
         self.wait("the replicas differ", |load| is_quiet(load) && lost(load) == (0, 0));
-        if let (writes, messages) = lost(&self.load)
-            && writes + messages > 0
-        {
+        let (writes, messages) = lost(&self.load);
+        if writes + messages > 0 {
             self.broken.push(format!("lost: {writes} writes and {messages} messages"));
         }
     }
