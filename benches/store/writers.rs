@@ -178,7 +178,7 @@ impl Fleet {
         [counted.unwrap().parse().unwrap(), memory * f64::from(1 << 20), disk as f64 * 512.0]
     }
 
-    /// What [`sizes`](Self::sizes) grow by for each key, while all members add keys.
+    /// The growth of [`sizes`](Self::sizes) for each key, while all members add keys.
     async fn size_of_key(&mut self) -> [f64; 3] {
         let (before, each) = (self.sizes().await, KEYS / self.members.len());
         for member in &self.members {

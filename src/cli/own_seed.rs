@@ -27,7 +27,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// the usual time to live of a stale answer.
 const SECOND_LOOKS: u32 = 60;
 
-/// What the data directory of a seed says about its entry.
+/// The entry of a seed, as its data directory has it.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
     name: Option<Addr>,

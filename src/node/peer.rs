@@ -55,7 +55,7 @@ pub type Peer = Node<PeerMachine>;
 /// ```
 pub type PeerHandle = Handle<PeerMachine>;
 
-/// What a peer without a data directory takes along to another address.
+/// The state that a peer without a data directory takes to another address.
 #[derive(Default)]
 pub(crate) struct Belongings {
     store: Option<StoreState>,

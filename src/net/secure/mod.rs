@@ -59,7 +59,7 @@ use crate::proto::message::{Hello, Purpose, Refused, Role};
 #[derive(Clone, Debug)]
 pub struct Security(Arc<Inner>, SeedChecks);
 
-/// Who checks the identities of seeds.
+/// The part that checks the identities of seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SeedChecks {
     Handshake,

@@ -102,7 +102,7 @@ const COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Replication {
     /// Schedules the next check for ended incarnations, if the context has `seal_from` entries or
-    /// more. Each younger member waits so long that the seal of an older one arrives first.
+    /// more. A younger member waits longer, so the seal of an older one arrives first.
     pub(super) fn schedule_compaction(&mut self, turn: &mut PeerTurn<'_>) {
         if self.store.context().len() >= self.config.seal_from
             && !self.timers.is_set(&ReplicaTimer::CompactClocks)

@@ -22,7 +22,7 @@ const JOIN_DELAY: Duration = Duration::from_millis(100);
 pub(crate) const JOINERS: usize = 3;
 
 impl StoreState {
-    /// Whether so many replicas have written that no write or client lists them all.
+    /// Whether the context has more writers than a write or a client lists.
     pub(super) fn is_large(&self) -> bool {
         self.context.len() > self.bounds.entries
     }

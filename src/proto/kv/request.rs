@@ -153,7 +153,7 @@ pub enum StoreError {
     Type {
         /// The key.
         key: Arc<str>,
-        /// What does not fit.
+        /// The difference between the value and the type.
         reason: String,
     },
     /// The write was made, but fewer replicas than requested have confirmed it in time. It still spreads.

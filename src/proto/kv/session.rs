@@ -1,4 +1,4 @@
-//! What a client has seen after each request, within the bounds of `metadata`.
+//! The metadata of a client after each request, within the bounds of `metadata`.
 //!
 //! The metadata has two jobs. Its floor names what a replica needs to serve the client, and is never lowered.
 //! The rest names the versions that the client's next write replaces. When that is too long, the writes that

@@ -65,7 +65,7 @@ pub enum ToSeedMachine {
     Seeds(AboutSeeds),
 }
 
-/// What a host has learned about the seeds, for a peer or a seed.
+/// News of the host about the seeds, for a peer or a seed.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum AboutSeeds {

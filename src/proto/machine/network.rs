@@ -194,7 +194,7 @@ impl Network {
         self.list().contains(seed) || self.config.seeds.contains(seed)
     }
 
-    /// What CONFIG requests. `seed` is this process, if it wants to be a seed.
+    /// The request of CONFIG. `seed` is this process, if it wants to be a seed.
     pub(crate) fn course(&self, seed: Option<Addr>) -> Course {
         let Config { seeds, read_at, .. } = &self.config;
         course::decide(self.known_lists(), Some((seeds, *read_at)), seeds, seed).0

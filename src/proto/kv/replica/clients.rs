@@ -132,7 +132,7 @@ impl Replication {
         self.edit_all(turn, edits.into_iter().map(|(edit, _)| edit).collect(), seen, &shown)
     }
 
-    /// What the writes of a client count as having seen. A client that sends a matching ETag has seen the
+    /// The past that the writes of a client get. A client that sends a matching ETag has seen the
     /// current versions of that key, even if its metadata lacks them.
     fn told<'a>(
         &self,

@@ -10,7 +10,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signer;
 use crate::proto::membership::seed_list::SeedList;
 
-/// What speaks for a list.
+/// The evidence for a list.
 pub(crate) struct Backing<'a> {
     /// Checks signatures. None over plain links.
     pub signer: Option<&'a dyn Signer>,

@@ -1,4 +1,4 @@
-//! What CONFIG requests, by its content alone (docs/design/seed-list.md).
+//! The request of CONFIG, which follows from its content alone (docs/design/seed-list.md).
 //!
 //! An edit of CONFIG is a request. It stays open, also across restarts, until a list with its seeds has
 //! been in force. From then on CONFIG is merely behind if the list changes again.
