@@ -29,6 +29,7 @@ use crate::proto::machine::commands::{ConfiguredSeeds, KeptLists};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::{BEHIND_ADVICE, Course};
 use crate::proto::machine::turn::SeedTurn;
+use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::MAX_AHEAD_MILLIS;
 use crate::proto::membership::seed_list::{Difference, SeedList};
 use crate::proto::message::seed::Round;
@@ -452,7 +453,10 @@ impl SeedListChanges {
     /// Handles lists that have become durable. If another list is in force now, sends the new ones
     /// to all connected processes.
     pub fn lists_persisted(&mut self, cx: &mut SeedContext<'_>, lists: Vec<SeedList>) {
-        let was_seed = cx.electorate.is_listed() && !cx.electorate.network().is_assumed();
+        // An applicant may get its history in parts, and pass a list that had it earlier.
+        let applies = cx.voting.stage == BootstrapStage::Fresh && course_of(cx).is_request();
+        let was_seed =
+            cx.electorate.is_listed() && !cx.electorate.network().is_assumed() && !applies;
         let known = cx.electorate.network().told_number();
         if !cx.electorate.follow(lists) {
             return;
