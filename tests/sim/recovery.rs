@@ -488,7 +488,9 @@ fn networks_with_moved_and_forgetful_seeds_keep_invariants_and_heal() {
 /// Rare orders of starts after a restore or an edit, in which seeds have founded a second network.
 #[test]
 fn seeds_heal_in_rare_orders_of_their_starts() {
-    [757, 1243, 1572, 2662, 3827, 4037, 4087, 6314, 7791].into_iter().for_each(|it| _ = run(it));
+    for number in [757, 1243, 1572, 2662, 3827, 4037, 4087, 6314, 7791, 8855, 9810] {
+        run(number);
+    }
 }
 
 /// Runs a case without a key and with one.

@@ -338,8 +338,8 @@ impl Electorate {
                 let quorum = if is_in_force { quorum } else { list.quorum() };
                 if names_a_quorum(record, list, quorum) {
                     (Some(list), enough.min(list.quorum()))
-                } else if list.number == 1 && self.network().is_broken_after(1) {
-                    // Wiped seeds may each have begun with another first list.
+                } else if list.number == 1 && !is_in_force {
+                    // Wiped seeds may have begun with another first list, which this seed has never seen.
                     (None, enough)
                 } else {
                     return Proof::Invalid;
