@@ -516,16 +516,17 @@ impl SeedConnections {
             let calls = seed.calls.iter().filter(|(_, identity)| !network.can_be(addr, **identity));
             refused.extend(calls.map(|(conn, _)| *conn));
         }
-        for conn in refused {
-            turn.close(conn);
-            self.closed(turn, conn);
-        }
+        self.close(turn, refused);
     }
 
     /// Closes both connections with a seed.
     pub fn disconnect(&mut self, turn: &mut SeedTurn<'_>, seed: &Addr) {
         let Some(seed) = self.seeds.get(seed) else { return };
-        for conn in seed.calls.keys().copied().chain(seed.conn).collect::<Vec<_>>() {
+        self.close(turn, seed.calls.keys().copied().chain(seed.conn).collect());
+    }
+
+    fn close(&mut self, turn: &mut SeedTurn<'_>, conns: Vec<Conn>) {
+        for conn in conns {
             turn.close(conn);
             self.closed(turn, conn);
         }
