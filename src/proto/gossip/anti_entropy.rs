@@ -258,7 +258,7 @@ impl Plumtree {
             if is_old
                 || has_to_wait
                 || !self.uplink.has(conn)
-                    && self.is_too_fast(now, conn, entry.origin_index())
+                    && link.is_too_fast(now, self.list.origin(entry.origin_index()), false)
                     && !settled(now)
                 || link.declined.get(*position)
                 || MessageList::is_near_age_limit(now, &entry)

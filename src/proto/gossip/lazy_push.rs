@@ -280,13 +280,15 @@ impl Plumtree {
         }
         let (mut positions, mut is_too_fast) = (Vec::new(), false);
         let mine = self.author.tag();
-        let peer = self.links.get(&conn).map(|link| link.peer);
+        let link = self.links.get(&conn);
+        let peer = link.map(|link| link.peer);
         for (tag, runs) in want {
             if *tag == mine {
                 turn.over_limit_times(Limit::Gone, peer, self.count_dropped_own(runs));
             }
             let Some(index) = self.list.by_tag(tag) else { continue };
-            is_too_fast |= self.uplink.has(conn) && self.is_too_fast(turn.now, conn, index);
+            is_too_fast |= self.uplink.has(conn)
+                && link.is_some_and(|it| it.is_too_fast(turn.now, self.list.origin(index), true));
             if runs.first().is_some_and(|(first, _)| *first < self.list.floor_of(index))
                 && self.uplink.has(conn)
                 && let Some(evicted) = self.list.evicted_of(turn.now, index)

@@ -34,6 +34,7 @@ use super::downlink::{DownlinkRate, Inflow};
 use super::list::{MessageList, Offer, Rejection};
 use super::logged::Logged;
 use super::missed::{MAX_UNKNOWN_ORIGINS, MissedMessages};
+use super::origins::OriginState;
 use super::owed::Owed;
 use super::parent_watch::{ParentWatch, WatchStep};
 use super::reconcile::Comparison;
@@ -151,6 +152,12 @@ pub(super) struct Backpressure {
 }
 
 impl Link {
+    /// Whether the other side is of an earlier release, and might refuse the messages of an origin
+    /// because of their rate. It takes offers at its own pace.
+    pub fn is_too_fast(&self, now: Time, origin: Option<&OriginState>, takes_offers: bool) -> bool {
+        !self.is_current && origin.is_some_and(|it| it.is_too_fast_for_earlier(now, takes_offers))
+    }
+
     /// Records that the other side has every message before this log position.
     pub fn mark_synced(&mut self, before: u64) {
         self.backpressure.synced_before = self.backpressure.synced_before.max(before);
@@ -761,16 +768,6 @@ impl Plumtree {
         self.sent.send_gossip(turn, conns, gossip);
     }
 
-    /// Whether the other side of a link is of an earlier release, and might refuse the messages of an origin
-    /// because of their rate. It takes offers at its own pace.
-    pub(super) fn is_too_fast(&self, now: Time, conn: Conn, origin: usize) -> bool {
-        self.links.get(&conn).is_some_and(|link| !link.is_current)
-            && self
-                .list
-                .origin(origin)
-                .is_some_and(|it| it.is_too_fast_for_earlier(now, self.uplink.has(conn)))
-    }
-
     /// Returns the links over which a new message is pushed at once. For the other links that need
     /// the message, queues a batched push, an offer or an announcement.
     fn choose_links(
@@ -794,9 +791,7 @@ impl Plumtree {
             let eager = link.edge.eager || self.tree.parent == Some(*conn);
             let mode = self.uplink.mode(now, *conn);
             let is_backed_up = eager && mode == Mode::BackedUp;
-            let is_too_fast = eager
-                && !link.is_current
-                && origin.is_some_and(|it| it.is_too_fast_for_earlier(now, mode != Mode::Unpaced));
+            let is_too_fast = eager && link.is_too_fast(now, origin, mode != Mode::Unpaced);
             let is_offered =
                 is_backed_up || (bytes >= LARGE || is_too_fast) && mode != Mode::Unpaced;
             let withheld =
