@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_seeds_have_forgotten_stays_until_a_probe_ends_it() {
+    fn a_forgotten_member_stays_until_a_probe_fails() {
         use Probed::{Answered, NotFound};
         use Status::{Alive, Dead, Left};
         // The accepted record, the later one of the seeds, a probe, and the record in the end.
