@@ -1,133 +1,28 @@
 //! Tests the two programs as a user runs them: docs/CONTRACT.md, with real processes.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
-use std::net::{SocketAddr, TcpListener};
+use std::io::Read;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::{Child, ChildStdout, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Output, Stdio};
+use std::time::Duration;
 
-use crate::support::ports::Reserved;
-use crate::support::process::{
-    PEER, SEED, clean_command, kill_and_reap, send_signal, wait_for_exit,
-};
+use crate::harness::{CONFIG, Piped, Running, Sandbox, output};
+use crate::support::process::{PEER, SEED};
 use crate::support::wait::until;
 
-/// A directory with a CONFIG of one seed, in which the programs run.
-struct Sandbox {
-    dir: tempfile::TempDir,
-    seed: SocketAddr,
-    _reserved: Reserved,
+fn seed_args(sandbox: &Sandbox) -> [String; 3] {
+    [sandbox.seed().ip().to_string(), sandbox.seed().port().to_string(), CONFIG.into()]
 }
 
-impl Sandbox {
-    fn new() -> Self {
-        let reserved = Reserved::new();
-        let dir = tempfile::tempdir().unwrap();
-        let sandbox = Self { dir, seed: reserved.addr, _reserved: reserved };
-        sandbox.write("c", &format!("# the seeds\n{} # the only one\n", sandbox.seed));
-        sandbox
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    fn write(&self, name: &str, text: &str) {
-        fs::write(self.path(name), text).unwrap();
-    }
-
-    fn write_token(&self, name: &str, text: &str, mode: u32) {
-        self.write(name, text);
-        let permissions = fs::Permissions::from_mode(mode);
-        fs::set_permissions(self.path(name), permissions).unwrap();
-    }
-
-    fn command(&self, program: &str, args: &[&str]) -> Command {
-        let mut command = clean_command(program);
-        command.args(args).current_dir(self.dir.path()).stdin(Stdio::null());
-        command
-    }
-
-    fn run(&self, program: &str, args: &[&str]) -> Output {
-        output(&mut self.command(program, args))
-    }
-
-    fn seed_args(&self) -> [String; 3] {
-        [self.seed.ip().to_string(), self.seed.port().to_string(), "c".into()]
-    }
-
-    /// Starts the seed of CONFIG and waits until it listens.
-    fn start_seed(&self, options: &[&str], env: &[(&str, &str)]) -> Running {
-        let args = self.seed_args();
-        let args: Vec<&str> =
-            args.iter().map(String::as_str).chain(options.iter().copied()).collect();
-        let mut command = self.command(SEED, &args);
-        Running::start(command.envs(env.iter().copied()))
-    }
-
-    fn start_peer(&self, options: &[&str]) -> Running {
-        let args = [&["127.0.0.1", "0", "c"], options].concat();
-        Running::start(&mut self.command(PEER, &args))
-    }
+/// Starts the seed of CONFIG and waits until it listens.
+fn start_seed(sandbox: &Sandbox, options: &[&str], env: &[(&str, &str)]) -> Piped {
+    Piped::listening(sandbox.node(SEED, sandbox.seed(), options).envs(env.iter().copied()))
 }
 
-/// Runs a program that should end by itself.
-fn output(command: &mut Command) -> Output {
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    wait_for_exit(&mut child, "a program that was to end by itself");
-    child.wait_with_output().unwrap()
-}
-
-/// A process that listens. It is killed at the end of the test.
-struct Running {
-    child: Child,
-    out: BufReader<ChildStdout>,
-    first_lines: Vec<String>,
-}
-
-impl Running {
-    fn start(command: &mut Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let out = BufReader::new(child.stdout.take().unwrap());
-        let mut running = Self { child, out, first_lines: Vec::new() };
-        running.read_until(" listening ");
-        running
-    }
-
-    fn read_until(&mut self, what: &str) -> String {
-        loop {
-            let mut line = String::new();
-            if self.out.read_line(&mut line).unwrap() == 0 {
-                let mut error = String::new();
-                let _ = self.child.stderr.take().unwrap().read_to_string(&mut error);
-                panic!("no {what:?} before the end: {:?}, stderr {error:?}", self.first_lines);
-            }
-            self.first_lines.push(line.clone());
-            if line.contains(what) {
-                return line;
-            }
-        }
-    }
-
-    fn signal(&self, name: &str) {
-        send_signal(&self.child, name);
-    }
-
-    /// Sends a signal. Returns the exit code and the time until the process ended.
-    fn end(&mut self, signal: &str) -> (Option<i32>, Duration) {
-        let asked = Instant::now();
-        self.signal(signal);
-        let code = wait_for_exit(&mut self.child, signal);
-        (code, asked.elapsed())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        kill_and_reap(&mut self.child);
-    }
+fn start_peer(sandbox: &Sandbox, options: &[&str]) -> Piped {
+    Piped::listening(&mut sandbox.node(PEER, ([127, 0, 0, 1], 0).into(), options))
 }
 
 /// Checks the exit code, an empty stdout, and one line on stderr that contains all of these texts.
@@ -145,9 +40,9 @@ fn assert_refused(output: &Output, code: i32, says: &[&str]) {
 #[test]
 fn a_seed_listed_by_address_and_by_name_is_refused_with_the_line_number() {
     let sandbox = Sandbox::new();
-    let port = sandbox.seed.port();
-    sandbox.write("c", &format!("{}\n# the same\nlocalhost:{port}\n", sandbox.seed));
-    let args = sandbox.seed_args();
+    let port = sandbox.seed().port();
+    sandbox.write("c", &format!("{}\n# the same\nlocalhost:{port}\n", sandbox.seed()));
+    let args = seed_args(&sandbox);
     let ended = sandbox.run(SEED, &args.each_ref().map(String::as_str));
     let said = String::from_utf8_lossy(&ended.stderr).into_owned();
     assert_eq!((ended.status.code(), said.lines().count()), (Some(2), 1), "{said}");
@@ -221,13 +116,13 @@ fn a_mistake_in_a_peers_options_is_one_line_and_exit_code_2() {
 #[test]
 fn the_option_port_starts_a_peer_on_loopback() {
     let sandbox = Sandbox::new();
-    let (address, port) = (sandbox.seed.to_string(), sandbox.seed.port().to_string());
+    let (address, port) = (sandbox.seed().to_string(), sandbox.seed().port().to_string());
     let joined = format!("--port={port}");
     let forms: [&[&str]; 2] =
         [&["--port", &port, "--peers", &address], &["--peers", &address, &joined]];
     for (args, attach) in forms.into_iter().zip([&*address, ""]) {
-        let peer = Running::start(sandbox.command(PEER, args).env("RUMORMILL_ATTACH", attach));
-        assert!(peer.first_lines.concat().contains(&format!(" peer {address} listening")));
+        let peer = Piped::listening(sandbox.command(PEER, args).env("RUMORMILL_ATTACH", attach));
+        assert!(peer.heard.concat().contains(&format!(" peer {address} listening")));
     }
     assert_refused(&sandbox.run(PEER, &["--port", "--peers", &address]), 2, &["--port 9001"]);
     assert_refused(&sandbox.run(PEER, &["127.0.0.1", "0", "c", &joined]), 2, &["leave out"]);
@@ -260,7 +155,7 @@ fn a_mistake_in_the_key_file_is_one_line_that_shows_no_key() {
         if path.exists() {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         }
-        let seed = sandbox.seed_args();
+        let seed = seed_args(&sandbox);
         let seed: Vec<&str> = seed.iter().map(String::as_str).collect();
         for (program, args) in [(SEED, &seed[..]), (PEER, &["127.0.0.1", "0", "c"][..])] {
             let output = sandbox.run(program, &[args, &["--key-file", file]].concat());
@@ -277,11 +172,11 @@ fn files_with_a_byte_order_mark_are_read_and_utf_16_is_named() {
     let config = fs::read_to_string(sandbox.path("c")).unwrap();
     let texts = [("key", key.as_str()), ("token", "0123456789abcdef\r\n"), ("c", config.as_str())];
     for (name, text) in texts {
-        sandbox.write_token(name, &format!("\u{feff}{text}"), 0o600);
+        sandbox.write_as(name, &format!("\u{feff}{text}"), 0o600);
     }
     let options = ["--key-file", "key", "--http", "127.0.0.1:0", "--http-token-file", "token"];
-    drop(sandbox.start_seed(&options, &[]));
-    let args = sandbox.seed_args();
+    drop(start_seed(&sandbox, &options, &[]));
+    let args = seed_args(&sandbox);
     let args: Vec<&str> = args.iter().map(String::as_str).chain(options).collect();
     for (name, text) in texts {
         let wide = |mark: u16, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
@@ -306,7 +201,7 @@ fn container_names_and_names_with_a_trailing_dot_are_accepted() {
     let sandbox = Sandbox::new();
     sandbox.write("names", "my_host:5000\ndb1.example.:5000\n_db.example:5001\n");
     let args = ["127.0.0.1", "0", "names", "--ephemeral"];
-    drop(Running::start(&mut sandbox.command(PEER, &args)));
+    drop(Piped::listening(&mut sandbox.command(PEER, &args)));
     for name in ["b\u{fc}cher.example", "\u{4f8b}\u{3048}.test"] {
         sandbox.write("bad", &format!("{name}:5000\n"));
         assert_refused(&sandbox.run(PEER, &["127.0.0.1", "0", "bad"]), 2, &["bad:1: ", "xn--"]);
@@ -317,10 +212,9 @@ fn container_names_and_names_with_a_trailing_dot_are_accepted() {
 fn an_unknown_variable_is_a_warning_that_names_the_nearest_option() {
     let sandbox = Sandbox::new();
     let said = |env: &[(&str, &str)]| {
-        let mut seed = sandbox.start_seed(&["--ephemeral"], env);
-        assert_eq!(seed.end("TERM").0, Some(0));
-        let mut error = String::new();
-        seed.child.stderr.take().unwrap().read_to_string(&mut error).unwrap();
+        let mut seed = start_seed(&sandbox, &["--ephemeral"], env);
+        let (code, error, _) = seed.process.stop("TERM");
+        assert_eq!(code, Some(0));
         error
     };
     let warning = said(&[("RUMORMILL_PROBE_TIMOUT", "3s"), ("RUMORMILL_HTPP", "127.0.0.1:0")]);
@@ -347,12 +241,12 @@ fn an_empty_variable_counts_as_unset() {
         ["HTTP", "HTTP_TOKEN_FILE", "KEY_FILE", "EPHEMERAL", "PROBE_TIMEOUT", "ADVERTISE"];
     let names: Vec<String> = options.iter().map(|name| format!("RUMORMILL_{name}")).collect();
     let env: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "")).collect();
-    let mut seed = sandbox.start_seed(&[], &env);
-    assert_eq!(seed.end("TERM").0, Some(0));
+    let mut seed = start_seed(&sandbox, &[], &env);
+    assert_eq!(seed.process.stop("TERM").0, Some(0));
     let peer = ["ATTACH", "MAELSTROM", "GENERATE_KEY", "PEERS", "WORKLOAD", "PING_INTERVAL"];
     let names: Vec<String> = peer.iter().map(|name| format!("RUMORMILL_{name}")).collect();
     let mut peer = sandbox.command(PEER, &["127.0.0.1", "0", "c"]);
-    drop(Running::start(peer.envs(names.iter().map(|name| (name, "")))));
+    drop(Piped::listening(peer.envs(names.iter().map(|name| (name, "")))));
     let mut node = sandbox.command(PEER, &["--maelstrom"]);
     let ended = output(node.envs(names.iter().map(|name| (name, ""))));
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
@@ -361,8 +255,8 @@ fn an_empty_variable_counts_as_unset() {
 #[test]
 fn http_may_be_served_on_localhost() {
     let sandbox = Sandbox::new();
-    let mut seed = sandbox.start_seed(&["--ephemeral", "--http", "LocalHost:0"], &[]);
-    if !seed.first_lines.concat().contains("http listening http=127.0.0.1:") {
+    let mut seed = start_seed(&sandbox, &["--ephemeral", "--http", "LocalHost:0"], &[]);
+    if !seed.heard.concat().contains("http listening http=127.0.0.1:") {
         seed.read_until("http listening http=127.0.0.1:");
     }
 }
@@ -370,14 +264,14 @@ fn http_may_be_served_on_localhost() {
 #[test]
 fn a_seed_prints_a_stable_identity() {
     let sandbox = Sandbox::new();
-    let args = sandbox.seed_args();
+    let args = seed_args(&sandbox);
     let args: Vec<&str> = args.iter().map(String::as_str).chain(["--print-identity"]).collect();
     let shown = sandbox.run(SEED, &args);
     let identity = String::from_utf8(shown.stdout).unwrap();
     assert_eq!((shown.status.code(), identity.trim_end().len()), (Some(0), 64), "{identity}");
     // An identity that was created in the wrong directory is not that of the seed.
     let told = String::from_utf8(shown.stderr).unwrap();
-    let dir = format!("data/seed-127.0.0.1-{}", sandbox.seed.port());
+    let dir = format!("data/seed-127.0.0.1-{}", sandbox.seed().port());
     assert!(
         told.lines().count() == 1 && told.contains("new identity") && told.contains(&dir),
         "{told}"
@@ -386,9 +280,9 @@ fn a_seed_prints_a_stable_identity() {
     assert_eq!(String::from_utf8(again.stdout).unwrap(), identity);
     assert_eq!(String::from_utf8(again.stderr).unwrap(), "");
     // CONFIG may contain the identity.
-    sandbox.write("c", &format!("{} {identity}", sandbox.seed));
+    sandbox.write("c", &format!("{} {identity}", sandbox.seed()));
     assert_eq!(String::from_utf8(sandbox.run(SEED, &args).stdout).unwrap(), identity);
-    sandbox.write("c", &format!("{} {}", sandbox.seed, &identity[..63]));
+    sandbox.write("c", &format!("{} {}", sandbox.seed(), &identity[..63]));
     assert_refused(&sandbox.run(SEED, &args), 2, &["c:1", "--print-identity"]);
 }
 
@@ -433,7 +327,7 @@ fn listening_beyond_loopback_requires_insecure() {
 #[test]
 fn http_beyond_loopback_requires_a_token_or_insecure() {
     let sandbox = Sandbox::new();
-    sandbox.write_token("token", "0123456789abcdef\n", 0o600);
+    sandbox.write_as("token", "0123456789abcdef\n", 0o600);
     for program in [SEED, PEER] {
         let open = |options: &[&str]| {
             let args = ["127.0.0.1", "5000", "absent", "--http", "0.0.0.0:0"];
@@ -461,9 +355,9 @@ fn a_mistake_in_the_file_of_the_token_is_one_line_and_exit_code_2() {
         ("0123456789abcdef x", 0o600, "blank"),
         (&"x".repeat(1_025), 0o600, "too long"),
     ] {
-        sandbox.write_token("token", text, mode);
+        sandbox.write_as("token", text, mode);
         for program in [SEED, PEER] {
-            let [ip, port, config] = sandbox.seed_args();
+            let [ip, port, config] = seed_args(&sandbox);
             let port = if program == SEED { port.as_str() } else { "0" };
             let refused = sandbox.run(program, &[&ip, port, &config, "--http-token-file", "token"]);
             assert_refused(&refused, 2, &["token: ", says]);
@@ -505,7 +399,7 @@ fn a_mistake_in_config_names_file_and_line() {
 #[test]
 fn a_seed_must_be_in_the_list_and_a_peer_must_not() {
     let sandbox = Sandbox::new();
-    let port = sandbox.seed.port().to_string();
+    let port = sandbox.seed().port().to_string();
     assert_refused(&sandbox.run(SEED, &["127.0.0.2", &port, "c"]), 2, &["c: ", "127.0.0.2"]);
     assert_refused(&sandbox.run(SEED, &["127.0.0.1", "0", "c"]), 2, &["port 0"]);
     let elsewhere = ["127.0.0.1", port.as_str(), "c", "--advertise", "10.0.0.1"];
@@ -516,10 +410,10 @@ fn a_seed_must_be_in_the_list_and_a_peer_must_not() {
 #[test]
 fn a_failure_while_starting_is_one_line_and_exit_code_1() {
     let sandbox = Sandbox::new();
-    let taken = TcpListener::bind(sandbox.seed).unwrap();
-    let [ip, port, config] = sandbox.seed_args();
+    let taken = TcpListener::bind(sandbox.seed()).unwrap();
+    let [ip, port, config] = seed_args(&sandbox);
     let refused = sandbox.run(SEED, &[&ip, &port, &config]);
-    assert_refused(&refused, 1, &["cannot listen", &sandbox.seed.to_string()]);
+    assert_refused(&refused, 1, &["cannot listen", &sandbox.seed().to_string()]);
     drop(taken);
 
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -578,34 +472,31 @@ fn help_and_version_go_to_stdout() {
 #[test]
 fn console_and_file_carry_the_same_lines() {
     let sandbox = Sandbox::new();
-    let mut seed = sandbox.start_seed(&[], &[]);
-    let line = seed.first_lines[0].clone();
+    let mut seed = start_seed(&sandbox, &[], &[]);
+    let line = seed.heard[0].clone();
     let (time, rest) = line.split_once(' ').unwrap();
     assert_eq!(time.len(), "2026-11-21T08:15:00.123456Z".len(), "{line:?}");
     assert!(time.ends_with('Z') && time.as_bytes()[19] == b'.', "{line:?}");
-    let expected = format!("INFO seed {} listening quorum=1 of=1", sandbox.seed);
+    let expected = format!("INFO seed {} listening quorum=1 of=1", sandbox.seed());
     assert!(rest.starts_with(&expected), "{line:?}");
-    let (code, _) = seed.end("TERM");
+    let (code, ..) = seed.process.stop("TERM");
     assert_eq!(code, Some(0));
-    seed.out.read_to_string(seed.first_lines.last_mut().unwrap()).unwrap();
+    seed.out.read_to_string(seed.heard.last_mut().unwrap()).unwrap();
     let file = fs::read_to_string(sandbox.path("outputfile.txt")).unwrap();
-    assert_eq!(file, seed.first_lines.concat());
+    assert_eq!(file, seed.heard.concat());
 }
 
 #[test]
 fn sigint_and_sigterm_are_a_clean_stop() {
     let sandbox = Sandbox::new();
     for signal in ["INT", "TERM"] {
-        let mut seed = sandbox.start_seed(&[], &[]);
-        let mut peer = sandbox.start_peer(&["--gossip-count", "0"]);
+        let mut seed = start_seed(&sandbox, &[], &[]);
+        let mut peer = start_peer(&sandbox, &["--gossip-count", "0"]);
         let limit = Duration::from_millis(2_500); // 2 s to leave, and the process around it
         for running in [&mut peer, &mut seed] {
-            let (code, took) = running.end(signal);
-            assert_eq!(code, Some(0), "after SIG{signal}");
+            let (code, error, took) = running.process.stop(signal);
+            assert_eq!((code, error.as_str()), (Some(0), ""), "after SIG{signal}");
             assert!(took < limit, "SIG{signal} took {took:?}");
-            let mut error = String::new();
-            running.child.stderr.take().unwrap().read_to_string(&mut error).unwrap();
-            assert_eq!(error, "");
         }
     }
 }
@@ -613,7 +504,7 @@ fn sigint_and_sigterm_are_a_clean_stop() {
 #[test]
 fn a_peer_leaves_in_time_while_all_seeds_are_down() {
     let sandbox = Sandbox::new();
-    let (code, took) = sandbox.start_peer(&[]).end("INT");
+    let (code, _, took) = start_peer(&sandbox, &[]).process.stop("INT");
     assert_eq!(code, Some(0));
     assert!(took < Duration::from_millis(2_500), "{took:?}");
 }
@@ -622,9 +513,9 @@ fn a_peer_leaves_in_time_while_all_seeds_are_down() {
 fn the_command_line_overrides_the_environment() {
     let sandbox = Sandbox::new();
     let env = [("RUMORMILL_LOG_FILE", "from-env"), ("RUMORMILL_EPHEMERAL", "1")];
-    sandbox.start_seed(&[], &env).end("TERM");
+    start_seed(&sandbox, &[], &env).process.stop("TERM");
     assert!(sandbox.path("from-env").exists());
-    sandbox.start_seed(&["--log-file", "from-args"], &env).end("TERM");
+    start_seed(&sandbox, &["--log-file", "from-args"], &env).process.stop("TERM");
     assert!(sandbox.path("from-args").exists());
 
     // This includes options without a value. Each of them would be refused if the environment took
@@ -652,9 +543,9 @@ fn the_command_line_overrides_the_environment() {
 #[test]
 fn a_seed_stores_its_registry_in_the_data_directory_by_default() {
     let sandbox = Sandbox::new();
-    sandbox.start_seed(&["--data-dir", "d", "--ephemeral"], &[]).end("TERM");
+    start_seed(&sandbox, &["--data-dir", "d", "--ephemeral"], &[]).process.stop("TERM");
     assert!(!sandbox.path("d").exists(), "nothing on disk");
-    sandbox.start_seed(&["--data-dir", "d"], &[]).end("TERM");
+    start_seed(&sandbox, &["--data-dir", "d"], &[]).process.stop("TERM");
     let dirs: Vec<PathBuf> =
         fs::read_dir(sandbox.path("d")).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert_eq!(dirs.len(), 1, "{dirs:?}");
@@ -666,18 +557,18 @@ fn a_seed_stores_its_registry_in_the_data_directory_by_default() {
 #[test]
 fn sigusr1_reopens_the_log() {
     let sandbox = Sandbox::new();
-    let mut seed = sandbox.start_seed(&[], &[]);
+    let mut seed = start_seed(&sandbox, &[], &[]);
     let (log, moved) = (sandbox.path("outputfile.txt"), sandbox.path("outputfile.txt.1"));
     fs::rename(&log, &moved).unwrap();
-    seed.signal("USR1");
+    seed.process.signal("USR1");
     until("the log is reopened", || log.exists().then_some(()));
     assert!(fs::read_to_string(&moved).unwrap().contains(" listening "));
     // The log cannot be opened under its name any more. The seed reports that and keeps running.
     fs::remove_file(&log).unwrap();
     fs::create_dir(&log).unwrap();
-    seed.signal("USR1");
+    seed.process.signal("USR1");
     assert!(seed.read_until("log not reopened").contains(" WARN seed "));
-    assert_eq!(seed.end("TERM").0, Some(0));
+    assert_eq!(seed.process.stop("TERM").0, Some(0));
 }
 
 /// The file is as `kill -9` leaves it when it stops a write between two pages.
@@ -687,33 +578,29 @@ fn a_line_that_a_kill_has_cut_does_not_swallow_the_next_one() {
     let cut = "2026-12-26T08:55:19.855968Z INFO seed 127.0.0.1:5000 dead-node committed peer=127.0.0.1:60";
     let earlier = "x".repeat(4_096 - cut.len() - 1);
     fs::write(sandbox.path("outputfile.txt"), format!("{earlier}\n{cut}")).unwrap();
-    let mut seed = sandbox.start_seed(&[], &[]);
-    assert_eq!(seed.end("TERM").0, Some(0));
+    let mut seed = start_seed(&sandbox, &[], &[]);
+    assert_eq!(seed.process.stop("TERM").0, Some(0));
     let log = fs::read_to_string(sandbox.path("outputfile.txt")).unwrap();
     let lines: Vec<&str> = log.lines().map(str::trim_end).take(3).collect();
-    assert_eq!(lines, [&earlier, "", seed.first_lines[0].trim_end()]);
+    assert_eq!(lines, [&earlier, "", seed.heard[0].trim_end()]);
 }
 
 #[test]
 fn a_closed_stdout_does_not_stop_a_seed() {
     let sandbox = Sandbox::new();
-    let args = sandbox.seed_args();
-    let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let mut command = sandbox.command(SEED, &args);
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    drop(child.stdout.take());
+    let mut seed = Running::start(sandbox.node(SEED, sandbox.seed(), &[]).stdout(Stdio::piped()));
+    drop(seed.0.stdout.take());
     let log = sandbox.path("outputfile.txt");
     until("the seed listens", || {
-        assert_eq!(child.try_wait().unwrap(), None, "the seed has ended");
+        assert!(seed.is_running(), "the seed has ended");
         fs::read_to_string(&log).ok().filter(|text| text.contains(" listening "))
     });
-    send_signal(&child, "TERM");
-    assert_eq!(wait_for_exit(&mut child, "a seed without a console"), Some(0));
+    assert_eq!(seed.stop("TERM").0, Some(0));
 }
 
 #[test]
 fn no_colour_gets_into_a_pipe() {
     let sandbox = Sandbox::new();
-    let seed = sandbox.start_seed(&[], &[]);
-    assert!(!seed.first_lines.concat().contains('\u{1b}'));
+    let seed = start_seed(&sandbox, &[], &[]);
+    assert!(!seed.heard.concat().contains('\u{1b}'));
 }

@@ -7,6 +7,7 @@
 
 mod cli;
 mod fleet;
+mod harness;
 mod http;
 mod maelstrom;
 mod network;

@@ -67,6 +67,11 @@ impl Namespaces {
         [10, 77, 0, last].into()
     }
 
+    /// The host that has this address from the start.
+    pub fn place_of(ip: IpAddr) -> Option<usize> {
+        (0..253).find(|place| Self::host(*place) == ip)
+    }
+
     /// The address of the clients.
     pub const fn clients() -> IpAddr {
         IpAddr::V4(std::net::Ipv4Addr::new(10, 77, 0, 254))

@@ -11,8 +11,8 @@ use std::time::Duration;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::pty::openpty;
 
-use super::harness::{Fleet, Member};
-use crate::operator::sandbox::Running;
+use super::members::{Fleet, Member};
+use crate::harness::Running;
 use crate::support::process::PEER;
 use crate::support::require::{faketime, require};
 use crate::support::wait::until;
@@ -78,7 +78,7 @@ fn ctrl_c_ends_a_loop_and_each_interrupt_reaches_the_command_once() {
         if is_key {
             keyboard.write_all(b"\x03").unwrap()
         } else {
-            running.signal(&["INT"])
+            running.signal("INT")
         }
         fleet.until_file("log", |text| text.contains("int"));
         std::thread::sleep(std::time::Duration::from_millis(200));
@@ -112,7 +112,7 @@ fn a_stopped_or_killed_handler_ends_a_step_under_timeout() {
         let handler =
             fleet.handler(&peer, signal, "on members -- sh -c 'timeout 60 sh step; true'");
         let runs = process_in(&fleet, "pid");
-        handler.signal(&[signal]);
+        handler.signal(signal);
         until(signal, || (!runs()).then_some(()));
     }
 }
@@ -126,7 +126,7 @@ fn a_handler_that_is_process_1_collects_orphans() {
     let script = "[ -e pid ] || { sleep 0.3 & echo $! > pid; exit 1; }; [ ! -e /proc/$(cat pid) ] && echo > gone";
     let handler = format!("{PEER} --attach {} on members -- sh -c '{script}'", peer.addr);
     let line = format!("exec unshare --pid --mount-proc --kill-child {handler}");
-    let _handler = Running(fleet.sandbox.sh(&line).spawn().unwrap());
+    let _handler = fleet.sandbox.start(&line);
     fleet.until_file("gone", |_| true);
 }
 
@@ -198,7 +198,7 @@ fn the_end_of_a_proxy_frees_the_name_only_after_the_command() {
     let script = "trap \"\" TERM; echo $$ > pid; exec sleep 60";
     let line =
         format!("exec {PEER} --attach {via} lock job --wait 20s --lease 2s -- sh -c '{script}'");
-    let mut first = Running(fleet.sandbox.sh(&line).spawn().unwrap());
+    let mut first = fleet.sandbox.start(&line);
     let runs = process_in(&fleet, "pid");
     sockets.try_iter().for_each(|socket| _ = socket.shutdown(Shutdown::Both));
     assert_eq!(peer.ask("PUT /claims/job?wait=20s", &serde_json::Value::Null).0, 200);
@@ -221,7 +221,7 @@ fn one_stop_gives_each_process_of_a_nested_command_one_sigterm() {
         fleet.sandbox.sh("rm -f runs terms").status().unwrap();
         let mut handler = fleet.handler(&peer, "log", &format!("on key v -- {nested} sh both"));
         fleet.until_file("runs", |text| text.lines().count() == 2);
-        handler.signal(&["TERM"]);
+        handler.signal("TERM");
         assert_eq!(handler.end().0, Some(0));
         let terms = fleet.until_file("terms", |_| true);
         assert!(["child\ncommand\n", "command\nchild\n"].contains(&&*terms), "{nested}: {terms}");
@@ -242,7 +242,7 @@ fn an_ignored_interrupt_stays_ignored_and_a_real_time_signal_is_reported() {
     }
     let words = "on key v -- sh -c 'kill -INT $$; kill -40 $$' 2> log";
     let line = format!("trap '' INT; exec {PEER} --attach {} {words}", peer.addr);
-    let _handler = Running(fleet.sandbox.sh(&line).spawn().unwrap());
+    let _handler = fleet.sandbox.start(&line);
     let log = fleet.until_file("log", |text| text.contains("runs again"));
     assert!(log.contains("exit status: 168"), "{log}");
 }

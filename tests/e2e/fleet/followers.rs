@@ -6,8 +6,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::harness::{Fleet, Member, Stream, balancer};
-use crate::operator::sandbox::free_address;
+use super::members::{Fleet, Member, Stream, balancer};
+use crate::harness::free_address;
 use crate::support::process::PEER;
 use crate::support::wait::until;
 
@@ -159,14 +159,14 @@ fn a_copy_that_has_waited_in_a_connection_is_no_new_message_after_a_restart() {
     let [publisher, peer, late] = [(); 3].map(|()| fleet.start(""));
     until("it has both links", || late.get("/members")["neighbours"].get(1).cloned());
     let mut stream = peer.follow("/gossip?watch=true", None);
-    late.process.signal(&["STOP"]);
+    late.process.signal("STOP");
     publisher.publish("t", "once");
     assert_eq!(stream.event().1["message"], "once");
     let addr = peer.addr;
     drop((publisher, peer));
     let peer = fleet.start_until("GET /health", addr, "").once_it_serves("GET /gossip");
     let mut stream = peer.follow("/gossip?watch=true", Some(&stream.last_id));
-    late.process.signal(&["CONT"]);
+    late.process.signal("CONT");
     until("the copy arrives", || peer.get("/gossip")["messages"].get(0).cloned());
     late.publish("t", "new");
     assert_eq!(
@@ -184,7 +184,7 @@ fn a_restart_logs_only_the_messages_that_are_new_to_the_member() {
         fleet.until_file("own.log", |log| log.contains(&format!("heard-{round}")));
         // A crash repeats the lines of its last half second.
         std::thread::sleep(std::time::Duration::from_secs(u64::from(signal == "KILL") * 2));
-        peer.process.signal(&[signal]);
+        peer.process.signal(signal);
         peer.process.0.wait().unwrap();
         publisher.publish("t", &format!("absent-{round}"));
         peer = fleet.start_at(peer.addr, "--log-file own.log");
@@ -204,14 +204,14 @@ fn the_end_of_a_burst_that_a_member_has_read_late_is_not_new_for_a_newcomer() {
         publisher.publish("t", "prompt");
         arrivals.event();
     }
-    late.process.signal(&["STOP"]);
+    late.process.signal("STOP");
     (0..20).for_each(|_| publisher.publish("t", "old"));
     drop(publisher);
     // A message may count as new if it is younger than the time that the promptest one has taken.
     std::thread::sleep(std::time::Duration::from_millis(300));
     let new = fleet.start_until("GET /gossip", free_address(), "");
     let mut stream = new.follow("/gossip?watch=true", None);
-    late.process.signal(&["CONT"]);
+    late.process.signal("CONT");
     until("it has old messages", || new.get("/gossip")["messages"].get(5).cloned());
     late.publish("t", "new");
     assert_eq!(stream.event().1["message"], "new");
@@ -231,11 +231,11 @@ fn follows_its_own_death_and_return(fleet: &Fleet, [peer, leaving, witness, _oth
     let _handler = fleet.handler(&peer, "log", "on members --tag role=web -- sh -c 'cat >> lists'");
     let (mut stream, mut mirror) = (peer.follow(MEMBERS, None), Mirror::default());
     mirror.catch_up(&mut stream, &peer);
-    peer.process.signal(&["STOP"]);
+    peer.process.signal("STOP");
     witness.until_listed("former=false", 3);
-    leaving.process.signal(&["TERM"]);
+    leaving.process.signal("TERM");
     witness.until_listed("former=false", 2);
-    peer.process.signal(&["CONT"]);
+    peer.process.signal("CONT");
     witness.until_listed("tag=role=web", 3);
     let listed = |at: &Member| at.get("/members?tag=role=web")["members"].take();
     until("both list the same", || (listed(&peer) == listed(&witness)).then_some(()));
@@ -268,9 +268,9 @@ fn a_suspicion_and_its_end_reach_streams_and_handlers() {
     let _handler = fleet.handler(&peer, "log", "on members -- sh -c 'cat >> lists'");
     let (mut stream, mut mirror) = (peer.follow(MEMBERS, None), Mirror::default());
     // Without the seed no suspicion becomes a death.
-    fleet.seed.signal(&["STOP"]);
+    fleet.seed.signal("STOP");
     for (signal, is_suspected) in [("STOP", true), ("CONT", false)] {
-        silent.process.signal(&[signal]);
+        silent.process.signal(signal);
         let has_suspect = || peer.get("/members").to_string().contains("suspect");
         until(signal, || (has_suspect() == is_suspected).then_some(()));
         mirror.catch_up(&mut stream, &peer);

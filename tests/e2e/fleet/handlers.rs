@@ -4,8 +4,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::harness::{Fleet, Member};
-use crate::operator::sandbox::{Running, free_address};
+use super::members::{Fleet, Member};
+use crate::harness::{Running, free_address};
 use crate::support::process::PEER;
 use crate::support::require::{faketime, require};
 use crate::support::wait::until;
@@ -56,7 +56,7 @@ fn a_payload_stays_text_and_a_failed_command_does_not_end_its_handler() {
     let log =
         fleet.until_file("log", |text| text.matches("has failed (exit status: 3)").count() == 2);
     assert!(!log.contains("is no option") && !fleet.sandbox.path("hacked").exists(), "{log}");
-    handler.signal(&["TERM"]);
+    handler.signal("TERM");
     assert_eq!(handler.end().0, Some(0));
 }
 
@@ -98,7 +98,7 @@ fn a_stopped_handler_ends_its_command_and_a_missing_command_is_a_mistake() {
         "trap \"sleep 0.2; echo ended > state; exit\" TERM; echo runs > state; sleep 60 & wait";
     let mut handler = fleet.handler(&peer, "log", &format!("on members -- sh -c '{script}'"));
     fleet.until_file("state", |text| text == "runs\n");
-    handler.signal(&["TERM"]);
+    handler.signal("TERM");
     handler.end();
     assert_eq!(fleet.until_file("state", |_| true), "ended\n", "the handler waits for its command");
     let (code, _, error) = fleet.attach(&peer, "on members -- ./missing.sh");

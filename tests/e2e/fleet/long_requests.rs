@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 
 use serde_json::json;
 
-use super::harness::Fleet;
-use crate::operator::sandbox::{Running, Sandbox, free_address};
+use super::members::Fleet;
+use crate::harness::{Sandbox, free_address};
 use crate::support::http::send;
 use crate::support::process::PEER;
 use crate::support::wait::{TIMEOUT, until};
@@ -58,7 +58,7 @@ fn simultaneous_queries_are_all_answered() {
 fn a_request_only_for_events_waits_in_an_open_stream() {
     let (sandbox, addr) = (Sandbox::new(), free_address());
     let line = format!("exec {PEER} 127.0.0.1 {} c --http {addr}", addr.port());
-    let _peer = Running(sandbox.sh(&line).spawn().unwrap());
+    let _peer = sandbox.start(&line);
     let lines = |path, accept| {
         open(addr, &format!("GET {path}?watch=true"), accept).lines().map(Result::unwrap)
     };

@@ -3,8 +3,8 @@
 mod commands;
 mod followers;
 mod handlers;
-mod harness;
 mod long_requests;
+mod members;
 mod queries;
 mod recipes;
 mod states;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::harness::{Fleet, balancer};
+use super::members::{Fleet, balancer};
 use crate::support::wait::until;
 
 #[test]

@@ -1,7 +1,6 @@
 //! Runs the blocks of docs/recipes.md as they are printed, on hosts with namespaces of their own.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -12,6 +11,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
+use crate::harness::Sandbox;
 use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::namespaces::Namespaces;
 use crate::support::process::PEER;
@@ -37,8 +37,7 @@ fn blocks(heading: &str) -> Vec<String> {
 struct Hosts {
     /// The processes, each with the script that has started it.
     running: Vec<(usize, String, Child)>,
-    spaces: Namespaces,
-    dir: tempfile::TempDir,
+    sandbox: Sandbox,
 }
 
 impl Hosts {
@@ -47,9 +46,9 @@ impl Hosts {
     }
 
     fn with(count: u8) -> Self {
-        let (spaces, dir) = (Namespaces::make(count).unwrap(), tempfile::tempdir().unwrap());
-        let mut hosts = Self { running: Vec::new(), spaces, dir };
-        fs::create_dir_all(hosts.dir.path().join("etc/conf.d")).unwrap();
+        let sandbox = Sandbox::on(Namespaces::make(count).unwrap(), &[]);
+        let mut hosts = Self { running: Vec::new(), sandbox };
+        fs::create_dir_all(hosts.sandbox.path("etc/conf.d")).unwrap();
         let balancer = Namespaces::host(BALANCER);
         hosts.write("config.txt", &format!("{balancer}:5000"));
         hosts.start(BALANCER, &format!("seed {balancer} 5000 config.txt --insecure"));
@@ -69,19 +68,16 @@ impl Hosts {
     }
 
     fn write(&self, name: &str, text: &str) {
-        let path = self.dir.path().join(name);
-        fs::write(&path, text).unwrap();
-        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+        self.sandbox.write_as(name, text, 0o755);
     }
 
     /// A shell on a host. `ip netns exec` gives it mounts of its own.
     fn shell(&self, host: usize, script: &str) -> Command {
         let programs = Path::new(PEER).parent().unwrap().display();
         let setup = "[ ! -d /etc/nginx ] || mount --bind etc /etc/nginx";
-        let mut command = self.spaces.command(host, "sh");
-        command
-            .args(["-c", &format!("export HOST={host} PATH={programs}:$PATH; {setup}\n{script}")]);
-        command.current_dir(self.dir.path()).stdin(Stdio::null()).stderr(Stdio::null());
+        let script = format!("export HOST={host} PATH={programs}:$PATH; {setup}\n{script}");
+        let mut command = self.sandbox.command_on(Some(host), "sh", &["-c", &script]);
+        command.stdout(Stdio::piped()).stderr(Stdio::null());
         command
     }
 
@@ -129,15 +125,15 @@ impl Hosts {
 
     /// Starts nginx with this content of its block `http`.
     fn nginx(&mut self, host: usize, file: &str, http: &str) {
-        let dir = self.dir.path().display();
+        let pid = self.sandbox.path(&format!("{host}.pid"));
         let head =
-            format!("daemon off; user root; pid {dir}/{host}.pid; error_log stderr; events {{}}");
+            format!("daemon off; user root; pid {}; error_log stderr; events {{}}", pid.display());
         self.write(file, &format!("{head} http {{ access_log off; {http} }}"));
-        self.start(host, &format!("nginx -c {}", self.dir.path().join(file).display()));
+        self.start(host, &format!("nginx -c {}", self.sandbox.path(file).display()));
     }
 
     fn serve_web(&mut self) {
-        let health = format!("if (-f {}/sick) {{ return 500; }}", self.dir.path().display());
+        let health = format!("if (-f {}) {{ return 500; }}", self.sandbox.path("sick").display());
         let server =
             format!("server {{ listen 8080; listen 9100; {health} return 200 'web 1\\n'; }}");
         self.nginx(WEB, "web.conf", &server);
@@ -271,7 +267,7 @@ impl Site {
 
     fn cut(&self, host: usize, apart: bool) {
         let others = (0..MACHINES).filter(|other| *other != host);
-        others.for_each(|other| self.hosts.spaces.cut(host, other, apart));
+        others.for_each(|other| self.hosts.sandbox.hosts.as_ref().unwrap().cut(host, other, apart));
     }
 
     fn drain(&mut self, host: usize) {

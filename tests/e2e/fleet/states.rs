@@ -4,8 +4,8 @@ use std::fs;
 
 use serde_json::json;
 
-use super::harness::{Fleet, Member};
-use crate::operator::sandbox::{Running, free_address};
+use super::members::{Fleet, Member};
+use crate::harness::free_address;
 use crate::support::process::PEER;
 use crate::support::wait::until;
 
@@ -59,16 +59,16 @@ fn a_key_is_not_absent_for_a_peer_that_has_not_heard_from_the_others() {
     let holder = fleet.start("");
     holder.ask("PUT /kvs/v", &json!({ "value": 1 }));
     let others = [&fleet.seed, &holder.process];
-    others.iter().for_each(|other| other.signal(&["STOP"]));
+    others.iter().for_each(|other| other.signal("STOP"));
     let addr = free_address();
     let line = format!("exec {PEER} 127.0.0.1 {} c --http {addr}", addr.port());
-    let new = Member { addr, process: Running(fleet.sandbox.sh(&line).spawn().unwrap()) };
+    let new = Member { addr, process: fleet.sandbox.start(&line) };
     let _handler = fleet.handler(&new, "log", "on key v -- sh -c 'echo $RUMORMILL_EVENT >> runs'");
     until("it serves its empty store", || {
         (new.ask("GET /kvs/v", &json!(null)).0 == 404).then_some(())
     });
     std::thread::sleep(std::time::Duration::from_millis(300));
-    others.iter().for_each(|other| other.signal(&["CONT"]));
+    others.iter().for_each(|other| other.signal("CONT"));
     assert_eq!(fleet.until_file("runs", |text| text.ends_with('\n')), "value\n");
 }
 
@@ -116,7 +116,7 @@ fn a_write_or_message_that_no_other_peer_has_is_named_and_fails_with_wait() {
         let (code, _, error) = fleet.attach(&peer, &format!("{words} --wait 20s"));
         assert_eq!((code, error.as_str()), (0, ""), "{words}");
     }
-    other.process.signal(&["STOP"]);
+    other.process.signal("STOP");
     for words in commands {
         assert_eq!(fleet.attach(&peer, &format!("{words} --wait 200ms")).0, 1, "{words}");
     }

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::harness::{Fleet, Stream};
-use crate::operator::sandbox::free_address;
+use super::members::{Fleet, Stream};
+use crate::harness::free_address;
 
 /// Reads up to the next change of this kind, and returns it.
 fn next_change(stream: &mut Stream, kind: &str) -> Value {
@@ -33,11 +33,11 @@ fn every_peer_streams_joins_tags_leaves_and_deaths() {
     peers.iter().for_each(|peer| peer.until_listed("", 7));
     dying.ask("PATCH /tags", &web);
     expect("tags", dying.addr, web.clone());
-    dying.process.signal(&["KILL"]);
+    dying.process.signal("KILL");
     expect("death", dying.addr, web);
     let leaving = fleet.start("");
     expect("join", leaving.addr, Value::Null);
-    leaving.process.signal(&["TERM"]);
+    leaving.process.signal("TERM");
     expect("leave", leaving.addr, Value::Null);
 }
 
@@ -64,11 +64,11 @@ fn a_stream_has_whole_new_messages_also_at_a_peer_that_fetches_old_ones() {
     let first = fleet.start("");
     first.publish("deploy", "old");
     // The newcomer can fetch the old message only after its stream has begun.
-    first.process.signal(&["STOP"]);
+    first.process.signal("STOP");
     let second = fleet.start_until("GET /health", free_address(), "");
     let mut stream = second.follow("/gossip?watch=true&topic=deploy", None);
     let mut with_old = second.follow("/gossip?watch=true&old=true", None);
-    first.process.signal(&["CONT"]);
+    first.process.signal("CONT");
     assert_eq!(with_old.event().1["message"], "old");
     let long = "line\n".repeat(100_000);
     first.publish("other", "not wanted");

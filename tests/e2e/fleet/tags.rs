@@ -4,8 +4,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::harness::{Fleet, Member};
-use crate::operator::sandbox::{Running, free_address};
+use super::members::{Fleet, Member};
+use crate::harness::free_address;
 use crate::support::process::PEER;
 use crate::support::require::require;
 use crate::support::wait::until;
@@ -50,7 +50,7 @@ fn a_failed_sync_of_the_directory_loses_no_confirmed_tag_and_keeps_no_refused_on
         let user = "setpriv --reuid 10001 --regid 10001 --clear-groups";
         let options = format!("--http {addr} --data-dir own --log-file /dev/null");
         let line = format!("exec {user} {PEER} 127.0.0.1 {} c {options}", addr.port());
-        let process = Running(fleet.sandbox.sh(&line).spawn().unwrap());
+        let process = fleet.sandbox.start(&line);
         Member { addr, process }.once_it_serves("GET /tags")
     };
     let (mut peer, drained) = (start(), json!({ "state": "drained" }));
@@ -98,7 +98,7 @@ fn fingerprints_follow_the_key_file() {
         "exec {PEER} 127.0.0.1 {} --peers {addr} --http {addr} --key-file key",
         addr.port()
     );
-    let process = Running(fleet.sandbox.sh(&line).spawn().unwrap());
+    let process = fleet.sandbox.start(&line);
     let peer = Member { addr, process };
     let log = fleet.until_file("outputfile.txt", |log| log.contains("caught up"));
     let old = peer.get("/fingerprints")["keys"][0]["fingerprint"].as_str().unwrap().to_owned();
@@ -106,7 +106,7 @@ fn fingerprints_follow_the_key_file() {
         ["key", "new"].map(|name| fs::read_to_string(fleet.sandbox.path(name)).unwrap());
     assert!(log.contains(&format!("fingerprints={old}")) && !key.contains(&old));
     fs::write(fleet.sandbox.path("key"), new + &key).unwrap();
-    peer.process.signal(&["HUP"]);
+    peer.process.signal("HUP");
     let second: Value = until("two keys", || peer.get("/fingerprints")["keys"].get(1).cloned());
     assert_eq!(second, json!({ "fingerprint": old, "outgoing": false }));
     assert!(fleet.attach(&peer, "fingerprints").1.contains(&format!("{old}  no")));

@@ -1,22 +1,20 @@
 //! Access control of the HTTP API: the token, pages of other sites, names of this machine, content
 //! types.
 
-use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use tempfile::TempDir;
 
 use super::{Network, Node, raw_with, start};
+use crate::harness::Sandbox;
 use crate::support::process::{PEER, SEED};
 
 const TOKEN: &str = "0123456789abcdef-a-token-for-tests";
 
 /// A peer with HTTP on loopback, and with a token if one is given. It answers without any seed.
-fn peer(token: Option<&str>) -> (Node, TempDir) {
+fn peer(token: Option<&str>) -> (Node, Sandbox) {
     match token {
         Some(token) => peer_of(Some(token), &["--http-token-file", "token"]),
         None => peer_of(None, &[]),
@@ -24,25 +22,22 @@ fn peer(token: Option<&str>) -> (Node, TempDir) {
 }
 
 /// A peer with HTTP on loopback, and with these options.
-fn peer_with(options: &[&str]) -> (Node, TempDir) {
+fn peer_with(options: &[&str]) -> (Node, Sandbox) {
     peer_of(None, options)
 }
 
-fn peer_of(token: Option<&str>, options: &[&str]) -> (Node, TempDir) {
-    let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("config.txt"), "127.0.0.1:1\n").unwrap();
+fn peer_of(token: Option<&str>, options: &[&str]) -> (Node, Sandbox) {
+    let sandbox = Sandbox::new();
     if let Some(token) = token {
-        write_token(&dir, token);
+        write_token(&sandbox, token);
     }
     let options = [&["--gossip-count", "0", "--ephemeral"], options].concat();
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    (start(&dir, PEER, any, &options), dir)
+    (start(&sandbox, PEER, any, &options), sandbox)
 }
 
-fn write_token(dir: &TempDir, token: &str) {
-    let path = dir.path().join("token");
-    fs::write(&path, format!("{token}\n")).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+fn write_token(sandbox: &Sandbox, token: &str) {
+    sandbox.write_as("token", &format!("{token}\n"), 0o600);
 }
 
 /// The status of an answer. 0 if it is an error without a reason in JSON.
@@ -56,12 +51,11 @@ fn status(answer: (u16, String, String)) -> u16 {
 #[test]
 fn a_token_is_required_for_everything_except_health() {
     let mut network = Network::with_peers(0);
-    write_token(&network.dir, TOKEN);
-    network.seed.child.kill().unwrap();
-    network.seed.child.wait().unwrap();
+    write_token(&network.sandbox, TOKEN);
+    network.seed.process.kill();
     let addr = network.seed.addr;
     let options = ["--http-token-file", "token"];
-    network.seed = start(&network.dir, SEED, addr, &options);
+    network.seed = start(&network.sandbox, SEED, addr, &options);
     network.start_peer(&options);
     let right = format!("Authorization: Bearer {TOKEN}");
     let other_case = format!("authorization: bEARER   {TOKEN}");
@@ -104,7 +98,7 @@ fn a_token_is_required_for_everything_except_health() {
 
 #[test]
 fn the_token_is_checked_before_the_body_is_read() {
-    let (peer, _dir) = peer(Some(TOKEN));
+    let (peer, _sandbox) = peer(Some(TOKEN));
     // The client announces a body and waits for a request to send it.
     let asked = Instant::now();
     let mut stream = TcpStream::connect(peer.http).unwrap();
@@ -158,7 +152,7 @@ const OF_BROWSERS: [(&[&str], bool); 21] = [
 
 #[test]
 fn a_page_of_another_site_can_neither_read_nor_write() {
-    let (peer, _dir) = peer(None);
+    let (peer, _sandbox) = peer(None);
     for (headers, passes) in OF_BROWSERS {
         for (method, path, body, done) in [
             ("GET", "/seeds", "", 200),
@@ -179,7 +173,7 @@ fn a_page_of_another_site_can_neither_read_nor_write() {
 
 #[test]
 fn cross_site_requests_are_refused_except_navigation() {
-    let (peer, _dir) = peer(None);
+    let (peer, _sandbox) = peer(None);
     let elsewhere = ["Host: localhost", "Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate"];
     let ask = |method: &str, dest: &[&str]| {
         let headers = [&elsewhere[..], dest].concat();
@@ -198,7 +192,7 @@ fn cross_site_requests_are_refused_except_navigation() {
 
 #[test]
 fn a_browser_body_with_a_non_json_content_type_is_refused() {
-    let (peer, _dir) = peer(None);
+    let (peer, _sandbox) = peer(None);
     let body = br#"{"payload": "x"}"#;
     for (kind, expected) in [
         ("application/json", 202),
@@ -239,7 +233,7 @@ fn a_browser_body_with_a_non_json_content_type_is_refused() {
 
 #[test]
 fn foreign_host_names_are_refused_on_loopback_without_a_token() {
-    let ((open, _dir), (closed, _other)) = (peer(None), peer(Some(TOKEN)));
+    let ((open, _sandbox), (closed, _other)) = (peer(None), peer(Some(TOKEN)));
     let right = format!("Authorization: Bearer {TOKEN}");
     for (host, is_local) in [
         ("127.0.0.1", true),
@@ -272,7 +266,7 @@ fn foreign_host_names_are_refused_on_loopback_without_a_token() {
 #[test]
 fn requests_from_configured_origins_are_allowed() {
     let allow = ["--http-allow-origin", "https://one.example,http://localhost:3000"];
-    let (node, _dir) = peer_with(&allow);
+    let (node, _sandbox) = peer_with(&allow);
     let ask = |request, headers: &[&str]| {
         let headers = [&["Host: localhost"], headers].concat();
         raw_with(&node, request, &headers, b"")
@@ -305,11 +299,11 @@ fn requests_from_configured_origins_are_allowed() {
     }
     // A request for an image or a script has no origin, and is refused.
     assert_eq!(ask(("GET", "/seeds"), &["Sec-Fetch-Site: cross-site"]).0, 403);
-    let (any, dir) = peer(Some(TOKEN));
+    let (any, sandbox) = peer(Some(TOKEN));
     drop(any);
     let options = ["--http-allow-origin=*", "--http-token-file", "token", "--ephemeral"];
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let any = start(&dir, PEER, any, &options);
+    let any = start(&sandbox, PEER, any, &options);
     let from = "Origin: https://two.example";
     let (status, head, _) = raw_with(&any, ("GET", "/seeds"), &["Host: localhost", from], b"");
     // Without the token a page gets an error that it can read.

@@ -21,7 +21,7 @@ fn lines(keys: std::ops::Range<usize>) -> String {
 
 /// A figure of the process's memory in MiB: `VmRSS`, or `VmHWM` for the peak.
 fn memory(node: &Node, name: &str) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.child.id())).unwrap();
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.process.0.id())).unwrap();
     let line = status.lines().find(|line| line.starts_with(name)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() >> 10
 }

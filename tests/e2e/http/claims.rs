@@ -67,7 +67,7 @@ fn a_client_that_hangs_up_no_longer_waits() {
 
 #[test]
 fn without_a_quorum_the_list_is_an_error_and_not_empty() {
-    let Network { peers, seed, dir: _dir, _reserved } = Network::with_peers(1);
+    let Network { peers, seed, sandbox: _sandbox } = Network::with_peers(1);
     drop(seed);
     assert_eq!(get(&peers[0], "/claims").0, 503);
 }
@@ -147,7 +147,7 @@ fn a_renewed_time_to_live_outlasts_its_peer() {
         let token = take(peer, "?ttl=1s&wait=10s");
         let renewed = Instant::now();
         take(peer, &format!("?ttl=2s&token={token}"));
-        send_signal(&peer.child, end);
+        peer.process.signal(end);
         assert!(take(other, "?wait=20s") > token);
         assert!(renewed.elapsed() >= SECOND * 2, "{end}: {:?}", renewed.elapsed());
     }
@@ -158,13 +158,13 @@ fn a_request_that_timed_out_leaves_no_claim() {
     let network = Network::with_peers(1);
     let peer = &network.peers[0];
     let waiting = || raw(peer, "GET", "/metrics", b"").2.contains("rumormill_claims_waiting 1");
-    send_signal(&network.seed.child, "STOP");
+    network.seed.process.signal("STOP");
     let mut stream = TcpStream::connect(peer.http).unwrap();
     stream.write_all(b"PUT /claims/job HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
     assert_eq!(status_of(&mut stream), "400");
     until(|| !waiting());
-    send_signal(&network.seed.child, "CONT");
+    network.seed.process.signal("CONT");
     take(peer, "?wait=10s");
 }
 
@@ -186,13 +186,13 @@ fn a_connection_holds_a_name_until_it_closes() {
     assert_eq!(claim(other, "?wait=100ms").0, 409);
     drop(stream);
     take(other, "?wait=10s");
-    let log = fs::read_to_string(network.dir.path().join("outputfile.txt")).unwrap();
+    let log = network.sandbox.log();
     assert!(log.contains(&format!("claim granted name=job token={}", grant["token"])), "{log}");
 }
 
 #[test]
 fn a_connection_reports_the_loss_of_the_seeds() {
-    let Network { peers, seed, dir: _dir, _reserved } = Network::with_peers(1);
+    let Network { peers, seed, sandbox: _sandbox } = Network::with_peers(1);
     let mut stream = Stream::open(&peers[0], "PUT", "hold=connection&lease=1s&wait=10s");
     drop(seed);
     assert_eq!(stream.lost(), Duration::ZERO);
@@ -213,7 +213,7 @@ fn a_watch_shows_each_holder() {
         }
         assert_eq!((release(holder), watch.next().1), (200, free.clone()));
     }
-    let log = fs::read_to_string(network.dir.path().join("outputfile.txt")).unwrap();
+    let log = network.sandbox.log();
     assert_eq!(log.matches("claim released name=job").count(), 2, "{log}");
 }
 

@@ -184,9 +184,8 @@ fn a_batch_of_writes_is_atomic() {
     assert_eq!(told(get(peer, "/kvs/good")).0, (404, error("Key does not exist")));
     // Confirmed writes are on disk, so they survive a restart.
     let addr = network.peers[0].addr;
-    network.peers[0].child.kill().unwrap();
-    network.peers[0].child.wait().unwrap();
-    let again = super::start(&network.dir, PEER, addr, &["--gossip-count", "0"]);
+    network.peers[0].process.kill();
+    let again = super::start(&network.sandbox, PEER, addr, &["--gossip-count", "0"]);
     assert_eq!(get(&again, "/kvs").1["keys"].as_array().unwrap().len(), 999);
 }
 
@@ -390,7 +389,7 @@ fn a_dot_key_is_refused_but_a_replicated_one_is_kept() {
 /// Writes a key into the data of a stopped peer, as an older version may have done.
 fn plant(network: &Network, addr: SocketAddr, key: &str) {
     let name = format!("data/peer-{}-{}", addr.ip(), addr.port());
-    let mut open = OpenReplica::open(&network.dir.path().join(name)).unwrap();
+    let mut open = OpenReplica::open(&network.sandbox.path(&name)).unwrap();
     let mut store = open.take_store();
     let writer = open.start(|_| {}, |error| panic!("{error}")).unwrap();
     let value = rumormill::Value::new(&json!("old")).unwrap();
@@ -408,7 +407,7 @@ fn an_old_key_named_sync_can_be_deleted_at_its_path() {
     drop(peer);
     plant(&network, addr, "sync");
     let options = ["--gossip-count", "0"];
-    let peer = super::start(&network.dir, PEER, addr, &options);
+    let peer = super::start(&network.sandbox, PEER, addr, &options);
     assert_eq!(get(&peer, "/kvs").1, json!({"keys": ["k", "sync"]}));
     let (status, body) = ask(&peer, "DELETE", "/kvs/sync", &Value::Null);
     assert_eq!((status, &body["result"]), (200, &json!("deleted")), "{body}");

@@ -96,7 +96,7 @@ fn the_command_and_its_children_end_first_when_the_name_is_lost() {
 #[test]
 fn the_command_and_its_children_end_first_when_the_peer_dies_hangs_or_leaves() {
     for end in ["KILL", "STOP", "TERM"] {
-        let strike = |network: &Network, _: &Child, _| send_signal(&network.peers[0].child, end);
+        let strike = |network: &Network, _: &Child, _| network.peers[0].process.signal(end);
         assert_eq!(ends_before_the_next_holder(strike), Some(1), "{end}");
     }
 }
@@ -112,7 +112,7 @@ fn the_command_and_its_children_end_first_when_lock_or_its_guard_is_killed() {
 fn a_stopped_guard_still_ends_the_command_first() {
     let strike = |network: &Network, _: &Child, guard| {
         kill(guard, Signal::SIGSTOP).unwrap();
-        send_signal(&network.peers[0].child, "KILL");
+        network.peers[0].process.signal("KILL");
     };
     assert_eq!(ends_before_the_next_holder(strike), Some(1));
 }
@@ -121,7 +121,7 @@ fn a_stopped_guard_still_ends_the_command_first() {
 fn at_least_outlasts_a_crash_of_the_peer() {
     let network = Network::with_peers(2);
     let options = ["--wait", "10s", "--lease", "500ms", "--at-least", "1m"];
-    let script = format!("kill -9 {}; sleep 60", network.peers[0].child.id());
+    let script = format!("kill -9 {}; sleep 60", network.peers[0].process.0.id());
     assert_eq!(lock(&network.peers[0], &options, &script).status().unwrap().code(), Some(1));
     assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=2s", b"").0, 409);
 }

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::harness::log::Line;
+use crate::harness::{Piped, Running, Sandbox};
 use crate::support::http::{self, Response};
-use crate::support::ports::Reserved;
-use crate::support::process::{PEER, SEED, clean_command, kill_and_reap, send_signal};
+use crate::support::process::{PEER, SEED, clean_command, send_signal};
 use crate::support::wait::{self, TIMEOUT};
 
 mod access;
@@ -25,53 +26,30 @@ pub mod openapi;
 
 /// A process with an API.
 struct Node {
-    child: Child,
+    process: Running,
     addr: SocketAddr,
     http: SocketAddr,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        kill_and_reap(&mut self.child);
-    }
 }
 
 /// One seed and some peers.
 struct Network {
     peers: Vec<Node>,
     seed: Node,
-    dir: tempfile::TempDir,
-    /// Reserves the seed's port.
-    _reserved: Reserved,
+    sandbox: Sandbox,
 }
 
-fn start(dir: &tempfile::TempDir, program: &str, addr: SocketAddr, options: &[&str]) -> Node {
-    let mut child = clean_command(program)
-        .args([&addr.ip().to_string(), &addr.port().to_string(), "config.txt"])
-        .args(["--http", "127.0.0.1:0"])
-        .args(options)
-        .current_dir(dir.path())
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let line = lines.find(|line| line.contains(" http listening ")).expect("it says where");
-    let addr = line.split(' ').nth(3).unwrap().parse().unwrap();
-    let http = line.rsplit_once("http=").unwrap().1.parse().unwrap();
-    // Reads the rest of the output, so that the process never blocks on a full pipe.
-    std::thread::spawn(move || lines.for_each(drop));
-    Node { child, addr, http }
+fn start(sandbox: &Sandbox, program: &str, addr: SocketAddr, options: &[&str]) -> Node {
+    let mut command = sandbox.node(program, addr, &[&["--http", "127.0.0.1:0"], options].concat());
+    let mut piped = Piped::start(command.stderr(Stdio::inherit()));
+    let line = Line::parse(&piped.read_until(" http listening ")).unwrap();
+    Node { process: piped.unheard(), addr: line.addr, http: line.value("http").parse().unwrap() }
 }
 
 impl Network {
     fn with_peers(count: usize) -> Self {
-        let reserved = Reserved::new();
-        let addr = reserved.addr;
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("config.txt"), format!("{addr}\n")).unwrap();
-        let seed = start(&dir, SEED, addr, &[]);
-        let mut network = Self { peers: Vec::new(), seed, dir, _reserved: reserved };
+        let sandbox = Sandbox::new();
+        let seed = start(&sandbox, SEED, sandbox.seed(), &[]);
+        let mut network = Self { peers: Vec::new(), seed, sandbox };
         for _ in 0..count {
             network.start_peer(&[]);
         }
@@ -90,7 +68,7 @@ impl Network {
     fn start_peer(&mut self, options: &[&str]) {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let options = [&["--gossip-count", "0"], options].concat();
-        self.peers.push(start(&self.dir, PEER, any, &options));
+        self.peers.push(start(&self.sandbox, PEER, any, &options));
     }
 }
 
@@ -485,7 +463,7 @@ fn a_relayed_write_is_applied_after_its_dependencies() {
         |cid: &str| relay("PUT", json!({"value": "x", "cid": cid, "causal-metadata": {"r4": 1}})).0;
     assert_eq!(with(&cid.replace('b', "c")), 400);
     assert_eq!(get(peer, "/kvs/k").0, 404, "refused");
-    let log = fs::read_to_string(network.dir.path().join("outputfile.txt")).unwrap();
+    let log = network.sandbox.log();
     assert!(
         log.contains("write refused key=k reason=\"the cid is not that of the value\""),
         "{log}"
@@ -544,7 +522,7 @@ fn an_invalid_relayed_write_is_not_forwarded() {
     // The links are unaffected.
     ask(peer, "PUT", "/kvs/after", &json!({"value": 1}));
     until(|| get(other, "/kvs/after").0 == 200);
-    let log = fs::read_to_string(network.dir.path().join("outputfile.txt")).unwrap();
+    let log = network.sandbox.log();
     assert!(!log.contains("link closed") && !log.contains("write refused"), "{log}");
 }
 
@@ -552,14 +530,13 @@ fn an_invalid_relayed_write_is_not_forwarded() {
 fn a_peer_stays_ready_while_seeds_are_down_but_not_when_they_refuse_it() {
     let mut network = Network::with_peers(2);
     let seed = network.seed.addr;
-    network.seed.child.kill().unwrap();
-    network.seed.child.wait().unwrap();
+    network.seed.process.kill();
     until(|| get(&network.peers[0], "/ready").1["seeds_reachable"] == json!(0));
     let (status, body) = get(&network.peers[0], "/ready");
     assert_eq!((status, &body["ready"]), (200, &json!(true)), "{body}");
     // The peer starts again in another network.
     let other = ["--network", "other"];
-    network.seed = start(&network.dir, SEED, seed, &other);
+    network.seed = start(&network.sandbox, SEED, seed, &other);
     until(|| get(&network.peers[0], "/ready").0 == 503);
     let (_, body) = get(&network.peers[0], "/ready");
     assert_eq!((&body["ready"], &body["of"]), (&json!(false), &json!(1)));

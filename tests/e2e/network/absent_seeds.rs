@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::harness::Network;
 use super::joining::assert_each_committed_once;
+use crate::harness::Network;
 use crate::support::http;
 use crate::support::wait::TIMEOUT;
 

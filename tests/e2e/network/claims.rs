@@ -10,7 +10,7 @@ use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Net};
 use rumormill::{ClaimRequest, Peer, PeerConfig, bind};
 use tokio::time::sleep;
 
-use super::cluster::SeedCluster;
+use super::cluster;
 use crate::support::depth::from_env;
 
 /// Seconds with faults, unless RUMORMILL_CLAIMS is set. The quick suite needs as many: on a busy
@@ -47,11 +47,11 @@ async fn claims(peer: Peer, number: u16, end: Instant) -> Vec<Hold> {
 
 #[test]
 fn a_name_has_one_holder_at_a_time_while_real_seeds_fail() {
-    let mut cluster = SeedCluster::start();
+    let mut network = cluster::start();
     let seconds = from_env("RUMORMILL_CLAIMS").unwrap_or(SECONDS);
     let end = Instant::now() + Duration::from_secs(seconds);
-    let net = Net::new(DEFAULT_NETWORK, cluster.seeds.iter().copied().map(Into::into));
-    let clients = cluster.clients(move |host| async move {
+    let net = Net::new(DEFAULT_NETWORK, network.seeds().into_iter().map(Into::into));
+    let clients = cluster::clients(&network, move |host| async move {
         let mut all = Vec::new();
         for number in 0..PEERS {
             let port = if host.ip().is_loopback() { 0 } else { 20_000 + number };
@@ -66,7 +66,7 @@ fn a_name_has_one_holder_at_a_time_while_real_seeds_fail() {
         }
         holds
     });
-    let done = cluster.inject_faults(end);
+    let done = cluster::inject_faults(&mut network, end);
     let mut holds = clients.join().unwrap();
     holds.sort_by_key(|hold| hold.from);
     let mut gaps = Vec::new();

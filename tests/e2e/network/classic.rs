@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::harness::Network;
+use crate::harness::Network;
 
 const PAGE: &str = include_str!("../../../docs/classic.md");
 

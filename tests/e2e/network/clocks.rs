@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::harness::Network;
+use crate::harness::Network;
 use crate::support::require::{faketime, require};
 
 #[test]
@@ -25,7 +25,7 @@ fn processes_with_skewed_clocks_receive_all_messages_and_log_the_skew() {
     });
     for (peer, sign) in [(peers[2], '+'), (peers[3], '-'), (peers[4], '+')] {
         network.wait_for("a word on a clock", |log| {
-            let told = |line: &&super::log::Line| line.value("offset").starts_with(sign);
+            let told = |line: &&crate::harness::log::Line| line.value("offset").starts_with(sign);
             log.about(peer, "clock skew").find(told).map(drop)
         });
     }
@@ -48,7 +48,7 @@ fn a_peer_that_boots_in_1970_joins_once_its_clock_is_set() {
         ("DONT_FAKE_MONOTONIC", "1".to_owned()),
     ];
     network.start_peer_on(board, &["--gossip-count", "0"]);
-    let is_its_own = |line: &&super::log::Line| line.addr == board;
+    let is_its_own = |line: &&crate::harness::log::Line| line.addr == board;
     network
         .wait_for("a refusal", |log| log.events("registration denied").find(is_its_own).map(drop));
     let before = network.log.events("registered").filter(is_its_own).count();

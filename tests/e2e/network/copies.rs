@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::harness::{Network, ask_json, metric, wait_until_ready};
+use crate::harness::{Network, ask_json, metric, wait_until_ready};
 use crate::support::wait::until;
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::harness::Network;
 use super::joining::assert_each_committed_once;
+use crate::harness::Network;
 use crate::support::cpu::heavy_load;
 
 #[test]

@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::harness::Network;
-use super::log::{Log, between};
+use crate::harness::Network;
+use crate::harness::log::{Log, between};
 use crate::support::ports::Reserved;
 
 use rumormill::proto::base::sorted::SortedSet;

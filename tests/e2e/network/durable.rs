@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::harness::Network;
+use crate::harness::{CONFIG, Network};
 use crate::support::process::{SEED, clean_command};
 
 const QUIET: [&str; 2] = ["--gossip-count", "0"];
@@ -53,7 +53,7 @@ fn a_damaged_registry_is_refused_and_left_as_it_is() {
     let foreign = b"this is no registry ".repeat(1_000);
     fs::write(&file, &foreign).unwrap();
     let output = clean_command(SEED)
-        .args([&seed.ip().to_string(), &seed.port().to_string(), "config.txt"])
+        .args([&seed.ip().to_string(), &seed.port().to_string(), CONFIG])
         .current_dir(network.path("."))
         .output()
         .unwrap();

@@ -11,8 +11,7 @@ use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::proto::message::{Broadcast, Gossip, Message, Purpose};
 use rumormill::{Addr, Delivery, Messages, Peer, PeerConfig, Port, Received};
 
-use super::harness::Network;
-use super::keys::{fresh_key, give_keys};
+use crate::harness::{Network, fresh_key};
 use crate::support::cpu::heavy_load;
 use crate::support::stub::{Behaviour, Line, Stub, fresh_security};
 use crate::support::wait::{TIMEOUT, until_async};
@@ -162,7 +161,7 @@ fn a_flooding_member_neither_exhausts_memory_nor_displaces_other_messages() {
     let _load = heavy_load();
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    give_keys(&mut network, "key", &[&key]);
+    network.give_keys("key", &[&key]);
     network.start_three_seeds();
     let peers = network.start_peers(4, &["--gossip-count", "0"]);
     let name = Name::new(DEFAULT_NETWORK, network.seeds().into_iter().map(Into::into));

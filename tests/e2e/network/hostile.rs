@@ -11,8 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::harness::Network;
-use super::keys::{fresh_key, give_keys};
+use crate::harness::{Network, fresh_key};
 use crate::support::cpu::heavy_load;
 use crate::support::stub::fresh_security;
 use crate::support::wait::TIMEOUT;
@@ -90,7 +89,7 @@ fn a_thousand_bad_connections_neither_exhaust_memory_nor_delay_others() {
     let _load = heavy_load();
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    give_keys(&mut network, "key", &[&key]);
+    network.give_keys("key", &[&key]);
     network.start_three_seeds();
     let options = ["--gossip-count", "20", "--gossip-interval", "50ms"];
     let peers = network.start_peers(3, &options);

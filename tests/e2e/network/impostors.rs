@@ -12,8 +12,7 @@ use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::proto::message::{Broadcast, Gossip, Message, Purpose, Refused, Role, ToSeed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::harness::Network;
-use super::keys::{fresh_key, give_keys};
+use crate::harness::{Network, fresh_key};
 use crate::support::stub::fresh_security;
 use crate::support::wait::TIMEOUT;
 
@@ -77,7 +76,7 @@ fn incarnation_of(network: &mut Network, peer: SocketAddr) -> u64 {
 fn an_impostor_cannot_act_as_a_living_member() {
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    give_keys(&mut network, "key", &[&key]);
+    network.give_keys("key", &[&key]);
     network.start_three_seeds();
     let peers = network.start_peers(3, &["--gossip-count", "0"]);
     network.wait_for_members(&peers);
@@ -116,7 +115,7 @@ fn an_impostor_cannot_act_as_a_living_member() {
 fn an_impostor_cannot_register_the_address_of_a_member() {
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    give_keys(&mut network, "key", &[&key]);
+    network.give_keys("key", &[&key]);
     network.start_three_seeds();
     let peers = network.start_peers(2, &["--gossip-count", "0"]);
     network.wait_for_members(&peers);
@@ -151,7 +150,7 @@ fn an_impostor_cannot_register_the_address_of_a_member() {
 fn an_impostor_cannot_publish_as_another_member() {
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    give_keys(&mut network, "key", &[&key]);
+    network.give_keys("key", &[&key]);
     network.start_three_seeds();
     let peers = network.start_peers(3, &["--gossip-interval", "100ms", "--gossip-count", "20"]);
     network.wait_for_members(&peers);

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use super::harness::Network;
-use super::log::Log;
+use crate::harness::Network;
+use crate::harness::log::Log;
 
 use rumormill::proto::base::sorted::SortedSet;
 

@@ -1,34 +1,14 @@
 //! Encrypted networks: only processes with the key can join, and keys can be changed without a
 //! stop.
 
-use std::fs::{self, Permissions};
+use std::fs::{self};
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
 
-use super::harness::Network;
-use crate::support::process::{PEER, clean_command};
+use crate::harness::{CONFIG, Network, fresh_key};
 use crate::support::wait::until;
 
 /// Options of peers that send two messages at once.
 const TALKATIVE: [&str; 4] = ["--gossip-interval", "200ms", "--gossip-count", "2"];
-
-/// A new key as `peer --generate-key` prints it.
-pub fn fresh_key() -> String {
-    let output = clean_command(PEER).arg("--generate-key").output().unwrap();
-    assert!(output.status.success() && output.stderr.is_empty());
-    let key = String::from_utf8(output.stdout).unwrap();
-    assert!(key.trim_end().len() == 64 && key.ends_with('\n'), "{key:?}");
-    key
-}
-
-/// Writes the key file of a network for all processes that start from here on.
-pub fn give_keys(network: &mut Network, name: &str, keys: &[&str]) {
-    let path = network.path(name);
-    fs::write(&path, keys.concat()).unwrap();
-    fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
-    network.env.retain(|(option, _)| *option != "RUMORMILL_KEY_FILE");
-    network.env.push(("RUMORMILL_KEY_FILE", path.to_str().unwrap().to_owned()));
-}
 
 /// Waits until a peer logs why the seeds refuse it.
 fn wait_for_refusal(network: &mut Network, peer: SocketAddr, reason: &str) {
@@ -44,7 +24,7 @@ fn wait_for_refusal(network: &mut Network, peer: SocketAddr, reason: &str) {
 fn an_encrypted_network_works_and_refuses_peers_without_the_key() {
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    give_keys(&mut network, "key", &[&key]);
+    network.give_keys("key", &[&key]);
     network.start_three_seeds();
     let peers = network.start_peers(4, &TALKATIVE);
     network.wait_for_members(&peers);
@@ -52,7 +32,7 @@ fn an_encrypted_network_works_and_refuses_peers_without_the_key() {
     network.wait_for_messages(&peers, 8);
     assert_eq!(network.log.events("link refused").count(), 0, "all have the key");
 
-    give_keys(&mut network, "other-key", &[&fresh_key()]);
+    network.give_keys("other-key", &[&fresh_key()]);
     let foreign = network.start_peer(&TALKATIVE);
     wait_for_refusal(&mut network, foreign, "no key in common");
     network.env.clear();
@@ -77,18 +57,18 @@ fn an_encrypted_network_works_and_refuses_peers_without_the_key() {
 fn keys_change_while_the_network_runs() {
     let mut network = Network::of_seeds(3);
     let (old, new) = (fresh_key(), fresh_key());
-    give_keys(&mut network, "key", &[&old]);
+    network.give_keys("key", &[&old]);
     network.start_three_seeds();
     let mut peers = network.start_peers(2, &TALKATIVE);
     network.wait_for_members(&peers);
     let mut everybody: Vec<_> = network.seeds().into_iter().chain(peers.clone()).collect();
-    give_keys(&mut network, "old-key", &[&old]);
+    network.give_keys("old-key", &[&old]);
     let outdated = network.start_peer(&TALKATIVE);
     network.wait_for_overlay(&[peers[0], peers[1], outdated]);
     let mut rereads = 0;
     for keys in [vec![&new, &old], vec![&new]] {
         let keys: Vec<&str> = keys.iter().map(|key| key.as_str()).collect();
-        give_keys(&mut network, "key", &keys);
+        network.give_keys("key", &keys);
         for process in &everybody {
             network.signal(*process, "HUP");
         }
@@ -114,7 +94,7 @@ fn keys_change_while_the_network_runs() {
     fs::write(network.path("key"), "mistake\n").unwrap();
     network.signal(peers[0], "HUP");
     network.wait_for("the mistake is told", |log| log.events("keys not reread").next().map(|_| ()));
-    give_keys(&mut network, "new-key", &[&new]);
+    network.give_keys("new-key", &[&new]);
     peers.push(network.start_peer(&TALKATIVE));
     network.wait_for_members(&peers);
 }
@@ -122,7 +102,7 @@ fn keys_change_while_the_network_runs() {
 #[test]
 fn a_seed_with_another_identity_is_refused_until_config_names_it() {
     let mut network = Network::of_seeds(3);
-    give_keys(&mut network, "key", &[&fresh_key()]);
+    network.give_keys("key", &[&fresh_key()]);
     network.start_three_seeds();
     let peers = network.start_peers(2, &TALKATIVE);
     network.wait_for_members(&peers);
@@ -147,7 +127,7 @@ fn a_seed_with_another_identity_is_refused_until_config_names_it() {
     let started = network.log.of_node(seed, "links encrypted").last().unwrap();
     let identity = started.value("identity").to_owned();
     let config = format!("{seed} {identity}\n{}\n{}\n", others[0], others[1]);
-    fs::write(network.path("config.txt"), config).unwrap();
+    fs::write(network.path(CONFIG), config).unwrap();
     others.iter().for_each(|other| network.signal(*other, "HUP"));
     let dirs: Vec<_> =
         peers.iter().map(|it| format!("data/peer-{}-{}", it.ip(), it.port())).collect();

@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use super::harness::Network;
-use super::log::Log;
+use crate::harness::Network;
+use crate::harness::log::Log;
 
 use rumormill::proto::base::sorted::SortedMap;
 

@@ -15,9 +15,8 @@ use rumormill::proto::message::{
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use super::harness::{Network, ask};
-use super::keys::{fresh_key, give_keys};
-use super::log::between;
+use crate::harness::log::between;
+use crate::harness::{Network, ask, fresh_key};
 use crate::support::stub::{Behaviour, Line, Stub, fresh_security};
 use crate::support::wait::poll;
 
@@ -30,7 +29,7 @@ const IDLE: usize = 60;
 fn prepare() -> (Network, Name, String, Runtime) {
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    give_keys(&mut network, "key", &[&key]);
+    network.give_keys("key", &[&key]);
     network.env.push(("RUMORMILL_HTTP", "127.0.0.1:0".to_owned()));
     let name = Name::new(DEFAULT_NETWORK, network.seeds().into_iter().map(Into::into));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();

@@ -19,7 +19,7 @@ use rumormill::proto::message::{Message, ToSeed};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 use tokio::time::{sleep, timeout};
 
-use super::cluster::SeedCluster;
+use super::cluster;
 use crate::support::depth::from_env;
 use crate::support::history::{Entry, Membership, Op, Requester, Ret};
 use crate::support::stub::Stub;
@@ -238,13 +238,13 @@ async fn reads(net: Net, host: SocketAddr, recorder: Recorder, number: u64, end:
 
 #[test]
 fn real_seeds_are_linearizable_under_faults() {
-    let mut cluster = SeedCluster::start();
+    let mut network = cluster::start();
     let seconds = from_env("RUMORMILL_LINEAR").unwrap_or(SECONDS);
     let end = Instant::now() + Duration::from_secs(seconds);
-    let net = Net::new(DEFAULT_NETWORK, cluster.seeds.iter().copied().map(Into::into));
+    let net = Net::new(DEFAULT_NETWORK, network.seeds().into_iter().map(Into::into));
     let recorder = Recorder::default();
     let recorded = recorder.clone();
-    let clients = cluster.clients(move |host| async move {
+    let clients = cluster::clients(&network, move |host| async move {
         let mut reporters = Vec::new();
         for _ in 0..2 {
             let reporter = Stub::start_on(&net, host).await;
@@ -268,13 +268,10 @@ fn real_seeds_are_linearizable_under_faults() {
             one.await.unwrap();
         }
     });
-    let done = cluster.inject_faults(end);
+    let done = cluster::inject_faults(&mut network, end);
     clients.join().unwrap();
     let counts = recorder.judge();
     println!("killed, stopped, cut: {done:?}; {counts:?}");
-    assert!(
-        done[0] > 0 && done[1] > 0 && (cluster.namespaces.is_none() || done[2] > 0),
-        "{done:?}"
-    );
+    assert!(done[0] > 0 && done[1] > 0 && (network.hosts().is_none() || done[2] > 0), "{done:?}");
     assert_eq!(counts.len(), 4, "some of all: {counts:?}");
 }

@@ -7,7 +7,7 @@ use nix::sys::ptrace;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 
-use super::harness::{Network, ask_json, metric, wait_until_ready};
+use crate::harness::{Network, ask_json, metric, wait_until_ready};
 use crate::support::ports::Reserved;
 use crate::support::wait::until;
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use serde_json::Value;
 
-use super::harness::{Network, ask};
+use crate::harness::{CONFIG, Network, ask};
 use crate::support::stub::{Failure, Line, Stub};
 use crate::support::wait::{TIMEOUT, poll};
 
@@ -70,7 +70,7 @@ impl Stage {
     /// Writes CONFIG, sends SIGHUP to one seed, and waits until all seeds have the list that is
     /// `steps` versions later.
     fn change(&mut self, seeds: &[SocketAddr], steps: u64) {
-        self.network.write_config(seeds);
+        self.network.sandbox.write_config(seeds);
         let reader = *self.seeds.iter().find(|seed| seeds.contains(seed)).unwrap();
         let began = Instant::now();
         self.network.signal(reader, "HUP");
@@ -93,7 +93,7 @@ impl Stage {
         let new = self.network.one_more_seed();
         let mut seeds = self.seeds.clone();
         seeds.push(new);
-        self.network.write_config(&seeds);
+        self.network.sandbox.write_config(&seeds);
         self.network.start_seed(new);
         self.change(&seeds, 1);
     }
@@ -111,7 +111,7 @@ impl Stage {
         self.network.kill(dead);
         let mut seeds = self.seeds[1..].to_vec();
         seeds.push(new);
-        self.network.write_config(&seeds);
+        self.network.sandbox.write_config(&seeds);
         self.network.start_seed(new);
         self.change(&seeds, 2);
     }
@@ -185,7 +185,7 @@ fn one_seed_can_force_a_new_list_after_the_quorum_is_lost() {
         network.kill(*seed);
     }
     let new = network.one_more_seed();
-    network.write_config(&[seeds[0], new]);
+    network.sandbox.write_config(&[seeds[0], new]);
     network.env.push(("RUMORMILL_FORCE_NEW_NETWORK", "true".to_owned()));
     network.start_seed(seeds[0]);
     network.env.pop();
@@ -199,9 +199,9 @@ fn one_seed_can_force_a_new_list_after_the_quorum_is_lost() {
     });
     assert_eq!(network.log.events("new network forced").count(), 1);
     // One of the lost seeds starts again, but is no longer on the list.
-    let config = network.path("config.txt");
+    let config = network.path(CONFIG);
     let in_force = std::fs::read_to_string(&config).unwrap();
-    network.write_config(&seeds);
+    network.sandbox.write_config(&seeds);
     network.start_seed(seeds[1]);
     let ended = poll(|| (!network.is_running(seeds[1])).then_some(()));
     assert!(ended.is_some(), "{} runs on", seeds[1]);

@@ -6,8 +6,7 @@ use std::time::Duration;
 use rumormill::net::secure::Security;
 use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 
-use super::harness::Network;
-use super::keys::{fresh_key, give_keys};
+use crate::harness::{Network, fresh_key};
 use crate::support::cpu::heavy_load;
 use crate::support::stub::{Behaviour, Failure, Stub, fresh_security};
 use crate::support::wait::TIMEOUT;
@@ -47,7 +46,7 @@ fn a_flood_of_registrations_is_rate_limited_and_delays_no_other_peer() {
     let _load = heavy_load();
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    give_keys(&mut network, "key", &[&key]);
+    network.give_keys("key", &[&key]);
     network.env.push(("RUMORMILL_MAX_MEMBERS_PER_SOURCE", ALLOWED.to_string()));
     network.start_three_seeds();
     network.env.pop();

@@ -12,8 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-use super::harness::Network;
-use super::keys::{fresh_key, give_keys};
+use crate::harness::{Network, fresh_key};
 use crate::support::stub::{Behaviour, Stub};
 use crate::support::wait::TIMEOUT;
 
@@ -117,7 +116,7 @@ async fn attack(network: &mut Network, key: &str, peer: SocketAddr) {
     let statement = gossip::statement(&name.name, &gossip::message_id(&message));
     message.signature = Some(Box::new(member.security.as_ref().unwrap().sign(&statement)));
     line.say(&Message::Broadcast(Broadcast::Gossip(message))).await.unwrap();
-    let heard = |log: &super::log::Log| {
+    let heard = |log: &crate::harness::log::Log| {
         let lines = log.events("gossip received").filter(|line| line.addr == peer);
         lines.filter(|line| line.value("message").contains("said once")).count()
     };
@@ -147,7 +146,7 @@ async fn attack(network: &mut Network, key: &str, peer: SocketAddr) {
 fn encrypted_traffic_cannot_be_replayed() {
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
-    give_keys(&mut network, "key", &[&key]);
+    network.give_keys("key", &[&key]);
     network.start_three_seeds();
     let peer = network.start_peer(&["--gossip-count", "0"]);
     network.wait_for_members(&[peer]);

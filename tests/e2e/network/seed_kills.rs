@@ -15,7 +15,7 @@ use rumormill::proto::membership::registry::{Record, Status};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
-use super::harness::Network;
+use crate::harness::Network;
 use crate::support::cpu::heavy_load;
 use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::stub::Stub;

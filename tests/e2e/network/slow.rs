@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 
-use super::harness::{Network, ask};
+use crate::harness::{Network, ask};
 use crate::support::wait::poll;
 
 /// Messages that are published while the neighbour is stopped, and the size of each in bytes.
@@ -101,7 +101,7 @@ fn a_stuck_neighbour_costs_others_no_time_or_memory_and_catches_up() {
 
     let withheld = counter(http, "rumormill_dropped_total{limit=\"eager_own\"}");
     assert!(withheld > 10, "{withheld}");
-    let told = |log: &super::log::Log| {
+    let told = |log: &crate::harness::log::Log| {
         let lines = log.events("over the limit").filter(|line| line.addr == publisher);
         lines.filter(|line| line.get("limit") == Some("eager_own")).count()
     };

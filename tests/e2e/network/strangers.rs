@@ -8,7 +8,7 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::machine::network::{DEFAULT_NETWORK, Network as Name};
 use rumormill::proto::message::{Purpose, Role};
 
-use super::harness::Network;
+use crate::harness::Network;
 use crate::support::cpu::heavy_load;
 use crate::support::wait::TIMEOUT;
 

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::harness::{Network, ask_json, wait_until_ready};
-use super::keys::{fresh_key, give_keys};
+use crate::harness::{Network, ask_json, fresh_key, wait_until_ready};
 use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::http;
 use crate::support::namespaces::Namespaces;
@@ -20,21 +19,21 @@ const BURST: (usize, usize) = (200, 10_000);
 /// Pause between two writes of the client.
 const PAUSE: Duration = Duration::from_millis(50);
 
-struct Fleet<'a> {
+struct Fleet {
     network: Network,
-    hosts: &'a Namespaces,
     started: usize,
 }
 
-impl Fleet<'_> {
+impl Fleet {
     /// Starts an empty peer at a new address on a host, and waits until it is ready.
     fn start(&mut self, host: usize) -> SocketAddr {
         self.started += 1;
         let ip = IpAddr::from([10, 77, 0, 50 + (self.started % 200) as u8]);
         let addr = SocketAddr::new(ip, 6_000 + self.started as u16);
-        self.hosts.renumber(host, ip);
+        self.network.hosts().unwrap().renumber(host, ip);
         let options = ["--http", &addr.to_string(), "--insecure", "--gossip-count", "0"];
-        self.network.start_peer_by(self.hosts.command(host, PEER), addr, &options);
+        let command = self.network.sandbox.node_on(Some(host), PEER, addr, &options);
+        self.network.start_by(command, addr);
         wait_until_ready(addr);
         addr
     }
@@ -101,8 +100,9 @@ fn a_fleet_is_replaced_under_writes_and_loses_none() {
     (0..=size).for_each(|host| hosts.limit(host, 20));
     hosts.entry()();
     let IpAddr::V4(hub) = Namespaces::clients() else { unreachable!() };
-    let mut fleet = Fleet { network: Network::of_seeds_on(hub, 3), hosts: &hosts, started: 0 };
-    give_keys(&mut fleet.network, "key", &[&fresh_key()]);
+    let mut fleet = Fleet { network: Network::of_seeds_on(hub, 3), started: 0 };
+    fleet.network.sandbox.hosts = Some(hosts);
+    fleet.network.give_keys("key", &[&fresh_key()]);
     fleet.network.start_three_seeds();
     let serving = Mutex::new((0..size).map(|host| (host, fleet.start(host))).collect::<Vec<_>>());
 

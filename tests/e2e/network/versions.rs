@@ -24,8 +24,8 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use super::harness::{Network, ask};
-use super::log::{Line, Log};
+use crate::harness::log::{Line, Log};
+use crate::harness::{Network, ask};
 use crate::support::fixtures;
 use crate::support::ports::Reserved;
 use crate::support::stub::Stub;

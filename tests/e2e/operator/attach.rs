@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::sandbox::{Running, Sandbox, free_address};
+use crate::harness::{Running, Sandbox, free_address};
 use crate::support::process::{PEER, wait_for_exit};
 use crate::support::wait::until;
 
@@ -69,7 +69,7 @@ fn network(options: &str) -> (Sandbox, SocketAddr, SocketAddr, Vec<Running>) {
 #[test]
 fn each_command_has_text_and_json_output() {
     let (sandbox, one, other, _running) = network("");
-    let (peer, seed) = (sandbox.http_of(one), sandbox.http_of(sandbox.seed));
+    let (peer, seed) = (sandbox.http_of(one), sandbox.http_of(sandbox.seed()));
     let told = |command: &str| sandbox.told(&peer, command);
     assert_eq!(told("put colour '\"blue\"'"), "created\n");
     assert_eq!(sandbox.told_json(&peer, "put 'two words' -5"), json!({"result": "created"}));
@@ -112,7 +112,7 @@ fn each_command_has_text_and_json_output() {
 #[test]
 fn a_failure_prints_one_line_and_a_specific_exit_code() {
     let (sandbox, one, _, _running) = network("");
-    let (peer, seed) = (sandbox.http_of(one), sandbox.http_of(sandbox.seed));
+    let (peer, seed) = (sandbox.http_of(one), sandbox.http_of(sandbox.seed()));
     let nobody = free_address();
     for (args, code, says) in [
         (format!("--attach {peer} get nothing"), 1, "Key does not exist"),
@@ -160,7 +160,7 @@ fn attach_sends_the_token_from_the_file() {
     fs::write(sandbox.path("token"), "0123456789abcdef0123\n").unwrap();
     fs::set_permissions(sandbox.path("token"), fs::Permissions::from_mode(0o600)).unwrap();
     let _seed = sandbox.start_seed("--ephemeral --http 127.0.0.1:0 --http-token-file token");
-    let http = sandbox.http_of(sandbox.seed);
+    let http = sandbox.http_of(sandbox.seed());
     let (code, said) = sandbox.refused(&format!("--attach {http} members"));
     assert!(code == Some(1) && said.contains("--http-token-file"), "{code:?} {said}");
     assert_eq!(sandbox.told_json(&http, "--http-token-file token members"), json!([]));
@@ -215,7 +215,7 @@ fn streams_of_changes_and_log_lines_run_until_interrupted() {
             heard.recv_timeout(Duration::from_millis(100)).ok()
         });
         assert!(found.is_some(), "{says}");
-        streaming.signal(&["INT"]);
+        streaming.signal("INT");
         assert_eq!(streaming.end().0, Some(0), "{says}");
     }
 }
@@ -239,10 +239,10 @@ fn an_interrupt_ends_a_stream_before_it_ends_the_peer() {
     let talks = "--ephemeral --gossip-count 10000 --gossip-interval 50ms";
     let _other = sandbox.start_peer(other, talks);
     assert!(answers.any(|line| line.contains(&other.to_string())));
-    peer.signal(&["INT"]);
+    peer.signal("INT");
     writeln!(commands, "put k 1").unwrap();
     assert!(answers.any(|line| line == "created"), "it serves the next command");
-    peer.signal(&["INT"]);
+    peer.signal("INT");
     let left = Instant::now();
     wait_for_exit(&mut peer.0, "the leave");
     assert!(left.elapsed() < Duration::from_secs(10), "it leaves");

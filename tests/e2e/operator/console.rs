@@ -1,48 +1,18 @@
 //! The output of the console through a pipe.
 
-use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
-use std::process::{ChildStdin, ChildStdout, Stdio};
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use super::sandbox::{Running, Sandbox, free_address};
+use crate::harness::{Piped, Sandbox, free_address};
 use crate::support::process::PEER;
 use crate::support::wait::until;
 
-/// A peer that gets its commands line by line.
-struct Piped {
-    running: Running,
-    commands: ChildStdin,
-    answers: BufReader<ChildStdout>,
-}
-
-impl Piped {
-    fn start(sandbox: &Sandbox, at: SocketAddr) -> Self {
-        let line = format!(
-            "exec {PEER} {} {} c --gossip-count 0 --ephemeral --console",
-            at.ip(),
-            at.port()
-        );
-        let mut command = sandbox.sh(&line);
-        let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().unwrap();
-        let commands = child.stdin.take().unwrap();
-        let answers = BufReader::new(child.stdout.take().unwrap());
-        Self { running: Running(child), commands, answers }
-    }
-
-    fn ask(&mut self, command: &str) -> String {
-        writeln!(self.commands, "{command}").unwrap();
-        let mut line = String::new();
-        assert!(self.answers.read_line(&mut line).unwrap() > 0, "it ends without an answer");
-        line.trim_end_matches('\n').to_owned()
-    }
-
-    fn ask_json(&mut self, command: &str) -> Value {
-        let answer = self.ask(command);
-        serde_json::from_str(&answer).unwrap_or_else(|_| panic!("{command}: {answer}"))
-    }
+/// Starts a peer that gets its commands line by line.
+fn start(sandbox: &Sandbox, at: SocketAddr) -> Piped {
+    let mut command = sandbox.node(PEER, at, &["--gossip-count=0", "--ephemeral", "--console"]);
+    Piped::console(command.stderr(Stdio::null()))
 }
 
 #[test]
@@ -50,9 +20,9 @@ fn get_prints_versions_as_getpeer_does() {
     let sandbox = Sandbox::new();
     let _seed = sandbox.start_seed("--ephemeral");
     let at = free_address();
-    let mut one = Piped::start(&sandbox, at);
+    let mut one = start(&sandbox, at);
     assert_eq!(one.ask("put k \"blue\""), "created");
-    let mut other = Piped::start(&sandbox, free_address());
+    let mut other = start(&sandbox, free_address());
     let shown = one.ask_json("get k");
     let versions = shown.as_array().expect("a list of versions");
     assert_eq!(versions.len(), 1, "{shown}");
@@ -68,7 +38,7 @@ fn get_prints_versions_as_getpeer_does() {
 fn messages_takes_a_number_and_prints_the_newest_last() {
     let sandbox = Sandbox::new();
     let _seed = sandbox.start_seed("--ephemeral");
-    let mut peer = Piped::start(&sandbox, free_address());
+    let mut peer = start(&sandbox, free_address());
     for text in ["one", "two", "three"] {
         assert!(peer.ask(&format!("publish {text}")).starts_with("published id="));
     }
@@ -88,7 +58,7 @@ fn messages_takes_a_number_and_prints_the_newest_last() {
 fn members_is_an_alias_of_peers_and_shows_departure_times() {
     let sandbox = Sandbox::new();
     let _seed = sandbox.start_seed("--ephemeral");
-    let mut peer = Piped::start(&sandbox, free_address());
+    let mut peer = start(&sandbox, free_address());
     let at = free_address();
     let mut leaver = sandbox.start_peer(at, "--ephemeral");
     let find = |shown: Value| {
@@ -103,13 +73,13 @@ fn members_is_an_alias_of_peers_and_shows_departure_times() {
             .filter(|member| status(member) == "alive" && member["neighbour"] == true)
     });
     assert_eq!(peer.ask_json("members"), peer.ask_json("peers"));
-    leaver.signal(&["TERM"]);
+    leaver.signal("TERM");
     assert_eq!(leaver.end().0, Some(0));
     let gone = loop {
         if let Some(member) = find(peer.ask_json("members")).filter(|m| status(m) != "alive") {
             break member;
         }
-        assert!(peer.running.0.try_wait().unwrap().is_none());
+        assert!(peer.process.is_running());
     };
     assert_eq!(gone["status"], "left");
     let went = gone["gone"].as_str().unwrap_or_else(|| panic!("no time in {gone}"));

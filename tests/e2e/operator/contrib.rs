@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use super::follow::{ask, http_of};
-use super::sandbox::{Running, Sandbox, free_address};
+use crate::harness::{Running, Sandbox, free_address};
 use crate::support::namespaces::Namespaces;
 use crate::support::process::{PEER, SEED, clean_command};
 use crate::support::require::require;
@@ -52,7 +52,7 @@ fn each_metric_in_alerts_and_panels_exists() {
     let seed = sandbox.start_seed("--ephemeral --http 127.0.0.1:0");
     let at = free_address();
     let peer = sandbox.start_peer(at, "--ephemeral --http 127.0.0.1:0");
-    let nodes = [(&seed, format!("seed {}", sandbox.seed)), (&peer, format!("peer {at}"))];
+    let nodes = [(&seed, format!("seed {}", sandbox.seed())), (&peer, format!("peer {at}"))];
     let metrics = nodes.iter().map(|(_, who)| http_of(&sandbox, who));
     let metrics: String = metrics.map(|http| ask(http, "GET", "/metrics", "").body).collect();
     let there = words(&metrics, "rumormill_", |c| c.is_ascii_lowercase() || c == '_');
@@ -201,12 +201,12 @@ fn a_node_restarts_on_a_group_accessible_volume() {
     let line = sandbox.seed_line(options).replacen("exec", &format!("exec {user}"), 1);
     let start = || {
         let before = sandbox.log().len();
-        let mut seed = Running(sandbox.sh(&line).spawn().unwrap());
+        let mut seed = sandbox.start(&line);
         until("it listens", || {
             assert!(!has_ended(&seed), "{}", sandbox.log());
             sandbox.log().get(before..)?.contains(" listening quorum").then_some(())
         });
-        seed.signal(&["TERM"]);
+        seed.signal("TERM");
         assert_eq!(seed.end().0, Some(0));
     };
     start();
@@ -214,7 +214,7 @@ fn a_node_restarts_on_a_group_accessible_volume() {
     start();
     // The file must still not be readable by groups to which the process does not belong.
     run("chgrp 10003 data/seed-*/identity");
-    let (code, said, _) = Running(sandbox.sh(&line).spawn().unwrap()).end();
+    let (code, said, _) = sandbox.start(&line).end();
     assert!(code == Some(1) && said.contains("identity"), "{code:?} {said}");
 }
 
@@ -233,15 +233,15 @@ fn notes(sandbox: &Sandbox) -> impl Fn() -> String + use<> {
 fn a_service_pings_the_watchdog_and_reports_a_lost_quorum() {
     let sandbox = Sandbox::new();
     let (note, other) = (notes(&sandbox), free_address());
-    fs::write(sandbox.path("c"), format!("{}\n{other}\n", sandbox.seed)).unwrap();
+    fs::write(sandbox.path("c"), format!("{}\n{other}\n", sandbox.seed())).unwrap();
     let variables = "export NOTIFY_SOCKET=$PWD/notify WATCHDOG_USEC=400000 WATCHDOG_PID=$$";
     let line = format!("{variables}; {}", sandbox.seed_line("--ephemeral"));
-    let _seed = Running(sandbox.sh(&line).spawn().unwrap());
+    let _seed = sandbox.start(&line);
     let next = |text: &str| until(text, || note().contains(text).then_some(()));
     next("STATUS=connected to 1 of 2 seeds; no quorum");
     next("WATCHDOG=1");
     let line = format!("exec {SEED} {} {} c --ephemeral", other.ip(), other.port());
-    let other = Running(sandbox.sh(&line).spawn().unwrap());
+    let other = sandbox.start(&line);
     next("READY=1");
     drop(other);
     next("STATUS=connected to 1 of 2 seeds; no quorum");
@@ -255,7 +255,7 @@ fn a_socket_for_notes_may_have_an_abstract_name() {
     use std::os::unix::net::{SocketAddr, UnixDatagram};
 
     let sandbox = Sandbox::new();
-    let name = format!("rumormill-{}", sandbox.seed);
+    let name = format!("rumormill-{}", sandbox.seed());
     let notes = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     notes.set_read_timeout(Some(crate::support::wait::TIMEOUT)).unwrap();
     let mut command = sandbox.sh(&sandbox.seed_line("--ephemeral"));
@@ -276,7 +276,7 @@ fn a_service_reports_its_status_and_readiness_to_systemd() {
     let _seed = sandbox.start_seed("--ephemeral");
     let started = std::iter::repeat_with(&note).find(|note| note.contains("READY=1")).unwrap();
     assert!(started.contains("STATUS=") && started.contains("1 of 1 seeds"), "{started}");
-    peer.signal(&["TERM"]);
+    peer.signal("TERM");
     assert_eq!(note().trim(), "STOPPING=1");
     assert_eq!(peer.end().0, Some(0));
 }

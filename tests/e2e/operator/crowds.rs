@@ -4,13 +4,13 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use super::sandbox::{Running, Sandbox};
+use crate::harness::{Running, Sandbox};
 use crate::support::wait::until;
 
 /// A seed with HTTP, and its HTTP address.
 fn seed(sandbox: &Sandbox) -> (Running, SocketAddr) {
     let line = format!("ulimit -n 4096; {}", sandbox.seed_line("--ephemeral --http 127.0.0.1:0"));
-    let seed = Running(sandbox.sh(&line).spawn().unwrap());
+    let seed = sandbox.start(&line);
     let http = until("it says where HTTP is", || {
         let log = sandbox.log();
         let line = log.lines().find(|line| line.contains("http listening"));
@@ -66,7 +66,7 @@ fn half_open_requests_from_one_address_block_no_client() {
 fn a_process_opens_as_many_files_as_the_system_allows() {
     let sandbox = Sandbox::new();
     let line = format!("ulimit -Sn 256; {}", sandbox.seed_line("--ephemeral"));
-    let seed = Running(sandbox.sh(&line).spawn().unwrap());
+    let seed = sandbox.start(&line);
     until("it listens", || sandbox.log().contains("listening").then_some(()));
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", seed.0.id())).unwrap();
     let of_files = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();

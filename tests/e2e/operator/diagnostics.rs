@@ -5,12 +5,12 @@ use std::net::TcpStream;
 use std::process::Stdio;
 use std::time::Duration;
 
-use super::sandbox::{Running, Sandbox, free_address};
+use crate::harness::{Running, Sandbox, free_address};
 use crate::support::process::{PEER, SEED};
 use crate::support::wait::until;
 
 fn refused(sandbox: &Sandbox, line: &str) -> String {
-    let (code, said, _) = Running(sandbox.sh(line).spawn().unwrap()).end();
+    let (code, said, _) = sandbox.start(line).end();
     assert_eq!(code, Some(2), "{line}: {said}");
     assert_eq!(said.lines().count(), 1, "{said}");
     said
@@ -92,7 +92,7 @@ fn http_and_tls_on_the_link_port_are_recognised_in_the_log() {
         (&hello[..], "TLS"),
         (b"SSH-2.0-OpenSSH_9.6\r\n", "another protocol"),
     ] {
-        let mut stream = TcpStream::connect(sandbox.seed).unwrap();
+        let mut stream = TcpStream::connect(sandbox.seed()).unwrap();
         let from = stream.local_addr().unwrap();
         stream.write_all(said).unwrap();
         let _ = stream.read_to_end(&mut Vec::new());
@@ -121,7 +121,7 @@ fn an_ipv6_address_in_a_message_is_in_brackets() {
     let sandbox = Sandbox::new();
     let port = free_address().port();
     std::fs::write(sandbox.path("c"), format!("[::1]:{port}\n")).unwrap();
-    let start = |line: String| Running(sandbox.sh(&line).spawn().unwrap());
+    let start = |line: String| sandbox.start(&line);
     let _seed = start(format!("exec {SEED} ::1 {port} c --ephemeral"));
     let peers: Vec<(u16, Running)> = (0..3)
         .map(|_| {
@@ -140,7 +140,7 @@ fn an_ipv6_address_in_a_message_is_in_brackets() {
     let (time, rest) = message.split_once(':').unwrap();
     assert!(time.parse::<f64>().is_ok() && rest == "[::1]:1", "{line}");
     until("it has a neighbour", || said(&format!("neighbour up peer=[::1]:{dead}")));
-    dying.signal(&["KILL"]);
+    dying.signal("KILL");
     let line = until("its death is reported", || said("Dead Node:"));
     let message = line.split_once("Dead Node:").unwrap().1;
     let rest = message.strip_prefix(&format!("[::1]:{dead}:")).unwrap_or_else(|| panic!("{line}"));

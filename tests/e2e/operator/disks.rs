@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use super::sandbox::{Running, Sandbox, free_address};
+use crate::harness::{Running, Sandbox, free_address};
 use crate::support::process::{PEER, clean_command};
 use crate::support::require::require;
 use crate::support::wait::until;
@@ -19,9 +19,9 @@ fn a_seed_reports_a_full_disk_and_the_fix() {
         "exec unshare -m sh -c 'mount -t tmpfs -o size=3m tmpfs small && {}'",
         sandbox.seed_line("--data-dir small")
     );
-    let mut seed = Running(sandbox.sh(&line).spawn().unwrap());
+    let mut seed = sandbox.start(&line);
     // The first record needs a larger file. Later ones may fit into the existing one.
-    let votes = format!("seed {} voting from now on", sandbox.seed);
+    let votes = format!("seed {} voting from now on", sandbox.seed());
     until("it votes", || sandbox.log().contains(&votes).then_some(()));
     // Fills the rest of the disk, one byte at a time at the end.
     let small = format!("/proc/{}/root{}", seed.0.id(), sandbox.path("small").display());
@@ -33,7 +33,7 @@ fn a_seed_reports_a_full_disk_and_the_fix() {
         .map(|_| {
             let at = free_address();
             let line = format!("exec {PEER} {} {} c --ephemeral", at.ip(), at.port());
-            Running(sandbox.sh(&line).spawn().unwrap())
+            sandbox.start(&line)
         })
         .collect();
     let (code, said, _) = seed.end();
@@ -58,13 +58,13 @@ fn the_log_on_a_full_disk_ends_with_a_whole_line() {
         "exec unshare -m sh -c 'mount -t tmpfs -o size=64k tmpfs small && {}'",
         sandbox.seed_line("--ephemeral --log-file small/log")
     );
-    let mut seed = Running(sandbox.sh(&line).spawn().unwrap());
+    let mut seed = sandbox.start(&line);
     let log = format!("/proc/{}/root{}/log", seed.0.id(), sandbox.path("small").display());
     let read = || fs::read_to_string(&log).unwrap_or_default();
     until("it listens", || read().contains(" listening ").then_some(()));
     // Each stranger causes a log line, until the disk is full.
     for _ in 0..1_000 {
-        let mut stream = TcpStream::connect(sandbox.seed).unwrap();
+        let mut stream = TcpStream::connect(sandbox.seed()).unwrap();
         let _ = stream.write_all(b"GET / HTTP/1.1\r\n\r\n");
         let _ = stream.read_to_end(&mut Vec::new());
     }
@@ -74,9 +74,9 @@ fn the_log_on_a_full_disk_ends_with_a_whole_line() {
     for line in text.lines() {
         let time = line.split(' ').next().unwrap_or_default();
         assert!(chrono::DateTime::parse_from_rfc3339(time).is_ok(), "{line:?}");
-        assert!(line.contains(&format!(" seed {} ", sandbox.seed)), "{line:?}");
+        assert!(line.contains(&format!(" seed {} ", sandbox.seed())), "{line:?}");
     }
-    seed.signal(&["TERM"]);
+    seed.signal("TERM");
     let (code, said, _) = seed.end();
     assert_eq!(code, Some(0), "the node goes on");
     assert!(said.contains("cannot write the log") && said.lines().count() == 1, "{said:?}");
@@ -88,13 +88,17 @@ fn a_file_of_zero_bytes_is_refused_as_damaged() {
     let at = free_address();
     let peer = format!("exec {PEER} {} {} c", at.ip(), at.port());
     for (dir, name, line) in [
-        (format!("seed-127.0.0.1-{}", sandbox.seed.port()), "registry.redb", sandbox.seed_line("")),
+        (
+            format!("seed-127.0.0.1-{}", sandbox.seed().port()),
+            "registry.redb",
+            sandbox.seed_line(""),
+        ),
         (format!("peer-127.0.0.1-{}", at.port()), "store.redb", peer),
     ] {
         let dir = sandbox.path("data").join(dir);
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join(name), "").unwrap();
-        let (code, said, _) = Running(sandbox.sh(&line).spawn().unwrap()).end();
+        let (code, said, _) = sandbox.start(&line).end();
         assert_eq!(code, Some(1), "{said}");
         assert!(said.contains(name) && said.contains("damaged"), "{said}");
         assert_eq!(said.lines().count(), 1, "{said}");
@@ -106,11 +110,11 @@ fn a_file_of_zero_bytes_is_refused_as_damaged() {
 fn lack_of_descriptors_is_logged_once_a_minute() {
     let sandbox = Sandbox::new();
     let limited = format!("ulimit -n 24; {}", sandbox.seed_line("--ephemeral"));
-    let _seed = Running(sandbox.sh(&limited).spawn().unwrap());
-    let listening = format!("seed {} listening", sandbox.seed);
+    let _seed = sandbox.start(&limited);
+    let listening = format!("seed {} listening", sandbox.seed());
     until("it listens", || sandbox.log().contains(&listening).then_some(()));
     let crowd: Vec<TcpStream> =
-        (0..40).map(|_| TcpStream::connect(sandbox.seed).unwrap()).collect();
+        (0..40).map(|_| TcpStream::connect(sandbox.seed()).unwrap()).collect();
     let told = || sandbox.log().lines().filter(|line| line.contains("accept failed")).count();
     until("it says so", || (told() > 0).then_some(()));
     // This test needs time to pass, and waits for no event.

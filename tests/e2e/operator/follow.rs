@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::sandbox::{Sandbox, free_address};
+use crate::harness::{Sandbox, free_address};
 use crate::support::http::{self, Response};
 use crate::support::wait::{TIMEOUT, until};
 
@@ -50,7 +50,7 @@ fn the_event_stream_includes_store_and_cli_lines() {
     // If the log cannot be opened again, the process prints that on stderr.
     std::fs::rename(sandbox.path("outputfile.txt"), sandbox.path("old")).unwrap();
     std::fs::create_dir(sandbox.path("outputfile.txt")).unwrap();
-    peer.signal(&["USR1"]);
+    peer.signal("USR1");
     let mut wanted = vec!["http listening", "write refused", "log not reopened"];
     let mut seen = Vec::new();
     for line in follow(http) {

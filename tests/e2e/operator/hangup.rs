@@ -7,7 +7,7 @@ use nix::fcntl::{OFlag, open};
 use nix::pty::{PtyMaster, grantpt, posix_openpt, ptsname_r, unlockpt};
 use nix::sys::stat::Mode;
 
-use super::sandbox::{Running, Sandbox};
+use crate::harness::{Running, Sandbox};
 use crate::support::process::SEED;
 use crate::support::require::require;
 use crate::support::wait::until;
@@ -19,7 +19,7 @@ fn start_at_terminal(sandbox: &Sandbox, prefix: &str) -> (Running, PtyMaster) {
     let master = posix_openpt(flags).unwrap();
     grantpt(&master).and_then(|()| unlockpt(&master)).unwrap();
     let line: OwnedFd = open(ptsname_r(&master).unwrap().as_str(), flags, Mode::empty()).unwrap();
-    let (ip, port) = (sandbox.seed.ip(), sandbox.seed.port());
+    let (ip, port) = (sandbox.seed().ip(), sandbox.seed().port());
     // Under `nohup` the tests ignore SIGHUP, and the seed would inherit that.
     let start = "exec env --default-signal=HUP setsid --ctty";
     let mut command = sandbox.sh(&format!("{start} {prefix} {SEED} {ip} {port} c"));
@@ -37,11 +37,13 @@ fn a_seed_ends_with_its_terminal_and_not_at_another_sighup() {
     require!(Program("setsid"));
     let sandbox = Sandbox::new();
     let (mut seed, terminal) = start_at_terminal(&sandbox, "");
-    seed.signal(&["HUP"]);
+    seed.signal("HUP");
     wait_for_rereads(&sandbox, 1);
     drop(terminal);
     assert_eq!(seed.end().0, Some(0));
-    assert!(sandbox.log().contains("terminal closed") && TcpStream::connect(sandbox.seed).is_err());
+    assert!(
+        sandbox.log().contains("terminal closed") && TcpStream::connect(sandbox.seed()).is_err()
+    );
 }
 
 #[test]
@@ -51,6 +53,6 @@ fn a_seed_that_was_started_to_ignore_sighup_outlives_its_terminal() {
     let (seed, terminal) = start_at_terminal(&sandbox, r#"sh -c 'trap "" HUP; exec "$@"' sh"#);
     drop(terminal);
     wait_for_rereads(&sandbox, 1);
-    seed.signal(&["HUP"]);
+    seed.signal("HUP");
     wait_for_rereads(&sandbox, 2);
 }

@@ -11,6 +11,5 @@ mod follow;
 mod hangup;
 mod names;
 mod restarts;
-pub mod sandbox;
 mod signals;
 mod starting;

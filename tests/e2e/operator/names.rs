@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::follow::{self, http_of};
-use super::sandbox::{Running, Sandbox, free_address};
+use crate::harness::{Running, Sandbox, free_address};
 use crate::support::http;
 use crate::support::process::{PEER, SEED};
 use crate::support::require::require;
@@ -55,7 +55,7 @@ impl Hosts {
     fn run(&self, line: &str) -> Running {
         let mount = "mount --bind hosts /etc/hosts && mount --bind resolv /etc/resolv.conf";
         let line = format!("exec unshare -m sh -c '{mount} && {line}'");
-        Running(self.sandbox.sh(&line).spawn().unwrap())
+        self.sandbox.start(&line)
     }
 
     fn seed(&self, last: u8) -> Running {
@@ -214,12 +214,12 @@ fn a_seed_that_waits_for_its_name_rereads_config_and_the_key_file() {
     hosts.wait_for_line("waiting for a name that leads here");
     // A mistake in the file changes nothing.
     fs::write(hosts.sandbox.path("d"), "nobody\n").unwrap();
-    two.signal(&["HUP"]);
+    two.signal("HUP");
     hosts.wait_for_line("CONFIG not reread");
     hosts.lead(&[("one.test", 1), ("two.test", 2)]);
     fs::copy(hosts.sandbox.path("c"), hosts.sandbox.path("d")).unwrap();
     fs::write(hosts.sandbox.path("other"), key).unwrap();
-    two.signal(&["HUP"]);
+    two.signal("HUP");
     hosts.wait_for_line("CONFIG reread");
     hosts.wait_for_line(&format!("seed two.test:{} voting from now on", hosts.port));
 }
@@ -239,7 +239,7 @@ fn a_seed_whose_port_is_not_listed_is_refused() {
     // A waiting seed can be stopped.
     let mut waiting = hosts.seed(1);
     hosts.wait_for_line("waiting for a name that leads here");
-    waiting.signal(&["TERM"]);
+    waiting.signal("TERM");
     assert_eq!(waiting.end().0, Some(0));
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::sandbox::{Running, Sandbox, free_address};
+use crate::harness::{Running, Sandbox, free_address};
 use crate::support::http::{self, Response};
 use crate::support::process::{PEER, SEED};
 use crate::support::wait::{TIMEOUT, until};
@@ -25,7 +25,7 @@ fn first_answer(to: SocketAddr, request: &str) -> (u16, Value) {
 
 fn start(sandbox: &Sandbox, program: &str, at: SocketAddr, options: &str) -> Running {
     let line = format!("exec {program} {} {} --http {at} {options}", at.ip(), at.port());
-    Running(sandbox.sh(&line).spawn().unwrap())
+    sandbox.start(&line)
 }
 
 fn start_without_seeds(sandbox: &Sandbox, at: SocketAddr, contact: SocketAddr) -> Running {
@@ -60,7 +60,7 @@ fn a_first_peer_that_lost_its_data_is_found_within_a_second_and_answers_no_404()
     let _ = peers[1].0.kill();
     wait_for_members(at[2], 3, 14);
     for signal in ["KILL", "TERM", "KILL"] {
-        peers[0].signal(&[signal]);
+        peers[0].signal(signal);
         peers[0].end();
         wait_for_members(at[2], 2, 14);
         peers[0] = start_without_seeds(&sandbox, at[0], at[0]);
@@ -128,11 +128,11 @@ fn a_peer_that_restarts_without_tags_does_not_show_its_old_ones() {
     let mut incarnation = Value::Null;
     for (options, tags) in [("--tag a=b", 1), ("--tag a=b", 1), ("", 0)] {
         // While the others are paused, the restart is no death.
-        [&seed, &witness].iter().for_each(|process| process.signal(&["STOP"]));
+        [&seed, &witness].iter().for_each(|process| process.signal("STOP"));
         drop(running.take());
         let _peer = running.insert(start(&sandbox, PEER, at, &format!("c --ephemeral {options}")));
         until("it listens", || ask(at, "GET /ready", ""));
-        [&seed, &witness].iter().for_each(|process| process.signal(&["CONT"]));
+        [&seed, &witness].iter().for_each(|process| process.signal("CONT"));
         let began = Instant::now();
         let record = until("its new run", || {
             let (_, list) = ask(other, "GET /members", "")?;

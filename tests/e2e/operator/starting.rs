@@ -6,13 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::{fs, thread};
 
 use super::follow::ask;
-use super::sandbox::{Running, Sandbox, free_address};
+use crate::harness::{Running, Sandbox, free_address};
 use crate::support::process::{PEER, SEED};
 use crate::support::require::require;
 use crate::support::wait::until;
 
 fn start(sandbox: &Sandbox, line: &str) -> Running {
-    Running(sandbox.sh(line).spawn().unwrap())
+    sandbox.start(line)
 }
 
 fn run(sandbox: &Sandbox, line: &str) {
@@ -73,7 +73,7 @@ fn forward(to: SocketAddr) -> SocketAddr {
 #[test]
 fn nodes_behind_forwarded_ports_are_known_by_those_ports() {
     let sandbox = Sandbox::new();
-    let seed = forward(sandbox.seed);
+    let seed = forward(sandbox.seed());
     fs::write(sandbox.path("c"), format!("{seed}\n")).unwrap();
     let _seed = start(&sandbox, &sandbox.seed_line(&format!("--advertise {seed}")));
     let _peers = ["127.0.0.1", "localhost", "auto", ""].map(|host| {
@@ -123,7 +123,7 @@ fn a_node_at_a_new_address_logs_the_step_that_moves_its_data() {
 fn a_printed_identity_does_not_hide_the_data_of_another_address() {
     let sandbox = Sandbox::new();
     drop(sandbox.start_seed(""));
-    let port = sandbox.seed.port();
+    let port = sandbox.seed().port();
     let line = format!("exec {SEED} 127.0.78.1 {port} c --advertise 127.0.0.2");
     fs::write(sandbox.path("c"), format!("127.0.0.2:{port}\n")).unwrap();
     let (_, said, _) = start(&sandbox, &format!("{line} --print-identity")).end();
@@ -140,7 +140,7 @@ fn a_service_can_use_what_root_has_prepared_or_names_the_owner() {
     run(&sandbox, "install -o 10001 /dev/null outputfile.txt");
     run(&sandbox, &format!("umask 077; {PEER} --generate-key > key"));
     run(&sandbox, &sandbox.seed_line("--print-identity > printed"));
-    let dir = format!("data/seed-127.0.0.1-{}", sandbox.seed.port());
+    let dir = format!("data/seed-127.0.0.1-{}", sandbox.seed().port());
     assert_eq!(fs::metadata(sandbox.path(&dir)).unwrap().uid(), 10_001);
     let user = "setpriv --reuid 10001 --regid 10001 --clear-groups";
     let line = sandbox.seed_line("--key-file key").replace(SEED, &format!("{user} {SEED}"));

@@ -3,13 +3,12 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::os::unix::fs::OpenOptionsExt;
 
 use serde_json::{Value, json};
 
 use super::replicas::{Replicas, ask, get, put};
+use crate::harness::fresh_key;
 use crate::support::namespaces::Namespaces;
-use crate::support::process::{PEER, clean_command};
 use crate::support::require::require;
 use crate::support::wait::until;
 
@@ -76,9 +75,7 @@ fn a_reused_address_joins_two_networks_only_on_request() {
 #[test]
 fn a_reused_address_joins_two_networks_with_one_key_only_on_request() {
     let replicas = Replicas::on_loopback(4);
-    let mut file = fs::OpenOptions::new();
-    let file = file.write(true).create(true).mode(0o600).open(replicas.path("key")).unwrap();
-    assert!(clean_command(PEER).arg("--generate-key").stdout(file).status().unwrap().success());
+    replicas.network.sandbox.write_as("key", &fresh_key(), 0o600);
     reuse_an_address(replicas, &["--key-file", "key"]);
 }
 
@@ -103,13 +100,13 @@ fn a_member_whose_ip_has_changed_is_dropped_and_names_the_fix() {
     require!(Namespaces);
     let mut replicas = Replicas::apart(3);
     let (addrs, options) = (replicas.addrs.clone(), [&FAST_TIMERS[..], &["--ephemeral"]].concat());
-    replicas.namespaces.as_ref().unwrap().entry()();
+    replicas.network.hosts().unwrap().entry()();
     (0..2).for_each(|place| replicas.start(place, &addrs, &options));
     replicas.start_on_any_ip(2, &addrs, &options);
     replicas.wait_for_view(&[0, 1, 2]);
 
     let moved = SocketAddr::new(Namespaces::host(8), addrs[2].port());
-    replicas.namespaces.as_ref().unwrap().renumber(2, moved.ip());
+    replicas.network.hosts().unwrap().renumber(2, moved.ip());
     let is_out = || {
         let (status, body) = get(moved, "/ready")?;
         (status == 503 && body.to_string().contains("--advertise")).then_some(())
@@ -120,7 +117,7 @@ fn a_member_whose_ip_has_changed_is_dropped_and_names_the_fix() {
     put(addrs[0], "meanwhile", json!(1));
     assert!(is_out().is_some(), "requests at the new address do not bring it back");
 
-    replicas.namespaces.as_ref().unwrap().renumber(2, addrs[2].ip());
+    replicas.network.hosts().unwrap().renumber(2, addrs[2].ip());
     replicas.wait_for_view(&[0, 1, 2]);
     until("it has the key", || (keys(addrs[2])? == json!(["meanwhile"])).then_some(()));
 }

@@ -2,66 +2,21 @@
 //! there.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::net::SocketAddr;
-use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
 use serde_json::{Value, json};
 
 use super::replicas::{Replicas, ask, get, put};
-use crate::support::process::{PEER, clean_command, kill_and_reap, wait_for_exit};
+use crate::harness::Piped;
+use crate::support::process::PEER;
 use crate::support::wait::until;
 
-/// A peer that gets its commands line by line.
-struct Piped {
-    child: Child,
-    commands: Option<ChildStdin>,
-    answers: BufReader<ChildStdout>,
-}
-
-impl Piped {
-    fn start(network: &Replicas, named: SocketAddr, options: &[&str]) -> Self {
-        let mut command = clean_command(PEER);
-        let mut child = command
-            .args(["127.0.0.1", "0", "--peers", &named.to_string(), "--ephemeral"])
-            .args(["--gossip-count", "0"])
-            .args(options)
-            .current_dir(network.path(""))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(fs::File::create(network.path("console-stderr")).unwrap())
-            .spawn()
-            .unwrap();
-        let commands = child.stdin.take();
-        let answers = BufReader::new(child.stdout.take().unwrap());
-        Self { child, commands, answers }
-    }
-
-    fn say(&mut self, command: &str) {
-        writeln!(self.commands.as_mut().unwrap(), "{command}").unwrap();
-    }
-
-    fn hear(&mut self) -> String {
-        let mut line = String::new();
-        assert!(self.answers.read_line(&mut line).unwrap() > 0, "it ends without an answer");
-        line.trim_end_matches('\n').to_owned()
-    }
-
-    fn ask(&mut self, command: &str) -> String {
-        self.say(command);
-        self.hear()
-    }
-
-    fn ask_json(&mut self, command: &str) -> Value {
-        let answer = self.ask(command);
-        serde_json::from_str(&answer).unwrap_or_else(|_| panic!("{command}: {answer}"))
-    }
-}
-
-impl Drop for Piped {
-    fn drop(&mut self) {
-        kill_and_reap(&mut self.child);
-    }
+/// Starts a peer that gets its commands line by line.
+fn start(replicas: &Replicas, named: SocketAddr, options: &[&str]) -> Piped {
+    let own = ["127.0.0.1", "0", "--peers", &named.to_string(), "--ephemeral", "--gossip-count=0"];
+    let mut command = replicas.network.sandbox.command(PEER, &[&own, options].concat());
+    Piped::console(command.stderr(fs::File::create(replicas.path("console-stderr")).unwrap()))
 }
 
 #[test]
@@ -71,7 +26,7 @@ fn each_command_gets_one_answer() {
     network.start_all(&["--ephemeral"]);
     network.wait_for_view(&[0, 1]);
     put(addrs[0], "there", json!({"a": [1, null]}));
-    let mut console = Piped::start(&network, addrs[0], &["--console"]);
+    let mut console = start(&network, addrs[0], &["--console"]);
     // The first command waits until this replica has the data of the others.
     assert_eq!(console.ask_json("get there")[0]["value"], json!({"a": [1, null]}));
     assert_eq!(console.ask(r#"put k "blue""#), "created");
@@ -128,7 +83,7 @@ fn each_command_gets_one_answer() {
     let log = fs::read_to_string(network.path("console-stderr")).unwrap();
     assert!(log.contains(" gossip sent message=\"hear, hear\""), "{log}");
     console.say("quit");
-    assert_eq!(wait_for_exit(&mut console.child, "the console ends"), Some(0));
+    assert_eq!(console.process.end().0, Some(0));
     network.wait_for_view(&[0, 1]);
 }
 
@@ -144,7 +99,7 @@ fn concurrent_values_are_siblings_and_control_characters_are_escaped() {
         body["value"] = json!(value);
         assert!(ask(addr, "PUT", "/kvs/k%1B", &body).unwrap().0 < 300);
     }
-    let mut console = Piped::start(&network, addr, &["--console"]);
+    let mut console = start(&network, addr, &["--console"]);
     let versions = console.ask_json(r#"get "k\u001b""#);
     let values: Vec<&Value> =
         versions.as_array().unwrap().iter().map(|version| &version["value"]).collect();
@@ -164,7 +119,7 @@ fn an_invalid_command_gets_an_error_line() {
     let addr = network.addrs[0];
     network.start_all(&["--ephemeral"]);
     let nobody = "127.0.0.1:1";
-    let mut console = Piped::start(&network, addr, &["--console"]);
+    let mut console = start(&network, addr, &["--console"]);
     for (command, says) in [
         ("fly", "no command"),
         ("put", "KEY is missing"),
@@ -186,7 +141,7 @@ fn an_invalid_command_gets_an_error_line() {
         let answer = console.ask(command);
         assert!(answer.starts_with("error: ") && answer.contains(says), "{command}: {answer}");
     }
-    console.commands.as_mut().unwrap().write_all(b"put \xff 1\n").unwrap();
+    console.process.0.stdin.as_mut().unwrap().write_all(b"put \xff 1\n").unwrap();
     assert_eq!(console.hear(), "error: a command is UTF-8 text");
     console.say("");
     assert_eq!(console.ask("keys"), "[]", "an empty line asks for nothing");
@@ -198,7 +153,7 @@ fn a_write_beyond_a_limit_gets_an_error_line() {
     let addr = network.addrs[0];
     network.start_all(&["--ephemeral"]);
     let limits = ["--console", "--max-store-bytes", "1", "--max-key-bytes", "3"];
-    let mut console = Piped::start(&network, addr, &limits);
+    let mut console = start(&network, addr, &limits);
     let full = console.ask("put k 1");
     assert!(full.starts_with("error: Store is full; ") && full.contains("delete"), "{full}");
     let long = "error: Key is too long: 4 characters, at most 3 (--max-key-bytes)";
@@ -219,17 +174,17 @@ fn end_of_input_causes_a_leave_only_if_commands_are_read() {
             (get(addr, "/view")?.1["view"].as_array()?.len() == count).then_some(())
         });
     };
-    let mut deaf = Piped::start(&network, addr, &[]);
+    let mut deaf = start(&network, addr, &[]);
     joined(2);
     deaf.say("quit");
-    deaf.commands = None;
-    let mut console = Piped::start(&network, addr, &["--console"]);
+    deaf.end_input();
+    let mut console = start(&network, addr, &["--console"]);
     joined(3);
     console.say("put last 1"); // without waiting for the answer
-    console.commands = None;
-    assert_eq!(wait_for_exit(&mut console.child, "the console ends"), Some(0));
+    console.end_input();
+    assert_eq!(console.process.end().0, Some(0));
     assert_eq!(console.hear(), "created");
     joined(2);
     assert_eq!(get(addr, "/kvs/last").unwrap().1["value"], 1, "what was answered is not lost");
-    assert!(deaf.child.try_wait().unwrap().is_none(), "the other one does not listen to stdin");
+    assert!(deaf.process.is_running(), "the other one does not listen to stdin");
 }

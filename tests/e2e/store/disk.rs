@@ -1,16 +1,16 @@
 //! The files of a replica: damaged, missing, restored, and on a full volume.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use super::replicas::{Replicas, ask, get, put};
-use crate::support::process::{clean_command, kill_and_reap};
+use crate::harness::{Piped, Running};
+use crate::support::process::clean_command;
 use crate::support::require::require;
 use crate::support::wait::until;
 
@@ -55,7 +55,7 @@ impl Crashed {
     fn is_refused(&mut self, words: &str) {
         let before = fs::read(&self.journal).ok();
         start(&mut self.replicas, &self.dir);
-        let (code, error) = self.replicas.end(0);
+        let (code, error) = self.replicas.network.end(self.replicas.addrs[0]);
         assert!(code == Some(1) && error.lines().count() == 1, "{code:?} {error}");
         for part in ["store.journal", words, "create an empty file"] {
             assert!(error.contains(part), "{part:?} is not in {error}");
@@ -129,22 +129,19 @@ fn restarts_do_not_prolong_a_time_to_live() {
 
 /// A small file system in a mount namespace of its own.
 struct SmallVolume {
-    holder: Child,
+    _holder: Running,
     path: PathBuf,
 }
 
 impl SmallVolume {
     fn at(dir: &Path) -> Self {
         fs::create_dir(dir).unwrap();
-        let mut holder = clean_command("unshare")
-            .args(["-m", "sh", "-c", "mount -t tmpfs -o size=32m tmpfs \"$0\" && echo && exec cat"])
-            .arg(dir)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        assert!(BufReader::new(holder.stdout.take().unwrap()).lines().next().is_some());
-        Self { path: format!("/proc/{}/root{}", holder.id(), dir.display()).into(), holder }
+        let mount = "mount -t tmpfs -o size=32m tmpfs \"$0\" && echo && exec cat";
+        let mut holder =
+            Piped::console(clean_command("unshare").args(["-m", "sh", "-c", mount]).arg(dir));
+        holder.hear();
+        let path = format!("/proc/{}/root{}", holder.process.0.id(), dir.display()).into();
+        Self { _holder: holder.process, path }
     }
 
     /// Takes all free space, as another program would.
@@ -152,12 +149,6 @@ impl SmallVolume {
         let file = fs::File::options().create(true).append(true).open(self.path.join("other"));
         let mut file = file.unwrap();
         while file.write_all(&[1; 4_096]).is_ok() {}
-    }
-}
-
-impl Drop for SmallVolume {
-    fn drop(&mut self) {
-        kill_and_reap(&mut self.holder);
     }
 }
 

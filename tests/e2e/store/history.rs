@@ -184,7 +184,7 @@ fn inject_faults(replicas: &mut Replicas, recorder: &Recorder, end: Instant) -> 
                 done[1] += 1;
             }
             _ => {
-                let Some(namespaces) = &replicas.namespaces else { continue };
+                let Some(namespaces) = replicas.network.hosts() else { continue };
                 let apart: Vec<usize> =
                     (0..named.len()).filter(|other| *other != place && rng.random()).collect();
                 apart.iter().for_each(|other| namespaces.cut(place, *other, true));
@@ -202,7 +202,8 @@ fn inject_faults(replicas: &mut Replicas, recorder: &Recorder, end: Instant) -> 
 /// busy machine.
 fn is_enough(replicas: &Replicas, recorder: &Recorder, done: [u32; 3]) -> bool {
     let events = recorder.events.lock().unwrap();
-    let is_wrong = done[0] > 0 && done[1] > 0 && (replicas.namespaces.is_none() || done[2] > 0);
+    let is_wrong =
+        done[0] > 0 && done[1] > 0 && (replicas.network.hosts().is_none() || done[2] > 0);
     is_wrong && siblings(&events) > 0 && events.len() > 200
 }
 
@@ -219,7 +220,7 @@ fn clients(
 ) -> Vec<std::thread::JoinHandle<Client>> {
     let start = |number| {
         let (addrs, recorder, over) = (replicas.addrs.clone(), recorder.clone(), over.clone());
-        let enter = replicas.namespaces.as_ref().map(crate::support::namespaces::Namespaces::entry);
+        let enter = replicas.network.hosts().map(crate::support::namespaces::Namespaces::entry);
         std::thread::spawn(move || {
             if let Some(enter) = enter {
                 enter();
@@ -243,7 +244,7 @@ fn clients(
 fn clients_that_switch_replicas_see_causal_consistency_under_faults() {
     let mut replicas = Replicas::apart(REPLICAS);
     replicas.start_all(&FAST_TIMERS);
-    let enter = replicas.namespaces.as_ref().map(crate::support::namespaces::Namespaces::entry);
+    let enter = replicas.network.hosts().map(crate::support::namespaces::Namespaces::entry);
     let seconds =
         from_env("RUMORMILL_CAUSAL").unwrap_or(quick_or_deep(QUICK_SECONDS, DEEP_SECONDS));
     let end = Instant::now() + Duration::from_secs(seconds);

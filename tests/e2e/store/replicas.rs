@@ -1,52 +1,39 @@
-//! Runs replicas without seeds in a directory of their own, with links and HTTP at one port.
+//! Replicas without seeds, with links and HTTP at one port.
 
-use std::fs::{self, File, OpenOptions};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::harness::Network;
 use crate::support::http::{self, Response};
 use crate::support::namespaces::Namespaces;
-use crate::support::ports::Reserved;
-use crate::support::process::{PEER, clean_command, kill_and_reap, send_signal, wait_for_exit};
+use crate::support::process::PEER;
 use crate::support::wait::{TIMEOUT, until};
 
 /// The port of replicas that have a host each.
 const PORT: u16 = 8_085;
 
+/// A network whose processes are known by their places in `addrs`.
 pub struct Replicas {
     pub addrs: Vec<SocketAddr>,
-    pub namespaces: Option<Namespaces>,
-    dir: tempfile::TempDir,
-    running: Vec<Option<Child>>,
-    _reserved: Vec<Reserved>,
+    pub network: Network,
 }
 
 impl Replicas {
     /// Replicas on loopback, not started yet.
     pub fn on_loopback(count: usize) -> Self {
-        let reserved: Vec<Reserved> = (0..count).map(|_| Reserved::new()).collect();
-        let addrs = reserved.iter().map(|reserved| reserved.addr).collect();
-        Self::of(addrs, None, reserved)
+        let mut network = Network::of_seeds_on(Ipv4Addr::LOCALHOST, 0);
+        let addrs = (0..count).map(|_| network.sandbox.reserve(network.host)).collect();
+        Self { addrs, network }
     }
 
     /// Replicas with a host each if possible, not started yet.
     pub fn apart(count: u8) -> Self {
-        let Some(namespaces) = Namespaces::make(count) else {
-            return Self::on_loopback(count.into());
-        };
-        let hosts = (0..usize::from(count)).map(Namespaces::host);
-        let addrs = hosts.map(|ip| SocketAddr::new(ip, PORT)).collect();
-        Self::of(addrs, Some(namespaces), Vec::new())
-    }
-
-    fn of(addrs: Vec<SocketAddr>, namespaces: Option<Namespaces>, reserved: Vec<Reserved>) -> Self {
-        let running = addrs.iter().map(|_| None).collect();
-        let dir = tempfile::tempdir().unwrap();
-        Self { addrs, namespaces, dir, running, _reserved: reserved }
+        let Some(hosts) = Namespaces::make(count) else { return Self::on_loopback(count.into()) };
+        let addrs = (0..count.into()).map(|place| SocketAddr::new(Namespaces::host(place), PORT));
+        Self { addrs: addrs.collect(), network: Network::on(hosts, &[]) }
     }
 
     /// Starts a replica with these contacts and options.
@@ -63,16 +50,13 @@ impl Replicas {
 
     fn start_at(&mut self, place: usize, addr: SocketAddr, named: &[SocketAddr], options: &[&str]) {
         let peers: Vec<String> = named.iter().map(ToString::to_string).collect();
-        let mut command = match &self.namespaces {
-            Some(namespaces) => namespaces.command(place, PEER),
-            None => clean_command(PEER),
-        };
+        let mut command = self.network.sandbox.command_on(Some(place), PEER, &[]);
         command
             .args([&addr.ip().to_string(), &addr.port().to_string()])
             .args(["--peers", &peers.join(","), "--http", &addr.to_string(), "--insecure"])
             .args(["--gossip-count", "0"])
             .args(options);
-        self.spawn(place, command);
+        self.network.launch(command, self.addrs[place]);
     }
 
     /// Starts all replicas. Each has all addresses as contacts.
@@ -83,53 +67,30 @@ impl Replicas {
 
     /// Starts a replica that gets its address and its contacts only from its environment.
     pub fn start_by_environment(&mut self, place: usize, view: &str) {
-        let mut command = clean_command(PEER);
+        let mut command = self.network.sandbox.command(PEER, &[]);
         command.env("SOCKET_ADDRESS", self.addrs[place].to_string()).env("VIEW", view);
-        self.spawn(place, command);
-    }
-
-    fn spawn(&mut self, place: usize, mut command: Command) {
-        let errors = OpenOptions::new().create(true).append(true).open(self.path("stderr"));
-        command
-            .current_dir(self.dir.path())
-            .stdin(Stdio::null())
-            .stdout(File::create(self.path(&format!("stdout-{place}"))).unwrap())
-            .stderr(errors.unwrap());
-        self.running[place] = Some(command.spawn().unwrap());
+        self.network.launch(command, self.addrs[place]);
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
+        self.network.path(name)
     }
 
     pub fn log(&self) -> String {
-        fs::read_to_string(self.path("outputfile.txt")).unwrap_or_default()
+        self.network.sandbox.log()
     }
 
     pub fn kill(&mut self, place: usize) {
-        if let Some(mut child) = self.running[place].take() {
-            kill_and_reap(&mut child);
-        }
-    }
-
-    /// Waits until a replica ends by itself. Returns its exit code, and takes what is on stderr.
-    pub fn end(&mut self, place: usize) -> (Option<i32>, String) {
-        let child = self.running[place].as_mut().unwrap();
-        let code = wait_for_exit(child, "a replica that ends by itself");
-        self.running[place] = None;
-        let errors = fs::read_to_string(self.path("stderr")).unwrap();
-        fs::write(self.path("stderr"), "").unwrap();
-        (code, errors)
+        self.network.kill(self.addrs[place]);
     }
 
     pub fn signal(&self, place: usize, name: &str) {
-        send_signal(self.running[place].as_ref().unwrap(), name);
+        self.network.signal(self.addrs[place], name);
     }
 
     /// Ends a replica with a signal that it handles. Returns its exit code.
     pub fn stop(&mut self, place: usize, signal: &str) -> Option<i32> {
-        self.signal(place, signal);
-        wait_for_exit(&mut self.running[place].take().unwrap(), signal)
+        self.network.stop(self.addrs[place], signal).0
     }
 
     /// Waits until the running replicas are ready and each sees exactly these.
@@ -145,23 +106,6 @@ impl Replicas {
                 let is_ready = get(addr, "/ready")?.0 == 200;
                 (seen == view && is_ready).then_some(())
             });
-        }
-    }
-}
-
-impl Drop for Replicas {
-    fn drop(&mut self) {
-        (0..self.running.len()).for_each(|place| self.kill(place));
-        if std::thread::panicking() {
-            // The name is unique, since several tests or runs may fail at the same time.
-            let name = format!("store-{}-{}.log", std::process::id(), self.addrs[0].port());
-            let kept = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-            if fs::copy(self.path("outputfile.txt"), &kept).is_ok() {
-                eprintln!("the log is kept in {}", kept.display());
-            }
-            // The errors of a replica that should run and does not.
-            let errors = fs::read_to_string(self.path("stderr")).unwrap_or_default();
-            eprintln!("on stderr: {errors}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 
 use nix::pty::{OpenptyResult, openpty};
@@ -13,12 +13,13 @@ use nix::sys::termios::{LocalFlags, tcgetattr};
 use serde_json::json;
 
 use super::replicas::{Replicas, get, put};
-use crate::support::process::{PEER, clean_command, kill_and_reap, send_signal, wait_for_exit};
+use crate::harness::Running;
+use crate::support::process::{PEER, clean_command};
 use crate::support::wait::until;
 
 /// A peer at a terminal of its own.
 struct Session {
-    child: Child,
+    process: Running,
     keyboard: File,
     line: OwnedFd,
     screen: Arc<Mutex<String>>,
@@ -43,7 +44,7 @@ impl Session {
         if owns {
             command.arg("--ctty");
         }
-        let child = command
+        command
             .arg(PEER)
             .args(args)
             .env("TERM", "xterm")
@@ -51,9 +52,8 @@ impl Session {
             .current_dir(network.path(""))
             .stdin(copy())
             .stdout(copy())
-            .stderr(copy())
-            .spawn()
-            .unwrap();
+            .stderr(copy());
+        let process = Running::start(&mut command);
         let screen = Arc::new(Mutex::new(String::new()));
         let (mut output, shown) = (File::from(pty.master.try_clone().unwrap()), screen.clone());
         std::thread::spawn(move || {
@@ -63,7 +63,7 @@ impl Session {
                 shown.lock().unwrap().push_str(&String::from_utf8_lossy(&bytes[..read]));
             }
         });
-        Self { child, keyboard: File::from(pty.master), line: pty.slave, screen }
+        Self { process, keyboard: File::from(pty.master), line: pty.slave, screen }
     }
 
     fn press(&mut self, keys: &str) {
@@ -104,13 +104,7 @@ impl Session {
 
     #[track_caller]
     fn exit_code(&mut self) -> Option<i32> {
-        wait_for_exit(&mut self.child, "the console ends")
-    }
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        kill_and_reap(&mut self.child);
+        self.process.end().0
     }
 }
 
@@ -186,20 +180,11 @@ fn the_terminal_is_restored_on_every_exit() {
         match end {
             "Ctrl-C" => session.press("\x03"),
             "quit" => session.press("\x15quit\r"), // after Ctrl-U
-            signal => send_signal(&session.child, signal),
+            signal => session.process.signal(signal),
         }
         assert_eq!(session.exit_code(), Some(0), "{end}");
         assert!(!session.is_raw(), "{end}: the terminal is as it was");
         network.wait_for_view(&[0]);
-    }
-}
-
-/// A shell that uses the terminal.
-struct Shell(Child);
-
-impl Drop for Shell {
-    fn drop(&mut self) {
-        kill_and_reap(&mut self.0);
     }
 }
 
@@ -229,7 +214,7 @@ fn a_peer_in_the_background_leaves_the_terminal_alone() {
         .stdin(pty.slave.try_clone().unwrap())
         .stdout(Stdio::piped())
         .spawn();
-    let mut shell = Shell(shell.unwrap());
+    let mut shell = Running(shell.unwrap());
     shell.0.stdout.take().unwrap().read_exact(&mut [0; 6]).unwrap();
     let named = network.addrs[0].to_string();
     let args = ["127.0.0.1", "0", "--peers", &named, "--ephemeral", "--gossip-count", "0"];
@@ -240,7 +225,7 @@ fn a_peer_in_the_background_leaves_the_terminal_alone() {
     until("it is in the view", || {
         (get(network.addrs[0], "/view")?.1["view"].as_array()?.len() == 2).then_some(())
     });
-    assert!(!session.is_raw() && session.child.try_wait().unwrap().is_none());
+    assert!(!session.is_raw() && session.process.0.try_wait().unwrap().is_none());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::operator::sandbox::{Running, Sandbox, free_address};
+use crate::harness::{Running, Sandbox, free_address};
 use crate::support::http::send;
 use crate::support::process::PEER;
 use crate::support::wait::{TIMEOUT, until};
@@ -49,7 +49,7 @@ impl Fleet {
         let addr = free_address();
         let (port, contact) = (addr.port(), contact.map_or(addr, |it| it.addr));
         let line = format!("exec {PEER} --port {port} --peers {contact} --http {addr} {options}");
-        let process = Running(self.sandbox.sh(&line).spawn().unwrap());
+        let process = self.sandbox.start(&line);
         Member { addr, process }.once_it_serves("GET /ready")
     }
 
@@ -68,7 +68,7 @@ impl Fleet {
 
     pub fn handler_at(&self, addr: SocketAddr, log: &str, words: &str) -> Running {
         let line = format!("exec {PEER} --attach {addr} {words} 2> {log}");
-        let running = Running(self.sandbox.sh(&line).spawn().unwrap());
+        let running = self.sandbox.start(&line);
         self.until_file(log, |text| text.contains("following") || text.contains("answering"));
         running
     }

@@ -1,33 +1,32 @@
-//! Runs real seeds and peers in a directory of their own, and reads their shared log.
+//! Processes that are known by their addresses, and their shared log.
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-
-use super::log::{Line, Log, PAGE};
-use crate::support::http;
-use crate::support::ports::{Reserved, own_host};
-use crate::support::process::{
-    PEER, SEED, clean_command, kill_and_reap, send_signal, wait_for_exit,
-};
-use crate::support::wait::{TIMEOUT, poll};
+use std::process::Command;
+use std::time::Duration;
 
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
+
+use super::log::{Line, Log, PAGE};
+use super::{Running, Sandbox};
+use crate::support::http;
+use crate::support::namespaces::Namespaces;
+use crate::support::ports::own_host;
+use crate::support::process::{PEER, SEED};
+use crate::support::wait::{TIMEOUT, poll};
 
 /// Log lines that a failure shows.
 const SHOWN_LINES: usize = 60;
 
-/// Some seeds, the peers that a test starts, and their shared log.
+/// The seeds and the peers that a test starts. None of them may write to stderr.
 pub struct Network {
+    running: SortedMap<SocketAddr, Running>,
+    pub sandbox: Sandbox,
     pub log: Log,
-    /// The IP of all its processes.
+    /// The IP of the processes for which the test names no address.
     pub host: Ipv4Addr,
-    dir: tempfile::TempDir,
-    seeds: Vec<Reserved>,
-    running: SortedMap<SocketAddr, Child>,
     started: usize,
     /// Environment variables for the processes that start from here on.
     pub env: Vec<(&'static str, String)>,
@@ -41,12 +40,17 @@ impl Network {
 
     /// The same, with the seeds at this IP.
     pub fn of_seeds_on(host: Ipv4Addr, count: usize) -> Self {
-        let seeds: Vec<Reserved> = (0..count).map(|_| Reserved::on(host)).collect();
-        let dir = tempfile::tempdir().unwrap();
-        let lines: Vec<String> = seeds.iter().map(|seed| format!("{}\n", seed.addr)).collect();
-        fs::write(dir.path().join("config.txt"), lines.concat()).unwrap();
-        let log = Log::of(dir.path().join("outputfile.txt"));
-        Self { log, host, dir, seeds, running: SortedMap::new(), started: 0, env: Vec::new() }
+        Self::within(Sandbox::of_seeds(host, count), host)
+    }
+
+    /// The same, on hosts of its own.
+    pub fn on(hosts: Namespaces, seeds: &[SocketAddr]) -> Self {
+        Self::within(Sandbox::on(hosts, seeds), Ipv4Addr::LOCALHOST)
+    }
+
+    fn within(sandbox: Sandbox, host: Ipv4Addr) -> Self {
+        let log = Log::of(sandbox.path("outputfile.txt"));
+        Self { running: SortedMap::new(), sandbox, log, host, started: 0, env: Vec::new() }
     }
 
     /// Three running seeds that are connected and vote. A seed that is killed earlier has nothing
@@ -79,28 +83,33 @@ impl Network {
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
+        self.sandbox.path(name)
     }
 
     pub fn seeds(&self) -> Vec<SocketAddr> {
-        self.seeds.iter().map(|seed| seed.addr).collect()
+        self.sandbox.seeds.clone()
+    }
+
+    pub fn hosts(&self) -> Option<&Namespaces> {
+        self.sandbox.hosts.as_ref()
     }
 
     /// Reserves the address of another seed, which CONFIG does not list yet.
     pub fn one_more_seed(&mut self) -> SocketAddr {
-        self.seeds.push(Reserved::on(self.host));
-        self.seeds.last().unwrap().addr
+        let seed = self.sandbox.reserve(self.host);
+        self.sandbox.seeds.push(seed);
+        seed
     }
 
-    /// Writes the seeds into CONFIG.
-    pub fn write_config(&self, seeds: &[SocketAddr]) {
-        let lines: Vec<String> = seeds.iter().map(|seed| format!("{seed}\n")).collect();
-        fs::write(self.path("config.txt"), lines.concat()).unwrap();
+    /// Writes a key file for all processes that start from here on.
+    pub fn give_keys(&mut self, name: &str, keys: &[&str]) {
+        self.sandbox.write_as(name, &keys.concat(), 0o600);
+        self.env.retain(|(option, _)| *option != "RUMORMILL_KEY_FILE");
+        self.env.push(("RUMORMILL_KEY_FILE", self.path(name).to_str().unwrap().to_owned()));
     }
 
     pub fn start_seed(&mut self, seed: SocketAddr) {
-        let console = self.spawn(SEED, seed, &[]);
-        assert_eq!(self.wait_for_address(console), seed);
+        self.start_by(self.sandbox.node(SEED, seed, &[]), seed);
     }
 
     /// Starts a peer on any free port, and returns its address.
@@ -111,47 +120,39 @@ impl Network {
     /// Starts peers at the same time.
     pub fn start_peers(&mut self, count: usize, options: &[&str]) -> Vec<SocketAddr> {
         let any = SocketAddr::from((self.host, 0));
-        let consoles: Vec<_> = (0..count).map(|_| self.spawn(PEER, any, options)).collect();
+        let spawn = |_| self.spawn(self.sandbox.node(PEER, any, options));
+        let consoles: Vec<_> = (0..count).map(spawn).collect();
         consoles.into_iter().map(|console| self.wait_for_address(console)).collect()
     }
 
     pub fn start_peer_on(&mut self, addr: SocketAddr, options: &[&str]) {
-        let console = self.spawn(PEER, addr, options);
+        self.start_by(self.sandbox.node(PEER, addr, options), addr);
+    }
+
+    /// Starts a command, and waits until it listens as the process of this address.
+    pub fn start_by(&mut self, command: Command, addr: SocketAddr) {
+        let console = self.spawn(command);
         assert_eq!(self.wait_for_address(console), addr);
     }
 
-    /// Starts a peer with a command that runs the program, for example on another host.
-    pub fn start_peer_by(&mut self, command: Command, addr: SocketAddr, options: &[&str]) {
-        let console = self.spawn_by(command, addr, options);
-        assert_eq!(self.wait_for_address(console), addr);
+    /// Starts a command as the process of this address, and does not wait.
+    pub fn launch(&mut self, command: Command, addr: SocketAddr) {
+        let (process, _) = self.spawn(command);
+        self.running.insert(addr, process);
     }
 
-    fn spawn(&mut self, program: &str, addr: SocketAddr, options: &[&str]) -> (Child, PathBuf) {
-        self.spawn_by(clean_command(program), addr, options)
-    }
-
-    fn spawn_by(
-        &mut self,
-        mut command: Command,
-        addr: SocketAddr,
-        options: &[&str],
-    ) -> (Child, PathBuf) {
+    /// Returns the process, and the file of its stdout.
+    fn spawn(&mut self, mut command: Command) -> (Running, PathBuf) {
         self.started += 1;
         let console = self.path(&format!("console-{}", self.started));
         let stderr = OpenOptions::new().create(true).append(true).open(self.path("stderr"));
-        command
-            .args([&addr.ip().to_string(), &addr.port().to_string(), "config.txt"])
-            .args(options)
-            .current_dir(self.dir.path())
-            .stdin(Stdio::null())
-            .stdout(File::create(&console).unwrap())
-            .stderr(stderr.unwrap());
+        command.stdout(File::create(&console).unwrap()).stderr(stderr.unwrap());
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
-        (command.spawn().unwrap(), console)
+        (Running::start(&mut command), console)
     }
 
     /// Waits until a process prints its address.
-    fn wait_for_address(&mut self, (child, console): (Child, PathBuf)) -> SocketAddr {
+    fn wait_for_address(&mut self, (process, console): (Running, PathBuf)) -> SocketAddr {
         let addr = poll(|| {
             let text = fs::read_to_string(&console).unwrap();
             let (whole, _) = text.rsplit_once('\n')?;
@@ -161,7 +162,7 @@ impl Network {
         let addr = addr.unwrap_or_else(|| {
             panic!("a process does not listen; its stderr: {:?}", self.errors());
         });
-        self.running.insert(addr, child);
+        self.running.insert(addr, process);
         addr
     }
 
@@ -175,7 +176,7 @@ impl Network {
     }
 
     pub fn pid(&self, addr: SocketAddr) -> u32 {
-        self.running[&addr].id()
+        self.running[&addr].0.id()
     }
 
     /// Memory of a process in bytes.
@@ -193,28 +194,32 @@ impl Network {
     }
 
     pub fn is_running(&mut self, addr: SocketAddr) -> bool {
-        self.running.get_mut(&addr).is_some_and(|child| child.try_wait().unwrap().is_none())
+        self.running.get_mut(&addr).is_some_and(Running::is_running)
     }
 
     pub fn signal(&self, addr: SocketAddr, name: &str) {
-        send_signal(&self.running[&addr], name);
+        self.running[&addr].signal(name);
     }
 
     /// Kills a process with `kill -9` and waits for its end. Returns a time just before.
     pub fn kill(&mut self, addr: SocketAddr) -> i64 {
-        let mut child = self.running.remove(&addr).unwrap();
         let time = chrono::Utc::now().timestamp_micros();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.running.remove(&addr).unwrap().kill();
         time
     }
 
     /// Ends a process with a signal that it handles. Returns its exit code and how long that took.
     pub fn stop(&mut self, addr: SocketAddr, signal: &str) -> (Option<i32>, Duration) {
-        let asked = Instant::now();
-        self.signal(addr, signal);
-        let mut child = self.running.remove(&addr).unwrap();
-        (wait_for_exit(&mut child, &format!("{addr} after SIG{signal}")), asked.elapsed())
+        let (code, _, took) = self.running.remove(&addr).unwrap().stop(signal);
+        (code, took)
+    }
+
+    /// Waits until a process ends by itself. Returns its exit code, and takes what is on stderr.
+    pub fn end(&mut self, addr: SocketAddr) -> (Option<i32>, String) {
+        let (code, ..) = self.running.remove(&addr).unwrap().end();
+        let errors = self.errors();
+        self.sandbox.write("stderr", "");
+        (code, errors)
     }
 
     /// Waits until `seen` finds something in the log.
@@ -278,16 +283,11 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.running.values_mut().for_each(kill_and_reap);
-        if !std::thread::panicking() {
+        self.running.clear();
+        if std::thread::panicking() {
+            eprintln!("on stderr: {}", self.errors());
+        } else {
             self.assert_no_errors();
-            return;
-        }
-        // Keeps the log of a failed test.
-        let name = format!("network-{}.log", self.seeds[0].addr.port());
-        let kept = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-        if fs::copy(self.path("outputfile.txt"), &kept).is_ok() {
-            eprintln!("the log is kept in {}", kept.display());
         }
     }
 }

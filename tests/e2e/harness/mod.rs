@@ -1,0 +1,13 @@
+//! Starts the processes of all tests, and ends them with the test.
+//!
+//! A [`Sandbox`] is a directory with a CONFIG, and makes the commands. A test keeps each process as a
+//! [`Running`], or leaves them to a [`Network`], which knows them by their addresses.
+
+pub mod log;
+mod network;
+mod process;
+mod sandbox;
+
+pub use network::{Network, ask, ask_json, metric, wait_until_ready};
+pub use process::{Piped, Running, output};
+pub use sandbox::{CONFIG, Sandbox, free_address, fresh_key};
