@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, BodyDataStream, Bytes, to_bytes};
+use axum::body::{Body, BodyDataStream, Bytes, HttpBody, to_bytes};
 use axum::extract::rejection::PathRejection;
 use axum::extract::{MatchedPath, NestedPath, Path, Query, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
@@ -172,19 +172,24 @@ pub fn is_import(request: &Request) -> bool {
     request.uri().path() == IMPORT && request.method() == Method::POST
 }
 
+fn too_long() -> ApiError {
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
+}
+
 /// Buffers the whole request body, except for imports. Fails if the body is too long or arrives too
 /// slowly.
 pub async fn with_whole_body(
     over_limit: &OverLimit,
     request: Request,
 ) -> Result<Request, ApiError> {
-    if is_import(&request) {
+    // The routes may be nested below any path.
+    if request.uri().path().ends_with(IMPORT) && request.method() == Method::POST {
         return Ok(request);
     }
     let (parts, body) = request.into_parts();
     let too_long = || {
         over_limit(Limit::Body);
-        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
+        too_long()
     };
     let declared = parts.headers.get(header::CONTENT_LENGTH);
     let declared = declared.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
@@ -229,14 +234,20 @@ pub async fn discard(body: &mut BodyDataStream) {
     let _ = timeout(DRAIN_TIMEOUT, read).await;
 }
 
-/// Returns the request and a copy of its body, which [`with_whole_body`] has already buffered.
+/// Returns the request and a copy of its body. [`with_whole_body`] has already buffered that, unless a program
+/// serves the routes itself.
 ///
 /// # Errors
 ///
 /// If the body cannot be read after all.
 pub async fn split_body(request: Request) -> Result<(Request, Bytes), ApiError> {
     let (parts, body) = request.into_parts();
-    let bytes = to_bytes(body, MAX_BODY).await.map_err(|_| bad("the body ends too early"))?;
+    if body.size_hint().lower() > MAX_BODY as u64 {
+        discard(&mut body.into_data_stream()).await;
+        return Err(too_long());
+    }
+    let failed = |_| bad(format!("the body ends too early, or has more than {MAX_BODY} bytes"));
+    let bytes = to_bytes(body, MAX_BODY).await.map_err(failed)?;
     Ok((Request::from_parts(parts, Body::from(bytes.clone())), bytes))
 }
 
@@ -312,12 +323,14 @@ pub fn flag_of(parameters: &mut SortedMap<String, String>, name: &str) -> Result
     }
 }
 
+/// The path below which a program serves the routes, without a final slash.
+pub fn prefix_of(request: &Request) -> &str {
+    request.extensions().get::<NestedPath>().map_or("", |it| it.as_str().trim_end_matches('/'))
+}
+
 async fn without_unknown(request: Request) -> Result<Request, ApiError> {
     let route = request.extensions().get::<MatchedPath>();
-    // A program may serve the routes below a path of its own.
-    let prefix =
-        request.extensions().get::<NestedPath>().map_or("", |it| it.as_str().trim_end_matches('/'));
-    let route = route.and_then(|route| route.as_str().strip_prefix(prefix));
+    let route = route.and_then(|route| route.as_str().strip_prefix(prefix_of(&request)));
     let takes = route.and_then(|route| openapi::takes(request.method(), route));
     // The export and the import share the route of keys, and have parameters of their own.
     let own = openapi::takes(request.method(), request.uri().path());

@@ -6,12 +6,12 @@
 
 use axum::Router;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{NestedPath, Path, Request};
+use axum::extract::{Path, Request};
 use axum::http::{HeaderName, StatusCode, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 
-use super::answer::{ApiError, Served, as_documented, path_of};
+use super::answer::{ApiError, Served, as_documented, path_of, prefix_of};
 use super::routing::get;
 use crate::proto::base::address::Addr;
 use crate::proto::message::Role;
@@ -58,9 +58,7 @@ pub fn routes(role: Role, me: &Addr) -> Router {
     let page = PAGE.replace("{role}", role).replace("{address}", &me.to_string());
     // At `/cluster`, a browser resolves relative links against `/`.
     let page = async move |request: Request| {
-        let prefix =
-            request.extensions().get::<NestedPath>().and_then(|it| it.as_str().rsplit('/').next());
-        let base = prefix.filter(|it| !it.is_empty()).map(|it| format!("./{it}/"));
+        let base = prefix_of(&request).rsplit_once('/').map(|(_, last)| format!("./{last}/"));
         shown(HTML, page.replace("{base}", &base.unwrap_or_default()))
     };
     Router::new()

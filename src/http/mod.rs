@@ -11,7 +11,7 @@
 //!
 //! let listener = rumormill::bind("127.0.0.1:0".parse()?).await?;
 //! let gate = Gate::new(None, listener.local_addr()?.ip());
-//! // `GET /events` shows this log. `Port::with_log` connects a node to it.
+//! // `GET /events` shows this log. `Setup::with_log` or `Port::with_log` connects a node to it.
 //! let routes = peer_routes(peer.handle(), rumormill::EventLog::default());
 //! let (over_limit, stop) = (over_limits_of(&peer.handle()), std::future::pending());
 //! tokio::spawn(serve(Source::Own(listener), routes, gate, over_limit, stop));

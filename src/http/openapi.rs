@@ -44,6 +44,15 @@ pub fn description(role: Role) -> Value {
     document
 }
 
+/// The description of routes below this path.
+pub fn description_below(prefix: &str, role: Role) -> Value {
+    let mut document = description(role);
+    if !prefix.is_empty() {
+        document["servers"][0]["url"] = prefix.into();
+    }
+    document
+}
+
 /// The input that an operation takes.
 #[derive(Debug, Default)]
 pub struct OperationInput {
@@ -101,14 +110,13 @@ pub fn allowed(path: &str) -> Option<String> {
         };
         pattern.split('/').all(takes) && parts.next().is_none()
     };
-    let fitting = || OPERATIONS.iter().find(|(pattern, _)| fits(pattern)).map(|(_, it)| it);
-    let methods = OPERATIONS.get(path).or_else(fitting)?.keys();
-    Some(
-        methods
-            .map(|method| if method == "GET" { "GET,HEAD" } else { method })
-            .collect::<Vec<_>>()
-            .join(","),
-    )
+    // A path such as `/kvs/import` also names a key.
+    let fitting = OPERATIONS.iter().filter(|(pattern, _)| fits(pattern));
+    let methods: SortedSet<&str> =
+        fitting.flat_map(|(_, it)| it.keys().map(String::as_str)).collect();
+    let methods: Vec<_> =
+        methods.iter().map(|it| if *it == "GET" { "GET,HEAD" } else { it }).collect();
+    (!methods.is_empty()).then(|| methods.join(","))
 }
 
 #[cfg(test)]
@@ -130,7 +138,7 @@ mod tests {
     #[test]
     fn a_path_allows_its_documented_methods() {
         assert_eq!(allowed("/kvs/a/b").unwrap(), "DELETE,GET,HEAD,PUT");
-        assert_eq!(allowed("/kvs/import").unwrap(), "POST");
+        assert_eq!(allowed("/kvs/import").unwrap(), "DELETE,GET,HEAD,POST,PUT");
         assert_eq!(allowed("/view/10.0.0.1:1/kvs").unwrap(), "GET,HEAD");
         assert_eq!(allowed("/nothing"), None);
     }

@@ -3,19 +3,19 @@
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn;
 use serde_json::{Value, json};
 
 use super::answer::{
     ApiError, Served, as_documented, bad, body_of, fingerprints, health, json_of, ok,
-    over_limits_of, path_of, readiness,
+    over_limits_of, path_of, prefix_of, readiness,
 };
 use super::event_stream::Followers;
 use super::members::require_members;
 use super::metadata::METADATA;
-use super::openapi::description;
+use super::openapi::description_below;
 use super::routing::{delete, get, post, put};
 use super::{
     claims, dashboard, event_stream, gossip, members, metrics, queries, spread, store, tags,
@@ -30,13 +30,16 @@ use crate::{json, views};
 
 type PathOf<T> = Result<Path<T>, PathRejection>;
 
-/// Returns all routes of a peer.
+/// Returns all routes of a peer. A program may `nest` them below a path of its own.
+///
+/// **The routes check no access.** [`serve`](super::serve) does that, also for the program's own routes. With another
+/// server, each client and each web page can use them, unless the program guards them.
 pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
     let followers = Followers::new(over_limits_of(&peer));
     let page = dashboard::routes(Role::Peer, &peer.address());
     let view = get(view).merge(put(admit)).merge(delete(remove));
     Router::new()
-        .route("/openapi.json", get(async || ok(&description(Role::Peer))))
+        .route("/openapi.json", get(describe))
         .route("/ready", get(ready))
         .route("/metrics", get(measure))
         .route("/seeds", get(seeds))
@@ -59,6 +62,10 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
         .with_state(peer)
         .merge(event_stream::routes(log, followers))
         .merge(page)
+}
+
+async fn describe(request: Request) -> Served {
+    Ok(ok(&description_below(prefix_of(&request), Role::Peer)))
 }
 
 async fn ready(State(peer): State<PeerHandle>) -> Served {

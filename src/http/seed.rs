@@ -2,7 +2,7 @@
 
 use axum::Router;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Request, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware::from_fn;
 use axum::response::IntoResponse;
@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 use super::answer::{
     ApiError, Served, as_documented, bad, fingerprints, health, ok, over_limits_of, parameters_of,
-    path_of, readiness,
+    path_of, prefix_of, readiness,
 };
 use super::event_stream::{self, Followers};
-use super::openapi::description;
+use super::openapi::description_below;
 use super::routing::get;
 use super::{dashboard, metrics};
 use crate::node::{EventLog, SeedHandle};
@@ -25,12 +25,15 @@ use crate::proto::message::Role;
 use crate::proto::seed::SeedMachine;
 use crate::{json, views};
 
-/// Returns all routes of a seed.
+/// Returns all routes of a seed. A program may `nest` them below a path of its own.
+///
+/// **The routes check no access.** [`serve`](super::serve) does that, also for the program's own routes. With another
+/// server, each client and each web page can use them, unless the program guards them.
 pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
     let followers = Followers::new(over_limits_of(&seed));
     let page = dashboard::routes(Role::Seed, &seed.address());
     Router::new()
-        .route("/openapi.json", get(async || ok(&description(Role::Seed))))
+        .route("/openapi.json", get(describe))
         .route("/ready", get(ready))
         .route("/metrics", get(measure))
         .route("/members", get(members))
@@ -44,6 +47,10 @@ pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
         .with_state(seed)
         .merge(event_stream::routes(log, followers))
         .merge(page)
+}
+
+async fn describe(request: Request) -> Served {
+    Ok(ok(&description_below(prefix_of(&request), Role::Seed)))
 }
 
 async fn ready(State(seed): State<SeedHandle>) -> Served {
