@@ -8,19 +8,14 @@
 //! peer:
 //!
 //! ```
-//! use rumormill::{Network, Peer, PeerConfig, Received, Seed, SeedConfig, bind};
+//! use rumormill::{Received, Setup};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! // A network of one seed, in this process. The program `seed` runs one by itself.
-//! let listener = bind("127.0.0.1:0".parse()?).await?;
-//! let seed_address = listener.local_addr()?.into();
-//! let network = Network::new("example", [seed_address]);
-//! let seed = Seed::start(listener, SeedConfig::new(seed_address, network.clone()))?;
-//!
-//! let listener = bind("127.0.0.1:0".parse()?).await?;
-//! let config = PeerConfig::new(listener.local_addr()?.into(), network);
-//! let peer = Peer::start(listener, config.gossip_count(0))?;
+//! // A network without seeds. With them, each node gets `.seeds(["seed-0:5000", ...])`.
+//! let first = Setup::at("127.0.0.1:0").peer().await?;
+//! let peer = Setup::at("127.0.0.1:0").contacts([first.address()]).peer().await?;
+//! peer.ready().await?;
 //! let mut messages = peer.messages().await?;
 //!
 //! let id = peer.publish("anything, up to 1 MiB").await?;
@@ -30,7 +25,6 @@
 //! }
 //!
 //! peer.leave().await;
-//! seed.stop().await;
 //! # Ok(())
 //! # }
 //! ```

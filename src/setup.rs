@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::logging::{LogCrate, Sink};
 use crate::net::names::look_up;
 use crate::net::secure::NetworkKeys;
-use crate::node::{Peer, Port, Seed, StartError, bind};
+use crate::node::{EventLog, Peer, Port, Seed, StartError, bind};
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
 use crate::proto::machine::config::{Membership, PeerConfig, SeedConfig};
@@ -37,11 +37,13 @@ pub struct Setup {
     listen: String,
     advertise: Option<String>,
     network: String,
-    seeds: Vec<String>,
+    seeds: Option<Vec<String>>,
     contacts: Vec<String>,
     keys: Option<Result<NetworkKeys, String>>,
     data_dir: Option<PathBuf>,
     tags: Vec<(Arc<str>, Arc<str>)>,
+    is_insecure: bool,
+    log: Option<EventLog>,
 }
 
 /// Passes all lines to the logger of the process, except those that show a payload.
@@ -82,8 +84,9 @@ impl Setup {
     /// A node that listens at `HOST:PORT`. A peer may take port 0.
     pub fn at(address: impl ToString) -> Self {
         let (listen, network) = (address.to_string(), DEFAULT_NETWORK.to_owned());
-        let (advertise, seeds, contacts, keys, data_dir, tags) = Default::default();
-        Self { listen, advertise, network, seeds, contacts, keys, data_dir, tags }
+        let (advertise, seeds, contacts, keys, data_dir, tags, is_insecure, log) =
+            Default::default();
+        Self { listen, advertise, network, seeds, contacts, keys, data_dir, tags, is_insecure, log }
     }
 
     /// The `HOST:PORT` to which others connect, if the node listens on `0.0.0.0` or its port is forwarded.
@@ -98,7 +101,7 @@ impl Setup {
 
     /// All seeds, each as `IP:PORT` or `NAME:PORT`, as in CONFIG.
     pub fn seeds(self, seeds: impl IntoIterator<Item = impl ToString>) -> Self {
-        Self { seeds: texts(seeds), ..self }
+        Self { seeds: Some(texts(seeds)), ..self }
     }
 
     /// Peers through which this one joins a network without seeds, by IP or by name. Without seeds and contacts, a
@@ -107,7 +110,7 @@ impl Setup {
         Self { contacts: texts(contacts), ..self }
     }
 
-    /// Encrypts the links with these keys. Use them beyond one machine.
+    /// Encrypts the links with these keys. Without them a node listens only on loopback.
     pub fn keys(self, keys: NetworkKeys) -> Self {
         Self { keys: Some(Ok(keys)), ..self }
     }
@@ -119,6 +122,16 @@ impl Setup {
             keys: Some(crate::config::read_keys(path.as_ref()).map_err(|error| error.to_string())),
             ..self
         }
+    }
+
+    /// Allows any address without keys, as `--insecure` does. Everybody who can connect is then trusted.
+    pub fn insecure(self) -> Self {
+        Self { is_insecure: true, ..self }
+    }
+
+    /// Also adds the node's log to this one, which `GET /events` can show. That includes payloads.
+    pub fn with_log(self, log: EventLog) -> Self {
+        Self { log: Some(log), ..self }
     }
 
     /// The directory for this node's identity and data. Each node needs its own. Without one, nothing is kept.
@@ -189,11 +202,25 @@ impl Setup {
     }
 
     async fn listen(&self) -> Result<(Port, Addr, Network), StartError> {
-        let network = match addresses("seed", &self.seeds)? {
-            seeds if seeds.is_empty() => Network::without_seeds(self.network.clone()),
-            seeds => Network::new(&self.network, seeds),
+        let refused = |why: &str| Err(StartError::Setup(why.to_owned()));
+        let network = match self.seeds.as_deref() {
+            None => Network::without_seeds(self.network.clone()),
+            Some([]) => {
+                return refused("the list of seeds is empty; name them, or leave seeds() out");
+            }
+            Some(_) if !self.contacts.is_empty() => {
+                return refused(
+                    "contacts are for a network without seeds; leave out one or the other",
+                );
+            }
+            Some(seeds) => Network::new(&self.network, addresses("seed", seeds)?),
         };
         let at = resolve(&self.listen).await?;
+        if !at.ip().is_loopback() && self.keys.is_none() && !self.is_insecure {
+            return refused(&format!(
+                "{at} is not a loopback address; add keys(), or insecure() if everybody on that network is trusted"
+            ));
+        }
         let failed = |error| {
             StartError::Setup(format!("cannot listen on {at}: {error}; choose another address"))
         };
@@ -201,13 +228,14 @@ impl Setup {
         let me = match &self.advertise {
             Some(address) => resolve(address).await?,
             None if at.ip().is_unspecified() => {
-                return Err(StartError::Setup(format!(
+                return refused(&format!(
                     "others cannot connect to {at}; add advertise(\"HOST:PORT\")"
-                )));
+                ));
             }
             None => listener.local_addr().map_err(failed)?,
         };
-        Ok((Port::from(listener).with_sink(Arc::new(WithoutPayloads)), me.into(), network))
+        let port = Port::from(listener).with_sink(Arc::new(WithoutPayloads));
+        Ok((self.log.iter().cloned().fold(port, Port::with_log), me.into(), network))
     }
 
     fn secure(&self, port: Port, network: &Network) -> Result<Port, StartError> {

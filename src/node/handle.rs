@@ -399,7 +399,8 @@ impl<M: Hosted> Node<M> {
     }
 
     /// Waits until the node has ended by itself. A seed does that when it is no longer in the seed
-    /// list. Afterwards the port is free. Further calls return the same result.
+    /// list. Afterwards the port is free. Further calls return the same result. [`wait`](Self::wait) is the
+    /// same with an error that implements `Error`, as anyhow needs.
     ///
     /// # Errors
     ///

@@ -32,7 +32,10 @@ async fn a_mistake_in_a_setup_names_its_fix() {
     let any = || Setup::at("127.0.0.1:0");
     for (setup, says) in [
         (Setup::at("127.0.0.1"), "write HOST:PORT"),
-        (Setup::at("0.0.0.0:0"), "add advertise"),
+        (Setup::at("0.0.0.0:0"), "add keys()"),
+        (Setup::at("0.0.0.0:0").insecure(), "add advertise"),
+        (any().seeds([""; 0]), "is empty"),
+        (any().seeds(["a:1"]).contacts(["b:1"]), "one or the other"),
         (any().seeds(["seed-0"]), "has no port"),
         (any().key_file("/nonexistent"), "cannot read"),
     ] {
