@@ -86,7 +86,7 @@ pub fn peer_main() -> ExitCode {
 /// run only once in a process, because the process has one log.
 pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut args: Vec<OsString> = args.into_iter().collect();
-    spellings::split_address(&mut args);
+    spellings::split_address(&mut args, &SeedOptions::command());
     watch_panics();
     warn_of_variables("seed");
     finish(
@@ -149,8 +149,8 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
         args.extend(implied_by_environment()?);
     }
     spellings::expand_port_option(args)?;
-    spellings::split_address(args);
     spellings::join_peers(args);
+    spellings::split_address(args, &PeerOptions::command());
     let options =
         parse_node(args.drain(..), |it: &mut PeerOptions| (&mut it.args.common, &mut it.node))?;
     let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
@@ -545,7 +545,7 @@ async fn peer(
         let Some(to) = moved else {
             let (api, voice) = startup.stops();
             if has_quit || signals.was_interrupted {
-                let advice = "this is a leave, which nobody reports; kill -9 shows a death";
+                let advice = "this is a leave, and no Dead Node; kill -9 shows a death";
                 voice.note(
                     Severity::Info,
                     "stopped by the user",

@@ -3,6 +3,8 @@
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 
+use clap::Command;
+
 use super::exit_reason::ExitReason;
 use crate::proto::base::address::Addr;
 
@@ -22,11 +24,20 @@ fn split_port(text: &str) -> Option<(&str, &str)> {
         .then_some((host, port))
 }
 
-/// Replaces a first argument `IP:PORT` by `IP PORT`.
-pub(super) fn split_address(args: &mut Vec<OsString>) {
-    if let Some((host, port)) = args.get(1).and_then(|arg| split_port(arg.to_str()?)) {
+/// Replaces `IP:PORT` by `IP PORT`, if it is the first argument that belongs to no option of `command`.
+pub(super) fn split_address(args: &mut Vec<OsString>, command: &Command) {
+    let takes_next = |word: &str| {
+        let option = command.get_arguments().find(|it| it.get_long() == word.strip_prefix("--"));
+        option.is_some_and(|it| it.get_action().takes_values() && !it.is_require_equals_set())
+    };
+    let mut at = 1;
+    while let Some(word) = args.get(at).and_then(|it| it.to_str()).filter(|it| it.starts_with("--"))
+    {
+        at += 1 + usize::from(takes_next(word));
+    }
+    if let Some((host, port)) = args.get(at).and_then(|arg| split_port(arg.to_str()?)) {
         let parts = [host.into(), port.into()];
-        args.splice(1..2, parts);
+        args.splice(at..=at, parts);
     }
 }
 
@@ -62,7 +73,10 @@ pub(super) fn expand_port_option(args: &mut Vec<OsString>) -> Result<(), ExitRea
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
+    use crate::config::PeerOptions;
 
     #[test]
     fn ordinary_spellings_become_the_usual_ones() {
@@ -74,13 +88,17 @@ mod tests {
                 "localhost:1 --peers a:1, b:2 c:3 --http d:4",
                 "localhost 1 --peers a:1,b:2,c:3 --http d:4",
             ),
+            (
+                "--ephemeral --http 127.0.0.1:1 --links=3 --console 127.0.0.1:2 c",
+                "--ephemeral --http 127.0.0.1:1 --links=3 --console 127.0.0.1 2 c",
+            ),
             ("--peers a:1 127.0.0.1 6000", "--peers a:1 127.0.0.1 6000"),
         ] {
             let words =
                 |line| format!("peer {line}").split(' ').map(OsString::from).collect::<Vec<_>>();
             let mut args = words(given);
-            split_address(&mut args);
             join_peers(&mut args);
+            split_address(&mut args, &PeerOptions::command());
             assert_eq!(args, words(usual));
         }
     }
