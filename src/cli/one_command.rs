@@ -37,17 +37,19 @@ fn input() -> Result<String, Failure> {
 pub(super) fn command_of(
     ConsoleArgs { args, text, raw, .. }: &ConsoleArgs,
 ) -> Result<Command, Failure> {
-    let mut words = args.command.clone();
+    let (mut words, mut warning) = (args.command.clone(), None);
     if let [put, key, value @ ..] = &args.command[..]
         && put == "put"
         && !value.is_empty()
     {
         let value = if value == ["-"] { input()? } else { value.join(" ") };
         let json = if *text { Value::from(value).to_string() } else { value };
-        console::respelling(&format!("put key {json}")).iter().for_each(|it| warn("peer", it));
+        warning = console::respelling(&format!("put key {json}"));
         words = vec![put.clone(), key.clone(), json];
     }
-    match Command::of_words(&words).map_err(Failure::mistake)? {
+    let command = Command::of_words(&words).map_err(Failure::mistake)?;
+    warning.iter().for_each(|it| warn("peer", it));
+    match command {
         Command::Get(key) if args.versions => Ok(Command::Versions(key)),
         _ if args.versions => Err(Failure::mistake("--versions goes only with get KEY")),
         command if *raw && !matches!(command, Command::Get(_)) => {

@@ -116,7 +116,7 @@ impl From<LogLevel> for Severity {
 /// The options of both programs.
 #[derive(Args, Clone, Debug)]
 pub struct Common {
-    /// IP address to listen on
+    /// IP address to listen on, or localhost; IP:PORT stands for both arguments
     #[arg(value_name = "IP", value_parser = values::ip)]
     pub ip: IpAddr,
 
@@ -599,12 +599,13 @@ peer <IP> <PORT> <CONFIG> [OPTIONS]
        peer --generate-key";
 
 const PEER_AFTER_HELP: &str = "\
-Durations are written 500ms, 5s, 1m. The command line wins over the environment. With no argument at
-all, SOCKET_ADDRESS=IP:PORT and VIEW=IP:PORT,... in the environment make it peer IP PORT --peers VIEW
---http IP:PORT --gossip-count 0 --ephemeral --insecure; RUMORMILL_EPHEMERAL=false keeps its data.
+Durations are written 500ms, 5s, 1m. The command line wins over the environment.
+With no argument at all, SOCKET_ADDRESS=IP:PORT and VIEW=IP:PORT,... in the environment make it
+  peer IP PORT --peers VIEW --http IP:PORT --gossip-count 0 --ephemeral --insecure
+and RUMORMILL_EPHEMERAL=false keeps its data.
 A key file for the whole network is made by (umask 077; peer --generate-key > FILE).
-Exit codes: 0 after a clean stop, 1 for a failure while running, 2 for a mistake in the arguments, CONFIG,
-the key file or the file of the HTTP token.
+Exit codes: 0 after a clean stop, 1 for a failure while running, 2 for a mistake in the arguments,
+CONFIG, the key file or the file of the HTTP token.
 
 Examples:
   peer 127.0.0.1 6000 config.txt --http 127.0.0.1:8000    with the seeds that config.txt lists
@@ -612,8 +613,8 @@ Examples:
 
 const SEED_AFTER_HELP: &str = "\
 Durations are written 500ms, 5s, 1m. The command line wins over the environment.
-Exit codes: 0 after a clean stop, 1 for a failure while running, 2 for a mistake in the arguments, CONFIG,
-the key file or the file of the HTTP token.
+Exit codes: 0 after a clean stop, 1 for a failure while running, 2 for a mistake in the arguments,
+CONFIG, the key file or the file of the HTTP token.
 
 Examples:
   seed 127.0.0.1 5000 config.txt    the only seed, or one of some; config.txt lists 127.0.0.1:5000

@@ -15,7 +15,7 @@ use crate::os::{access_advice, exposes_given, mode_of};
 const LONGEST: u64 = 64 << 10;
 
 const NAME_A_KEY_FILE: &str =
-    "name a readable file with --key-file, and `peer --generate-key` makes a key for it";
+    "name a readable key file (--key-file), and `peer --generate-key` makes a key for it";
 
 /// A mistake in a key file. No error shows a key.
 #[derive(Debug, thiserror::Error)]

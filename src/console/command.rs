@@ -98,6 +98,9 @@ impl Command {
                 let (key, option) = key_of(rest)?;
                 return match option {
                     "--versions" => Ok(Self::Versions(key)),
+                    _ if option == "--raw" || key == "--raw" && !option.is_empty() => {
+                        Err("--raw works only on the command line, after peer --attach".to_owned())
+                    }
                     _ => only_key(rest).map(Self::Get),
                 };
             }

@@ -53,7 +53,7 @@ impl OwnMessages {
 }
 
 /// Replaces the microseconds within the millisecond by the last digits of `port`. A generated message contains the
-/// time and IP, but no port. So peers on one host generate no identical texts.
+/// time and IP, but no port. So peers on near ports of one host generate no identical texts.
 fn moment_of(port: u16, now: Time) -> Time {
     let since = now.micros().saturating_sub(port.into()) % 1_000;
     Time::from_micros(now.micros().saturating_sub(since))

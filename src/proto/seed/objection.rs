@@ -209,7 +209,7 @@ impl fmt::Display for Objection {
             }
             Objection::OnLoopback => {
                 "no answer at that address: only its own machine reaches a loopback address, so start the peer \
-                 with an IP that the seeds reach, or --advertise one"
+                 with an IP that the seeds reach"
             }
             Objection::Late => {
                 "no answer at that address in time: the peer may be far away or busy, and the next \

@@ -149,7 +149,8 @@ impl Registration {
         self.failed_attempts += 1;
         if self.failed_attempts == 3 {
             let accepted = format!("{}/{}", self.accepted(), cx.quorum());
-            let advice = "are enough seeds running and reachable?".to_owned();
+            let advice =
+                "a denial above has the reason; without one, too few seeds answer".to_owned();
             let keys = vec![("accepted", accepted), ("advice", advice)];
             cx.turn().note(Severity::Warn, "not registered yet", keys);
         }
