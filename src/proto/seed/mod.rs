@@ -40,6 +40,7 @@ mod peer_requests;
 mod pending_writes;
 mod probe_queue;
 mod proposals;
+mod queries;
 mod reconfiguration;
 mod registry_sync;
 mod seed_connections;
@@ -80,10 +81,9 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
-use crate::proto::base::signature::{Signature, Signer};
+use crate::proto::base::signature::Signer;
 use crate::proto::base::time::{Time, offset_words};
 use crate::proto::machine::claims::StoredClaim;
-use crate::proto::machine::clock_skew::Clocks;
 use crate::proto::machine::commands::{
     AboutSeeds, KeptLists, SeedChange, SeedCommand, ToSeedMachine,
 };
@@ -92,12 +92,10 @@ use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::interface::{EffectOf, Input, StateMachine};
 use crate::proto::machine::network::Network;
 use crate::proto::machine::network::notes::SeedNotes;
-use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
-use crate::proto::membership::registry::{Merge, Record, Registry, Status};
+use crate::proto::membership::registry::{Merge, Record, Status};
 use crate::proto::membership::seed_list::SeedList;
-use crate::proto::membership::topology::Topology;
 use crate::proto::message::Envelope::{self, Base};
 use crate::proto::message::inquiry::Inquiry;
 use crate::proto::message::seed_lists::ListNews;
@@ -264,143 +262,6 @@ impl SeedMachine {
     pub fn with_claim_flaw(mut self, flaw: crate::proto::base::planted::ClaimFlaw) -> Self {
         self.parts.claims.flaw = flaw;
         self
-    }
-
-    // Queries for operators.
-
-    /// Returns the number of names for which this seed has voted, and of the peers that wait for one.
-    pub fn claim_counts(&self) -> (usize, usize) {
-        self.parts.claims.counts()
-    }
-
-    /// Returns the registry.
-    pub fn registry(&self) -> &Registry {
-        &self.registry
-    }
-
-    /// Returns the decisions about a member since this seed started, oldest first.
-    pub fn history(&self, peer: &Addr) -> impl Iterator<Item = &Decision> {
-        self.parts.history.of(peer)
-    }
-
-    /// Returns the latest decisions about any member since this seed started, newest first.
-    pub fn decisions(&self) -> impl Iterator<Item = &Decision> {
-        self.parts.history.latest()
-    }
-
-    /// Returns the changes that this seed has proposed and that are not decided yet, with the votes
-    /// so far.
-    pub fn proposals(&self) -> impl Iterator<Item = Decision> {
-        let me = self.electorate.me();
-        self.parts.proposals.ballots().map(move |it| it.decision(Time::default(), me, false))
-    }
-
-    /// Returns the time since which the history of a member is complete.
-    pub fn remembers_since(&self, peer: &Addr) -> Time {
-        self.parts.history.complete_since(peer)
-    }
-
-    /// Returns the number and the digest of the records that a seed reported last.
-    pub fn held_by(&self, seed: &Addr) -> Option<Held> {
-        self.parts.sync.held_by(seed)
-    }
-
-    /// Returns the seed list in force.
-    pub fn seed_list(&self) -> &SeedList {
-        self.electorate.list()
-    }
-
-    /// Whether the seed list in force is only that of CONFIG, because no other seed has sent one
-    /// yet.
-    pub fn is_list_assumed(&self) -> bool {
-        self.electorate.network().is_assumed()
-    }
-
-    /// Returns the number of the seed list in force at another seed; `None` if that seed is not
-    /// connected.
-    pub fn list_at(&self, seed: &Addr) -> Option<u64> {
-        if *seed == self.electorate.me() {
-            return Some(self.electorate.network().told_number());
-        }
-        self.connections.list_at(seed)
-    }
-
-    /// Returns the identity of a seed, if links are encrypted.
-    pub fn identity_of(&self, seed: &Addr) -> Option<Identity> {
-        self.electorate.network().identity(seed)
-    }
-
-    /// Returns the seeds that accepted a record, each with its signature if the record is signed.
-    pub fn votes_for(&self, record: &Record) -> Vec<(Addr, Option<Signature>)> {
-        let voters = self.electorate.voters(record).enumerate();
-        voters.map(|(index, voter)| (voter, record.signatures.get(index).copied())).collect()
-    }
-
-    /// Returns the clocks of other processes that disagree with this one's.
-    pub fn clocks(&self) -> &Clocks {
-        &self.log.clocks
-    }
-
-    /// Returns the overlay as its members report it.
-    pub fn topology(&self) -> Topology {
-        self.parts.links.topology(&self.registry)
-    }
-
-    /// Returns whether this seed is fresh, founding or voting.
-    pub fn stage(&self) -> BootstrapStage {
-        self.voting.stage
-    }
-
-    /// Whether this seed votes yet.
-    pub fn is_voting(&self) -> bool {
-        self.voting.may_vote
-    }
-
-    /// Whether this seed is connected with a quorum of seeds whose disks answer, itself included.
-    pub fn has_quorum(&self) -> bool {
-        self.connections.working() >= self.electorate.network().quorum()
-    }
-
-    /// Whether the seed is ready for use, and why.
-    pub fn readiness(&self) -> Readiness {
-        let (reachable, of) = (self.seeds_reachable(), self.seeds_configured());
-        Readiness::new(self.obstacle(), "connected to a quorum of seeds", reachable, of)
-    }
-
-    /// The first condition for being ready that this seed does not meet.
-    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
-        Some(if self.connections.is_disk_stalled() {
-            Obstacle::stalled_disk()
-        } else if self.seeds_reachable() < self.electorate.network().quorum() {
-            Obstacle::new(ObstacleKind::Quorum, "not connected to a quorum of seeds")
-        } else if !self.has_quorum() {
-            Obstacle::new(
-                ObstacleKind::Quorum,
-                "no quorum of seeds has a disk that answers; see their logs",
-            )
-        } else if !self.electorate.is_listed() {
-            Obstacle::new(
-                ObstacleKind::Quorum,
-                "not in the seed list in force; give a quorum of its seeds this CONFIG and SIGHUP",
-            )
-        } else if !self.is_voting() {
-            Obstacle::new(
-                ObstacleKind::Members,
-                "connected to a quorum of seeds; fetching the members",
-            )
-        } else {
-            return None;
-        })
-    }
-
-    /// Returns the number of connected seeds, this one included.
-    pub fn seeds_reachable(&self) -> usize {
-        self.connections.connected()
-    }
-
-    /// Returns the number of seeds in force.
-    pub fn seeds_configured(&self) -> usize {
-        self.electorate.count()
     }
 }
 

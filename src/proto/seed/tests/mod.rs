@@ -18,7 +18,7 @@ use crate::proto::base::limits::Limit;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::network::Network;
 use crate::proto::membership::change::{CastVote, Change, ChangeKind, Decision};
-use crate::proto::membership::registry::{Record, Status};
+use crate::proto::membership::registry::{Record, Registry, Status};
 use crate::proto::message::{Council, Envelope, Message, Reconfiguration, Records, ToPeer, ToSeed};
 
 type Effect = EffectOf<SeedMachine>;
