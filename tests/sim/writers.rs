@@ -147,9 +147,10 @@ impl Fleet {
                 let (bytes, case) =
                     (write.0 / message.0, format!("metadata {has_metadata}, ttl {has_ttl}"));
                 println!(
-                    "{size} {age}, {name}, {case}: a write has {:.0} B, {bytes:.2} of a message, and takes {:.0} µs",
+                    "{size} {age}, {name}, {case}: a write has {:.0} B, {bytes:.2} of a message, and takes {:.0} µs, {:.2} of one",
                     write.0,
-                    write.1 * 1e6
+                    write.1 * 1e6,
+                    write.1 / message.1
                 );
                 assert!(bytes <= 2.0, "{size} {age}, {name}");
             }
