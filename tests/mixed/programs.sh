@@ -86,7 +86,7 @@ is_answered() {
 }
 
 check_log() {
-    grep -q 'version=10' outputfile.txt && grep -q 'version=11' outputfile.txt || fail 'one version was not spoken'
+    [ "$(grep -o ' version=[0-9]*' outputfile.txt | sort -u | wc -l)" = 2 ] || fail 'one version was not spoken'
     ! grep -E 'suspected|\b[dD]ead\b|not allowed|not a valid message|left over|message not sent|another network' outputfile.txt ||
         fail 'the log has a suspicion or an invalid message'
     echo 'ok: both versions were spoken, and no peer was suspected'
