@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::process::{Child, Command};
 
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
 use super::wait::{TIMEOUT, poll, until};
@@ -35,11 +35,29 @@ pub fn send_signal(child: &Child, name: &str) {
 }
 
 fn has_running_thread(pid: u32) -> bool {
-    let runs = |task: fs::DirEntry| {
-        let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-        stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['T', 'Z', 'X']))
-    };
-    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().any(runs)
+    threads_of(&pid.to_string()).any(|stat| !stat.starts_with(['T', 'Z', 'X']))
+}
+
+/// The line in `/proc` of each thread, from its state on.
+fn threads_of(pid: &str) -> impl Iterator<Item = String> + use<> {
+    fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().filter_map(|task| {
+        let stat = fs::read_to_string(task.path().join("stat")).ok()?;
+        Some(stat.rsplit_once(") ")?.1.to_owned())
+    })
+}
+
+/// Kills the process group of a child. Waits for all its processes, which may hold a port after the child has ended.
+pub fn kill_group(child: &mut Child) {
+    let _ = killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL);
+    let _ = child.wait();
+    let group = child.id().to_string();
+    let remains =
+        |stat: String| !stat.starts_with(['Z', 'X']) && stat.split(' ').nth(2) == Some(&group);
+    poll(|| {
+        let all = fs::read_dir("/proc").unwrap().flatten();
+        let mut threads = all.flat_map(|it| threads_of(&it.file_name().to_string_lossy()));
+        (!threads.any(remains)).then_some(())
+    });
 }
 
 /// Waits for the end of a process and returns its exit code. Kills it and fails the test if it does

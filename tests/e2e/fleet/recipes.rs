@@ -5,8 +5,6 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
@@ -14,7 +12,7 @@ use serde_json::Value;
 use crate::harness::Sandbox;
 use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::namespaces::Namespaces;
-use crate::support::process::PEER;
+use crate::support::process::{PEER, kill_group};
 use crate::support::require::require;
 use crate::support::wait::until;
 
@@ -93,8 +91,7 @@ impl Hosts {
         for (_, _, mut child) in
             self.running.extract_if(.., |(host, script, _)| matches(*host, script))
         {
-            let _ = killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL);
-            let _ = child.wait();
+            kill_group(&mut child);
         }
     }
 
