@@ -205,16 +205,21 @@ fn waiters_get_a_name_exclusively_in_order_and_in_time_during_faults() {
 
 #[test]
 fn the_checker_finds_each_planted_defect_of_locks() {
-    for (flaw, words) in [
-        (ClaimFlaw::TrustsAddress, "two holders"),
-        (ClaimFlaw::ReleasesAtLeave, "two holders"),
-        (ClaimFlaw::SpreadsVotes, "no grant"),
-        (ClaimFlaw::StandsWithoutQuorum, "no grant"),
-        (ClaimFlaw::JumpsTheLine, "out of order"),
+    // Each search begins at a number that has found its defect, which only saves time.
+    for (flaw, words, known) in [
+        (ClaimFlaw::TrustsAddress, "two holders", 389),
+        (ClaimFlaw::ReleasesAtLeave, "two holders", 1),
+        (ClaimFlaw::SpreadsVotes, "no grant", 11),
+        (ClaimFlaw::StandsWithoutQuorum, "no grant", 45),
+        (ClaimFlaw::JumpsTheLine, "out of order", 0),
     ] {
         let finds =
             |number: &u64| run(*number, flaw).violations.iter().any(|it| it.contains(words));
-        let first = (0..1_000).find(finds).unwrap_or_else(|| panic!("{flaw:?} was not found"));
+        let first = [known]
+            .into_iter()
+            .chain(0..1_000)
+            .find(finds)
+            .unwrap_or_else(|| panic!("{flaw:?} was not found"));
         println!("{flaw:?}: found with number {first}");
     }
 }
