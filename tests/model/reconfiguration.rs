@@ -59,9 +59,9 @@ fn a_seed_is_removed_despite_any_crash() {
 }
 
 #[test]
-#[ignore = "757,000 states take a minute: cargo test --test model -- --ignored"]
+#[ignore = "5.6 million states take three minutes: cargo test --test model -- --ignored"]
 fn a_seed_is_added_despite_a_crash_between_two_writes() {
-    holds_in_all_states(Scenario { slow_disks: true, ..crashing(growth(), 1) }, 500_000);
+    holds_in_all_states(Scenario { slow_disks: true, ..crashing(growth(), 2) }, 500_000);
 }
 
 /// The seeds are back at their first list. A peer remembers these, and teaches one seed.
