@@ -545,7 +545,7 @@ async fn peer(
         let Some(to) = moved else {
             let (api, voice) = startup.stops();
             if has_quit || signals.was_interrupted {
-                let advice = "this is a leave, and no Dead Node; kill -9 shows a death";
+                let advice = "this is a leave; kill -9 shows a death";
                 voice.note(
                     Severity::Info,
                     "stopped by the user",

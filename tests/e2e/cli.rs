@@ -499,6 +499,8 @@ fn sigint_and_sigterm_are_a_clean_stop() {
             assert!(took < limit, "SIG{signal} took {took:?}");
         }
     }
+    let log = sandbox.log();
+    assert!(log.contains("kill -9 shows a death") && !log.contains("Dead Node"), "{log}");
 }
 
 #[test]
