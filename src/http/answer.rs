@@ -23,6 +23,7 @@ use crate::node::{Handle, Hosted, Stopped};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::ETag;
+use crate::proto::message::Role;
 use crate::proto::peer::Readiness;
 
 /// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
@@ -326,6 +327,15 @@ pub fn flag_of(parameters: &mut SortedMap<String, String>, name: &str) -> Result
 /// The path below which a program serves the routes, without a final slash.
 pub fn prefix_of(request: &Request) -> &str {
     request.extensions().get::<NestedPath>().map_or("", |it| it.as_str().trim_end_matches('/'))
+}
+
+/// Answers `GET /openapi.json`.
+pub async fn describe(role: Role, request: Request) -> Served {
+    let (mut document, prefix) = (openapi::description(role), prefix_of(&request));
+    if !prefix.is_empty() {
+        document["servers"][0]["url"] = prefix.into();
+    }
+    Ok(ok(&document))
 }
 
 async fn without_unknown(request: Request) -> Result<Request, ApiError> {

@@ -44,15 +44,6 @@ pub fn description(role: Role) -> Value {
     document
 }
 
-/// The description of routes below this path.
-pub fn description_below(prefix: &str, role: Role) -> Value {
-    let mut document = description(role);
-    if !prefix.is_empty() {
-        document["servers"][0]["url"] = prefix.into();
-    }
-    document
-}
-
 /// The input that an operation takes.
 #[derive(Debug, Default)]
 pub struct OperationInput {

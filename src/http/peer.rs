@@ -3,19 +3,18 @@
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn;
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, Served, as_documented, bad, body_of, fingerprints, health, json_of, ok,
-    over_limits_of, path_of, prefix_of, readiness,
+    ApiError, Served, as_documented, bad, body_of, describe, fingerprints, health, json_of, ok,
+    over_limits_of, path_of, readiness,
 };
 use super::event_stream::Followers;
 use super::members::require_members;
 use super::metadata::METADATA;
-use super::openapi::description_below;
 use super::routing::{delete, get, post, put};
 use super::{
     claims, dashboard, event_stream, gossip, members, metrics, queries, spread, store, tags,
@@ -39,7 +38,7 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
     let page = dashboard::routes(Role::Peer, &peer.address());
     let view = get(view).merge(put(admit)).merge(delete(remove));
     Router::new()
-        .route("/openapi.json", get(describe))
+        .route("/openapi.json", get(|request| describe(Role::Peer, request)))
         .route("/ready", get(ready))
         .route("/metrics", get(measure))
         .route("/seeds", get(seeds))
@@ -62,10 +61,6 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
         .with_state(peer)
         .merge(event_stream::routes(log, followers))
         .merge(page)
-}
-
-async fn describe(request: Request) -> Served {
-    Ok(ok(&description_below(prefix_of(&request), Role::Peer)))
 }
 
 async fn ready(State(peer): State<PeerHandle>) -> Served {

@@ -2,18 +2,17 @@
 
 use axum::Router;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware::from_fn;
 use axum::response::IntoResponse;
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, Served, as_documented, bad, fingerprints, health, ok, over_limits_of, parameters_of,
-    path_of, prefix_of, readiness,
+    ApiError, Served, as_documented, bad, describe, fingerprints, health, ok, over_limits_of,
+    parameters_of, path_of, readiness,
 };
 use super::event_stream::{self, Followers};
-use super::openapi::description_below;
 use super::routing::get;
 use super::{dashboard, metrics};
 use crate::node::{EventLog, SeedHandle};
@@ -33,7 +32,7 @@ pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
     let followers = Followers::new(over_limits_of(&seed));
     let page = dashboard::routes(Role::Seed, &seed.address());
     Router::new()
-        .route("/openapi.json", get(describe))
+        .route("/openapi.json", get(|request| describe(Role::Seed, request)))
         .route("/ready", get(ready))
         .route("/metrics", get(measure))
         .route("/members", get(members))
@@ -47,10 +46,6 @@ pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
         .with_state(seed)
         .merge(event_stream::routes(log, followers))
         .merge(page)
-}
-
-async fn describe(request: Request) -> Served {
-    Ok(ok(&description_below(prefix_of(&request), Role::Seed)))
 }
 
 async fn ready(State(seed): State<SeedHandle>) -> Served {
