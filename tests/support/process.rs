@@ -53,11 +53,12 @@ pub fn kill_group(child: &mut Child) {
     let group = child.id().to_string();
     let remains =
         |stat: String| !stat.starts_with(['Z', 'X']) && stat.split(' ').nth(2) == Some(&group);
-    poll(|| {
+    let ended = poll(|| {
         let all = fs::read_dir("/proc").unwrap().flatten();
         let mut threads = all.flat_map(|it| threads_of(&it.file_name().to_string_lossy()));
         (!threads.any(remains)).then_some(())
     });
+    assert!(ended.is_some() || std::thread::panicking(), "the group {group} has outlived SIGKILL");
 }
 
 /// Waits for the end of a process and returns its exit code. Kills it and fails the test if it does
