@@ -29,7 +29,7 @@ fn at_terminal(fleet: &Fleet, line: &str) -> (Running, File) {
     let pty = openpty(None, None).unwrap();
     fcntl(&pty.master, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).unwrap();
     let mut command = fleet.sandbox.sh("exec env --default-signal setsid -c bash -c \"$LINE\"");
-    (Running(command.env("LINE", line).stdin(pty.slave).spawn().unwrap()), pty.master.into())
+    (Running::start(command.env("LINE", line).stdin(pty.slave)), pty.master.into())
 }
 
 /// Waits for a pid in this file. Returns a check of whether that process still runs.

@@ -76,7 +76,7 @@ fn a_handler_survives_a_restart_of_its_peer_and_runs_each_message_once() {
         .env("LD_PRELOAD", faketime())
         .env("FAKETIME", "+10m")
         .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-    let fast = Member { addr: fast, process: Running(command.spawn().unwrap()) };
+    let fast = Member { addr: fast, process: Running::start(&mut command) };
     publisher.until_listed("", 3);
     fast.publish("deploy", "1");
     fleet.until_file("got", |text| text == "1");

@@ -143,7 +143,7 @@ fn ready_waits_for_a_process_that_does_not_listen_yet() {
     let sandbox = Sandbox::new();
     let http = free_address();
     let mut command = sandbox.sh(&format!("exec {PEER} --attach {http} ready"));
-    let mut asks = Running(command.spawn().unwrap());
+    let mut asks = Running::start(&mut command);
     let _seed = sandbox.start_seed(&format!("--ephemeral --http {http}"));
     let (code, said, _) = asks.end();
     assert_eq!((code, said.as_str()), (Some(0), ""));
@@ -201,7 +201,7 @@ fn streams_of_changes_and_log_lines_run_until_interrupted() {
         ("--json events", "publish hear", "\"event\":\"gossip received\""),
     ] {
         let mut command = sandbox.sh(&format!("exec {PEER} --attach {http} {command}"));
-        let mut streaming = Running(command.stdout(Stdio::piped()).spawn().unwrap());
+        let mut streaming = Running::start(command.stdout(Stdio::piped()));
         let mut lines = BufReader::new(streaming.0.stdout.take().unwrap()).lines();
         // The stream may not have begun yet when the command runs for the first time, so the
         // command is repeated.
@@ -230,7 +230,7 @@ fn an_interrupt_ends_a_stream_before_it_ends_the_peer() {
         format!("exec {PEER} {} {} c --gossip-count 0 --ephemeral --console", at.ip(), at.port());
     let mut command = sandbox.sh(&line);
     let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut peer = Running(command.spawn().unwrap());
+    let mut peer = Running::start(command);
     let mut commands = peer.0.stdin.take().unwrap();
     let mut answers = BufReader::new(peer.0.stdout.take().unwrap()).lines().map(Result::unwrap);
     writeln!(commands, "events").unwrap();

@@ -259,7 +259,7 @@ fn a_socket_for_notes_may_have_an_abstract_name() {
     let notes = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     notes.set_read_timeout(Some(crate::support::wait::TIMEOUT)).unwrap();
     let mut command = sandbox.sh(&sandbox.seed_line("--ephemeral"));
-    let _seed = Running(command.env("NOTIFY_SOCKET", format!("@{name}")).spawn().unwrap());
+    let _seed = Running::start(command.env("NOTIFY_SOCKET", format!("@{name}")));
     assert!(notes.recv(&mut [0; 1_000]).unwrap() > 0);
 }
 
@@ -270,7 +270,7 @@ fn a_service_reports_its_status_and_readiness_to_systemd() {
     let at = free_address();
     let line = format!("exec {PEER} {} {} c --gossip-count 0 --ephemeral", at.ip(), at.port());
     let mut command = sandbox.sh(&line);
-    let mut peer = Running(command.env("NOTIFY_SOCKET", sandbox.path("notify")).spawn().unwrap());
+    let mut peer = Running::start(command.env("NOTIFY_SOCKET", sandbox.path("notify")));
     let waits = note();
     assert!(waits.starts_with("STATUS=") && waits.contains("0 of 1 seeds"), "{waits}");
     let _seed = sandbox.start_seed("--ephemeral");

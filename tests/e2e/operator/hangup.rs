@@ -23,7 +23,7 @@ fn start_at_terminal(sandbox: &Sandbox, prefix: &str) -> (Running, PtyMaster) {
     // Under `nohup` the tests ignore SIGHUP, and the seed would inherit that.
     let start = "exec env --default-signal=HUP setsid --ctty";
     let mut command = sandbox.sh(&format!("{start} {prefix} {SEED} {ip} {port} c"));
-    let seed = Running(command.stdin(line.try_clone().unwrap()).stdout(line).spawn().unwrap());
+    let seed = Running::start(command.stdin(line.try_clone().unwrap()).stdout(line));
     until("it votes", || sandbox.log().contains("voting from now on").then_some(()));
     (seed, master)
 }
