@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, BodyDataStream, Bytes, HttpBody, to_bytes};
+use axum::body::{Body, BodyDataStream, Bytes};
 use axum::extract::rejection::PathRejection;
 use axum::extract::{MatchedPath, NestedPath, Path, Query, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
@@ -177,21 +177,29 @@ fn too_long() -> ApiError {
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
 }
 
-/// Buffers the whole request body, except for imports. Fails if the body is too long or arrives too
-/// slowly.
+/// Buffers the whole request body as [`split_body`] does, except for imports.
 pub async fn with_whole_body(
     over_limit: &OverLimit,
     request: Request,
 ) -> Result<Request, ApiError> {
-    // The routes may be nested below any path.
+    // The routes may be nested below any path. If this is a key after all, its route applies the limits.
     if request.uri().path().ends_with(IMPORT) && request.method() == Method::POST {
         return Ok(request);
     }
-    let (parts, body) = request.into_parts();
-    let too_long = || {
+    let split = split_body(request).await;
+    if split.as_ref().is_err_and(|failure| failure.status == StatusCode::PAYLOAD_TOO_LARGE) {
         over_limit(Limit::Body);
-        too_long()
-    };
+    }
+    Ok(split?.0)
+}
+
+/// Returns the request and a copy of its body.
+///
+/// # Errors
+///
+/// If the body is too long, ends too early or arrives too slowly.
+pub async fn split_body(request: Request) -> Result<(Request, Bytes), ApiError> {
+    let (parts, body) = request.into_parts();
     let declared = parts.headers.get(header::CONTENT_LENGTH);
     let declared = declared.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     if declared.is_some_and(|length| length > (MAX_BODY + MAX_DRAINED) as u64) {
@@ -210,7 +218,7 @@ pub async fn with_whole_body(
     };
     match timeout(BODY_TIMEOUT, read).await {
         Ok(Ok(bytes)) if bytes.len() <= MAX_BODY => {
-            Ok(Request::from_parts(parts, Body::from(bytes)))
+            Ok((Request::from_parts(parts, Body::from(bytes.clone())), bytes))
         }
         Ok(Ok(_)) => {
             discard(&mut body).await;
@@ -233,23 +241,6 @@ pub async fn discard(body: &mut BodyDataStream) {
         }
     };
     let _ = timeout(DRAIN_TIMEOUT, read).await;
-}
-
-/// Returns the request and a copy of its body. [`with_whole_body`] has already buffered that, unless a program
-/// serves the routes itself.
-///
-/// # Errors
-///
-/// If the body cannot be read after all.
-pub async fn split_body(request: Request) -> Result<(Request, Bytes), ApiError> {
-    let (parts, body) = request.into_parts();
-    if body.size_hint().lower() > MAX_BODY as u64 {
-        discard(&mut body.into_data_stream()).await;
-        return Err(too_long());
-    }
-    let failed = |_| bad(format!("the body ends too early, or has more than {MAX_BODY} bytes"));
-    let bytes = to_bytes(body, MAX_BODY).await.map_err(failed)?;
-    Ok((Request::from_parts(parts, Body::from(bytes.clone())), bytes))
 }
 
 /// Refuses parameters and bodies that a path does not take. An unknown name is most likely

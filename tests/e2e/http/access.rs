@@ -97,6 +97,23 @@ fn a_token_is_required_for_everything_except_health() {
 }
 
 #[test]
+fn a_body_that_does_not_come_gets_408_also_at_a_key_that_ends_like_the_import() {
+    let (peer, _sandbox) = peer(None);
+    let streams = ["PUT /kvs/k", "POST /kvs/a/kvs/import"].map(|request| {
+        let mut stream = TcpStream::connect(peer.http).unwrap();
+        write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n")
+            .unwrap();
+        (request, stream)
+    });
+    for (request, mut stream) in streams {
+        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let mut answer = [0; 12];
+        stream.read_exact(&mut answer).expect(request);
+        assert_eq!(&answer, b"HTTP/1.1 408", "{request}");
+    }
+}
+
+#[test]
 fn the_token_is_checked_before_the_body_is_read() {
     let (peer, _sandbox) = peer(Some(TOKEN));
     // The client announces a body and waits for a request to send it.
