@@ -19,6 +19,7 @@ use rumormill::proto::kv::write::Write;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use self::Step::{Delete, Get, Join, OtherDelete, OtherPut, Put, Restart, Seal};
+use crate::support::depth::quick_or_deep;
 
 const NOW: Time = Time::from_millis(1);
 const REPLICAS: usize = 3;
@@ -322,7 +323,11 @@ impl Model for Stores {
 
 #[test]
 fn a_client_that_forgets_leaves_siblings_and_breaks_no_other_promise() {
-    assert!(explore(&[RECENT, GAP, FLOOR, DELETES, SEALED]), "no client has forgotten a value");
+    let scripts = [RECENT, FLOOR, GAP, DELETES, SEALED];
+    assert!(
+        explore(&scripts[..quick_or_deep(3, scripts.len())]),
+        "no client has forgotten a value"
+    );
 }
 
 #[test]

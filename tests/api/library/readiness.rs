@@ -48,7 +48,7 @@ async fn a_peer_with_another_key_than_its_contact_is_not_ready_and_says_why() {
     };
     let peers =
         [start(&[&contact], Some(&wrong), quick).await, start(&[&contact], None, quick).await];
-    for (peer, words) in peers.iter().zip(["no key in common", "--key-file"]) {
+    let stays_unready = async |peer: &Peer, words: &str| {
         // The request outlasts the suspect timeout, and the time in which an empty peer waits to be found.
         for _ in 0..2 {
             assert_eq!(peer.store().find("key", None).await, Err(StoreError::Joining));
@@ -59,7 +59,11 @@ async fn a_peer_with_another_key_than_its_contact_is_not_ready_and_says_why() {
             peer.status().await.unwrap().members.contains(&contact.address()),
             "it is not dead"
         );
-    }
+    };
+    tokio::join!(
+        stays_unready(&peers[0], "no key in common"),
+        stays_unready(&peers[1], "--key-file")
+    );
     contact.leave().await;
     // Time for the contact's death, and for a network of one.
     tokio::time::sleep(Duration::from_secs(2)).await;

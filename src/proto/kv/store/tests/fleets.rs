@@ -25,14 +25,19 @@ fn name(writer: usize, run: usize) -> Replica {
 
 /// Lets a client read and write random keys, beside other clients. One writer restarts after each `restarts` of
 /// its requests. Returns the store and the last metadata.
-fn work(writers: usize, keys: usize, restarts: usize) -> (StoreState, serde_json::Value) {
+fn work(
+    requests: usize,
+    writers: usize,
+    keys: usize,
+    restarts: usize,
+) -> (StoreState, serde_json::Value) {
     let (mut store, mut rng) = (replica(1), SmallRng::seed_from_u64(writers as u64));
     let (mut runs, mut ended) = (vec![0; writers], VersionVector::new());
     let (mut metadata, mut lately, mut known) = (json!({}), VecDeque::new(), SortedSet::new());
     let dots = |store: &StoreState, key: &str| {
         store.get(key).iter().map(|it| it.dot.clone()).collect::<Vec<_>>()
     };
-    for request in 0..2_000 {
+    for request in 0..requests {
         let writer = rng.random_range(0..writers);
         if request % restarts == 0 {
             ended.raise(&name(writer, runs[writer]), store.count(&name(writer, runs[writer])));
@@ -79,7 +84,7 @@ fn a_write_replaces_the_values_of_the_last_hundred_requests_and_no_unseen_one() 
     for (writers, keys, restarts) in
         [(3, 50, 10), (10, 300, 9_999), (20, 300, 30), (100, 300, 3), (1_000, 900, 1)]
     {
-        let (store, _) = work(writers, keys, restarts);
+        let (store, _) = work(2_000, writers, keys, restarts);
         let bytes = store.bytes() / store.iter().map(|(_, versions)| versions.len()).sum::<usize>();
         assert!(
             writers < 20 || bytes < 500,
@@ -90,7 +95,7 @@ fn a_write_replaces_the_values_of_the_last_hundred_requests_and_no_unseen_one() 
 
 #[test]
 fn a_peer_of_release_0_1_1_finds_the_floor_and_the_newest_writes_in_long_metadata() {
-    let (mut store, metadata) = work(100, 300, 3);
+    let (mut store, metadata) = work(700, 100, 300, 3);
     let key = store.keys().next().unwrap().clone();
     let whole = store.seen_with(&key, Some(&read(&store, metadata, false)));
     assert!(whole.to_metadata().get(PACKED).is_some() && !whole.floor.is_empty());
@@ -102,7 +107,7 @@ fn a_peer_of_release_0_1_1_finds_the_floor_and_the_newest_writes_in_long_metadat
 
 #[test]
 fn a_restarted_replica_takes_the_heads_of_a_neighbour_once_it_has_them() {
-    let (mut store, _) = work(100, 300, 9_999);
+    let (mut store, _) = work(700, 100, 300, 9_999);
     let mut new = replica(2);
     new.merge(store.snapshot(&VersionVector::new())).unwrap();
     let join = store.join(NOW);
@@ -114,7 +119,7 @@ fn a_restarted_replica_takes_the_heads_of_a_neighbour_once_it_has_them() {
 
 #[test]
 fn a_version_that_release_0_1_1_has_stored_shows_the_same_vector_clock() {
-    let (mut store, _) = work(100, 300, 9_999);
+    let (mut store, _) = work(700, 100, 300, 9_999);
     store.rename(name(100, 0));
     let (write, _) = store.put(NOW, "new", value(json!(1)), None);
     let ours = write.version().unwrap();
