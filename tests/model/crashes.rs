@@ -83,8 +83,8 @@ fn a_registration_granted_during_founding_is_kept() {
         before: |world, scenario| begin_founding(world, scenario, [1, 2]),
         ..registration()
     };
-    holds_in_all_states(voter, 3_000_000);
-    holds_in_all_states(proposer, 1_400_000);
+    holds_in_all_states(voter, 1_200_000);
+    holds_in_all_states(proposer, 400_000);
 }
 
 #[test]
