@@ -112,6 +112,26 @@ fn hop_counts_are_within_150_percent_of_the_overlay_diameter() {
     }
 }
 
+#[test]
+fn peers_that_start_at_once_become_ready_and_few_ask_the_oldest_members() {
+    let mut world = World::new(0);
+    world.watch = Some(Box::default());
+    join(&mut world, 3, 0);
+    let network = Network::new("simulated", (0..3).map(seed_addr));
+    let start = |place| {
+        let config = PeerConfig::new(peer_addr(place), network.clone());
+        let id = world.add(config.me, Kind::Peer(config.gossip_count(0)));
+        world.start(id);
+        id
+    };
+    let peers: Vec<NodeId> = (0..200).map(start).collect();
+    world.run_for(Duration::from_secs(5));
+    assert!(peers.iter().all(|id| world.nodes[*id].peer().unwrap().is_ready()));
+    let questions = world.watch.unwrap().questions;
+    println!("{questions} questions");
+    assert!(questions <= 4 * peers.len(), "{questions} questions");
+}
+
 /// The oldest peer is the root of the tree, so nearly all messages pass it.
 #[test]
 fn while_the_oldest_peer_hangs_others_forward_its_messages() {

@@ -8,7 +8,7 @@ use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::event::Event;
 use rumormill::proto::message::id::MessageId;
-use rumormill::proto::message::{Envelope, Message, Records, ToPeer};
+use rumormill::proto::message::{Envelope, Inspection, Message, Records, ToPeer};
 
 /// The peers that a message has reached.
 #[derive(Clone, Debug)]
@@ -26,6 +26,8 @@ pub struct Watch {
     pub messages: SortedMap<MessageId, Spread>,
     /// The bytes that all nodes have sent to each other, if they are counted. Counting is slow.
     pub sent: Option<u64>,
+    /// How often a peer has asked another one for its writes.
+    pub questions: usize,
     frame: Vec<u8>,
     /// The last news of members that was measured, and its size. Thousands of peers are sent the
     /// same.
@@ -35,6 +37,7 @@ pub struct Watch {
 impl Watch {
     /// Called when a node sends a message.
     pub fn weigh(&mut self, message: &Envelope) {
+        self.questions += usize::from(*message == Message::from(Inspection::AskWrites).into());
         let Some(sent) = &mut self.sent else { return };
         let news = match message {
             Envelope::Base(Message::ToPeer(ToPeer::News { number, records, .. })) => {

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::context::{Authority, Context};
+use super::context::{Authority, Context, older, seniority};
 use super::event::PeerEvent;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
@@ -29,6 +29,9 @@ use crate::proto::message::custody::ReplicaState;
 /// Number of the oldest members that have to answer if no replica is synced, and the number that is asked at
 /// a time.
 const OLDEST: (usize, usize) = (16, 4);
+/// Time for which a younger member leaves those questions to an older neighbour. If a large network starts at once,
+/// the questions of all would overload the oldest members.
+const LEFT_TO_OLDER: Duration = Duration::from_secs(10);
 /// Pause before a member is asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Time without progress after which a synced replica is behind. It covers the time limits of a fetch.
@@ -73,6 +76,8 @@ struct Target {
 struct Source {
     /// Whether the member reports its state. One of an earlier release counts as synced once it answers.
     has_state: bool,
+    /// Whether it has reported that it is not synced yet.
+    is_fetching: bool,
     question: Question,
     target: Option<Target>,
 }
@@ -87,6 +92,8 @@ pub(super) struct DataCheck {
     /// The addresses that may have the data, each with its refusal if it is not just silent.
     doubts: SortedMap<Addr, Option<Refused>>,
     next_call: Time,
+    /// The end of the wait for an older neighbour, once that has begun.
+    asks_from: Option<Time>,
     /// Whether this peer has no seeds and has started empty.
     has_doubts: bool,
     /// Whether it is one of its own contacts. Then it may be the first of a network whose other peers never start.
@@ -185,7 +192,8 @@ impl DataCheck {
         if self.has_started {
             return;
         }
-        self.sources.entry(peer).or_default().has_state = true;
+        let source = self.sources.entry(peer).or_default();
+        (source.has_state, source.is_fetching) = (true, matches!(state, ReplicaState::Fetching));
         self.dismiss(&peer);
         match state {
             ReplicaState::Synced(writes) => self.require(now, peer, writes, true),
@@ -332,8 +340,29 @@ impl DataCheck {
         self.doubts.is_empty()
     }
 
+    /// Whether this peer still waits for an older neighbour to be synced. The oldest members never do.
+    fn waits_for_older(&mut self, cx: &Context) -> bool {
+        let mine = seniority(&cx.members, &cx.me());
+        let is_ahead = |peer| {
+            self.sources.get(peer).is_some_and(|it| it.is_fetching)
+                && seniority(&cx.members, peer) < mine
+        };
+        if !cx.neighbours.keys().any(is_ahead) || older(&cx.members, &cx.me(), OLDEST.0) < OLDEST.0
+        {
+            return false;
+        }
+        let end = *self.asks_from.get_or_insert(cx.now() + LEFT_TO_OLDER);
+        if cx.now() < end {
+            self.next_check.set_earlier(end);
+        }
+        cx.now() < end
+    }
+
     /// Asks the oldest members that have not answered. Returns whether all have.
     fn ask_oldest(&mut self, cx: &mut Context) -> bool {
+        if self.waits_for_older(cx) {
+            return false;
+        }
         let ranking = cx.members.ranking();
         let members = (0..ranking.len()).filter_map(|rank| Some(ranking.get(rank)?.1));
         let others = members.filter(|peer| *peer != cx.me() && cx.has_seen(peer));
