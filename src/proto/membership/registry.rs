@@ -445,8 +445,12 @@ impl Ranking<'_> {
 
     /// Time of joining and address of the member with this rank. Ranks begin with 0.
     pub fn get(&self, rank: usize) -> Option<(u64, Addr)> {
-        let index = usize::try_from(*self.indices.get(rank)?).ok()?;
-        self.of.nth(index).map(|(peer, record)| (record.at, *peer))
+        self.of.nth(self.index(rank)?).map(|(peer, record)| (record.at, *peer))
+    }
+
+    /// The index in address order of the member with this rank.
+    pub fn index(&self, rank: usize) -> Option<usize> {
+        usize::try_from(*self.indices.get(rank)?).ok()
     }
 
     /// The rank of a member that joined at this time.

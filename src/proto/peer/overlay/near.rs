@@ -74,19 +74,22 @@ fn probe_time(cx: &Context) -> Option<Duration> {
 /// Older members that may be near, the most promising one last. The oldest keep the tree shallow. Those
 /// that joined just before this peer, and those with similar addresses, are often in its region.
 fn candidates(cx: &mut Context) -> Vec<Addr> {
-    let (me, mine) = (cx.me(), seniority(&cx.members, &cx.me()));
+    let mine = seniority(&cx.members, &cx.me());
     let ranking = cx.members.ranking();
     let Some(rank) = ranking.rank(&mine).filter(|rank| *rank > 0) else { return Vec::new() };
-    let older = |(peer, _): &(&Addr, _)| seniority(&cx.members, peer) < mine;
-    let (below, above): (Vec<Addr>, Vec<Addr>) =
-        cx.members.members().filter(older).map(|(peer, _)| *peer).partition(|peer| *peer < me);
+    let Some(own) = ranking.index(rank) else { return Vec::new() };
+    let older = |index| {
+        let (peer, _) = cx.members.nth(index)?;
+        (seniority(&cx.members, peer) < mine).then_some(*peer)
+    };
+    let mut below = (0..own).rev().filter_map(older);
+    let mut above = (own..cx.members.len()).filter_map(older);
     let mut all = Vec::new();
     for place in 0..OF_EACH_KIND.min(rank) {
-        let similar =
-            if place % 2 == 0 { below.iter().nth_back(place / 2) } else { above.get(place / 2) };
+        let similar = if place % 2 == 0 { below.next() } else { above.next() };
         let ranks = [place, rank - 1 - place, cx.rng.random_range(0..rank)];
         let ranked = ranks.into_iter().filter_map(|rank| Some(ranking.get(rank)?.1));
-        for peer in ranked.chain(similar.copied()) {
+        for peer in ranked.chain(similar) {
             if !all.contains(&peer) {
                 all.push(peer);
             }
