@@ -71,7 +71,7 @@ fn begin_founding(world: &mut World, scenario: &Scenario, [first, second]: [usiz
 }
 
 #[test]
-#[ignore = "5.4 million states take ten minutes: cargo test --test model -- --ignored"]
+#[ignore = "1.9 million states take five minutes: cargo test --test model -- --ignored"]
 fn a_registration_granted_during_founding_is_kept() {
     let voter = Scenario {
         name: "founding, a voter is last",
