@@ -13,6 +13,7 @@ use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::network::Network;
 use crate::proto::membership::registry::{Record, Status};
+use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
 use crate::proto::message::{
     Answer, AntiEntropy, Broadcast, Detection, Envelope, Gossip, Message, Purpose, Refusal,
     Refused, Response, Role, ToPeer, ToSeed, Welcome,
@@ -59,6 +60,13 @@ impl Stage {
     }
 
     fn with(members: u16, set: impl Fn(PeerConfig) -> PeerConfig) -> Self {
+        let mut stage = Self::joined_in(5, members, set);
+        stage.fail_questions();
+        stage
+    }
+
+    /// Registers peer 5 as having joined in this millisecond. Its first questions are still open.
+    fn joined_in(millisecond: u16, members: u16, set: impl Fn(PeerConfig) -> PeerConfig) -> Self {
         let network = Network::new("test", [seed_addr()]);
         let config = PeerConfig::new(addr(5), network).gossip_count(0);
         let peer = PeerMachine::new(set(config), 1);
@@ -72,10 +80,10 @@ impl Stage {
         });
         let mut numbers: Vec<u16> = (0..members).collect();
         numbers.push(5);
-        let records = numbers.into_iter().map(|number| (addr(number), alive(number))).collect();
+        let record = |number| alive(if number == 5 { millisecond } else { number });
+        let records = numbers.into_iter().map(|number| (addr(number), record(number))).collect();
         let list = Message::ToPeer(ToPeer::List { request: 1, records, more: false });
         stage.give(Input::Received { conn, message: list.into() });
-        stage.fail_questions();
         stage
     }
 
@@ -218,6 +226,23 @@ fn a_leaving_peer_acknowledges_no_write_that_it_cannot_replicate() {
     };
     let answered: Vec<(u64, StoreError)> = stage.effects.iter().filter_map(answered).collect();
     assert_eq!(answered, [(1, StoreError::Stopped), (2, StoreError::Stopped)], "a reader may ask");
+}
+
+#[test]
+fn a_young_peer_asks_the_oldest_members_if_its_older_neighbour_is_not_synced_in_10_s() {
+    let mut stage = Stage::joined_in(100, 40, |config| config);
+    let conn = stage.link(30);
+    let state = PeerState { is_stopping: false, replica: ReplicaState::Fetching };
+    stage.hear(conn, Custody::State(state));
+    // The wait begins after the second of the initial sync.
+    stage.pass(Duration::from_millis(1_500));
+    let mut asks_within = |seconds| {
+        stage.effects.clear();
+        stage.pass(Duration::from_secs(seconds));
+        stage.opened(|to, purpose| to == addr(0) && purpose == Purpose::Ask).is_some()
+    };
+    assert!(!asks_within(9));
+    assert!(asks_within(1));
 }
 
 #[test]
