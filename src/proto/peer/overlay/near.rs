@@ -22,6 +22,9 @@ const MIN_PROBE_TIME: Duration = Duration::from_millis(5);
 const AT_ONCE: usize = 4;
 /// Number of candidates of each kind in one search.
 const OF_EACH_KIND: usize = 8;
+/// Number of addresses on each side of this peer's own that count as similar. It bounds the cost of a search where
+/// addresses are given out in order, so that no higher one is older.
+const SIMILAR: usize = 1_024;
 /// Initial and maximum pause between two searches. The oldest member of a region never finds one.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3_600));
 /// Time without a need for a search after which the pause is the initial one again.
@@ -82,8 +85,8 @@ fn candidates(cx: &mut Context) -> Vec<Addr> {
         let (peer, _) = cx.members.nth(index)?;
         (seniority(&cx.members, peer) < mine).then_some(*peer)
     };
-    let mut below = (0..own).rev().filter_map(older);
-    let mut above = (own..cx.members.len()).filter_map(older);
+    let mut below = (0..own).rev().take(SIMILAR).filter_map(older);
+    let mut above = (own..cx.members.len()).take(SIMILAR).filter_map(older);
     let mut all = Vec::new();
     for place in 0..OF_EACH_KIND.min(rank) {
         let similar = if place % 2 == 0 { below.next() } else { above.next() };
