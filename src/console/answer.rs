@@ -498,11 +498,11 @@ b:2      alive   yes        7";
         assert_eq!(piped[1]["neighbour"], true);
     }
 
-    /// Texts of the greatest legal lengths, with characters that terminals and formats treat specially.
+    /// Short and very long texts, with characters that terminals and formats treat specially.
     fn odd_text() -> impl Strategy<Value = String> {
         let part = "[\\PC\u{0}-\u{1f}\u{7f}-\u{9f}\u{202e}\u{301}{}%\"\\\\ ]{0,8}";
-        let times = prop_oneof![8 => 0..3_usize, 1 => Just(70_000)];
-        (part, times).prop_map(|(part, times)| part.repeat(times))
+        let length = prop_oneof![8 => 0..17_usize, 1 => Just(70_000)];
+        (part, length).prop_map(|(part, length)| part.chars().cycle().take(length).collect())
     }
 
     proptest! {
