@@ -158,6 +158,11 @@ fn a_stale_or_missing_dns_answer_does_harm_only_while_it_lasts() {
         let hints = fs::read_to_string(&notes).ok()?.matches(r#""reached":""#).count();
         (registrations() == 2 && hints >= 2).then_some(())
     });
+    // The peer may have kept any two, so each seed needs its quorum before DNS fails.
+    for name in ["one", "two"] {
+        let linked = format!("seed three.test:{port} seed connected seed={name}.test:{port}");
+        until(&linked, || hosts.sandbox.log()[before..].contains(&linked).then_some(()));
+    }
     hosts.lead(&[]);
     drop(second);
     let _second = start();
