@@ -81,16 +81,25 @@ fn work(
 
 #[test]
 fn a_write_replaces_the_values_of_the_last_hundred_requests_and_no_unseen_one() {
-    for (writers, keys, restarts) in
-        [(3, 50, 10), (10, 300, 9_999), (20, 300, 30), (100, 300, 3), (1_000, 900, 1)]
-    {
-        let (store, _) = work(2_000, writers, keys, restarts);
-        let bytes = store.bytes() / store.iter().map(|(_, versions)| versions.len()).sum::<usize>();
-        assert!(
-            writers < 20 || bytes < 500,
-            "a version counts {bytes} bytes among {writers} writers"
-        );
-    }
+    work(2_000, 3, 50, 10);
+    work(2_000, 10, 300, 9_999);
+}
+
+fn assert_versions_are_small(writers: usize, keys: usize, restarts: usize) {
+    let (store, _) = work(2_000, writers, keys, restarts);
+    let bytes = store.bytes() / store.iter().map(|(_, versions)| versions.len()).sum::<usize>();
+    assert!(bytes < 500, "a version counts {bytes} bytes among {writers} writers");
+}
+
+#[test]
+fn a_version_is_small_among_up_to_100_writers() {
+    assert_versions_are_small(20, 300, 30);
+    assert_versions_are_small(100, 300, 3);
+}
+
+#[test]
+fn a_version_is_small_among_1_000_writers() {
+    assert_versions_are_small(1_000, 900, 1);
 }
 
 #[test]
