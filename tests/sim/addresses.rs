@@ -123,7 +123,7 @@ fn reused_address(number: u64) -> (Hosts, Vec<NodeId>, Vec<NodeId>) {
 #[test]
 fn a_reused_address_does_not_join_two_networks() {
     // Each bit of the number selects a variant. The lowest one selects encryption.
-    for_all(numbers(64, 256), |number| {
+    for_all(numbers(32, 256), |number| {
         let has = |bit: u32| number >> bit & 1 == 1;
         let (is_named, is_at_once, is_silent, is_b_late, is_empty) =
             (has(1), has(2), has(3), has(4), has(5));

@@ -168,7 +168,7 @@ fn while_the_oldest_peer_hangs_others_forward_its_messages() {
 fn a_partition_makes_a_peer_suspect_only_some_of_the_other_side() {
     let mut world = World::new(1);
     world.watch = Some(Box::default());
-    let (_, peers) = join(&mut world, 3, quick_or_deep(400, 800));
+    let (_, peers) = join(&mut world, 3, quick_or_deep(200, 800));
     world.run_for(Duration::from_secs(5));
     world.cut(EVERY_OTHER);
     world.run_for(Duration::from_secs(30));

@@ -183,7 +183,7 @@ impl Fleet {
 }
 
 fn large_size() -> u32 {
-    from_env("RUMORMILL_WRITERS").map_or(quick_or_deep(40, 100), |size| size as u32)
+    from_env("RUMORMILL_WRITERS").map_or(quick_or_deep(25, 100), |size| size as u32)
 }
 
 #[test]

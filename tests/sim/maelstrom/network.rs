@@ -357,7 +357,7 @@ fn broadcasts_survive_partitions() {
     nemesis(5, Duration::ZERO, 2, 0.0);
     nemesis(5, ms(500), 3, 0.0);
     nemesis(large(), DEFAULT_BATCH, 4, 0.0);
-    nemesis(large(), Duration::ZERO, 5, 0.0);
+    nemesis(quick_or_deep(7, large()), Duration::ZERO, 5, 0.0);
 }
 
 /// The greatest latency of values that are broadcast while a ring is partitioned: in its first
