@@ -33,6 +33,13 @@ pub fn peer_addr(place: u32) -> Addr {
     ([10, 1 + high, middle, low], 6000).into()
 }
 
+fn start_peer(world: &mut World, network: &Network, place: u32) -> NodeId {
+    let config = PeerConfig::new(peer_addr(place), network.clone());
+    let id = world.add(config.me, Kind::Peer(config.gossip_count(0)));
+    world.start(id);
+    id
+}
+
 /// Adds seeds and default peers, and starts the seeds first.
 pub fn join(world: &mut World, seeds: u8, peers: u32) -> (Vec<NodeId>, Vec<NodeId>) {
     let (wave, pause) = if peers > ONE_BY_ONE {
@@ -51,9 +58,7 @@ pub fn join(world: &mut World, seeds: u8, peers: u32) -> (Vec<NodeId>, Vec<NodeI
     let seeds = seeds.collect();
     world.run_for(Duration::from_secs(1));
     let peers = (0..peers).map(|place| {
-        let config = PeerConfig::new(peer_addr(place), network.clone());
-        let id = world.add(config.me, Kind::Peer(config.gossip_count(0)));
-        world.start(id);
+        let id = start_peer(world, &network, place);
         if (place + 1).is_multiple_of(wave) {
             world.run_for(pause);
         }
@@ -118,13 +123,8 @@ fn peers_that_start_at_once_become_ready_and_few_ask_the_oldest_members() {
     world.watch = Some(Box::default());
     join(&mut world, 3, 0);
     let network = Network::new("simulated", (0..3).map(seed_addr));
-    let start = |place| {
-        let config = PeerConfig::new(peer_addr(place), network.clone());
-        let id = world.add(config.me, Kind::Peer(config.gossip_count(0)));
-        world.start(id);
-        id
-    };
-    let peers: Vec<NodeId> = (0..200).map(start).collect();
+    let peers: Vec<NodeId> =
+        (0..200).map(|place| start_peer(&mut world, &network, place)).collect();
     world.run_for(Duration::from_secs(5));
     assert!(peers.iter().all(|id| world.nodes[*id].peer().unwrap().is_ready()));
     let questions = world.watch.unwrap().questions;
