@@ -6,6 +6,7 @@ use std::convert::Infallible;
 use super::machine::{Effect, EffectOf, Input, Machine};
 use super::version_10;
 use crate::proto::base::address::Addr;
+use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::machine::calls::{CallCommand, CallError, CallReply};
@@ -105,9 +106,9 @@ fn input_of<C, D: From<C>>(
     match input {
         Input::Start => New::Start,
         Input::Incoming { conn, hello } => {
-            New::Incoming { conn, hello: version_10::read_hello(hello) }
+            New::Incoming { conn, hello: version_10::read_hello(hello), version: VERSION_10 }
         }
-        Input::Opened { conn, welcome } => New::Opened { conn, welcome },
+        Input::Opened { conn, welcome } => New::Opened { conn, welcome, version: VERSION_10 },
         Input::OpenFailed { conn, error } => New::OpenFailed { conn, error: failure_of(error) },
         Input::Received { conn, message } => {
             New::Received { conn, message: version_10::read(message, sender(conn)) }

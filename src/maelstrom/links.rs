@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::body::Frames;
 use super::delivery::{Deliveries, Parcel};
-use crate::net::codec::{self, HIGHEST, VersionRange};
+use crate::net::codec::{self, HIGHEST, ProtocolVersion, VERSION_10, VersionRange};
 use crate::proto::base::address::Addr;
 use crate::proto::base::hex::{self, Hex};
 use crate::proto::base::sorted::SortedMap;
@@ -24,6 +24,9 @@ use crate::proto::machine::interface::{Effect, Input, OpenFailure};
 use crate::proto::machine::{Conn, OpenError};
 use crate::proto::message::{AntiEntropy, Broadcast, Envelope, Hello, Message};
 
+/// The version that the machine is given for each link. Maelstrom counts messages, and later versions add some for
+/// flow control and for stops.
+const SPOKEN: ProtocolVersion = VERSION_10;
 /// Maximum number of connections. A network of some hundred nodes needs thousands.
 const MAX_LINES: usize = 16_384;
 
@@ -354,13 +357,13 @@ impl NodeLinks {
                     .and_then(|opening| opening.greeting())
                     .map_err(text)?;
                 let conn = self.take_in(from, &hello, name)?;
-                Some(Input::Incoming { conn, hello })
+                Some(Input::Incoming { conn, hello, version: SPOKEN })
             }
             ("answer", Some(conn)) if !theirs && self.opening.remove(&conn).is_some() => {
                 let (_, response) =
                     codec::decode_response(&bytes, VersionRange::ours()).map_err(text)?;
                 match OpenFailure::check(response) {
-                    Ok(welcome) => Some(Input::Opened { conn, welcome }),
+                    Ok(welcome) => Some(Input::Opened { conn, welcome, version: SPOKEN }),
                     Err(error) => {
                         self.forget(conn);
                         Some(Input::OpenFailed { conn, error })

@@ -27,12 +27,13 @@ pub use self::opening::{
     decode_response, encode_greeting, encode_inner_greeting, encode_response, encode_sealed_hello,
     encode_sealed_opening, encode_sealed_reply, prologue, sealed_reply, take_identity,
 };
-pub use self::version::{
-    HIGHEST, LOWEST, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12, VersionRange,
-};
+pub use self::version::VersionRange;
 pub use crate::compat::net::codec::*;
 use crate::compat::version_10;
 use crate::proto::base::address::Addr;
+pub use crate::proto::base::protocol_version::{
+    HIGHEST, LOWEST, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_13,
+};
 use crate::proto::message::call::Call;
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{Envelope, Message, Records, ToPeer};

@@ -349,9 +349,10 @@ impl<M: Hosted> Host<M> {
             }
             Inbound::Arriving { conn } => self.handle(now, Input::Arriving { conn }),
             Inbound::Incoming { opened, hello, slots } => {
+                let version = opened.version;
                 match self.conns.accept(opened, &hello, slots) {
                     Some(conn) => {
-                        self.handle(now, Input::Incoming { conn, hello });
+                        self.handle(now, Input::Incoming { conn, hello, version });
                         self.take_over(conn);
                     }
                     None => self.over_limit(Limit::Connections, Some(hello.from)),
@@ -668,10 +669,11 @@ impl<M: Hosted> Conns<M> {
         self.dialling.remove(&conn)?;
         Some(match result {
             Ok((opened, welcome)) => {
+                let version = opened.version;
                 let (inbox, slots) = (self.inbox.clone(), ConnectionSlots::default());
                 let connection = Connection::new(conn, welcome.from, opened, inbox, slots);
                 self.open.insert(conn, Box::new(connection));
-                Input::Opened { conn, welcome }
+                Input::Opened { conn, welcome, version }
             }
             Err(error) => Input::OpenFailed { conn, error },
         })

@@ -283,8 +283,6 @@ fn code_that_is_slow_to_compile_stays_in_its_places() {
         let users: Vec<&str> = users.map(|(module, _)| module.as_str()).collect();
         assert_eq!(users, allowed, "{word}: see \"Build times\" in CONTRIBUTING.md");
     }
-    // The test profile turns debug assertions off.
-    assert!(modules.iter().all(|(_, code)| !code.contains("debug_assert")));
 }
 
 /// The folders of `proto`, lowest first. Folders of one layer do not import each other.

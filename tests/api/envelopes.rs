@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rumormill::net::codec::{
     self, EncodeError, HEADER, Numbering, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11,
-    VERSION_12, VersionRange,
+    VERSION_12, VERSION_13, VersionRange,
 };
 use rumormill::proto::base::identity::Identity;
 use rumormill::proto::base::signature::Signature;
@@ -294,8 +294,8 @@ fn every_kind_has_an_example() {
 }
 
 #[test]
-fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_to_12() {
-    for version in [VERSION_10, VERSION_11, VERSION_12] {
+fn each_message_keeps_its_bytes_and_its_meaning_in_versions_10_to_13() {
+    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13] {
         assert_recorded(&format!("envelopes-{version}.txt"), &frames(version));
     }
 }

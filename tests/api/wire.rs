@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use rumormill::net::codec::{
-    self, DecodeError, HIGHEST, ProtocolVersion, VERSION_10, VERSION_11, VERSION_12, VersionRange,
+    self, DecodeError, HIGHEST, ProtocolVersion, VERSION_10, VERSION_11, VERSION_12, VERSION_13,
+    VersionRange,
 };
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::identity::Identity;
@@ -427,8 +428,8 @@ pub fn assert_recorded(file: &str, said: &[(&str, Vec<u8>)]) {
 }
 
 #[test]
-fn versions_10_to_12_keep_the_bytes_of_the_released_messages() {
-    for version in [VERSION_10, VERSION_11, VERSION_12] {
+fn versions_10_to_13_keep_the_bytes_of_the_released_messages() {
+    for version in [VERSION_10, VERSION_11, VERSION_12, VERSION_13] {
         let mut said = openings(version);
         for message in golden() {
             let mut encoded = Vec::new();

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::planted::Flaw;
+use rumormill::proto::base::protocol_version::HIGHEST;
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::commands::{PeerCommand, ToPeerMachine};
@@ -153,20 +154,23 @@ impl GossipState {
                         clock: 0,
                         identity: None,
                     };
-                    todo.push_back((peer, Input::Opened { conn, welcome }));
+                    todo.push_back((peer, Input::Opened { conn, welcome, version: HIGHEST }));
                     return;
                 };
                 self.incoming[other] += 2;
                 let theirs = self.incoming[other];
                 self.ends.insert((peer, conn), (other, theirs));
                 self.ends.insert((other, theirs), (peer, conn));
-                todo.push_back((other, Input::Incoming { conn: theirs, hello }));
+                todo.push_back((other, Input::Incoming { conn: theirs, hello, version: HIGHEST }));
             }
             Effect::Answer { conn, answer } => {
                 let Some(&(other, theirs)) = self.ends.get(&(peer, conn)) else { return };
                 match OpenFailure::check(answer) {
                     Ok(welcome) => {
-                        todo.push_back((other, Input::Opened { conn: theirs, welcome }));
+                        todo.push_back((
+                            other,
+                            Input::Opened { conn: theirs, welcome, version: HIGHEST },
+                        ));
                     }
                     Err(error) => {
                         self.cut((peer, conn));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rumormill::proto::base::protocol_version::HIGHEST;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::Conn;
 use rumormill::proto::machine::commands::{ConfiguredSeeds, SeedCommand};
@@ -56,7 +57,7 @@ impl World {
     fn call(&mut self, scenario: &Scenario, place: usize, peer: usize, conn: Conn) {
         let from = peer_addr(if scenario.same_address { 0 } else { peer });
         let hello = network(scenario.configs[0]).hello(Role::Peer, from, 1, Purpose::Membership);
-        self.give(scenario, place, Input::Incoming { conn, hello: hello.into() });
+        self.give(scenario, place, Input::Incoming { conn, hello: hello.into(), version: HIGHEST });
     }
 
     /// Takes a step of the script.

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rumormill::proto::base::address::Incarnation;
+use rumormill::proto::base::protocol_version::HIGHEST;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::event::Event;
@@ -171,7 +172,7 @@ impl World {
         while let Some((place, input)) = todo.pop_front() {
             let process = self.process(place);
             let probe_result = match &input {
-                Input::Opened { conn, welcome } => {
+                Input::Opened { conn, welcome, .. } => {
                     let answer = Ok(welcome.clone());
                     process.probes.remove(conn).map(|peer| ProbeResult { peer, answer })
                 }
@@ -283,6 +284,7 @@ impl World {
                 Input::Opened {
                     conn,
                     welcome: Welcome { role, from, incarnation, leaving, clock: 0, identity: None },
+                    version: HIGHEST,
                 }
             }
             None => Input::OpenFailed { conn, error: OpenError::Unreachable.into() },
@@ -307,7 +309,7 @@ impl World {
         let theirs = self.process(other).next_incoming(place);
         let link = Link { conns: (conn, theirs), queue: VecDeque::new() };
         self.links.insert((place, other), link);
-        todo.push_back((other, Input::Incoming { conn: theirs, hello }));
+        todo.push_back((other, Input::Incoming { conn: theirs, hello, version: HIGHEST }));
         true
     }
 
@@ -323,7 +325,7 @@ impl World {
         let found = self.links.iter().find(is_it).map(|(name, link)| (*name, link.conns.0));
         match (found, answer) {
             (Some(((dialled, _), conn)), Response::Base(Answer::Welcome(welcome))) => {
-                todo.push_back((dialled, Input::Opened { conn, welcome }));
+                todo.push_back((dialled, Input::Opened { conn, welcome, version: HIGHEST }));
             }
             (Some((name, conn)), Response::Base(Answer::Refused(refusal))) => {
                 self.links.remove(&name);

@@ -454,7 +454,7 @@ mod tests {
 
         fn handle(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
             let name = match input {
-                Input::Incoming { conn, hello } => {
+                Input::Incoming { conn, hello, .. } => {
                     let (role, from) = (Role::Peer, hello.from);
                     let (incarnation, leaving, clock, identity) = (0, false, 0, None);
                     let welcome = Welcome { role, from, incarnation, leaving, clock, identity };

@@ -176,7 +176,7 @@ impl Checks {
                 self.dials.retain(|(seed, _), _| *seed != id);
                 return;
             }
-            Input::Opened { conn, welcome } => {
+            Input::Opened { conn, welcome, .. } => {
                 let (incarnation, leaving) = (welcome.incarnation, welcome.leaving);
                 (conn, ProbeResult::Answered { incarnation, leaving })
             }

@@ -172,7 +172,7 @@ impl StateMachine for Liar {
                 self.lie(effects);
                 self.next = Some(now + EVERY);
             }
-            Input::Incoming { conn, hello } => {
+            Input::Incoming { conn, hello, .. } => {
                 let answer = if hello.purpose == Purpose::Link {
                     let others = Vec::new();
                     Answer::Refused(Refusal { reason: Refused::Full, others })

@@ -122,7 +122,7 @@ impl StateMachine for Impostor {
 
     fn handle(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
         match input {
-            Input::Incoming { conn, hello } => {
+            Input::Incoming { conn, hello, .. } => {
                 let (from, incarnation) = (self.me, 0);
                 let welcome = Welcome {
                     role: Role::Seed,

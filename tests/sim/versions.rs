@@ -1,10 +1,11 @@
 //! Networks in the middle of an upgrade. In every second checked run, some nodes speak only protocol
-//! version 10, or only 11. All that crosses their links is encoded in that version, and decoded again.
+//! version 10, 11 or 12. All that crosses their links is encoded in that version, and decoded again.
 //!
 //! `.ci/mixed` runs the machines and the programs of earlier releases.
 
 use rumormill::net::codec::{
-    self, EncodeError, HEADER, ProtocolVersion, VERSION_10, VERSION_11, VersionRange,
+    self, EncodeError, HEADER, HIGHEST, ProtocolVersion, VERSION_10, VERSION_11, VERSION_12,
+    VersionRange,
 };
 use rumormill::proto::message::{Envelope, Greeting, Response};
 
@@ -14,7 +15,7 @@ use super::world::World;
 
 /// The version that the old nodes of a run speak.
 pub fn old_version(number: u64) -> ProtocolVersion {
-    if number % 4 == 1 { VERSION_10 } else { VERSION_11 }
+    [VERSION_10, VERSION_11, VERSION_12][(number / 2 % 3) as usize]
 }
 
 /// The old nodes of a run, as bits. It takes no random number from the run, so the faults of a run do
@@ -39,6 +40,11 @@ impl World {
     pub(super) fn has_old_end(&self, side: Side) -> bool {
         let (from, to) = self.nodes_of(side);
         self.is_old(from) || self.is_old(to)
+    }
+
+    /// The protocol version of a link.
+    pub(super) fn version_of(&self, side: Side) -> ProtocolVersion {
+        if self.has_old_end(side) { self.old_version } else { HIGHEST }
     }
 
     pub(super) fn hello_on_wire(&self, from: NodeId, hello: Greeting) -> Greeting {

@@ -232,7 +232,10 @@ impl World {
                 let refusal = Refusal { reason, others: Vec::new() };
                 self.answer(target, conn, Answer::Refused(refusal).into());
             }
-            None => self.give(target, Input::Incoming { conn, hello }),
+            None => {
+                let version = self.version_of((link, 0));
+                self.give(target, Input::Incoming { conn, hello, version });
+            }
         }
     }
 
@@ -272,7 +275,8 @@ impl World {
             Ok(welcome) => {
                 self.links[link].ends[0].phase = Phase::Open;
                 let (seed, at) = (welcome.from, self.links[link].to);
-                self.give(node, Input::Opened { conn, welcome });
+                let version = self.version_of((link, 0));
+                self.give(node, Input::Opened { conn, welcome, version });
                 if seed.is_of_name() && self.nodes[node].conns.contains_key(&conn) {
                     self.command(node, AboutSeeds::Reached { seed, at });
                 }

@@ -4,6 +4,7 @@ use rumormill::Network;
 use rumormill::net::codec;
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::identity::Identity;
+use rumormill::proto::base::protocol_version::HIGHEST;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::interface::{Effect, EffectOf, Input, StateMachine};
 use rumormill::proto::machine::{Conn, OpenError};
@@ -65,7 +66,7 @@ impl<M: StateMachine> Stage<M> {
             let role = if seed { Role::Seed } else { Role::Peer };
             let welcome =
                 Welcome { role, from, incarnation: 1, leaving: false, clock: 0, identity: None };
-            self.give(Input::Opened { conn, welcome });
+            self.give(Input::Opened { conn, welcome, version: HIGHEST });
             if self.conns.len() < usize::from(EMPTIES) {
                 self.conns.push(conn);
             }
@@ -76,7 +77,7 @@ impl<M: StateMachine> Stage<M> {
         self.called += 2;
         let hello = self.network.hello(role, from, 1, purpose);
         let hello = rumormill::proto::message::Hello { identity, ..hello };
-        self.give(Input::Incoming { conn: self.called, hello: hello.into() });
+        self.give(Input::Incoming { conn: self.called, hello: hello.into(), version: HIGHEST });
         self.conns.push(self.called);
     }
 

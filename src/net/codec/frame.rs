@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::codec::{Decoder, LengthDelimitedCodec};
 
-use super::version::ProtocolVersion;
+use crate::proto::base::protocol_version::ProtocolVersion;
 use crate::proto::base::version_vector::MAX_CLOCK;
 use crate::proto::gossip::MAX_PAYLOAD;
 

@@ -6,9 +6,10 @@
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::frame::{DecodeError, EncodeError, HEADER, frame, put, whole};
-use super::version::{ProtocolVersion, VERSION_11, VersionRange};
+use super::version::VersionRange;
 use crate::compat::version_10;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_11};
 use crate::proto::message::{Greeting, Response};
 
 /// First bytes of a hello.

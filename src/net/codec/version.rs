@@ -1,43 +1,17 @@
-//! Protocol versions, and how two processes agree on one.
+//! How two processes agree on a protocol version.
 
 use std::fmt;
 
-pub const VERSION_9: ProtocolVersion = ProtocolVersion(9);
-/// Adds claims, direct requests, tags and times to live.
-pub const VERSION_10: ProtocolVersion = ProtocolVersion(10);
-/// Sends an `Envelope`, a `Greeting` and a `Response` as they are. Earlier versions need a conversion.
-pub const VERSION_11: ProtocolVersion = ProtocolVersion(11);
-/// Adds the hand-over at a stop, copies of writes, and the state of a node.
-pub const VERSION_12: ProtocolVersion = ProtocolVersion(12);
-
-/// Lowest version that this build speaks.
-pub const LOWEST: ProtocolVersion = VERSION_9;
-/// Highest version that this build speaks. Code that means one version names that version instead.
-pub const HIGHEST: ProtocolVersion = VERSION_12;
+use crate::proto::base::protocol_version::{HIGHEST, LOWEST, ProtocolVersion};
 
 /// First version whose handshake names a range. Earlier handshakes name one version in one byte.
 const FIRST_OF_RANGES: u8 = 8;
 
-/// A protocol version that this process speaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ProtocolVersion(u8);
-
 impl ProtocolVersion {
-    /// The version number, as sent in the answer to a hello.
-    pub const fn number(self) -> u8 {
-        self.0
-    }
-
     /// A prefix byte for each message, used only by test versions above `HIGHEST`. It makes their
     /// messages unreadable in other versions.
     pub(super) fn mark(self) -> Option<u8> {
         (self > HIGHEST).then_some(self.0)
-    }
-}
-
-impl fmt::Display for ProtocolVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -11,6 +11,7 @@ pub mod limits;
 pub mod planted;
 #[cfg(not(feature = "planted"))]
 pub(super) mod planted;
+pub mod protocol_version;
 pub mod replica_name;
 pub(crate) mod round_trip;
 pub mod signature;

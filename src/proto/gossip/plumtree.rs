@@ -44,6 +44,7 @@ use super::{Counters, MAX_PAYLOAD, Paths};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_11, VERSION_12};
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::signature::Signing;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -129,7 +130,7 @@ pub(super) struct Link {
     /// Number of missing messages that this link announced first.
     pub missing: usize,
     /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
-    pub is_current: bool,
+    pub takes_bursts: bool,
     /// The last burst that was received, and the last one that was sent.
     pub bursts: [Option<Arc<Burst>>; 2],
     pub round_trip: Option<Duration>,
@@ -155,7 +156,7 @@ impl Link {
     /// Whether the other side is of an earlier release, and might refuse the messages of an origin
     /// because of their rate. It takes offers at its own pace.
     pub fn is_too_fast(&self, now: Time, origin: Option<&OriginState>, takes_offers: bool) -> bool {
-        !self.is_current && origin.is_some_and(|it| it.is_too_fast_for_earlier(now, takes_offers))
+        !self.takes_bursts && origin.is_some_and(|it| it.is_too_fast_for_earlier(now, takes_offers))
     }
 
     /// Records that the other side has every message before this log position.
@@ -376,11 +377,6 @@ impl Plumtree {
         self.logged.to_text(now, &self.list)
     }
 
-    /// Notes that the other side of a link speaks protocol version 12.
-    pub(crate) fn set_current(&mut self, conn: Conn) {
-        self.links.entry(conn).and_modify(|link| link.is_current = true);
-    }
-
     /// Tells a new neighbour which messages the list has had no room for.
     pub(crate) fn send_evicted(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
         for evicted in self.list.evicted(turn.now).take(MAX_UNKNOWN_ORIGINS) {
@@ -409,9 +405,18 @@ impl Plumtree {
         self.timers.next().into_iter().chain(self.burst.due()).min()
     }
 
-    /// Adds a link, which starts eager. A guest link is open for one comparison only, and nothing
-    /// is pushed over it.
-    pub(crate) fn link_up(&mut self, now: Time, conn: Conn, peer: Addr, guest: bool) {
+    /// Adds a link with its protocol version. It starts eager. A guest link has none: it is open for one
+    /// comparison only, and nothing is pushed over it.
+    pub(crate) fn link_up(
+        &mut self,
+        now: Time,
+        conn: Conn,
+        peer: Addr,
+        version: Option<ProtocolVersion>,
+    ) {
+        if version >= Some(VERSION_11) {
+            self.uplink.add(conn);
+        }
         let start = self.list.first_position();
         self.links.insert(
             conn,
@@ -421,7 +426,7 @@ impl Plumtree {
                 known: BitWindow::starting(start),
                 declined: BitWindow::starting(start),
                 since: now,
-                guest,
+                guest: version.is_none(),
                 comparison: Comparison::default(),
                 edge: Edge {
                     eager: true,
@@ -442,7 +447,7 @@ impl Plumtree {
                 forged: 0,
                 former: 0,
                 missing: 0,
-                is_current: false,
+                takes_bursts: version >= Some(VERSION_12),
                 bursts: [None, None],
                 round_trip: None,
                 answered: Time::default(),
@@ -614,7 +619,7 @@ impl Plumtree {
     /// it wait, so it keeps to the rate of earlier releases then.
     pub(crate) fn is_over_rate(&self, now: Time) -> bool {
         let is_unpaced = |(conn, link): (&Conn, &Link)| {
-            !link.guest && !link.is_current && !self.uplink.has(*conn)
+            !link.guest && !link.takes_bursts && !self.uplink.has(*conn)
         };
         let own = self.list.by_tag(&self.author.tag()).and_then(|own| self.list.origin(own));
         self.list.is_over_publish_rate(now, &self.author.address_and_incarnation())
@@ -749,7 +754,7 @@ impl Plumtree {
             && let Some(burst) = entry.origin.burst_of(entry.id, &gossip)
         {
             let mut is_signed = None;
-            conns.retain(|conn| match self.links.get_mut(conn).filter(|link| link.is_current) {
+            conns.retain(|conn| match self.links.get_mut(conn).filter(|link| link.takes_bursts) {
                 Some(Link { bursts: [_, sent], .. }) => {
                     if !sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, burst)) {
                         turn.send(

@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::event::Event;
 use super::{Conn, DiskRoom, OpenError};
 use crate::proto::base::address::Addr;
+use crate::proto::base::protocol_version::ProtocolVersion;
 use crate::proto::base::time::Time;
 use crate::proto::message::lineage::Origin;
 use crate::proto::message::{Answer, Envelope, Greeting, Refusal, Refused, Response, Welcome};
@@ -22,9 +23,9 @@ pub enum Input<C> {
     Start,
     /// Another process has opened this connection and sent its hello. The host has already checked
     /// the name of the network. The machine has to respond with [`Effect::Answer`].
-    Incoming { conn: Conn, hello: Greeting },
+    Incoming { conn: Conn, hello: Greeting, version: ProtocolVersion },
     /// A connection that this machine opened was accepted.
-    Opened { conn: Conn, welcome: Welcome },
+    Opened { conn: Conn, welcome: Welcome, version: ProtocolVersion },
     /// A connection that this machine wanted to open has failed. Its number is not used again.
     OpenFailed { conn: Conn, error: OpenFailure },
     /// A message has arrived over an open connection.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::protocol_version::{LOWEST, ProtocolVersion};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -128,12 +129,19 @@ impl Dial {
     }
 }
 
+/// The result of the handshake of an open connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Handshake {
+    pub version: ProtocolVersion,
+    /// The identity that the other side has proven, if the connection is encrypted.
+    pub identity: Option<Identity>,
+}
+
 /// All connections: the open ones and those that are being opened.
 #[derive(Debug, Default)]
 pub(super) struct Connections {
     open: SortedMap<Conn, Session>,
-    /// Identities that were proven over encrypted connections.
-    proven: SortedMap<Conn, Identity>,
+    handshakes: SortedMap<Conn, Handshake>,
     dials: SortedMap<Conn, Dial>,
     last_number: Conn,
     /// When the oldest one-off session is overdue.
@@ -179,16 +187,26 @@ impl Connections {
         self.overdue.set_if_unset(now + MAX_SHORT_SESSION);
     }
 
-    /// Notes the identity that the other side has proven, if the connection is open.
-    pub fn set_proven(&mut self, conn: Conn, identity: Option<Identity>) {
-        if let Some(identity) = identity.filter(|_| self.open.contains_key(&conn)) {
-            self.proven.insert(conn, identity);
+    /// Notes the result of a handshake, if the connection is open.
+    pub fn set_handshake(&mut self, conn: Conn, handshake: Handshake) {
+        if self.open.contains_key(&conn) {
+            self.handshakes.insert(conn, handshake);
         }
     }
 
     /// The identity that the other side has proven.
     pub fn proven(&self, conn: Conn) -> Option<Identity> {
-        self.proven.get(&conn).copied()
+        self.handshakes.get(&conn)?.identity
+    }
+
+    /// The protocol version of a connection. One that has been closed counts as the oldest.
+    pub fn version(&self, conn: Conn) -> ProtocolVersion {
+        self.handshakes.get(&conn).map_or(LOWEST, |handshake| handshake.version)
+    }
+
+    /// Whether a connection has this protocol version or a later one.
+    pub fn speaks(&self, conn: Conn, version: ProtocolVersion) -> bool {
+        self.version(conn) >= version
     }
 
     pub fn get(&self, conn: Conn) -> Option<Session> {
@@ -207,7 +225,7 @@ impl Connections {
     }
 
     pub fn remove(&mut self, conn: Conn) -> Option<Session> {
-        self.proven.remove(&conn);
+        self.handshakes.remove(&conn);
         self.open.remove(&conn)
     }
 
@@ -232,7 +250,7 @@ impl Connections {
 
     /// Removes all open connections.
     pub fn take_all(&mut self) -> Vec<Conn> {
-        self.proven.clear();
+        self.handshakes.clear();
         std::mem::take(&mut self.open).into_keys().collect()
     }
 

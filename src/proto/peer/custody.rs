@@ -73,11 +73,8 @@ impl PeerMachine {
         let conn = link.conn;
         match message {
             Custody::State(state) => {
-                self.states.set_stopping(conn, state.is_stopping);
-                self.gossip.set_current(conn);
-                self.replica.report_progress_to(&mut self.cx.turn(), conn);
-                self.hand_over.iter_mut().for_each(|it| it.state_reported(conn));
                 if state.is_stopping {
+                    self.states.mark_stopping(conn);
                     self.member_stops(link.addr);
                 }
                 return self.state_received(link.addr, &state);

@@ -6,6 +6,7 @@ use super::PeerMachine;
 use super::connections::Session;
 use super::pings::ping;
 use crate::proto::base::address::Addr;
+use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
 use crate::proto::gossip::Paths;
@@ -45,7 +46,7 @@ impl PeerMachine {
         !has_others && (!self.has_seeds() || self.has_member_list())
     }
 
-    /// Handles a signal. The first one shows that the neighbour understands offers.
+    /// Handles a signal. Only some builds with protocol version 10 understand offers, and their first signal shows that.
     pub(super) fn signal_received(&mut self, link: Remote, signal: Signal) -> Result<(), Breach> {
         let conn = link.conn;
         match signal {
@@ -74,7 +75,9 @@ impl PeerMachine {
         self.gossip.ping_answered(now, link.conn, took);
         let longer = self.update_round_trip(link, |it| it.add(now, took, is_quiet)).flatten();
         // The other side may never be quiet enough to find that out.
-        if let Some(least) = longer.filter(|_| self.states.is_known(link.conn)) {
+        if let Some(least) = longer
+            && self.cx.connections.speaks(link.conn, VERSION_12)
+        {
             self.cx.turn().send(link.conn, Signal::RoundTrip(least));
         }
         self.pings.round_trip_measured(&mut self.cx, link);

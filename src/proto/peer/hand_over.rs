@@ -13,6 +13,7 @@ use super::event::PeerEvent;
 use super::peer_states::PeerStates;
 use super::pings::ping;
 use crate::proto::base::address::Addr;
+use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -134,11 +135,6 @@ impl HandOver {
         self.gone.insert(peer);
     }
 
-    /// Notes that a neighbour has reported its state, and so answers questions.
-    pub fn state_reported(&mut self, conn: Conn) {
-        self.questions.remove(&conn);
-    }
-
     /// Notes a message of a neighbour that stays, while payloads are on their way to it. A large one can
     /// hold up the answers for long.
     pub fn transfer_moves(&mut self, now: Time) {
@@ -208,10 +204,10 @@ impl HandOver {
             Question { serial: self.serial, messages: asked, at: cx.now(), is_answered: false }
         });
         self.questions.insert(conn, Question { at: cx.now(), ..question });
-        if own.states.is_known(conn) {
+        if cx.connections.speaks(conn, VERSION_12) {
             cx.turn().send(conn, Custody::Question { serial: question.serial, messages });
         } else {
-            // An earlier release closes its links when it begins to stop, so any answer shows that it stays.
+            // Before version 12, a peer closes its links when it begins to stop. So any answer shows that it stays.
             own.gossip.uplink.request_receipt(&mut cx.turn(), conn);
             ping(cx, vec![conn]);
         }
@@ -241,7 +237,7 @@ impl HandOver {
         link: Remote,
         took: Duration,
     ) {
-        if took <= cx.now().since(self.began) && !own.states.is_known(link.conn) {
+        if took <= cx.now().since(self.began) && !cx.connections.speaks(link.conn, VERSION_12) {
             own.gossip.pass_on_unconfirmed(&mut cx.turn(), link.conn);
             self.count_answer(cx, own, link);
         }

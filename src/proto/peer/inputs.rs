@@ -1,6 +1,6 @@
 //! Passes each input of a peer to its part: connections that open and close, and their messages.
 
-use super::connections::{Dial, Session};
+use super::connections::{Dial, Handshake, Session};
 use super::context::Authority;
 use super::failure_detector::inquiries;
 use super::membership::reachability::Reachability;
@@ -10,6 +10,7 @@ use super::{PeerMachine, inspect, sync_rounds};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::limits::Limit;
+use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::commands::ToPeerMachine;
 use crate::proto::machine::event::Severity;
@@ -29,8 +30,17 @@ impl PeerMachine {
     pub(super) fn input(&mut self, input: Input<ToPeerMachine>) {
         match input {
             Input::Start => self.start(),
-            Input::Incoming { conn, hello } => self.incoming(conn, &hello),
-            Input::Opened { conn, welcome } => self.dial_ended(conn, Ok(welcome)),
+            Input::Incoming { conn, hello, version } => {
+                self.incoming(conn, &hello);
+                self.cx
+                    .connections
+                    .set_handshake(conn, Handshake { version, identity: hello.identity });
+            }
+            Input::Opened { conn, welcome, version } => {
+                let handshake = Handshake { version, identity: welcome.identity };
+                self.dial_ended(conn, Ok(welcome));
+                self.cx.connections.set_handshake(conn, handshake);
+            }
             Input::OpenFailed { conn, error } => self.dial_ended(conn, Err(error)),
             Input::Received { conn, message } => self.received(conn, message),
             Input::Arriving { conn } => self.part_arrived(conn),
@@ -122,7 +132,6 @@ impl PeerMachine {
                 self.cx.turn().close(conn);
             }
         }
-        self.cx.connections.set_proven(conn, hello.identity);
     }
 
     /// Returns why this peer refuses a connection, and which other peers it suggests.
@@ -186,7 +195,6 @@ impl PeerMachine {
             return;
         };
         let (to, _) = dial.to();
-        let identity = result.as_ref().ok().and_then(|welcome| welcome.identity);
         let result = match result {
             Ok(welcome) if dial.is_answered_by(&welcome) && self.can_be(&to, welcome.identity) => {
                 let (mut turn, clocks) = self.cx.turn_with_clocks();
@@ -242,10 +250,9 @@ impl PeerMachine {
             Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),
             Dial::Name(name) => self.seedless.name_answered(cx, name, result),
             Dial::Search(_) => result.iter().for_each(|welcome| self.seedless.found(cx, welcome)),
-            Dial::Back(peer) => Reachability::probe_ended(cx, &self.states, peer, &result),
+            Dial::Back(peer) => Reachability::probe_ended(cx, peer, &result),
             Dial::Inquiry { peer, seed } => inquiries::probe_ended(cx, seed, peer, &result),
         }
-        self.cx.connections.set_proven(conn, identity);
     }
 
     /// Handles a message. If it does not belong on its connection, only that connection is closed.
@@ -364,7 +371,7 @@ impl PeerMachine {
             Base(Message::AntiEntropy(message)) => return self.sync_received(conn, message),
             Base(Message::Tags(message)) => {
                 let paths = self.gossip.paths(cx.now());
-                return self.tags.received(cx, conn, message, &paths, &self.states);
+                return self.tags.received(cx, conn, message, &paths);
             }
             Envelope::TagSync(message) => return self.tags.sync_received(cx, conn, message),
             Envelope::MemberSum(sum) => return self.seedless.sum_received(cx, conn, sum),
@@ -390,9 +397,9 @@ impl PeerMachine {
                     self.reachability.failed(cx, peer);
                 }
             }
-            // That is the same report of an earlier release.
+            // That is the same report before protocol version 12.
             Base(Message::Detection(Detection::Witness { peer: probed, .. }))
-                if is_open && probed == cx.me() && !self.states.is_known(conn) =>
+                if is_open && probed == cx.me() && !cx.connections.speaks(conn, VERSION_12) =>
             {
                 self.reachability.failed(cx, peer);
             }
@@ -408,7 +415,7 @@ impl PeerMachine {
                         let neighbour = cx.neighbours.get(&peer);
                         let incarnation = neighbour.map(|neighbour| neighbour.incarnation);
                         self.detector.departs(cx, peer, incarnation);
-                        self.states.set_stopping(conn, true);
+                        self.states.mark_stopping(conn);
                         self.member_stops(peer);
                     }
                     Parting::Unlink => {}
@@ -420,7 +427,7 @@ impl PeerMachine {
                 let (mut turn, clocks) = cx.turn_with_clocks();
                 clocks.observe_ping(&mut turn, peer, number);
                 turn.note(Severity::Debug, "ping received", vec![("from", peer.to_string())]);
-                if self.gossip.is_busy(cx.now()) && self.states.is_known(conn) {
+                if self.gossip.is_busy(cx.now()) && cx.connections.speaks(conn, VERSION_12) {
                     cx.turn().send(conn, Signal::Busy);
                 }
                 cx.turn().send(conn, Message::Pong(number));

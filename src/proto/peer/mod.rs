@@ -595,7 +595,7 @@ impl PeerMachine {
         partners.iter().for_each(|conn| self.replica.begin_sync(&mut cx.turn(), *conn));
         self.tags.compare(cx, partners.clone());
         if cx.authority() == Authority::Peers {
-            Seedless::compare(cx, self.states.split(partners));
+            Seedless::compare(cx, partners);
         }
         count
     }
@@ -603,7 +603,7 @@ impl PeerMachine {
     /// Ends a turn for the parts whose work any input may have made due: tags, gossip and the store.
     fn tick(&mut self) {
         if !self.knows_members() && self.has_member_list() {
-            self.tags.check_fetch(&mut self.cx, &self.states);
+            self.tags.check_fetch(&mut self.cx);
         }
         let (mut turn, rng) = self.cx.turn_with_rng();
         self.gossip.tick(&mut turn, rng);

@@ -9,6 +9,7 @@ use super::failure_detector::FailureDetector;
 use super::membership::seed_reports::{Changes, MemberChange, Probed};
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
+use crate::proto::base::protocol_version::{VERSION_11, VERSION_12};
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::heads::JOINERS;
 use crate::proto::machine::Remote;
@@ -219,8 +220,12 @@ impl PeerMachine {
         let cx = &mut self.cx;
         self.detector.forget_departure(&peer);
         self.detector.end_rest(&peer);
-        self.gossip.link_up(cx.now(), conn, peer, false);
+        let version = cx.connections.version(conn);
+        self.gossip.link_up(cx.now(), conn, peer, Some(version));
         cx.turn().send(conn, Signal::Hello);
+        if version >= VERSION_12 {
+            self.replica.report_progress_to(&mut cx.turn(), conn);
+        }
         self.gossip.send_evicted(&mut cx.turn(), conn);
         self.seeds.polling.report_links_soon(cx);
         self.tree.choose_parent(cx, &mut self.gossip);
@@ -236,6 +241,9 @@ impl PeerMachine {
         let is_behind = cx.authority() == Authority::Peers && !self.seedless.has_caught_up();
         if opened_here || is_behind {
             self.replica.begin_sync(&mut cx.turn(), conn);
+        }
+        if version >= VERSION_11 {
+            self.replica.offer_to(&mut cx.turn(), conn);
         }
         self.tags.link_up(cx, conn);
         self.own_messages.link_up(cx, &mut self.gossip);

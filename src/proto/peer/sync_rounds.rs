@@ -149,7 +149,7 @@ impl SyncRounds {
             conn,
             Session::Sync { peer, since: cx.now(), opened_here },
         );
-        gossip.link_up(cx.now(), conn, peer, true);
+        gossip.link_up(cx.now(), conn, peer, None);
     }
 
     /// Closes the connections that this peer opened for the last round.

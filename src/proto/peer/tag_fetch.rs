@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::context::Context;
-use super::peer_states::PeerStates;
+use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -104,7 +104,7 @@ impl TagFetch {
 
     /// Checks whether the tags have arrived. Call it once the members are known. Returns the links
     /// over which the next part of a long table has to be requested.
-    pub fn check(&mut self, cx: &Context, own_sum: u64, states: &PeerStates) -> Vec<Conn> {
+    pub fn check(&mut self, cx: &Context, own_sum: u64) -> Vec<Conn> {
         let (now, me, timeout) = (cx.now(), cx.me(), TAGS_TIMEOUT + cx.limits.least_allowance());
         self.awaited.retain(|conn, _| cx.connections.is_link(*conn));
         let mut unfinished = Vec::new();
@@ -112,7 +112,7 @@ impl TagFetch {
             let Some(link) = self.awaited.get_mut(&neighbour.conn) else { continue };
             let is_over = now >= link.since + timeout;
             let has_answered = link.sum.is_some() || neighbour.heard > link.since;
-            let marks_end = link.sum.is_some() && states.is_known(neighbour.conn);
+            let marks_end = link.sum.is_some() && cx.connections.speaks(neighbour.conn, VERSION_12);
             let is_lost = marks_end && now >= link.since + timeout * PATIENCE;
             if is_over && std::mem::take(&mut link.may_have_more) || is_lost {
                 link.since = now;

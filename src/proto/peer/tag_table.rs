@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::membership::seed_reports::{Changes, MemberChange};
-use super::peer_states::PeerStates;
 use super::tag_fetch::TagFetch;
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::frames::frames;
+use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
@@ -119,8 +119,8 @@ impl TagTable {
     }
 
     /// Checks whether a starting peer has the tags of all members. Call it once they are known.
-    pub fn check_fetch(&mut self, cx: &mut Context, states: &PeerStates) {
-        let unfinished = self.fetch.check(cx, self.sum, states);
+    pub fn check_fetch(&mut self, cx: &mut Context) {
+        let unfinished = self.fetch.check(cx, self.sum);
         self.compare(cx, unfinished);
     }
 
@@ -191,7 +191,6 @@ impl TagTable {
         conn: Conn,
         message: Tags,
         paths: &Paths,
-        states: &PeerStates,
     ) -> Result<(), Breach> {
         if let Tags::Sum(sum) = message
             && self.fetch.sum_received(conn, sum)
@@ -207,7 +206,7 @@ impl TagTable {
                 self.fetch.sum_sent(conn);
                 cx.turn().send(conn, Tags::Sum(self.sum));
             }
-            Tags::Sum(_) if !states.is_known(conn) => {
+            Tags::Sum(_) if !cx.connections.speaks(conn, VERSION_12) => {
                 if self.send_table(cx, conn, |_| true) {
                     cx.turn().send(conn, Tags::Changed(Vec::new()));
                 }
@@ -232,9 +231,10 @@ impl TagTable {
                 if is_full && !news.is_empty() {
                     self.fetch.part_received(cx.now(), conn);
                 }
-                let (links, lazy): (Vec<Conn>, Vec<Conn>) = (cx.links().into_iter())
-                    .filter(|link| *link != conn)
-                    .partition(|link| paths.eager.contains(link) || !states.is_known(*link));
+                let (links, lazy): (Vec<Conn>, Vec<Conn>) =
+                    (cx.links().into_iter()).filter(|link| *link != conn).partition(|link| {
+                        paths.eager.contains(link) || !cx.connections.speaks(*link, VERSION_12)
+                    });
                 if news.iter().any(|tagged| tagged.member == cx.me() && tagged.tags != own) {
                     // They are from before this peer's restart.
                     self.set(cx, cx.links(), own);

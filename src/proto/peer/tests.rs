@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::connections::Dial;
 use super::*;
+use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::kv::value::Value;
@@ -118,7 +119,7 @@ impl Stage {
 
     fn welcome(&mut self, conn: Conn, from: Addr, role: Role, incarnation: Incarnation) {
         let welcome = Welcome { role, from, incarnation, leaving: false, clock: 0, identity: None };
-        self.give(Input::Opened { conn, welcome });
+        self.give(Input::Opened { conn, welcome, version: VERSION_10 });
     }
 
     /// A member opens a link.
@@ -134,7 +135,7 @@ impl Stage {
         }
         let network = self.peer.cx.config.network.clone();
         let hello = network.hello(Role::Peer, addr(number), 1, Purpose::Link);
-        self.give(Input::Incoming { conn, hello: hello.into() });
+        self.give(Input::Incoming { conn, hello: hello.into(), version: VERSION_10 });
         conn
     }
 
@@ -430,7 +431,7 @@ fn a_strangers_suspicion_is_answered_but_not_logged() {
     {
         stage.effects.clear();
         let (conn, hello) = (1_001 + 2 * u64::from(from + suspect), hello(&stage, from));
-        stage.give(Input::Incoming { conn, hello: hello.into() });
+        stage.give(Input::Incoming { conn, hello: hello.into(), version: VERSION_10 });
         let notice = Detection::SuspectNotice { peer: addr(suspect), incarnation: 1 };
         stage.hear(conn, Message::Detection(notice));
         let what = format!("{from} says it of {suspect}");
@@ -682,7 +683,7 @@ fn a_connection_for_one_comparison_carries_no_store_messages() {
     let of_store = |message: &Message| matches!(message, Message::StoreSync(_));
     let from = addr(3);
     let hello = Network::new("test", [seed_addr()]).hello(Role::Peer, from, 1, Purpose::Sync);
-    stage.give(Input::Incoming { conn: 101, hello: hello.into() });
+    stage.give(Input::Incoming { conn: 101, hello: hello.into(), version: VERSION_10 });
     stage.give(Input::Congested { conn: 101 });
     stage.give(Input::Relieved { conn: 101 });
     assert_eq!(stage.sent(of_store), 0, "whoever is at the other end would close it for that");

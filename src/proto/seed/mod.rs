@@ -350,8 +350,8 @@ impl SeedParts {
     fn input(&mut self, cx: &mut SeedContext<'_>, input: Input<ToSeedMachine>) {
         match input {
             Input::Start => self.start(cx),
-            Input::Incoming { conn, hello } => self.incoming(cx, conn, &hello),
-            Input::Opened { conn, welcome } => self.opened(cx, conn, Ok(welcome)),
+            Input::Incoming { conn, hello, .. } => self.incoming(cx, conn, &hello),
+            Input::Opened { conn, welcome, .. } => self.opened(cx, conn, Ok(welcome)),
             Input::OpenFailed { conn, error } => self.opened(cx, conn, Err(error.into_error())),
             Input::Received { conn, message } => self.received(cx, conn, message),
             Input::Closed { conn } => self.closed(cx, conn),

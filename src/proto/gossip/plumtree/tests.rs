@@ -5,6 +5,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::*;
+use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::machine::event::Event;
 use crate::proto::machine::interface::Effect;
@@ -36,8 +37,8 @@ impl TestPeer {
         let config = PeerConfig::new(addr(0), Network::without_seeds("test"));
         let mut plumtree = Plumtree::new(&config);
         plumtree.start(START, START.millis());
-        plumtree.link_up(START, SLOW, addr(1), false);
-        plumtree.link_up(START, FAST, addr(3), false);
+        plumtree.link_up(START, SLOW, addr(1), Some(VERSION_10));
+        plumtree.link_up(START, FAST, addr(3), Some(VERSION_10));
         plumtree.set_congested(SLOW, true);
         Self { plumtree, now: START, said: Vec::new() }
     }
@@ -198,8 +199,8 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
         .map(|number| {
             let config = PeerConfig::new(addr(number), Network::without_seeds("test"));
             let mut plumtree = Plumtree::new(&config);
-            plumtree.link_up(start, 1, addr(9), false);
-            plumtree.link_up(start, 3, addr(1 - number), false);
+            plumtree.link_up(start, 1, addr(9), Some(VERSION_10));
+            plumtree.link_up(start, 3, addr(1 - number), Some(VERSION_10));
             plumtree.set_eager(
                 &mut PeerTurn { now: start, ahead: 0, effects: &mut Vec::new() },
                 3,

@@ -1,7 +1,7 @@
 //! Announces applied writes to the neighbours, so that they can request one whose push was lost.
 //!
 //! An announcement has only the entries that have changed, so its cost does not depend on the number of writers.
-//! A neighbour of an earlier release gets the whole context instead.
+//! A neighbour before protocol version 12 gets the whole context instead.
 
 use std::sync::Arc;
 
@@ -29,12 +29,10 @@ impl Announcements {
 impl Replication {
     /// Notes that a neighbour understands `Progress`, and sends it the heads of a large store.
     pub(crate) fn report_progress_to(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        if !self.announcements.missing.contains_key(&conn) {
-            self.announcements.missing.insert(conn, Default::default());
-            let (context, heads) = (self.store.context(), self.store.cover());
-            if heads.len() < context.len() {
-                turn.send(conn, Progress::Heads { context: context.clone(), heads: heads.clone() });
-            }
+        self.announcements.missing.insert(conn, Default::default());
+        let (context, heads) = (self.store.context(), self.store.cover());
+        if heads.len() < context.len() {
+            turn.send(conn, Progress::Heads { context: context.clone(), heads: heads.clone() });
         }
     }
 

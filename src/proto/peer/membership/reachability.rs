@@ -8,6 +8,7 @@
 use rand::seq::IndexedRandom;
 
 use crate::proto::base::address::Addr;
+use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::machine::OpenResult;
@@ -16,7 +17,6 @@ use crate::proto::message::{Detection, Envelope, Purpose};
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::Context;
 use crate::proto::peer::event::PeerEvent;
-use crate::proto::peer::peer_states::PeerStates;
 
 /// Maximum number of probes in one minute that neighbours can request. It is enough for 64
 /// neighbours that each request one in every ping interval.
@@ -68,12 +68,12 @@ impl Reachability {
 
     /// Reports a failed probe to the neighbour that has requested it. A probe that arrives needs no
     /// report.
-    pub fn probe_ended(cx: &mut Context, states: &PeerStates, peer: Addr, result: &OpenResult) {
+    pub fn probe_ended(cx: &mut Context, peer: Addr, result: &OpenResult) {
         let neighbour = cx.neighbours.get(&peer).map(|it| (it.conn, it.incarnation));
         if let (Err(error), Some((conn, incarnation))) = (result, neighbour)
             && !error.proves_nothing()
         {
-            let report = match states.is_known(conn) {
+            let report = match cx.connections.speaks(conn, VERSION_12) {
                 true => Envelope::NotReached { address: peer, incarnation },
                 false => Detection::Witness { peer, incarnation }.into(),
             };

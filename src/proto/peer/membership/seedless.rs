@@ -21,6 +21,7 @@ use super::search;
 use super::strangers::{self, Strangers};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::limits::Limit;
+use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
@@ -253,9 +254,11 @@ impl Seedless {
         Ok(())
     }
 
-    /// Begins a comparison over links of version 12, and over those of earlier releases. Each peer drops past
-    /// members at its own time, so only the present ones count.
-    pub fn compare(cx: &mut Context, (links, earlier): (Vec<Conn>, Vec<Conn>)) {
+    /// Begins a comparison over these links. Each peer drops past members at its own time, so from protocol
+    /// version 12 on only the present ones count.
+    pub fn compare(cx: &mut Context, links: Vec<Conn>) {
+        let (links, earlier): (Vec<Conn>, Vec<Conn>) =
+            links.into_iter().partition(|conn| cx.connections.speaks(*conn, VERSION_12));
         let sum = sum_of_present(&cx.members);
         cx.turn().send_many(links, Envelope::MemberSum(sum));
         if !earlier.is_empty() {

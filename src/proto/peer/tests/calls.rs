@@ -1,6 +1,7 @@
 //! Direct requests: their connections, timeouts and flow control.
 
 use super::*;
+use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::calls::{CallCommand, CallReply, ReplyTo};
 use crate::proto::message::call::{Call, CallKind, REPLY_TIMEOUT};
@@ -121,7 +122,7 @@ fn idle_connections_make_room_and_a_suspension_ends_them() {
 fn called_by(stage: &mut Stage, from: u16, conn: Conn) -> ReplyTo {
     stage.give(Input::Command(PeerCommand::TakeCalls.into()));
     let hello = stage.peer.network().hello(Role::Peer, addr(from), 1, Purpose::Ask);
-    stage.give(Input::Incoming { conn, hello: hello.into() });
+    stage.give(Input::Incoming { conn, hello: hello.into(), version: VERSION_10 });
     stage.hear(conn, request(1));
     ReplyTo { conn: Some(conn), number: 1, limit: REPLY_TIMEOUT }
 }

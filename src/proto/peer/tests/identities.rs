@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::network::Network;
@@ -31,7 +32,11 @@ fn an_impostor_cannot_connect_as_a_member() {
             let mut stage = stage();
             let network = stage.peer.cx.config.network.clone();
             let hello = network.hello(Role::Peer, addr(0), 1, purpose);
-            stage.give(Input::Incoming { conn: 91, hello: Hello { identity, ..hello }.into() });
+            stage.give(Input::Incoming {
+                conn: 91,
+                hello: Hello { identity, ..hello }.into(),
+                version: VERSION_10,
+            });
             let answered = stage.effects.iter().any(|effect| {
                 matches!(effect, Effect::Answer { conn: 91, answer: Response::Base(Answer::Refused(refusal)) }
                     if refusal.reason == Refused::WrongIdentity)
@@ -50,11 +55,16 @@ fn a_link_proves_a_neighbours_identity_before_any_seed_reports_it() {
     stage.give(Input::Incoming {
         conn: 91,
         hello: Hello { identity: OWNER, ..link.clone() }.into(),
+        version: VERSION_10,
     });
     assert!(stage.peer.neighbours().contains(&addr(8)));
     for (conn, purpose) in [(93, Purpose::Link), (95, Purpose::Errand), (97, Purpose::Ask)] {
         let hello = network.hello(Role::Peer, addr(8), 2, purpose);
-        stage.give(Input::Incoming { conn, hello: Hello { identity: OTHER, ..hello }.into() });
+        stage.give(Input::Incoming {
+            conn,
+            hello: Hello { identity: OTHER, ..hello }.into(),
+            version: VERSION_10,
+        });
         let refused = stage.effects.iter().any(|effect| {
             matches!(effect, Effect::Answer { conn: c, answer: Response::Base(Answer::Refused(refusal)) }
                 if *c == conn && refusal.reason == Refused::WrongIdentity)
@@ -63,7 +73,11 @@ fn a_link_proves_a_neighbours_identity_before_any_seed_reports_it() {
     }
     // Without that link, this peer has no data about number 8 any more.
     stage.give(Input::Closed { conn: 91 });
-    stage.give(Input::Incoming { conn: 99, hello: Hello { identity: OTHER, ..link }.into() });
+    stage.give(Input::Incoming {
+        conn: 99,
+        hello: Hello { identity: OTHER, ..link }.into(),
+        version: VERSION_10,
+    });
     assert!(stage.peer.neighbours().contains(&addr(8)));
 }
 
@@ -74,7 +88,7 @@ fn a_process_with_another_identity_is_not_the_dialled_member() {
         let conn = stage.dialled(addr(0)).expect("it links to member 0");
         let (role, from) = (Role::Peer, addr(0));
         let welcome = Welcome { role, from, incarnation: 1, leaving: false, clock: 0, identity };
-        stage.give(Input::Opened { conn, welcome });
+        stage.give(Input::Opened { conn, welcome, version: VERSION_10 });
         assert_eq!(stage.peer.neighbours().contains(&addr(0)), linked, "{identity:?}");
     }
 }
@@ -173,7 +187,7 @@ fn a_moved_member_is_not_suspected_at_its_old_address() {
         let conn = stage.dialled(addr(0)).expect("it links to member 0");
         let (role, from, identity) = (Role::Peer, addr(0), OWNER);
         let welcome = Welcome { role, from, incarnation: 1, leaving: false, clock: 0, identity };
-        stage.give(Input::Opened { conn, welcome });
+        stage.give(Input::Opened { conn, welcome, version: VERSION_10 });
         if has_moved {
             let record = alive(8).with(|facts| (facts.incarnation, facts.identity) = (2, OWNER));
             stage.peer.cx.members.merge(addr(8), record);

@@ -2,6 +2,7 @@
 //! tests act as the sender.
 
 use super::*;
+use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::machine::config::Membership;
 use crate::proto::message::Members;
 
@@ -90,7 +91,7 @@ fn a_neighbour_voted_dead_loses_its_link_despite_any_claimed_incarnation() {
     let mut stage = Stage::new(5, 0);
     let network = stage.peer.cx.config.network.clone();
     let hello = network.hello(Role::Peer, addr(0), u64::MAX, Purpose::Link);
-    stage.give(Input::Incoming { conn: 901, hello: hello.into() });
+    stage.give(Input::Incoming { conn: 901, hello: hello.into(), version: VERSION_10 });
     assert!(stage.peer.cx.neighbours.contains_key(&addr(0)));
     let seed =
         stage.peer.cx.connections.matching(|session| session == Session::Seed(seed_addr()))[0];

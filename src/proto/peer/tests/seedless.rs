@@ -1,6 +1,7 @@
 //! Membership without seeds, input by input. The tests act as the other peers.
 
 use super::*;
+use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::commands::{MemberEvent, ToHost};
 use crate::proto::machine::config::Membership;
@@ -447,6 +448,7 @@ impl Stage {
         self.give(Input::Incoming {
             conn: self.incoming,
             hello: Greeting { base: hello, introduction },
+            version: VERSION_10,
         });
         self.effects.iter().any(|it| {
             matches!(it, Effect::Answer { answer: Response::Base(Answer::Welcome(_)), .. })

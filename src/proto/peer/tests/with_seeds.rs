@@ -1,5 +1,6 @@
 //! Membership with three seeds. The tests act as the seeds.
 
+use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::message::{Detection, Envelope, Message, ToPeer, ToSeed};
 
@@ -70,7 +71,11 @@ impl Voted {
                 match effect {
                     Effect::Open { conn, to, .. } if (5000..5003).contains(&to.port()) => {
                         self.seed_conns.insert(*to, *conn);
-                        inputs.push(Input::Opened { conn: *conn, welcome: welcome_of_seed(*to) });
+                        inputs.push(Input::Opened {
+                            conn: *conn,
+                            welcome: welcome_of_seed(*to),
+                            version: VERSION_10,
+                        });
                     }
                     Effect::Send { conn, message } => {
                         let Some((from, _)) =
@@ -363,7 +368,7 @@ fn a_replaced_link_is_reported_as_down_and_up() {
     stage.now = stage.now + Duration::from_secs(11);
     stage.incoming += 2;
     let hello = stage.peer.cx.config.network.hello(Role::Peer, addr(1), 2, Purpose::Link);
-    stage.give(Input::Incoming { conn: stage.incoming, hello: hello.into() });
+    stage.give(Input::Incoming { conn: stage.incoming, hello: hello.into(), version: VERSION_10 });
     let told: Vec<&MemberEvent> = stage
         .effects
         .iter()
@@ -387,7 +392,11 @@ fn an_idle_caller_is_disconnected_regardless_of_the_ping_interval() {
         let network = stage.peer.cx.config.network.clone();
         let hello = network.hello(Role::Peer, addr(0), 1, Purpose::Ask);
         stage.effects.clear();
-        stage.give(Input::Incoming { conn: stage.incoming, hello: hello.into() });
+        stage.give(Input::Incoming {
+            conn: stage.incoming,
+            hello: hello.into(),
+            version: VERSION_10,
+        });
         let welcomed = |e: &Effect| {
             matches!(
                 e,
@@ -491,7 +500,7 @@ fn newcomer() -> (Stage, Addr, Conn) {
         _ => None,
     };
     let (conn, first) = stage.effects.iter().find_map(call).expect("it dials a seed");
-    stage.give(Input::Opened { conn, welcome: welcome_of_seed(first) });
+    stage.give(Input::Opened { conn, welcome: welcome_of_seed(first), version: VERSION_10 });
     let lists = vec![SeedList::first((0..3).map(seed))];
     stage.hear(conn, ToPeer::SeedLists(lists));
     (stage, first, conn)
@@ -579,7 +588,11 @@ fn a_peer_that_started_with_a_wrong_clock_joins_once_the_clock_is_set() {
         for effect in std::mem::take(&mut voted.stage.effects) {
             match effect {
                 Effect::Open { conn, to, .. } => {
-                    voted.stage.give(Input::Opened { conn, welcome: welcome_of_seed(to) });
+                    voted.stage.give(Input::Opened {
+                        conn,
+                        welcome: welcome_of_seed(to),
+                        version: VERSION_10,
+                    });
                 }
                 Effect::Send { conn, message } => {
                     let Envelope::Base(Message::ToSeed(ToSeed::Register { request, .. })) = message

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::super::electorate::accept_statement;
 use super::*;
 use crate::net::codec;
+use crate::proto::base::protocol_version::HIGHEST;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::commands::{ConfiguredSeeds, SeedChange};
@@ -154,7 +155,7 @@ impl Cluster {
                 self.inbox.push_back(match OpenFailure::check(answer) {
                     Ok(welcome) => {
                         let welcome = Welcome { identity, ..welcome };
-                        (other, Input::Opened { conn, welcome })
+                        (other, Input::Opened { conn, welcome, version: HIGHEST })
                     }
                     Err(error) => (other, Input::OpenFailed { conn, error }),
                 });
@@ -183,7 +184,8 @@ impl Cluster {
             self.used += 2;
             self.wires.insert((id, conn), (other, self.used));
             self.wires.insert((other, self.used), (id, conn));
-            self.inbox.push_back((other, Input::Incoming { conn: self.used, hello }));
+            self.inbox
+                .push_back((other, Input::Incoming { conn: self.used, hello, version: HIGHEST }));
         } else if to.port() < 6000 {
             let error = OpenError::Unreachable;
             self.inbox.push_back((id, Input::OpenFailed { conn, error: error.into() }));
@@ -197,7 +199,7 @@ impl Cluster {
                 clock: 0,
                 identity: None,
             };
-            self.inbox.push_back((id, Input::Opened { conn, welcome }));
+            self.inbox.push_back((id, Input::Opened { conn, welcome, version: HIGHEST }));
         }
     }
 
@@ -243,7 +245,7 @@ impl Cluster {
         self.used += 2;
         let conn = self.used;
         let hello = self.network.hello(Role::Peer, peer, 1, Purpose::Membership);
-        self.inbox.push_back((id, Input::Incoming { conn, hello: hello.into() }));
+        self.inbox.push_back((id, Input::Incoming { conn, hello: hello.into(), version: HIGHEST }));
         let message = Message::ToSeed(ToSeed::Register { request: 1, incarnation: 1 });
         self.inbox.push_back((id, Input::Received { conn, message: message.into() }));
         self.run();

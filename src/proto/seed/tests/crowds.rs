@@ -1,6 +1,7 @@
 //! Tests of a seed among crowds of strangers, and of callers that repeat their requests.
 
 use super::*;
+use crate::proto::base::protocol_version::HIGHEST;
 use crate::proto::message::inquiry::{Inquiry, Sighting};
 
 /// An address where no process listens.
@@ -216,7 +217,7 @@ fn a_silent_member_is_proposed_dead_only_if_its_probe_fails_and_that_of_a_member
                         let (incarnation, leaving) = (*incarnation, false);
                         let (clock, identity) = (0, None);
                         let welcome = Welcome { role, from, incarnation, leaving, clock, identity };
-                        Input::Opened { conn, welcome }
+                        Input::Opened { conn, welcome, version: HIGHEST }
                     }
                 });
             }

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::protocol_version::HIGHEST;
 use crate::proto::message::Envelope;
 
 /// The member, and another process that has the network's key.
@@ -14,7 +15,11 @@ impl Stage {
         self.next += 2;
         let (conn, purpose) = (self.next, Purpose::Membership);
         let hello = self.seed.electorate.network().hello(Role::Peer, from, 1, purpose);
-        self.give(Input::Incoming { conn, hello: Hello { identity, ..hello }.into() });
+        self.give(Input::Incoming {
+            conn,
+            hello: Hello { identity, ..hello }.into(),
+            version: HIGHEST,
+        });
         conn
     }
 
@@ -35,7 +40,7 @@ impl Stage {
         let (role, from) = (Role::Peer, peer_addr(number));
         let conn = self.dialled(from).expect("the seed probes by itself");
         let welcome = Welcome { role, from, incarnation, leaving: false, clock: 0, identity };
-        self.give(Input::Opened { conn, welcome });
+        self.give(Input::Opened { conn, welcome, version: HIGHEST });
         self.effects.retain(|effect| !matches!(effect, Effect::Open { conn: c, .. } if *c == conn));
     }
 

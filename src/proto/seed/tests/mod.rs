@@ -15,6 +15,7 @@ use super::registry_sync::HashTree;
 use super::*;
 use crate::proto::base::address::Incarnation;
 use crate::proto::base::limits::Limit;
+use crate::proto::base::protocol_version::HIGHEST;
 use crate::proto::machine::OpenError;
 use crate::proto::machine::network::Network;
 use crate::proto::membership::change::{CastVote, Change, ChangeKind, Decision};
@@ -73,7 +74,7 @@ impl Stage {
             clock: 0,
             identity: None,
         };
-        self.give(Input::Opened { conn, welcome });
+        self.give(Input::Opened { conn, welcome, version: HIGHEST });
         self.call(addr, Role::Seed, Purpose::Council);
         let first = vec![self.seed.electorate.list().clone()];
         self.receive(conn, Message::Reconfiguration(Reconfiguration::InForce(first)));
@@ -124,7 +125,7 @@ impl Stage {
         self.next += 2;
         let conn = self.next;
         let hello = self.seed.electorate.network().hello(role, from, 1, purpose);
-        self.give(Input::Incoming { conn, hello: hello.into() });
+        self.give(Input::Incoming { conn, hello: hello.into(), version: HIGHEST });
         conn
     }
 
@@ -172,7 +173,7 @@ impl Stage {
                     clock: 0,
                     identity: None,
                 };
-                Input::Opened { conn, welcome }
+                Input::Opened { conn, welcome, version: HIGHEST }
             }
             Err(error) => Input::OpenFailed { conn, error: error.into() },
         });

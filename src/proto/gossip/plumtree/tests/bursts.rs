@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::base::signature::{Signature, Signer, Statement};
 
@@ -59,8 +60,10 @@ fn peer(number: u8, links: &[Conn]) -> (TestPeer, Arc<Counting>) {
         (Plumtree::new(&config), Arc::new(Counting(Toy(number), 0.into())));
     plumtree.sign_with(Some(signer.clone()));
     plumtree.start(START, START.millis());
-    links.iter().for_each(|conn| plumtree.link_up(START, *conn, addr(*conn as u16), false));
-    plumtree.set_current(NEW);
+    links
+        .iter()
+        .for_each(|conn| plumtree.link_up(START, *conn, addr(*conn as u16), Some(VERSION_10)));
+    plumtree.links.entry(NEW).and_modify(|link| link.takes_bursts = true);
     (TestPeer { plumtree, now: START, said: Vec::new() }, signer)
 }
 
