@@ -1,6 +1,10 @@
 //! Values and small tools that all other parts of the protocol use.
 
 pub mod address;
+#[cfg(feature = "planted")]
+pub mod bound;
+#[cfg(not(feature = "planted"))]
+pub(super) mod bound;
 pub(super) mod cow_map;
 pub(super) mod frames;
 pub mod hex;

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::list::{MAX_COMPARED_AGE, MAX_MESSAGES_OF_PEER, Rejection};
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signing;
 use crate::proto::base::time::Time;
@@ -270,7 +271,7 @@ impl UnverifiedMessages {
     pub fn drop_surplus(&mut self, now: Time) -> Vec<MessageId> {
         let is_over = |(at, ..): &UnverifiedMessage| now.since(*at) > ORIGIN_TIMEOUT;
         let mut dropped = Vec::new();
-        while (self.waiting.len() > MAX_WAITING
+        while (Bound::Unverified.is_exceeded(self.waiting.len(), MAX_WAITING)
             || self.bytes > MAX_BYTES
             || self.waiting.front().is_some_and(is_over))
             && let Some((_, id, _, gossip)) = self.waiting.pop_front()

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::proto::base::bound::Bound;
 use crate::proto::base::time::Time;
 use crate::proto::message::Gossip;
 use crate::proto::message::burst::MAX_BURST;
@@ -40,7 +41,7 @@ impl OpenBurst {
         }
         self.last_message = now;
         self.messages.push((position, gossip));
-        self.messages.len() >= MAX_BURST
+        Bound::Burst.is_reached(self.messages.len(), MAX_BURST)
     }
 
     pub fn take(&mut self) -> Vec<(u64, Gossip)> {

@@ -10,6 +10,7 @@ use super::MAX_PAYLOAD;
 use super::plumtree::{Link, MissingMessage, Plumtree, PlumtreeTimer};
 use super::runs::{gather, is_sane};
 use super::uplink::Mode;
+use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -199,7 +200,7 @@ impl Plumtree {
             } else if let Some(conn) = self.next_announcer(turn.now, name, delay) {
                 wants.entry(conn).or_default().entry(name.0).or_default().push(name.1);
             }
-            if asked >= REQUEST_BATCH {
+            if Bound::Requested.is_reached(asked, REQUEST_BATCH) {
                 break;
             }
             next = match self.timers.due(turn.now) {
@@ -334,7 +335,8 @@ impl Plumtree {
     ) -> usize {
         let (mut sent, mut bytes) = (0, 0);
         for position in positions {
-            let has_room = sent < MAX_ANSWER_MESSAGES && bytes < MAX_ANSWER_BYTES;
+            let has_room =
+                !Bound::Answered.is_reached(sent, MAX_ANSWER_MESSAGES) && bytes < MAX_ANSWER_BYTES;
             let link =
                 self.links.get_mut(&conn).filter(|it| has_room && !it.backpressure.congested);
             let Some(link) = link else { break };

@@ -4,11 +4,12 @@
 //! push had to be left out. Owed messages are offered by origin and in order of their numbers, until the
 //! neighbour requests or declines them.
 
-use std::ops::Bound;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use super::list::MessageList;
 use super::runs::{BitWindow, gather, is_sane};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, backoff};
 use crate::proto::message::signal::{Answer, Offer};
@@ -118,7 +119,9 @@ impl Owed {
             let owed =
                 held.filter(|position| self.positions.get(*position) && !known.get(*position));
             for entry in owed.filter_map(|position| list.entry(position)) {
-                if bytes > 0 && bytes + entry.cost() > most || numbers.len() >= MAX_OFFERED {
+                if bytes > 0 && bytes + entry.cost() > most
+                    || Bound::Offered.is_reached(numbers.len(), MAX_OFFERED)
+                {
                     break;
                 }
                 bytes += entry.cost();
@@ -147,7 +150,7 @@ impl Owed {
     }
 
     fn next_origin(&self) -> Option<(Tag, OwedRange)> {
-        let after = self.origins.range((Bound::Excluded(self.last_origin), Bound::Unbounded));
+        let after = self.origins.range((Excluded(self.last_origin), Unbounded));
         after.chain(&self.origins).next().map(|(tag, range)| (*tag, *range))
     }
 

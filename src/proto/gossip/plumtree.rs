@@ -42,6 +42,7 @@ use super::runs::BitWindow;
 use super::uplink::{LARGE, Mode, Payloads, Uplink};
 use super::{Counters, MAX_PAYLOAD, Paths};
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_11, VERSION_12};
@@ -814,7 +815,7 @@ impl Plumtree {
             } else if !eager || withheld {
                 link.announce.push(announcement);
                 announced = true;
-                if link.announce.len() >= ANNOUNCE_BATCH {
+                if Bound::Announced.is_reached(link.announce.len(), ANNOUNCE_BATCH) {
                     self.timers.set(PlumtreeTimer::Announce, now);
                 }
             } else if !self.gather.is_zero() && self.tree.parent != Some(*conn) {

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::window::{MAX_PIPE, Window};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -24,9 +25,9 @@ const GOSSIP_BYTES: usize = 40;
 /// bytes.
 pub(crate) const LARGE: usize = 8 << 10;
 /// Bytes of offered payloads under way below which another offer is made. They fill a local link.
-const WINDOW: u64 = 32 << 10;
+const WINDOW: usize = 32 << 10;
 /// Bytes under way on one link above which nothing more is pushed over it.
-const PUSH_WINDOW: u64 = 256 << 10;
+const PUSH_WINDOW: usize = 256 << 10;
 /// Delay of a receipt or an answer, beyond the round trips, after which nothing more is pushed.
 const MAX_DELAY: Duration = Duration::from_millis(100);
 /// Number of round trips that are added to each wait.
@@ -146,7 +147,8 @@ impl Outflow {
     }
 
     fn mode(&self, now: Time) -> Mode {
-        let is_full = self.is_congested || self.under_way() > PUSH_WINDOW + self.pipe();
+        let is_full =
+            self.is_congested || Bound::PushWindow.is_exceeded(self.beyond_pipe(), PUSH_WINDOW);
         match is_full || self.is_late(now) || self.intake.0.is_backlogged {
             true => Mode::BackedUp,
             false => Mode::Open,
@@ -154,7 +156,12 @@ impl Outflow {
     }
 
     fn has_room(&self) -> bool {
-        !self.is_congested && self.under_way() < WINDOW + self.pipe()
+        !self.is_congested && !Bound::OfferWindow.is_reached(self.beyond_pipe(), WINDOW)
+    }
+
+    /// Bytes under way beyond those that the length of the link holds.
+    fn beyond_pipe(&self) -> usize {
+        usize::try_from(self.under_way().saturating_sub(self.pipe())).unwrap_or(usize::MAX)
     }
 
     /// The time from which an offer may be made. None while the link is in use.
@@ -541,7 +548,10 @@ impl Uplink {
             load += bytes;
             wake(until);
         }
-        ready.retain(|(_, conn, _)| load < WINDOW || pace.is_slow(*conn));
+        let load = usize::try_from(load).unwrap_or(usize::MAX);
+        ready.retain(|(_, conn, _)| {
+            !Bound::OfferWindow.is_reached(load, WINDOW) || pace.is_slow(*conn)
+        });
         let prefers_one = self.next_trial.is_some_and(|at| now < at);
         let place = |(lane, _, link): &(Lane, Conn, &Outflow)| {
             (*lane == self.last_lane, link.rank(now, prefers_one))

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::write::Write;
+use crate::proto::base::bound::Bound;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::version_vector::Dot;
@@ -52,7 +53,8 @@ impl CausalBuffer {
         self.by_arrival.insert(arrival, dot.clone());
         self.writes.insert(dot, BufferedWrite { write, cause, arrival });
         let mut dropped = 0;
-        while (self.writes.len() > MAX_BUFFERED.0 || self.bytes > MAX_BUFFERED.1)
+        while (Bound::CausalBuffer.is_exceeded(self.writes.len(), MAX_BUFFERED.0)
+            || self.bytes > MAX_BUFFERED.1)
             && let Some((_, oldest)) = self.by_arrival.pop_first()
         {
             self.remove(&oldest);

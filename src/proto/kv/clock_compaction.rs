@@ -14,6 +14,7 @@ use super::replica::{ReplicaTimer, Replication};
 use super::seal;
 use super::store::StoreState;
 use super::write::{MAX_ENDED, Write};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::replica_name;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedMap;
@@ -60,10 +61,9 @@ impl StoreState {
         let replica = seal::seal_name(&self.me);
         let room = self.context.has_room_for(&replica);
         let last = last.iter().filter(|(replica, count)| self.context.get(replica) == *count);
-        let replaces: Vec<Dot> = last
-            .map(|(replica, count)| Dot { replica: replica.clone(), count })
-            .take(MAX_ENDED)
-            .collect();
+        let mut replaces: Vec<Dot> =
+            last.map(|(replica, count)| Dot { replica: replica.clone(), count }).collect();
+        replaces.truncate(Bound::Sealed.applied_to(replaces.len(), MAX_ENDED));
         if !room || replaces.is_empty() {
             return None;
         }

@@ -16,6 +16,7 @@ use super::snapshot::{Merged, Snapshot};
 use super::store::{StoreState, WriteError};
 use super::table::{CHANGE, Garbage, MAX_STEP, SharedEntry, Table};
 use super::write::{Version, Write, size_of, sort_versions};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedMap;
@@ -114,7 +115,7 @@ impl Merge {
     /// If the snapshot is inconsistent, or the version vector has no room for a later write.
     pub fn step(&mut self, changed: &mut Vec<Arc<str>>) -> Result<bool, WriteError> {
         let mut work = self.merge_keys(changed)?;
-        while work < MAX_STEP {
+        while !Bound::Step.is_reached(work, MAX_STEP) {
             let Some(write) = self.later.pop_front() else { return Ok(true) };
             if !self.merged.has(&write.dot) {
                 if !self.merged.context.has_room_for(&write.dot.replica) {
@@ -135,7 +136,7 @@ impl Merge {
         let StoreState { seals, table, .. } = &mut self.merged;
         let (ours, theirs) = (seals.view(&self.ours), seals.view(&self.theirs));
         let mut work = 0;
-        while work < MAX_STEP {
+        while !Bound::Step.is_reached(work, MAX_STEP) {
             let order = match (self.held.versions().at(self.cursor), self.news.front()) {
                 (None, None) => break,
                 (Some((held, _)), Some((new, _))) => held.cmp(new),

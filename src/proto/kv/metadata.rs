@@ -4,6 +4,7 @@
 //! and the newest few. The whole list is *packed* into one text, newest first, with fingerprints for names.
 
 use super::table::Table;
+use crate::proto::base::bound::Bound;
 use crate::proto::base::planted::StoreFlaw;
 use crate::proto::base::replica_name::{Fingerprint, Replica, fingerprint};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -22,11 +23,18 @@ const PACKED_BYTES: usize = 16;
 /// The digits of the packed list. They have one case, because some clients lower all headers.
 const DIGITS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
-/// The bounds of vectors and metadata. Only the model of the store has smaller ones.
+/// Maximum number of entries that a write lists of its client's past. That is ten writers, and the entries of their
+/// ended runs and seals.
+pub(super) const MAX_WRITERS: usize = 16;
+/// Maximum bytes of metadata that spells each write out.
+const MAX_SHORT: usize = 1_000;
+/// Maximum bytes of the floor of long metadata. It has room for [`MAX_WRITERS`] entries.
+const MAX_FLOOR: usize = 700;
+
+/// The bounds of vectors and metadata. Only simulations and the model of the store have smaller ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Bounds {
-    /// Maximum number of entries of a version vector that a write has in full. That is ten writers, and the
-    /// entries of their ended runs and seals.
+    /// Maximum number of entries that a write lists of its client's past.
     pub entries: usize,
     /// Maximum bytes of short metadata, and of the floor of long metadata.
     pub short: usize,
@@ -38,7 +46,13 @@ pub struct Bounds {
 
 impl Default for Bounds {
     fn default() -> Self {
-        Self { entries: 16, short: 1_000, floor: 700, writes: MAX_SHOWN, flaw: StoreFlaw::None }
+        Self {
+            entries: Bound::Writers.of(MAX_WRITERS),
+            short: Bound::ShortMetadata.of(MAX_SHORT),
+            floor: Bound::MetadataFloor.of(MAX_FLOOR),
+            writes: Bound::MetadataWrites.of(MAX_SHOWN),
+            flaw: StoreFlaw::None,
+        }
     }
 }
 
@@ -73,15 +87,13 @@ impl Bounds {
             }
             _ => run.iter().map(|it| entry_bytes(&it.replica, &[it.count, it.count])).sum(),
         });
-        seen.extra.len() <= self.writes
-            && is_within(
-                bytes_of(&seen.clock).chain(bytes_of(&seen.floor)).chain(singles),
-                self.short,
-            )
+        let entries = bytes_of(&seen.clock).chain(bytes_of(&seen.floor)).chain(singles);
+        let is_short = seen.extra.len() <= self.writes && is_within(entries, self.short);
+        !Bound::ShortMetadata.note(!is_short)
     }
 
     pub(super) fn fits_floor(&self, floor: &VersionVector) -> bool {
-        is_within(bytes_of(floor), self.floor)
+        !Bound::MetadataFloor.note(!is_within(bytes_of(floor), self.floor))
     }
 
     /// Whether metadata that a store has made fits a header.

@@ -30,6 +30,7 @@ use super::view::View;
 pub use super::write::Edit;
 use super::write::{Version, Write};
 pub use crate::compat::proto::kv_replica::*;
+use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::replica_name::Replica;
@@ -774,7 +775,7 @@ impl Replication {
             writes.retain(|write| self.store.is_known_with(had, &write.dot));
         }
         let lacking = writes.len();
-        writes.truncate(MAX_REPAIRED);
+        writes.truncate(Bound::Repaired.applied_to(lacking, MAX_REPAIRED));
         let writes: Vec<_> = frames(writes, most, |write| write.size()).next().unwrap_or_default();
         let has_more = writes.len() < lacking;
         self.counters.repaired += writes.len() as u64;

@@ -18,6 +18,7 @@ use super::seal::ENDED_BYTES;
 use super::store::{MAX_KEY, StoreState};
 use super::table::{Garbage, MAX_STEP, SharedEntry, Table};
 use super::write::{Version, Write};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedMap;
@@ -521,7 +522,7 @@ impl SnapshotServe {
         }
         part.seals.extend(store.seals().writes(&seals));
         let mut is_full = size >= FRAME;
-        for _ in 0..MAX_STEP {
+        for _ in 0..Bound::Step.of(MAX_STEP) {
             if is_full || self.is_over() {
                 let Snapshot { seals, standing, versions: entries, .. } = part;
                 let (round, part, more) = (self.round, self.parts, !self.is_over());

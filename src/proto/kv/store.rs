@@ -19,6 +19,7 @@ use super::value::{Value, ValueError};
 use super::write::{Edit, Edited, key_size, sort_versions};
 pub use super::write::{Version, Write};
 pub use crate::compat::proto::kv_store::*;
+use crate::proto::base::bound::Bound;
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name;
 use crate::proto::base::replica_name::Replica;
@@ -306,7 +307,7 @@ impl StoreState {
             let is_seen = |dot: &Dot| view.contains(dot) || seen.extra.contains(dot);
             self.get(key).iter().filter(|version| !is_seen(&version.dot)).count()
         };
-        seen.is_none_or(|seen| unseen(seen) < MAX_SIBLINGS)
+        seen.is_none_or(|seen| !Bound::Siblings.is_reached(unseen(seen), MAX_SIBLINGS))
     }
 
     /// Deletes the versions of a key that a client has seen. None if there are none.
@@ -595,7 +596,8 @@ impl StoreState {
         self.follow_lamport(write.lamport, 0);
         self.log.size += write.size();
         self.log.writes.push_back(write.clone());
-        while (self.log.writes.len() > MAX_LOG.0 || self.log.size > MAX_LOG.1)
+        while (Bound::WriteLog.is_exceeded(self.log.writes.len(), MAX_LOG.0)
+            || self.log.size > MAX_LOG.1)
             && let Some(oldest) = self.log.writes.pop_front()
         {
             self.log.size -= oldest.size();
@@ -625,7 +627,9 @@ impl StoreState {
         let reaches = theirs.covers(&self.log.starts_after);
         let lacking = self.log.writes.iter().filter(|write| !theirs.contains(&write.dot));
         let lacking: Vec<Arc<Write>> = reaches.then(|| lacking.cloned().collect())?;
-        (lacking.len() <= MIN_SNAPSHOT_WRITES.max(2 * self.keys().len())).then_some(lacking)
+        let is_snapshot_smaller = lacking.len() > 2 * self.keys().len()
+            && Bound::SnapshotWrites.is_exceeded(lacking.len(), MIN_SNAPSHOT_WRITES);
+        (!is_snapshot_smaller).then_some(lacking)
     }
 
     /// Number of writes in a context that this replica lacks.

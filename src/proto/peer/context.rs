@@ -18,6 +18,7 @@ use super::membership::member_list::{MemberCensus, MemberList};
 use super::membership::own_state::{OwnState, Settings};
 use super::overlay::neighbours::Neighbours;
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::sort;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::StoreChange;
@@ -194,7 +195,7 @@ impl Context {
 
     /// Whether the network is so large that only a few peers report a death.
     pub fn is_large(&self) -> bool {
-        self.members.size() > SMALL_NETWORK
+        Bound::SmallNetwork.is_exceeded(self.members.size(), SMALL_NETWORK)
     }
 
     /// Number of seeds that make a quorum.

@@ -9,6 +9,7 @@ use super::failure_detector::FailureDetector;
 use super::membership::seed_reports::{Changes, MemberChange, Probed};
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::protocol_version::{VERSION_11, VERSION_12};
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::heads::JOINERS;
@@ -306,7 +307,7 @@ impl PeerMachine {
             }
             MemberChange::Dropped(peer, record) => PeerEvent::MemberForgotten { peer, record },
         };
-        if changes.members.len() <= FEW_CHANGES {
+        if !Bound::FewChanges.is_exceeded(changes.members.len(), FEW_CHANGES) {
             changes.members.iter().for_each(|change| self.cx.report(event(change)));
         } else {
             for change in self.relevant(&changes) {

@@ -15,6 +15,7 @@ use super::proposals::Proposals;
 use super::seed_connections::PeerSession;
 use super::seed_registry::MEMBERS_A_FRAME;
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
@@ -175,7 +176,9 @@ impl PeerRequests {
         let peers: Vec<Conn> =
             cx.connections.peers().filter(|conn| !waiting.contains(conn)).collect();
         let mut dropped = Some(dropped).filter(|dropped| !dropped.is_empty());
-        for (records, more) in with_more(frames(records, MEMBERS_A_FRAME, |_| 1)) {
+        for (records, more) in
+            with_more(frames(records, Bound::RecordsOfFrame.of(MEMBERS_A_FRAME), |_| 1))
+        {
             let dropped = if more { None } else { dropped.take() };
             let digest = (!more).then_some(digest);
             let update = self.sent.add(records, dropped.unwrap_or_default().into(), digest);

@@ -29,6 +29,7 @@ use super::electorate::Proof;
 use super::event::SeedEvent;
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -552,7 +553,7 @@ fn send_records(
     mut wanted: Fingerprints,
     done: Option<BootstrapStage>,
 ) {
-    let frames = frames::<_, Vec<_>>(records, RECORDS_A_FRAME, |_| 1);
+    let frames = frames::<_, Vec<_>>(records, Bound::RecordsOfFrame.of(RECORDS_A_FRAME), |_| 1);
     for (records, more) in with_more(frames) {
         let wanted = if more { Vec::new() } else { std::mem::take(&mut wanted) };
         let done = done.filter(|_| !more);

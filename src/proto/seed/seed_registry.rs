@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::ops::Deref;
 
 use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
@@ -248,7 +249,8 @@ impl SeedRegistry {
     /// is cached and may lack changes that are still queued for sending to all peers.
     pub fn list(&mut self) -> Vec<(Records, bool)> {
         if self.list.is_empty() {
-            let frames = frames(self.for_peers(), MEMBERS_A_FRAME, |_| 1);
+            let most = Bound::RecordsOfFrame.applied_to(self.registry.len(), MEMBERS_A_FRAME);
+            let frames = frames(self.for_peers(), most, |_| 1);
             *self.list = with_more(frames).collect();
         }
         Vec::clone(&self.list)

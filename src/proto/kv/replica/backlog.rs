@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::{Breach, Conn, Limit, Paths, PeerTurn, Replication, StoreSync, Time, Write};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::message::signal::Exchange;
@@ -58,12 +59,17 @@ impl Backlog {
 
     /// Number of writes that the turn at `now` may still apply.
     pub fn allowance(&self, now: Time) -> usize {
-        MAX_APPLIED.saturating_sub(if self.applied.0 == now { self.applied.1 } else { 0 })
+        let applied = self.applied_at(now);
+        Bound::Applied.applied_to(applied + 1, MAX_APPLIED).saturating_sub(applied)
+    }
+
+    fn applied_at(&self, now: Time) -> usize {
+        if self.applied.0 == now { self.applied.1 } else { 0 }
     }
 
     /// Counts writes that were applied or buffered.
     pub fn count(&mut self, now: Time, writes: usize) {
-        self.applied = (now, MAX_APPLIED - self.allowance(now) + writes);
+        self.applied = (now, self.applied_at(now) + writes);
     }
 
     /// Makes these writes the next ones to be handled.

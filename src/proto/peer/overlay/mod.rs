@@ -23,6 +23,7 @@ use super::context::{Authority, Context, older, sample, seniority};
 use super::event::PeerEvent;
 use super::failure_detector::FailureDetector;
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
+use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::round_trip::{LOCAL, RoundTrip};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -139,7 +140,8 @@ impl Overlay {
         }
         if cx.neighbours.len() >= cx.config.topology.max_links && !self.make_room(cx, hello) {
             let all: Vec<Addr> = cx.neighbours.keys().copied().collect();
-            let others = sample(&mut cx.rng, all.len(), MAX_ALTERNATIVES).into_iter();
+            let many = Bound::Referrals.applied_to(all.len(), MAX_ALTERNATIVES);
+            let others = sample(&mut cx.rng, all.len(), many).into_iter();
             return Some((
                 Refused::Full,
                 others.filter_map(|index| all.get(index).copied()).collect(),
