@@ -419,7 +419,10 @@ impl Client {
         let seen = std::mem::take(&mut self.seen);
         let mut seen = if let Value::Object(seen) = seen { seen } else { Map::new() };
         for (name, count) in change.as_object().into_iter().flatten() {
-            if seen.get(name).and_then(Value::as_u64) < count.as_u64() {
+            if count.is_string() {
+                // Two packed lists cannot be merged here, so an earlier one stays.
+                seen.entry(name).or_insert_with(|| count.clone());
+            } else if seen.get(name).and_then(Value::as_u64) < count.as_u64() {
                 seen.insert(name.clone(), count.clone());
                 self.learnt.extend(name.contains('#').then(|| name.clone()));
             }

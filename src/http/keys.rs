@@ -12,7 +12,8 @@ use super::copies::store_for;
 use super::dump;
 use super::event_stream::{Followers, last_of, missed_event_of, opening, position};
 use super::metadata::{
-    METADATA, RequestMetadata, answer, explained, seen_of, shown, told, wait_for_past,
+    METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, shown, told,
+    wait_for_past,
 };
 use crate::json::{TTL, parse_value};
 use crate::node::{Missed, PeerHandle, Store};
@@ -199,9 +200,10 @@ pub async fn write(
         Edited::Absent => "absent",
     });
     let results: Vec<&str> = results.collect();
-    let mut body = json!({ "results": results, METADATA: done.seen.to_metadata() });
+    let mut outcome = json!({ "results": results, METADATA: done.seen.to_metadata() });
     if !done.beside.is_empty() {
-        body["siblings"] = done.beside.iter().map(|key| Value::from(&**key)).collect();
+        outcome["siblings"] = done.beside.iter().map(|key| Value::from(&**key)).collect();
+        advise_on_siblings(&mut outcome, &body);
     }
-    Ok(answer(StatusCode::OK, &body))
+    Ok(answer(StatusCode::OK, &outcome))
 }

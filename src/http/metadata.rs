@@ -19,7 +19,7 @@ use super::answer::{
 };
 use crate::json;
 use crate::node::PeerHandle;
-use crate::proto::base::version_vector::{MetadataError, Seen, is_name};
+use crate::proto::base::version_vector::{FLOOR_SIGN, MetadataError, Seen, is_name};
 use crate::proto::kv::condition::ETag;
 use crate::proto::kv::metadata::{MAX_METADATA, PACKED, Packed};
 use crate::proto::kv::request::{KeyError, StoreError};
@@ -122,7 +122,22 @@ pub fn answer(status: StatusCode, body: &Value) -> Response {
     told(json_of(status, body), body.get(METADATA).cloned().unwrap_or_default())
 }
 
-/// Formats metadata for a header. `None` if it is too long, as that of an earlier release may be.
+/// Formats the metadata of an own answer for a header. While a member of release 0.1.1 runs, long metadata is spelled
+/// out and may not fit. Its floor requires all its writes, so the header leaves other entries out.
+fn own_header_of(metadata: &Value) -> Option<HeaderValue> {
+    header_of(metadata).or_else(|| {
+        let (floor, others): (Vec<_>, Vec<_>) =
+            metadata.as_object()?.iter().partition(|(name, _)| name.ends_with(FLOOR_SIGN));
+        let mut room = MAX_METADATA - "{}".len();
+        let fitting = floor.into_iter().chain(others).take_while(|(name, count)| {
+            let bytes = name.len() + count.to_string().len() + "\"\":,".len();
+            room.checked_sub(bytes).map(|left| room = left).is_some()
+        });
+        header_of(&fitting.map(|(name, count)| (name.clone(), count.clone())).collect())
+    })
+}
+
+/// Formats metadata for a header. `None` if it is too long, as that of release 0.1.1 may be.
 fn header_of(metadata: &Value) -> Option<HeaderValue> {
     let json = serde_json::to_string(metadata).ok()?;
     let mut text = String::with_capacity(json.len());
@@ -238,6 +253,15 @@ impl From<StoreError> for ApiError {
     }
 }
 
+/// Adds advice to the answer of a write that has left siblings, if the `request` had metadata that may have been full.
+pub fn advise_on_siblings(answer: &mut Value, request: &Value) {
+    if request[METADATA].get(PACKED).is_some() {
+        answer["advice"] = "long metadata forgets the values that its client has used least recently; to replace them, \
+                            read the key first, or write without causal-metadata"
+            .into();
+    }
+}
+
 fn values_of(versions: &[Version]) -> Value {
     versions.iter().map(|version| version.value.json()).collect()
 }
@@ -308,16 +332,18 @@ pub async fn with_metadata<F: Future<Output = Response>>(
             .unwrap_or_default()
     };
     let told = response.extensions_mut().remove::<AnswerMetadata>();
-    let metadata = match response.extensions_mut().remove::<ApiError>() {
-        Some(failure) => {
+    let header = match (response.extensions_mut().remove::<ApiError>(), told) {
+        (Some(failure), _) => {
+            let own = failure.field(METADATA).map(own_header_of);
             let failure = failure.with(METADATA, brought());
-            let metadata = failure.field(METADATA).cloned().unwrap_or_default();
+            let header = own.unwrap_or_else(|| header_of(&brought()));
             response = failure.into_response();
-            metadata
+            header
         }
-        None => told.map_or_else(brought, |AnswerMetadata(seen)| seen),
+        (None, Some(AnswerMetadata(seen))) => own_header_of(&seen),
+        (None, None) => header_of(&brought()),
     };
-    if let Some(header) = header_of(&metadata) {
+    if let Some(header) = header {
         response.headers_mut().insert(HEADER, header);
     }
     response

@@ -21,7 +21,8 @@ use super::copies::store_for;
 use super::event_stream::Followers;
 use super::export::{EXPORT, export};
 use super::metadata::{
-    METADATA, RequestMetadata, answer, explained, seen_of, shown, told, with_metadata,
+    METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, shown, told,
+    with_metadata,
 };
 use super::routing::{delete, get, post, put};
 use super::{accept, dump, import, keys};
@@ -123,11 +124,12 @@ async fn write(
         true => (StatusCode::CREATED, "created"),
         false => (StatusCode::OK, "replaced"),
     };
-    let mut body = json!({ "result": result, METADATA: written.seen.to_metadata() });
+    let mut outcome = json!({ "result": result, METADATA: written.seen.to_metadata() });
     if written.siblings {
-        body["siblings"] = true.into();
+        outcome["siblings"] = true.into();
+        advise_on_siblings(&mut outcome, &body);
     }
-    Ok(tagged(answer(status, &body), written.tag))
+    Ok(tagged(answer(status, &outcome), written.tag))
 }
 
 async fn read(

@@ -35,6 +35,7 @@ pub use crate::proto::base::protocol_version::{
     HIGHEST, LOWEST, ProtocolVersion, VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_13,
 };
 use crate::proto::message::call::Call;
+use crate::proto::message::progress::Progress;
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{Envelope, Message, Records, ToPeer};
 
@@ -169,6 +170,10 @@ fn is_since_12(envelope: &Envelope) -> bool {
     )
 }
 
+fn is_since_13(envelope: &Envelope) -> bool {
+    matches!(envelope, Envelope::Progress(Progress::Anchors(_)))
+}
+
 /// Serialises a message for this protocol version.
 fn put_envelope(
     envelope: &Envelope,
@@ -181,16 +186,19 @@ fn put_envelope(
         _ => None,
     };
     let ttls = ttls.filter(|(_, ttls)| !ttls.is_empty());
+    // An older process would close the link on receiving a message that its version lacks.
+    if version < VERSION_13 && is_since_13(envelope)
+        || version < VERSION_12 && is_since_12(envelope)
+    {
+        return Err(EncodeError::Version(version));
+    }
     if version >= VERSION_12 {
         return match ttls {
             Some((message, ttls)) => put(&Envelope::Expiring(message.clone(), ttls), buffer),
             None => put(envelope, buffer),
         };
     }
-    // An older process would close the link on receiving a message that its version lacks.
-    if is_since_12(envelope) {
-        return Err(EncodeError::Version(version));
-    } else if version >= VERSION_11 {
+    if version >= VERSION_11 {
         put(envelope, buffer)?;
     } else {
         let is_known = |message: &Cow<'_, Message>| {

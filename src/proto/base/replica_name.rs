@@ -15,6 +15,10 @@ pub type Replica = Arc<str>;
 /// seals, and every write that they cover.
 pub(crate) const SEAL_SIGN: char = '!';
 
+/// A replica numbers its anchors under its own name with this added to the time, for the same reason. The result
+/// still has the usual form, so processes of every release can seal it.
+const ANCHOR_OFFSET: u64 = 1_000_000_000_000_000_000;
+
 /// A name on the wire.
 #[derive(Serialize, Deserialize)]
 enum WireName {
@@ -53,6 +57,26 @@ pub fn is_usual(name: &str) -> bool {
 /// Whether `name` has the form `IP:PORT@MILLISECONDS!`.
 pub fn is_seal_name(name: &str) -> bool {
     name.strip_suffix(SEAL_SIGN).is_some_and(is_usual)
+}
+
+/// The name under which a replica makes anchors. None if its own name is not of the usual form.
+pub(crate) fn anchor_name(replica: &str) -> Option<Replica> {
+    let (addr, incarnation) = parse(replica).filter(|(_, time)| *time < ANCHOR_OFFSET)?;
+    Some(format_name(addr, incarnation + ANCHOR_OFFSET).into())
+}
+
+/// Whether a replica makes anchors under this name.
+#[doc(hidden)]
+pub fn is_anchor_name(name: &str) -> bool {
+    // This runs for each entry of a client's metadata, so it only looks at the place of the `@`.
+    let digits = ANCHOR_OFFSET.ilog10() as usize + 1;
+    let sign = name.len().checked_sub(digits + 1).and_then(|at| name.as_bytes().get(at));
+    sign == Some(&b'@') && is_usual(name)
+}
+
+/// The address and the incarnation of the run that writes, or makes anchors, under a usual name.
+pub(crate) fn run_of(name: &str) -> Option<(SocketAddr, u64)> {
+    parse(name).map(|(addr, time)| (addr, time % ANCHOR_OFFSET))
 }
 
 /// A short form of a name. With 10,000 writers, one in 10^10 of a client's entries is taken for another's.

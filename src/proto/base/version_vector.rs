@@ -267,7 +267,7 @@ const SINGLE_SIGN: char = '#';
 /// Marks a run of single writes, as in `NAME#7-9`.
 const RANGE_SIGN: char = '-';
 /// Follows the name of a replica in [`Seen::floor`].
-const FLOOR_SIGN: char = '^';
+pub(crate) const FLOOR_SIGN: char = '^';
 
 /// Why the metadata of a client is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::heads::JOINERS;
+use super::heads::ANCHOR_MAKERS;
 use super::replica::{ReplicaTimer, Replication};
 use super::seal;
 use super::store::StoreState;
@@ -38,7 +38,7 @@ impl StoreState {
     /// qualifies if its address has a later incarnation, or no longer belongs to a member.
     pub(super) fn ended_lives(&self, is_member: impl Fn(SocketAddr) -> bool) -> VersionVector {
         let usual = self.context.iter().filter_map(|(replica, count)| {
-            replica_name::parse(replica)
+            replica_name::run_of(replica)
                 .map(|(addr, incarnation)| (addr, incarnation, replica, count))
         });
         let usual: Vec<(SocketAddr, u64, &Replica, u64)> = usual.collect();
@@ -46,12 +46,12 @@ impl StoreState {
         for &(addr, incarnation, ..) in &usual {
             newest.entry(addr).and_modify(|of| *of = incarnation.max(*of)).or_insert(incarnation);
         }
-        let is_over = |addr: SocketAddr, incarnation: u64, replica: &Replica| {
-            *replica != self.me && (newest.get(&addr) != Some(&incarnation) || !is_member(addr))
+        let own = replica_name::run_of(&self.me);
+        let is_over = |addr: SocketAddr, incarnation: u64| {
+            Some((addr, incarnation)) != own
+                && (newest.get(&addr) != Some(&incarnation) || !is_member(addr))
         };
-        let over = usual
-            .iter()
-            .filter(|(addr, incarnation, replica, _)| is_over(*addr, *incarnation, replica));
+        let over = usual.iter().filter(|(addr, incarnation, ..)| is_over(*addr, *incarnation));
         over.map(|(_, _, replica, count)| ((*replica).clone(), *count)).collect()
     }
 
@@ -107,7 +107,8 @@ impl Replication {
         if self.store.context().len() >= self.config.seal_from
             && !self.timers.is_set(&ReplicaTimer::CompactClocks)
         {
-            let spread = if self.rank < JOINERS { 0.0 } else { 8.0 * spread_of(self.store.name()) };
+            let spread =
+                if self.rank < ANCHOR_MAKERS { 0.0 } else { 8.0 * spread_of(self.store.name()) };
             let after = COMPACTION_INTERVAL.mul_f64(1.0 + 1.5 * self.rank as f64 + spread);
             self.timers.set(ReplicaTimer::CompactClocks, turn.now + after);
         }

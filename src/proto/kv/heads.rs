@@ -2,7 +2,8 @@
 //!
 //! A replica applies a write only after the writes that it depends on. So to have a write is to have its whole
 //! past. The *heads* of a replica are its writes on which no other one depends, and they stand for its context.
-//! A *join* is a write without an effect that depends on all heads, and so takes their place.
+//! A *join* is a write without an effect that depends on all heads, and so takes their place. Anchors are joins
+//! too, and the oldest members make them now and then. Other replicas make a join only when a client needs one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,20 +12,22 @@ use super::metadata::Bounds;
 use super::replica::{ReplicaTimer, Replication};
 use super::store::{RESERVED_KEY, StoreState};
 use super::write::Write;
+use crate::proto::base::bound::Bound;
 use crate::proto::base::planted::StoreFlaw;
+use crate::proto::base::replica_name::Replica;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
 use crate::proto::machine::turn::PeerTurn;
 
-/// Time for which the oldest member has too many heads before it makes a join. The next ones wait longer.
-const JOIN_DELAY: Duration = Duration::from_millis(100);
-/// Number of the oldest members that make joins. Others do so only when a client needs one.
-pub(crate) const JOINERS: usize = 3;
+/// Time for which the oldest member needs an anchor before it makes one. The next oldest ones wait longer.
+const ANCHOR_DELAY: Duration = Duration::from_millis(100);
+/// Number of the oldest members that make anchors.
+pub(crate) const ANCHOR_MAKERS: usize = 3;
 
 impl StoreState {
     /// Whether the context has more writers than a write or a client lists.
     pub(super) fn is_large(&self) -> bool {
-        self.context.len() > self.bounds.entries
+        Bound::Writers.note(self.context.len() > self.bounds.entries)
     }
 
     /// Writes that stand for the whole context.
@@ -66,6 +69,9 @@ impl StoreState {
                 self.heads = heads;
             }
         }
+        if self.unanchored.len() < self.heads.len() {
+            self.heads = self.unanchored.clone();
+        }
         let Bounds { entries, flaw, .. } = self.bounds;
         if self.deletes.len() > entries && self.heads.len() <= entries {
             let is_right = flaw != StoreFlaw::ForgetsDeletes;
@@ -73,12 +79,23 @@ impl StoreState {
         }
     }
 
-    /// Makes a join. To an earlier release it is a delete that replaces nothing.
+    /// Makes a join.
     #[doc(hidden)]
     pub fn join(&mut self, now: Time) -> Arc<Write> {
+        self.write_keyless(now, self.me.clone(), self.heads.without(&self.me))
+    }
+
+    /// Makes the next write of `replica`, which depends on `floor` and has no effect. To release 0.1.1 it is a
+    /// delete that replaces nothing.
+    pub(super) fn write_keyless(
+        &mut self,
+        now: Time,
+        replica: Replica,
+        floor: VersionVector,
+    ) -> Arc<Write> {
         let write = Arc::new(Write {
-            dot: Dot { replica: self.me.clone(), count: self.count(&self.me) + 1 },
-            past: Seen { floor: self.heads.without(&self.me), ..Seen::default() },
+            dot: Dot { count: self.count(&replica) + 1, replica },
+            past: Seen { floor, ..Seen::default() },
             own: 0,
             lamport: self.lamport.saturating_add(1).min(MAX_COUNT),
             at: now,
@@ -104,28 +121,31 @@ impl StoreState {
 }
 
 impl Replication {
-    /// Sets the number of older members, up to [`JOINERS`]. This replica no longer waits for those that have gone.
+    /// Sets the number of older members, up to [`ANCHOR_MAKERS`]. This replica no longer waits for those that have gone.
     pub(crate) fn set_rank(&mut self, turn: &mut PeerTurn<'_>, rank: usize) {
         if rank < std::mem::replace(&mut self.rank, rank) {
             self.timers.cancel(&ReplicaTimer::CompactClocks);
             self.schedule_compaction(turn);
-            self.schedule_join(turn.now);
+            self.schedule_anchor(turn.now);
         }
     }
 
-    pub(super) fn schedule_join(&mut self, now: Time) {
-        if self.store.heads.len() <= self.store.bounds.entries {
-            self.timers.cancel(&ReplicaTimer::Join);
-        } else if self.rank < JOINERS {
-            self.timers
-                .set_if_unset(ReplicaTimer::Join, now + JOIN_DELAY * (1 + 4 * self.rank as u32));
+    pub(super) fn schedule_anchor(&mut self, now: Time) {
+        if self.rank >= ANCHOR_MAKERS || !self.store.needs_anchor() {
+            self.timers.cancel(&ReplicaTimer::Anchor);
+        } else {
+            self.timers.set_if_unset(
+                ReplicaTimer::Anchor,
+                now + ANCHOR_DELAY * (1 + 4 * self.rank as u32),
+            );
         }
     }
 
-    pub(super) fn join(&mut self, turn: &mut PeerTurn<'_>) {
-        if self.may_write_unasked() {
-            let join = self.store.join(turn.wall());
-            self.push_keyless(turn, join);
+    pub(super) fn make_anchor(&mut self, turn: &mut PeerTurn<'_>) {
+        if self.may_write_unasked()
+            && let Some(anchor) = self.store.anchor(turn.wall())
+        {
+            self.push_keyless(turn, anchor);
         }
     }
 }

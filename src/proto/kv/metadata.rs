@@ -2,9 +2,15 @@
 //!
 //! Short metadata names each of its writes. Long metadata names only its floor, which stands for all of them,
 //! and the newest few. The whole list is *packed* into one text, newest first, with fingerprints for names.
+//!
+//! Long metadata may have *notes*. `Seen` is released and cannot gain a field, so a note is a single write with the
+//! count 0. It stands for no write, and `Seen::normalize` drops it.
 
-use super::table::Table;
+use sha2::{Digest, Sha256};
+
+use super::write::MAX_WRITERS;
 use crate::proto::base::bound::Bound;
+use crate::proto::base::hex::Hex;
 use crate::proto::base::planted::StoreFlaw;
 use crate::proto::base::replica_name::{Fingerprint, Replica, fingerprint};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -18,18 +24,48 @@ const FORMAT: &str = "p1.";
 pub(crate) const MAX_METADATA: usize = 3_000;
 /// Maximum bytes of the newest writes that long metadata also names, for peers of release 0.1.1.
 const MAX_NEWEST: usize = 350;
-/// Bytes of the key and the format of the packed list, with quotes and braces.
-const PACKED_BYTES: usize = 16;
+/// Bytes of the key and the format of the packed list, with quotes, braces and a note.
+const PACKED_BYTES: usize = 17 + NOTE_BYTES;
 /// The digits of the packed list. They have one case, because some clients lower all headers.
 const DIGITS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
-/// Maximum number of entries that a write lists of its client's past. That is ten writers, and the entries of their
-/// ended runs and seals.
-pub(super) const MAX_WRITERS: usize = 16;
 /// Maximum bytes of metadata that spells each write out.
 const MAX_SHORT: usize = 1_000;
 /// Maximum bytes of the floor of long metadata. It has room for [`MAX_WRITERS`] entries.
 const MAX_FLOOR: usize = 700;
+
+/// The note that the metadata has to be spelled out.
+const PLAIN_NOTE: &str = "plain";
+/// Separates the note about a key from the packed list.
+const NOTE_SIGN: char = '.';
+/// Bytes of the note about a key, in hexadecimal digits.
+const NOTE_BYTES: usize = 32;
+
+/// The forms of metadata. A replica uses the last one that all members read, since a client may go to any of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// Each write is spelled out.
+    Plain,
+    /// Long metadata is packed. Since protocol version 12.
+    Packed,
+    /// Metadata may refer to anchors, and have a note about a key. Since protocol version 13.
+    Anchored,
+}
+
+pub(super) fn plain_note() -> Dot {
+    Dot { replica: PLAIN_NOTE.into(), count: 0 }
+}
+
+/// The note that the client has seen all versions of this key that are within this floor. It names the floor too,
+/// because a client may raise that by merging metadata.
+pub(super) fn key_note(key: &str, floor: &VersionVector) -> Dot {
+    let hash = Sha256::new().chain_update(floor.to_string()).chain_update(key).finalize();
+    Dot { replica: Hex(&hash[..NOTE_BYTES / 2]).to_string().into(), count: 0 }
+}
+
+pub(super) fn is_note(dot: &Dot) -> bool {
+    dot.count == 0
+}
 
 /// The bounds of vectors and metadata. Only simulations and the model of the store have smaller ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -98,7 +134,8 @@ impl Bounds {
 
     /// Whether metadata that a store has made fits a header.
     pub(super) fn fits(&self, seen: &Seen) -> bool {
-        self.fits_floor(&seen.floor) || self.is_short(seen)
+        self.fits_floor(&seen.floor)
+            || !seen.extra.last().is_some_and(is_note) && self.is_short(seen)
     }
 
     /// Number of the first of these writes that long metadata has room for. Each one is a single write, or
@@ -211,7 +248,10 @@ fn from_text(text: &str) -> Option<Vec<u8>> {
 /// The packed list of a client's metadata.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
-pub struct Packed(Vec<PackedWrite>);
+pub struct Packed {
+    writes: Vec<PackedWrite>,
+    key_note: Option<Dot>,
+}
 
 impl Packed {
     /// Whether the value of the key [`PACKED`] is such a list. Clients of similar stores send other values.
@@ -221,21 +261,38 @@ impl Packed {
 
     /// None if it is damaged.
     pub fn read(value: &serde_json::Value) -> Option<Self> {
-        unpack(&from_text(value.as_str()?.strip_prefix(FORMAT)?)?).map(Self)
+        let text = value.as_str()?.strip_prefix(FORMAT)?;
+        let (list, key_note) = match text.split_once(NOTE_SIGN) {
+            Some((list, note)) if note.len() == NOTE_BYTES => {
+                (list, Some(Dot { replica: note.into(), count: 0 }))
+            }
+            Some(_) => return None,
+            None => (text, None),
+        };
+        Some(Self { writes: unpack(&from_text(list)?)?, key_note })
     }
 
-    /// Adds the list to the rest of the metadata. A replica that is neither in the table nor in the context has no
-    /// current version, so its writes are left out.
-    pub(super) fn add_to(&self, seen: &mut Seen, table: &Table, context: &VersionVector) {
+    /// Adds the list to the rest of the metadata. `writer` finds a replica with a current version by its fingerprint,
+    /// and `others` are all further names that matter. The writes of other replicas are left out.
+    pub(super) fn add_to<'a>(
+        &self,
+        seen: &mut Seen,
+        writer: impl Fn(&Fingerprint) -> Option<&'a Replica>,
+        others: impl Iterator<Item = &'a Replica>,
+    ) {
         let mut names: SortedMap<_, Option<&Replica>> =
-            self.0.iter().map(|(it, ..)| (*it, table.live_writer(it))).collect();
-        if names.values().any(Option::is_none) {
-            for (name, _) in context.iter() {
-                names.entry(fingerprint(name)).and_modify(|found| *found = Some(name));
+            self.writes.iter().map(|(print, ..)| (*print, writer(print))).collect();
+        let mut unknown = names.values().filter(|name| name.is_none()).count();
+        for name in others {
+            if unknown == 0 {
+                break;
+            }
+            if let Some(found @ None) = names.get_mut(&fingerprint(name)) {
+                (*found, unknown) = (Some(name), unknown - 1);
             }
         }
         let named = std::mem::take(&mut seen.extra);
-        for (replica, count, is_run) in self.0.iter().rev() {
+        for (replica, count, is_run) in self.writes.iter().rev() {
             let Some(Some(replica)) = names.get(replica) else { continue };
             let dot = Dot { replica: Replica::clone(replica), count: *count };
             if *is_run {
@@ -245,6 +302,7 @@ impl Packed {
         }
         let listed: SortedSet<Dot> = seen.extra.iter().cloned().collect();
         seen.extra.extend(named.into_iter().filter(|dot| !listed.contains(dot)));
+        seen.extra.extend(self.key_note.clone());
     }
 }
 
@@ -254,13 +312,20 @@ impl Seen {
     pub fn to_metadata(&self) -> serde_json::Value {
         let mut normal = self.clone();
         normal.normalize();
-        if Bounds::default().is_short(&normal) {
-            return normal.to_json();
+        let note = self.extra.last().filter(|dot| is_note(dot));
+        match note {
+            // The floor stays whole, so that a header can leave other entries out.
+            Some(note) if *note == plain_note() => {
+                return Seen { floor: self.floor.clone(), ..normal }.to_json();
+            }
+            None if Bounds::default().is_short(&normal) => return normal.to_json(),
+            _ => {}
         }
         let (mut named, mut packer) =
             (Seen { floor: self.floor.clone(), ..Seen::default() }, Packer::default());
-        let mut room = Some(MAX_NEWEST);
-        for dot in self.extra.iter().rev() {
+        // Members that read notes read the list too, and a named entry could change the floor.
+        let mut room = note.is_none().then_some(MAX_NEWEST);
+        for dot in self.extra.iter().rev().filter(|dot| !is_note(dot)) {
             let is_run = self.clock.contains(dot);
             packer.push(dot, is_run);
             room =
@@ -272,7 +337,8 @@ impl Seen {
             }
         }
         let mut json = named.to_json();
-        json[PACKED] = to_text(&packer.bytes).into();
+        let note = note.map(|note| format!("{NOTE_SIGN}{}", note.replica));
+        json[PACKED] = (to_text(&packer.bytes) + &note.unwrap_or_default()).into();
         json
     }
 }

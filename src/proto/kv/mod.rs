@@ -5,9 +5,9 @@
 //!   that arrive before their causal past wait in `causal_buffer`.
 //! - `replica` keeps replicas up to date with each other, and serves the clients. `request` has
 //!   their requests and answers, and `condition` their conditions on versions.
-//! - `session` decides what a client has seen, and `metadata` has the JSON of that.
-//! - `heads` lets few dots stand for a whole context. `clock_compaction` removes ended runs from the context,
-//!   with the seals in `seal`.
+//! - `edits` makes the writes of a client. `session` decides what it has seen, and `metadata` has the JSON of that.
+//! - `heads` lets few dots stand for a whole context in the past of a write, and `anchors` in what a client has
+//!   seen. `clock_compaction` removes ended runs from the context, with the seals in `seal`.
 //! - `snapshot` sends a replica what it lacks, if that is more than the log holds, and `merge`
 //!   takes it in.
 //! - `write` and `value` are what is stored. `table` holds the current versions, and a `view` is a
@@ -21,10 +21,12 @@
 //! (optimised OR-set: Bieniusa et al., 2012; dotted version vectors: Almeida, Baquero et al.,
 //! 2014).
 
+mod anchors;
 mod causal_buffer;
 mod clock_compaction;
 pub mod condition;
 mod durability;
+mod edits;
 pub(crate) mod heads;
 mod merge;
 pub mod message;

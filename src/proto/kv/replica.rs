@@ -86,8 +86,8 @@ pub(super) enum ReplicaTimer {
     Repair(Conn),
     /// Check for ended incarnations of replicas.
     CompactClocks,
-    /// Replace the heads by one write.
-    Join,
+    /// Make an anchor.
+    Anchor,
     /// Delete expired values.
     Expire,
     /// Continue the long jobs.
@@ -126,7 +126,7 @@ pub struct Replication {
     /// Whether client requests are blocked until the initial sync ends.
     is_on_hold: bool,
     is_stopping: bool,
-    /// Number of older members, as far as it matters for joins and seals.
+    /// Number of older members, as far as it matters for anchors and seals.
     pub(super) rank: usize,
     /// Time at which a snapshot last made progress: a part arrived, or was merged.
     last_part: Time,
@@ -259,6 +259,7 @@ impl Replication {
         if std::mem::take(&mut self.is_on_hold) {
             self.expiries.resume(turn.now);
             self.schedule_expiry();
+            self.schedule_anchor(turn.now);
             self.serve_blocked(turn);
         }
     }
@@ -371,7 +372,7 @@ impl Replication {
         self.durability.persist(turn, changes);
         self.note_for_merge(applied);
         self.schedule_expiry_of(applied);
-        self.schedule_join(turn.now);
+        self.schedule_anchor(turn.now);
         self.schedule_compaction(turn);
         keys
     }
@@ -384,7 +385,7 @@ impl Replication {
             && self.store.has_room_to_write()
     }
 
-    /// Persists a seal or a join of this replica, and pushes it once it is durable.
+    /// Persists a seal, a join or an anchor of this replica, and pushes it once it is durable.
     pub(super) fn push_keyless(&mut self, turn: &mut PeerTurn<'_>, write: Arc<Write>) {
         self.persist_applied(turn, std::slice::from_ref(&write));
         self.durability.when_durable(turn, DeferredAction::PushWrites(vec![write]));
@@ -847,7 +848,7 @@ impl Replication {
                     }
                 }
                 ReplicaTimer::CompactClocks => self.compact_clocks(turn, &is_member),
-                ReplicaTimer::Join => self.join(turn),
+                ReplicaTimer::Anchor => self.make_anchor(turn),
                 ReplicaTimer::Expire => self.delete_expired(turn),
                 ReplicaTimer::Step => self.step(turn, paths),
                 ReplicaTimer::SourceSilent => self.check_source(turn),
@@ -891,6 +892,10 @@ impl Replication {
     ) -> Result<(), Breach> {
         if !seen.as_ref().is_none_or(VersionVector::is_sane) {
             return Err(Breach);
+        }
+        if seen.is_some() {
+            // The snapshot skips the writes that were anchors.
+            self.send_anchors(turn, conn);
         }
         if !self.transfers.request_part(&self.store, turn.now, conn, round, seen) {
             self.decline_snapshot(turn, conn, round);

@@ -6,20 +6,77 @@
 
 use std::cmp::Reverse;
 
-use super::metadata::Packed;
+use super::metadata::{Form, Packed, is_note, key_note, plain_note};
 use super::store::{Entry, StoreState};
 use super::write::Version;
+use crate::proto::base::bound::Bound;
 use crate::proto::base::planted::StoreFlaw;
-use crate::proto::base::replica_name::{Replica, is_seal_name};
-use crate::proto::base::sorted::{SortedMap, sort_by_key};
-use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Seen};
+use crate::proto::base::replica_name::{Replica, is_anchor_name, is_seal_name};
+use crate::proto::base::sorted::{SortedMap, SortedSet, sort_by_key};
+use crate::proto::base::version_vector::{Dot, MAX_EXTRA, MAX_SHOWN, Seen, VersionVector};
 
 /// Number of earlier writes that a client keeps if one answer shows more than its metadata can hold.
 const KEPT_BEFORE: usize = 100;
 /// The rank of a write that the present request has used. Earlier ones have their place in the metadata.
 const NOW: usize = usize::MAX - 1;
+/// Maximum number of replicas whose anchors long metadata keeps. Only a change of the oldest member adds one.
+const MAX_ANCHORS: usize = 4;
+
+/// What the writes of one request count as having seen.
+#[derive(Debug)]
+pub(super) struct Told {
+    /// The client's metadata in normal form. None if it has sent none, and so has seen all that the replica has.
+    pub seen: Option<Seen>,
+    /// Versions of the written keys that the client has seen through an anchor or a note.
+    pub implied: SortedSet<Dot>,
+    /// Whether `seen` has neither, so that any replica understands all of it.
+    pub is_explicit: bool,
+}
 
 impl StoreState {
+    /// What a client that has brought `seen` counts as having seen when it writes `keys`. It has also seen the current
+    /// versions of the `matched` keys, because its conditions name them.
+    pub(super) fn told<'a>(
+        &self,
+        seen: Option<&Seen>,
+        keys: impl IntoIterator<Item = &'a str>,
+        matched: impl IntoIterator<Item = &'a str>,
+    ) -> Told {
+        let Some(brought) = seen else {
+            return Told { seen: None, implied: SortedSet::new(), is_explicit: true };
+        };
+        let mut matched = matched.into_iter().peekable();
+        let seen = match matched.peek() {
+            Some(_) => self.seen_with_keys(matched, brought),
+            None => self.normal(brought.clone()),
+        };
+        let runs = self.seals.view(&seen.clock);
+        let anchored = self.anchored_in(&runs);
+        let note = brought.extra.last().filter(|dot| is_note(dot));
+        let is_explicit = anchored.is_empty() && note.is_none();
+        let mut implied = SortedSet::new();
+        if !is_explicit {
+            for key in keys {
+                let dots = self.get(key).iter().map(|version| &version.dot);
+                let unlisted = dots
+                    .filter(|dot| !runs.contains(dot) && seen.extra.binary_search(dot).is_err());
+                implied.extend(unlisted.filter(|dot| self.is_named_by(&anchored, dot)).cloned());
+                if note.is_some_and(|note| *note == key_note(key, &brought.floor)) {
+                    implied.extend(self.versions_within(key, &brought.floor));
+                }
+            }
+        }
+        Told { seen: Some(seen), implied, is_explicit }
+    }
+
+    /// The versions of a key that a version vector has, by itself or through its anchors.
+    fn versions_within(&self, key: &str, clock: &VersionVector) -> Vec<Dot> {
+        let view = self.seals.view(clock);
+        let anchored = self.anchored_in(&view);
+        let dots = self.get(key).iter().map(|version| &version.dot);
+        dots.filter(|dot| view.contains(dot) || self.is_named_by(&anchored, dot)).cloned().collect()
+    }
+
     /// The metadata of a client after it was shown all versions of a key. No replica may later show it a
     /// version that was overwritten or deleted here. The current versions rule out the overwritten ones. To
     /// rule out deleted ones, `seen.floor` requires all deletes from any replica that serves the client. That
@@ -27,7 +84,33 @@ impl StoreState {
     pub fn seen_with(&self, key: &str, before: Option<&Seen>) -> Seen {
         let (mut seen, shown) = self.with_versions(before, self.get(key).iter());
         seen.floor.merge(&self.deletes);
-        self.bounded(seen, before, &shown)
+        let seen = self.bounded(seen, before, &shown);
+        let runs = self.seals.view(&seen.clock);
+        let is_whole = shown.iter().all(|dot| runs.contains(dot) || seen.extra.contains(dot));
+        if is_whole || self.form != Form::Anchored {
+            return seen;
+        }
+        self.seen_with_many(key, before, shown)
+    }
+
+    /// The metadata of a client after it was shown more versions of a key than it can list. A note says that it has
+    /// seen all those within its floor, and the list has the rest.
+    fn seen_with_many(&self, key: &str, before: Option<&Seen>, mut shown: Vec<Dot>) -> Seen {
+        let mut floor = self.summary().clone();
+        if !self.bounds.fits_floor(&floor) {
+            floor.retain(|replica, _| is_anchor_name(replica));
+            floor.merge(&self.heads);
+        }
+        let noted: SortedSet<Dot> = self.versions_within(key, &floor).into_iter().collect();
+        shown.retain(|dot| !noted.contains(dot));
+        let mut seen = before.cloned().unwrap_or_default();
+        seen.extra.extend_from_slice(&shown);
+        seen = self.normal(seen);
+        self.keep_current(&mut seen);
+        seen.floor = floor;
+        self.forget_oldest(&mut seen, before, &shown);
+        seen.extra.push(key_note(key, &seen.floor));
+        seen
     }
 
     /// The metadata of a client after it was shown all versions of several keys. The result has no bound,
@@ -59,22 +142,24 @@ impl StoreState {
     /// The metadata of a client after it was shown all values.
     pub(super) fn seen_with_all(&self, before: Option<&Seen>) -> Seen {
         let last = |(replica, count): (&Replica, u64)| Dot { replica: replica.clone(), count };
-        let shown: Vec<Dot> = self.context.iter().map(last).collect();
-        self.bounded(Seen::of(self.context.clone()), before, &shown)
+        let shown: Vec<Dot> = self.summary().iter().map(last).collect();
+        self.bounded(Seen::of(self.summary().clone()), before, &shown)
     }
 
     /// The metadata of a client after its writes, which are applied. `told` is what the writes count as
-    /// having seen, and None for a client without metadata. `saw_absence` is set if it has found a key gone.
+    /// having seen. `saw_absence` is set if it has found a key gone.
     pub(super) fn seen_after(
         &self,
-        (before, told): (Option<&Seen>, Option<Seen>),
+        (before, told): (Option<&Seen>, Told),
         writes: &[Dot],
         replaced: impl Fn(&Dot) -> bool,
         saw_absence: bool,
     ) -> Seen {
-        let all = || Seen::of(self.context.clone());
-        let mut seen =
-            told.or_else(|| (!self.is_large() && !writes.is_empty()).then(all)).unwrap_or_default();
+        let mut seen = match told.seen {
+            Some(seen) => seen,
+            None if writes.is_empty() => Seen::default(),
+            None => Seen::of(self.summary().clone()),
+        };
         // The new writes depend on the versions that they have replaced.
         seen.extra.retain(|single| !replaced(single));
         seen.extra.extend_from_slice(writes);
@@ -84,8 +169,8 @@ impl StoreState {
         self.bounded(seen, before, writes)
     }
 
-    /// Adds versions to a client's metadata, and also returns their dots. In a small store the client has then
-    /// seen what their writers had seen.
+    /// Adds versions to a client's metadata, and also returns their dots. The client has then seen the
+    /// past that they pass on.
     fn with_versions<'a>(
         &self,
         before: Option<&Seen>,
@@ -95,7 +180,8 @@ impl StoreState {
         let mut distinct = MAX_SHOWN;
         for version in versions {
             shown.push(version.dot.clone());
-            if self.is_large() || version.past.clock.len() > self.bounds.entries {
+            // Release 0.1.1 lists any number of writers.
+            if Bound::Writers.note(version.past.clock.len() > self.bounds.entries) {
                 seen.extra.push(version.dot.clone());
             } else {
                 version.add_to_seen(&mut seen);
@@ -112,7 +198,8 @@ impl StoreState {
     /// Adds the packed list of a client's metadata to the rest, which this replica has to be as far as.
     #[doc(hidden)]
     pub fn unpack(&self, packed: &Packed, seen: &mut Seen) {
-        packed.add_to(seen, &self.table, &self.context);
+        let others = self.anchor_makers().chain(self.context.iter().map(|(name, _)| name));
+        packed.add_to(seen, |fingerprint| self.table.live_writer(fingerprint), others);
     }
 
     /// Metadata with its single writes in order, and without entries that others cover.
@@ -144,6 +231,9 @@ impl StoreState {
             seen.floor = floor;
         }
         self.forget_oldest(&mut seen, before, used);
+        if self.form == Form::Plain {
+            seen.extra.push(plain_note());
+        }
         seen
     }
 
@@ -154,8 +244,12 @@ impl StoreState {
         let is_wrong = self.bounds.flaw == StoreFlaw::ClaimsUnseen;
         seen.absorb(|clock, single| is_wrong || !has_live(clock.get(&single.replica), single));
         seen.extra.retain(|single| self.table.is_live(single));
+        let anchors = self.anchor_makers().filter(|maker| seen.clock.get(maker) > 0);
+        let anchors: Vec<&str> = anchors.take(MAX_ANCHORS).map(|maker| &**maker).collect();
         seen.clock.retain(|replica, count| {
-            is_seal_name(replica) || self.table.has_live_up_to(replica, count)
+            is_seal_name(replica)
+                || anchors.contains(&replica)
+                || self.table.has_live_up_to(replica, count)
         });
     }
 
@@ -164,16 +258,17 @@ impl StoreState {
         let run = |(replica, count): (&Replica, u64)| Dot { replica: replica.clone(), count };
         let earlier = before
             .iter()
-            .flat_map(|before| before.clock.iter().map(run).chain(before.extra.iter().cloned()));
+            .flat_map(|before| before.clock.iter().map(run).chain(before.extra.iter().cloned()))
+            .filter(|dot| !is_note(dot));
         // A write that the client has only seen through another one has the rank 0.
         let mut ranks: SortedMap<Dot, usize> = SortedMap::new();
         for (dot, rank) in earlier.zip(1..).chain(used.iter().map(|dot| (dot.clone(), NOW))) {
             let count = seen.clock.get(&dot.replica).max(dot.count);
             ranks.insert(Dot { count, ..dot }, rank);
         }
-        // A seal stands for many writes.
+        // A seal or an anchor stands for many writes.
         let rank = |dot: &Dot| {
-            if is_seal_name(&dot.replica) {
+            if is_seal_name(&dot.replica) || is_anchor_name(&dot.replica) {
                 usize::MAX
             } else {
                 ranks.get(dot).copied().unwrap_or(0)
@@ -193,7 +288,9 @@ impl StoreState {
                 all[newest..].iter().take(KEPT_BEFORE).take_while(|(rank, _)| *rank > 0).count();
             all[seals..newest + earlier].rotate_right(earlier);
         }
-        all.truncate(room(&all));
+        let kept = room(&all);
+        Bound::MetadataWrites.note(kept < all.len());
+        all.truncate(kept);
         seen.extra = all.into_iter().rev().map(|(_, dot)| dot).collect();
         let runs = seen.extra.iter().filter(|dot| seen.clock.contains(dot));
         seen.clock = runs.map(|dot| (dot.replica.clone(), dot.count)).collect();

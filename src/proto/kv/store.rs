@@ -11,30 +11,27 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::anchors::Anchors;
 use super::causal_buffer::CausalBuffer;
-use super::metadata::Bounds;
+use super::metadata::{Bounds, Form};
 use super::seal::Seals;
 use super::table::Table;
 use super::value::{Value, ValueError};
-use super::write::{Edit, Edited, key_size, sort_versions};
+use super::write::{Edited, sort_versions};
 pub use super::write::{Version, Write};
 pub use crate::compat::proto::kv_store::*;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::replica_name;
 use crate::proto::base::replica_name::Replica;
-use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::{Dot, MAX_COUNT, MAX_EXTRA, Seen, VersionVector};
+use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
 
 /// Longest key in characters that replicas accept from each other. A peer may set a lower limit,
 /// which applies only to its own clients.
 pub const MAX_KEY: usize = 1_024;
 /// Not a valid key: HTTP serves the whole store at this path.
 pub const RESERVED_KEY: &str = "sync";
-/// Maximum number of versions that a client's write may leave on a key. A read returns them all in
-/// one answer.
-const MAX_SIBLINGS: usize = 256;
 /// Maximum number of writes that are kept for replicas that lack them, and their maximum bytes.
 const MAX_LOG: (usize, usize) = (16_384, 16 << 20);
 /// Largest jump in Lamport time that a received write can cause. An honest write is never this far
@@ -106,6 +103,11 @@ pub struct StoreState {
     pub(super) heads: VersionVector,
     /// The context of a neighbour and its heads, until this replica has those.
     pub(super) learnt: Option<(VersionVector, VersionVector)>,
+    pub(super) anchors: Arc<Anchors>,
+    /// The entries of the context that no anchor names, with those of the anchors (`anchors`).
+    pub(super) unanchored: VersionVector,
+    /// The form of metadata that all members read.
+    pub(super) form: Form,
     pub(super) bounds: Bounds,
 }
 
@@ -142,6 +144,9 @@ impl StoreState {
             deletes: context.clone(),
             heads: context.clone(),
             learnt: None,
+            anchors: Arc::default(),
+            unanchored: context.clone(),
+            form: Form::Anchored,
             bounds: Bounds::default(),
             context,
             seals: kept,
@@ -171,6 +176,9 @@ impl StoreState {
             deletes: self.deletes.clone(),
             heads: self.heads.clone(),
             learnt: None,
+            anchors: self.anchors.clone(),
+            unanchored: self.unanchored.clone(),
+            form: self.form,
             bounds: self.bounds,
         }
     }
@@ -181,6 +189,9 @@ impl StoreState {
         fork.lamport = fork.lamport.max(self.lamport);
         fork.buffer = std::mem::take(&mut self.buffer);
         fork.learnt = self.learnt.take();
+        fork.anchors = std::mem::take(&mut self.anchors);
+        fork.form = self.form;
+        fork.shorten_summary();
         fork.shorten_covers();
         std::mem::replace(self, fork)
     }
@@ -282,56 +293,6 @@ impl StoreState {
         self.table.get(key)
     }
 
-    /// Writes a value for a client that has seen `seen`. Without `seen`, the client counts as
-    /// having seen everything that this replica has. Returns the write, which is already applied,
-    /// and the new metadata of the client.
-    pub fn put(
-        &mut self,
-        now: Time,
-        key: &str,
-        value: Value,
-        seen: Option<&Seen>,
-    ) -> (Arc<Write>, Seen) {
-        self.write_one(now, Edit { key: key.into(), value: Some(value) }, seen)
-    }
-
-    /// Whether this replica may write. The number of replicas in a version vector is limited.
-    pub fn has_room_to_write(&self) -> bool {
-        self.context.has_room_to_begin(&self.me)
-    }
-
-    /// Whether a client that has seen `seen` may write to a key. The number of siblings is limited.
-    pub fn has_room_for_sibling(&self, key: &str, seen: Option<&Seen>) -> bool {
-        let unseen = |seen: &Seen| {
-            let view = self.seals.view(&seen.clock);
-            let is_seen = |dot: &Dot| view.contains(dot) || seen.extra.contains(dot);
-            self.get(key).iter().filter(|version| !is_seen(&version.dot)).count()
-        };
-        seen.is_none_or(|seen| !Bound::Siblings.is_reached(unseen(seen), MAX_SIBLINGS))
-    }
-
-    /// Deletes the versions of a key that a client has seen. None if there are none.
-    pub fn delete(
-        &mut self,
-        now: Time,
-        key: &str,
-        seen: Option<&Seen>,
-    ) -> Option<(Arc<Write>, Seen)> {
-        self.has_seen_any(key, seen)
-            .then(|| self.write_one(now, Edit { key: key.into(), value: None }, seen))
-    }
-
-    /// Whether a client has seen any version that a key has.
-    pub(super) fn has_seen_any(&self, key: &str, seen: Option<&Seen>) -> bool {
-        let is_seen = |version: &Version| {
-            seen.is_none_or(|seen| {
-                let view = self.seals.view(&seen.clock);
-                view.contains(&version.dot) || seen.extra.contains(&version.dot)
-            })
-        };
-        self.get(key).iter().any(is_seen)
-    }
-
     /// The causal past of a relayed write with this version vector. None unless the write is the
     /// next one of exactly one replica, or was seen before.
     pub(super) fn relayed_past(&self, clock: &VersionVector) -> Option<VersionVector> {
@@ -375,89 +336,6 @@ impl StoreState {
         });
         self.apply(&write);
         Some(write)
-    }
-
-    /// Builds a write of this replica without applying it. `before` is the number of earlier writes of the
-    /// request that are not applied either. `told` is the client's metadata in normal form.
-    fn draft(
-        &self,
-        now: Time,
-        Edit { key, value }: Edit,
-        told: Option<&Seen>,
-        before: u64,
-    ) -> Write {
-        let view = told.map(|told| (self.seals.view(&told.clock), &told.extra));
-        let is_seen = |dot: &&Dot| {
-            view.as_ref()
-                .is_none_or(|(view, extra)| view.contains(dot) || extra.binary_search(dot).is_ok())
-        };
-        let versions = self.get(&key).iter().map(|version| &version.dot);
-        let mut replaces: Vec<Dot> = versions.filter(is_seen).cloned().collect();
-        let mut past = match told {
-            None if !self.is_large() => Seen::of(self.context.clone()),
-            Some(told)
-                if !self.is_large()
-                    && told.clock.len().max(told.floor.len()) <= self.bounds.entries
-                    && told.extra.len() <= MAX_EXTRA =>
-            {
-                told.clone()
-            }
-            _ => self.short_past(&key, &replaces, told, before),
-        };
-        let view = self.seals.view(&past.clock);
-        replaces.retain(|dot| view.contains(dot) || past.extra.contains(dot));
-        let own = view.count(&self.me);
-        // Every replica applies this replica's writes in order anyway.
-        past.clock.remove_up_to(&self.me, MAX_COUNT);
-        past.floor.remove_up_to(&self.me, MAX_COUNT);
-        Write {
-            dot: Dot { replica: self.me.clone(), count: self.count(&self.me) + 1 + before },
-            past,
-            own,
-            // Other replicas refuse times above `MAX_COUNT`. Hitting the cap only affects the
-            // display order of siblings.
-            lamport: self.lamport.saturating_add(1 + before).min(MAX_COUNT),
-            at: now,
-            key,
-            replaces,
-            value,
-        }
-    }
-
-    /// The past of a write that cannot list all that its client has seen. It names only the versions that it
-    /// replaces. It depends on the client's past, and on each write that has removed a version of the key here.
-    fn short_past(&self, key: &str, replaces: &[Dot], told: Option<&Seen>, before: u64) -> Seen {
-        let mut past = Seen::default();
-        let runs = self.seals.view(told.map_or(&self.context, |told| &told.clock));
-        for dot in replaces {
-            if replaces.len() > MAX_EXTRA && runs.contains(dot) {
-                past.clock.add(dot);
-            } else if past.extra.len() < MAX_EXTRA {
-                past.extra.push(dot.clone());
-            }
-        }
-        let needed = told.filter(|_| self.heads.len() > self.bounds.entries).map(|told| {
-            let mut needed = told.bound();
-            needed.merge(&self.deletes);
-            self.get(key).iter().for_each(|version| needed.add(&version.dot));
-            needed
-        });
-        past.floor = match needed.filter(|needed| needed.len() < self.heads.len()) {
-            Some(needed) => needed,
-            // The first write of the request has the heads.
-            None if before > 0 && told.is_none() => VersionVector::new(),
-            None => self.heads.clone(),
-        };
-        past
-    }
-
-    fn write_one(&mut self, now: Time, edit: Edit, seen: Option<&Seen>) -> (Arc<Write>, Seen) {
-        let told = seen.map(|seen| self.normal(seen.clone()));
-        let write = Arc::new(self.draft(now, edit, told.as_ref(), 0));
-        self.apply(&write);
-        let replaced = |dot: &Dot| write.replaces.contains(dot);
-        let seen = self.seen_after((seen, told), std::slice::from_ref(&write.dot), replaced, false);
-        (write, seen)
     }
 
     /// Receives a write from another replica.
@@ -592,6 +470,7 @@ impl StoreState {
         } else if write.has_key() {
             self.apply_to_key(write);
         }
+        self.advance_summary(write);
         self.advance_heads(write);
         self.follow_lamport(write.lamport, 0);
         self.log.size += write.size();
@@ -653,8 +532,11 @@ impl StoreState {
             seals.iter().filter(|seal| ours.contains(&seal.dot)).flat_map(|seal| &seal.replaces);
         ended.for_each(|last| all.add(last));
         let theirs = self.seals.view(theirs);
-        let counted =
-            all.iter().filter(|(name, _)| !replica_name::is_seal_name(name) && is_counted(name));
+        let counted = all.iter().filter(|(name, _)| {
+            !replica_name::is_seal_name(name)
+                && !replica_name::is_anchor_name(name)
+                && is_counted(name)
+        });
         counted
             .map(|(name, count)| count.saturating_sub(theirs.count(name)))
             .fold(0, u64::saturating_add)
@@ -682,6 +564,7 @@ impl StoreState {
     /// a delete. Any may be a head too.
     pub(super) fn raise_deletes(&mut self) {
         self.heads = self.context.clone();
+        self.unanchored = self.context.clone();
         self.deletes = self.context.clone();
     }
 
@@ -719,64 +602,6 @@ pub struct EditResult {
     pub edited: Vec<Edited>,
     /// The new metadata of the client.
     pub seen: Seen,
-}
-
-impl StoreState {
-    /// Makes edits of different keys for one client: all of them, or none. `seen` is what the
-    /// client has seen. Without it, the client counts as having seen everything that this replica
-    /// has. Returns none, and changes nothing, if the store would then hold more than `most` bytes.
-    ///
-    /// Each edit becomes a write with the next dot of this replica, so other replicas apply them
-    /// one after another. The writer of one edit does not count as having seen the others, so they
-    /// do not replace each other's versions.
-    pub fn edit_within(
-        &mut self,
-        most: usize,
-        now: Time,
-        edits: Vec<Edit>,
-        seen: Option<&Seen>,
-    ) -> Option<EditResult> {
-        self.edit_shown(most, now, edits, seen, seen.map(|seen| self.normal(seen.clone())))
-    }
-
-    /// As [`edit_within`](Self::edit_within), for a client that has brought `seen`, and counts as having seen
-    /// `told`, which is in normal form.
-    pub(super) fn edit_shown(
-        &mut self,
-        most: usize,
-        now: Time,
-        edits: Vec<Edit>,
-        seen: Option<&Seen>,
-        told: Option<Seen>,
-    ) -> Option<EditResult> {
-        let (mut drafts, mut edited) = (Vec::new(), Vec::new());
-        for edit in edits {
-            let (is_new, is_delete) = (self.get(&edit.key).is_empty(), edit.value.is_none());
-            if is_new && is_delete {
-                edited.push(Edited::Absent);
-                continue;
-            }
-            let write = self.draft(now, edit, told.as_ref(), drafts.len() as u64);
-            let dot = write.dot.clone();
-            edited.push(match (is_delete, is_new) {
-                (true, _) => Edited::Deleted(dot),
-                (false, true) => Edited::Created(dot),
-                (false, false) => Edited::Replaced(dot),
-            });
-            drafts.push(write);
-        }
-        if !self.has_room_for_writes(&drafts, most) {
-            return None;
-        }
-        let writes: Vec<Arc<Write>> = drafts.into_iter().map(Arc::new).collect();
-        writes.iter().for_each(|write| self.apply(write));
-        let dots: Vec<Dot> = writes.iter().map(|write| write.dot.clone()).collect();
-        let replaced: SortedSet<&Dot> = writes.iter().flat_map(|write| &write.replaces).collect();
-        let is_replaced = |dot: &Dot| replaced.contains(&dot);
-        let seen =
-            self.seen_after((seen, told), &dots, is_replaced, edited.contains(&Edited::Absent));
-        Some(EditResult { writes, edited, seen })
-    }
 }
 
 /// Which keys to list.
@@ -834,27 +659,6 @@ impl StoreState {
     /// Approximate bytes of the keys, and of the values and metadata of their versions.
     pub fn bytes(&self) -> usize {
         self.table.bytes()
-    }
-
-    /// Whether a client may make these writes, each to a different key, in a store of at most
-    /// `most` bytes. Deletes are always allowed, and so are writes whose values take no more bytes
-    /// than those that they replace. Otherwise a client could not shrink a full store. Such a write
-    /// may still add metadata, which is bounded by the names of the replicas that write.
-    pub(super) fn has_room_for_writes(&self, writes: &[Write], most: usize) -> bool {
-        let length = |value: &Value| value.text().len();
-        let (mut new_values, mut old_values) = (0, 0);
-        let (mut added, mut freed) = (0, 0);
-        for write in writes {
-            let here = self.get(&write.key);
-            let is_replaced = |version: &&Version| write.replaces.contains(&version.dot);
-            for version in here.iter().filter(is_replaced) {
-                old_values += length(&version.value);
-                freed += version.size();
-            }
-            new_values += write.value.as_ref().map_or(0, length);
-            added += write.version_size() + if here.is_empty() { key_size(&write.key) } else { 0 };
-        }
-        new_values <= old_values || self.bytes() - freed + added <= most
     }
 }
 

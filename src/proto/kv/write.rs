@@ -10,6 +10,9 @@ use crate::proto::base::sorted::sort_by;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, MAX_COUNT, Seen, VersionVector};
 
+/// Maximum number of entries that a write lists of its client's past. That is ten writers, and the entries of their
+/// ended runs and seals.
+pub(super) const MAX_WRITERS: usize = 16;
 /// Approximate bytes that a write takes in addition to its value and key.
 const OVERHEAD: usize = 160;
 /// Approximate bytes that a key takes in addition to its characters and versions: its place in the
@@ -66,16 +69,16 @@ impl Version {
     }
 }
 
-/// Whether a version has the floor of its write. The dot stands for that anyway, so only a write that shows a whole
-/// vector clock keeps it.
+/// Whether a version has the floor of its write. The dot stands for that anyway, so only a write that shows a vector
+/// clock keeps it, and only a short one.
 fn keeps_floor(past: &Seen, own: u64) -> bool {
-    own > 0 || !past.clock.is_empty()
+    (own > 0 || !past.clock.is_empty()) && past.floor.len() <= MAX_WRITERS
 }
 
 fn kept_past(past: &Seen, own: u64) -> Seen {
     match keeps_floor(past, own) {
         true => past.clone(),
-        false => Seen { extra: past.extra.clone(), ..Seen::default() },
+        false => Seen { clock: past.clock.clone(), extra: past.extra.clone(), ..Seen::default() },
     }
 }
 

@@ -225,8 +225,8 @@ impl Envelope {
             | Self::ListNews(_) => true,
             Self::Custody(message) => message.goes_ahead(),
             Self::Numbered(message) => message.goes_ahead(),
+            Self::Progress(message) => message.goes_ahead(),
             Self::Call(_)
-            | Self::Progress(_)
             | Self::TagSync(_)
             | Self::Burst(_)
             | Self::SyncDeclined

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::proto::base::replica_name::{self, Replica};
 use crate::proto::base::version_vector::VersionVector;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -11,6 +12,27 @@ pub enum Progress {
     Raised(VersionVector),
     /// A replica that has the writes `heads` has all of `context`.
     Heads { context: VersionVector, heads: VersionVector },
+    /// The anchors that the sender remembers, for a replica that has not applied them one by one. Since protocol
+    /// version 13.
+    Anchors(Vec<AnchorChain>),
+}
+
+/// The anchors of one replica (`kv::anchors`).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct AnchorChain {
+    /// The name under which it has made them.
+    #[serde(with = "replica_name")]
+    pub maker: Replica,
+    /// Each anchor's number in ascending order, with the entries of the context that differ from the anchor before.
+    pub anchors: Vec<(u64, VersionVector)>,
+}
+
+impl AnchorChain {
+    fn is_sane(&self) -> bool {
+        replica_name::is_anchor_name(&self.maker)
+            && self.anchors.is_sorted_by(|(one, _), (next, _)| one < next)
+            && self.anchors.iter().all(|(_, writes)| writes.is_sane())
+    }
 }
 
 impl Progress {
@@ -18,6 +40,12 @@ impl Progress {
         match self {
             Self::Raised(entries) => entries.is_sane(),
             Self::Heads { context, heads } => context.is_sane() && heads.is_sane(),
+            Self::Anchors(chains) => chains.iter().all(AnchorChain::is_sane),
         }
+    }
+
+    /// Whether this message may overtake writes. A replica needs the anchors before it serves clients.
+    pub(crate) fn goes_ahead(&self) -> bool {
+        matches!(self, Self::Anchors(_))
     }
 }

@@ -12,7 +12,7 @@ use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::protocol_version::{VERSION_11, VERSION_12};
 use crate::proto::base::sorted::SortedSet;
-use crate::proto::kv::heads::JOINERS;
+use crate::proto::kv::heads::ANCHOR_MAKERS;
 use crate::proto::machine::Remote;
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::machine::event::Severity;
@@ -217,6 +217,7 @@ impl PeerMachine {
     // Links.
 
     fn link_up(&mut self, Remote { conn, addr: peer }: Remote, opened_here: bool) {
+        self.replica.send_anchors(&mut self.cx.turn(), conn);
         self.send_state(vec![conn]);
         let cx = &mut self.cx;
         self.detector.forget_departure(&peer);
@@ -284,7 +285,7 @@ impl PeerMachine {
 
     /// Updates what depends on the list of members after a change.
     fn members_changed(&mut self) {
-        let rank = older(&self.cx.members, &self.cx.me(), JOINERS);
+        let rank = older(&self.cx.members, &self.cx.me(), ANCHOR_MAKERS);
         self.replica.set_rank(&mut self.cx.turn(), rank);
         self.detector.check_all(&mut self.cx);
         self.fill_links();

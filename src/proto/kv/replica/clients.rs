@@ -11,6 +11,7 @@ use super::{
 };
 use crate::proto::kv::condition::Condition;
 use crate::proto::kv::request::{Done, KeyChange, Reply, Request, StoreError, seen_in};
+use crate::proto::kv::session::Told;
 use crate::proto::kv::store::{EditResult, Listing};
 use crate::proto::kv::write::{Edit, Edited, exported};
 
@@ -79,14 +80,14 @@ impl Replication {
         &self,
         Edit { key, value }: &Edit,
         seen: Option<&Seen>,
-        told: Option<&Seen>,
+        told: &Told,
     ) -> Result<(), StoreError> {
         let is_delete = value.is_none();
         if is_delete && !self.store.get(key).is_empty() && !self.store.has_seen_any(key, told) {
             let (versions, seen) = self.versions_and_seen(key, seen);
             return Err(StoreError::Unseen { versions, seen });
         }
-        if !is_delete && !self.store.has_room_for_sibling(key, told) {
+        if !is_delete && !self.store.may_add_sibling(key, told) {
             return Err(StoreError::TooManySiblings);
         }
         Ok(())
@@ -104,8 +105,9 @@ impl Replication {
             let (versions, seen) = self.versions_and_seen(&edit.key, seen);
             return Err(StoreError::Changed { versions, seen });
         }
-        let told = self.told(seen, condition.names_versions().then_some(&*edit.key));
-        self.check(&edit, seen, told.as_ref())?;
+        let told =
+            self.store.told(seen, [&*edit.key], condition.names_versions().then_some(&*edit.key));
+        self.check(&edit, seen, &told)?;
         match self.write(turn, vec![edit], seen, told)? {
             Done { edited, seen, .. } if edited == [Edited::Absent] => {
                 Err(StoreError::NotFound(seen))
@@ -132,20 +134,6 @@ impl Replication {
         self.edit_all(turn, edits.into_iter().map(|(edit, _)| edit).collect(), seen, &shown)
     }
 
-    /// The past that the writes of a client get. A client that sends a matching ETag has seen the
-    /// current versions of that key, even if its metadata lacks them.
-    fn told<'a>(
-        &self,
-        seen: Option<&Seen>,
-        shown: impl IntoIterator<Item = &'a str>,
-    ) -> Option<Seen> {
-        let mut shown = shown.into_iter().peekable();
-        Some(match shown.peek() {
-            Some(_) => self.store.seen_with_keys(shown, seen?),
-            None => self.store.normal(seen?.clone()),
-        })
-    }
-
     /// Makes several writes, or none.
     fn edit_all(
         &mut self,
@@ -154,9 +142,10 @@ impl Replication {
         seen: Option<&Seen>,
         shown: &[Arc<str>],
     ) -> Reply {
-        let told = self.told(seen, shown.iter().map(|key| &**key));
+        let keys = edits.iter().map(|edit| &*edit.key);
+        let told = self.store.told(seen, keys, shown.iter().map(|key| &**key));
         for edit in &edits {
-            self.check(edit, seen, told.as_ref()).map_err(|error| error.of(&edit.key))?;
+            self.check(edit, seen, &told).map_err(|error| error.of(&edit.key))?;
         }
         self.write(turn, edits, seen, told)
     }
@@ -167,7 +156,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         mut edits: Vec<Edit>,
         seen: Option<&Seen>,
-        told: Option<Seen>,
+        told: Told,
     ) -> Reply {
         if !self.store.has_room_to_write() {
             return Err(StoreError::TooManyReplicas);
@@ -178,7 +167,7 @@ impl Replication {
         let own: Vec<(Arc<str>, usize)> = own.collect();
         let most = self.config.max_bytes;
         let Some(EditResult { writes, edited, seen }) =
-            self.store.edit_shown(most, turn.wall(), edits, seen, told)
+            self.store.edit_as_told(most, turn.wall(), edits, seen, told)
         else {
             turn.over_limit(Limit::StoreBytes, None);
             return Err(StoreError::Full);

@@ -36,6 +36,13 @@ impl Replication {
         }
     }
 
+    /// Sends a neighbour the anchors, if there are any.
+    pub(crate) fn send_anchors(&self, turn: &mut PeerTurn<'_>, conn: Conn) {
+        if let chains @ [_, ..] = self.store.anchor_chains() {
+            turn.send(conn, Progress::Anchors(chains.to_vec()));
+        }
+    }
+
     pub(super) fn announce_soon(&mut self, now: Time, applied: &[Arc<Write>]) {
         applied.iter().for_each(|write| self.announcements.raised.add(&write.dot));
         self.timers.set_if_unset(ReplicaTimer::Progress, now + ANNOUNCE_DELAY);
@@ -55,6 +62,10 @@ impl Replication {
     pub(super) fn on_progress(&mut self, turn: &mut PeerTurn<'_>, conn: Conn, message: Progress) {
         match message {
             Progress::Heads { context, heads } => self.store.learn_heads(context, heads),
+            Progress::Anchors(chains) => {
+                self.store.learn_anchors(chains);
+                self.schedule_anchor(turn.now);
+            }
             Progress::Raised(raised) if self.store.covers(&raised) => {}
             Progress::Raised(raised) => {
                 self.rename_if_behind(turn, &raised);

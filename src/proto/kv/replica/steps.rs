@@ -201,7 +201,7 @@ impl Replication {
         self.notify_follower(turn, (changed, missed));
         self.schedule_expiry();
         self.schedule_compaction(turn);
-        self.schedule_join(turn.now);
+        self.schedule_anchor(turn.now);
         self.retry_waiting(turn, paths);
         self.serve_blocked(turn);
         // Neighbours further down the tree may lack these writes as well. The sender may have made

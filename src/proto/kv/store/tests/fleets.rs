@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::metadata::{PACKED, Packed};
 
 /// Reads metadata as a peer does. One of release 0.1.1 ignores the packed list.
