@@ -20,6 +20,17 @@ const PAUSE: Duration = Duration::from_millis(50);
 const ROUND: Duration = Duration::from_secs(2);
 /// Maximum number of neighbours that are asked in one round.
 const MAX_ASKED: usize = 16;
+/// The error with which a peer of release 0.1.1 refuses a write that asks for copies.
+const UNKNOWN_COPIES: &str = "unknown query parameter \"copies\"";
+
+/// The result of a command that another peer should get.
+#[derive(Clone)]
+enum Sent {
+    /// A message, by its identity.
+    Message(String),
+    /// A write, by the metadata of its answer.
+    Write(Value),
+}
 
 /// Reads a value from stdin.
 fn input() -> Result<String, Failure> {
@@ -90,13 +101,21 @@ pub(super) async fn run(
     if wait.is_some() && !is_write && !is_message {
         return Err(Failure::mistake("--wait goes only with put, delete, publish and lock"));
     }
-    if let Some(wait) = wait {
-        client = client.copies(2, wait);
+    if let Some(wait) = wait
+        && is_write
+    {
+        match console::run_any(&mut client.clone().copies(2, wait), command, style).await {
+            // A peer of release 0.1.1 has written nothing. Its neighbours are asked instead.
+            Err(failure) if failure.text.contains(UNKNOWN_COPIES) => {}
+            result => return result.map(drop),
+        }
     }
     let answer = console::run_any(&mut client, command, style).await?;
-    if !is_write && !is_message {
-        return Ok(());
-    }
+    let sent = match answer["id"].as_str() {
+        Some(id) if is_message => Sent::Message(id.to_owned()),
+        _ if is_write => Sent::Write(client.metadata().clone()),
+        _ => return Ok(()),
+    };
     let Some(wait) = wait else {
         if timeout(ROUND, neighbours(&mut client)).await == Ok(Some(Vec::new())) {
             warn(
@@ -106,9 +125,8 @@ pub(super) async fn run(
         }
         return Ok(());
     };
-    let Some(id) = answer["id"].as_str().filter(|_| is_message) else { return Ok(()) };
     let confirmed = async {
-        while !timeout(ROUND, is_elsewhere(&mut client, id)).await.unwrap_or(Ok(false))? {
+        while !timeout(ROUND, is_elsewhere(&mut client, &sent)).await.unwrap_or(Ok(false))? {
             sleep(PAUSE).await;
         }
         Ok(())
@@ -128,11 +146,11 @@ async fn neighbours(client: &mut Client) -> Option<Vec<String>> {
     links.map(|link| link["address"].as_str().map(str::to_owned)).collect()
 }
 
-/// Whether a neighbour says that it has the message.
-async fn is_elsewhere(client: &mut Client, id: &str) -> Result<bool, Failure> {
+/// Whether a neighbour says that it has the write or the message.
+async fn is_elsewhere(client: &mut Client, sent: &Sent) -> Result<bool, Failure> {
     let mut asking = Tasks::new();
     for neighbour in neighbours(client).await.into_iter().flatten().take(MAX_ASKED) {
-        asking.spawn(has(client.clone(), neighbour, id.to_owned()));
+        asking.spawn(has(client.clone(), neighbour, sent.clone()));
     }
     while let Some(Ok(answer)) = asking.join_next().await {
         match answer {
@@ -144,7 +162,20 @@ async fn is_elsewhere(client: &mut Client, id: &str) -> Result<bool, Failure> {
     Ok(false)
 }
 
-async fn has(mut client: Client, neighbour: String, id: String) -> Result<bool, ClientError> {
-    let path = format!("/gossip/{id}/spread?member={}", crate::client::encoded(&neighbour));
-    Ok(client.ask("GET", &path, &Value::Null).await?["arrivals"].get(0).is_some())
+async fn has(mut client: Client, neighbour: String, sent: Sent) -> Result<bool, ClientError> {
+    let neighbour = crate::client::encoded(&neighbour);
+    match sent {
+        Sent::Message(id) => {
+            let path = format!("/gossip/{id}/spread?member={neighbour}");
+            Ok(client.ask("GET", &path, &Value::Null).await?["arrivals"].get(0).is_some())
+        }
+        Sent::Write(seen) => {
+            let answer = client.ask("GET", &format!("/view/{neighbour}"), &Value::Null).await?;
+            // A name may end with the mark of a single write or of a floor.
+            let theirs =
+                |name: &str| answer["causal-metadata"][name.split(['#', '^']).next()?].as_u64();
+            let mut writes = seen.as_object().into_iter().flatten();
+            Ok(writes.all(|(name, count)| theirs(name) >= count.as_u64()))
+        }
+    }
 }

@@ -414,6 +414,12 @@ impl Client {
         }
     }
 
+    /// The metadata of the last answer.
+    #[cfg(feature = "programs")]
+    pub(crate) fn metadata(&self) -> &Value {
+        &self.seen
+    }
+
     /// Adds metadata to what this client has seen.
     pub(crate) fn learn(&mut self, change: &Value) {
         let seen = std::mem::take(&mut self.seen);

@@ -171,7 +171,7 @@ fn is_since_12(envelope: &Envelope) -> bool {
 }
 
 fn is_since_13(envelope: &Envelope) -> bool {
-    matches!(envelope, Envelope::Progress(Progress::Anchors(_)))
+    matches!(envelope, Envelope::Progress(Progress::Anchors(_)) | Envelope::Needs(_))
 }
 
 /// Serialises a message for this protocol version.

@@ -22,7 +22,8 @@ use rumormill::proto::message::claims::{
 use rumormill::proto::message::custody::{Custody, PeerState, ReplicaState};
 use rumormill::proto::message::inquiry::{Inquiry, Sighting};
 use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
-use rumormill::proto::message::progress::Progress;
+use rumormill::proto::message::needs::{Need, NeedyMember};
+use rumormill::proto::message::progress::{AnchorChain, Progress};
 use rumormill::proto::message::seed_lists::{Intent, ListNews};
 use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
 use rumormill::proto::message::tags::TagSync;
@@ -80,6 +81,8 @@ kinds! {
     "DiskStalled" Envelope::DiskStalled(_),
     "Progress::Raised" Envelope::Progress(Progress::Raised(_)),
     "Progress::Heads" Envelope::Progress(Progress::Heads { .. }),
+    "Progress::Anchors" Envelope::Progress(Progress::Anchors(_)),
+    "Needs" Envelope::Needs(_),
     "Numbered" Envelope::Numbered(_),
     "TagSync::Have" Envelope::TagSync(TagSync::Have(_)),
     "TagSync::Want" Envelope::TagSync(TagSync::Want(_)),
@@ -168,6 +171,20 @@ fn of_claims() -> Vec<Envelope> {
     ]
 }
 
+fn of_version_13() -> Vec<Envelope> {
+    let chain = AnchorChain {
+        maker: "127.0.0.1:6000@1000000000000000005".into(),
+        anchors: vec![(2, clock())],
+    };
+    let needs = [Need::PlainMetadata, Need::PackedMetadata, Need::Signatures];
+    vec![
+        Progress::Anchors(vec![chain]).into(),
+        Envelope::Needs(
+            needs.map(|need| NeedyMember { need, peer: addr(6001), incarnation: 5 }).into(),
+        ),
+    ]
+}
+
 fn of_version_12() -> Vec<Envelope> {
     let dot = Dot { replica: "127.0.0.1:6000@5".into(), count: 3 };
     let state = |is_stopping, replica| Custody::State(PeerState { is_stopping, replica }).into();
@@ -247,7 +264,7 @@ pub fn examples() -> Vec<Envelope> {
         Envelope::ToVoter { list: 2, message: ToVoter::Try(vote_request()) },
         ToClaimant::NotFree { name: "job".into(), token: FencingToken(8) }.into(),
     ];
-    [of_flow(), of_claims(), others, of_version_12(), numbered()].concat()
+    [of_flow(), of_claims(), others, of_version_12(), numbered(), of_version_13()].concat()
 }
 
 /// The frames of the examples that this version has a form for. Each is read back.

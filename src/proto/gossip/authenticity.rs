@@ -5,6 +5,8 @@
 //! than all other work on a message, so it comes last. By then the message is known to be new,
 //! recent and of valid size.
 //!
+//! With `--unsigned-gossip` a peer checks nothing. It still signs while another member checks.
+//!
 //! A message can arrive before the seeds report its origin as a member. It then waits for a while
 //! ([`UnverifiedMessages`]).
 
@@ -71,16 +73,16 @@ pub(super) struct Author {
     /// Positions of this peer's own messages in the message log, oldest first.
     pub positions: VecDeque<u64>,
     network: Network,
-    /// Whether messages are signed where that is possible.
+    /// Whether the settings ask for signatures.
     signed: bool,
-    /// Makes the signatures. None if messages are not signed.
+    /// Makes and checks signatures. None unless there are seeds, and links are encrypted.
     signing: Signing,
+    /// Whether some member needs signed messages.
+    pub is_needed: bool,
 }
 
 impl Author {
     pub fn new(config: &PeerConfig) -> Self {
-        // Without seeds, nothing ties an address to an identity.
-        let signed = config.broadcast.signed && config.network.has_seeds();
         let network = config.network.clone();
         Self {
             me: config.me,
@@ -89,14 +91,17 @@ impl Author {
             last_number: 0,
             positions: VecDeque::new(),
             network,
-            signed,
+            signed: config.broadcast.signed,
             signing: None,
+            is_needed: true,
         }
     }
 
-    /// Starts to sign messages, if the settings enable that and the network has seeds.
+    /// Makes signatures possible. Without seeds, nothing ties an address to an identity.
     pub fn sign_with(&mut self, signing: Signing) {
-        self.signing = signing.filter(|_| self.signed);
+        if self.network.has_seeds() {
+            self.signing = signing;
+        }
     }
 
     pub fn start_incarnation(&mut self, incarnation: Incarnation) {
@@ -134,7 +139,9 @@ impl Author {
             payload,
             signature: None,
         };
-        if let Some(signer) = &self.signing {
+        if let Some(signer) = &self.signing
+            && (self.signed || self.is_needed)
+        {
             let statement = statement(&self.network.name, &message_id(&gossip));
             gossip.signature = Some(Box::new(signer.sign(&statement)));
         }
@@ -147,8 +154,9 @@ impl Author {
         self.positions.push_back(position);
     }
 
-    pub fn is_signing(&self) -> bool {
-        self.signing.is_some()
+    /// Whether this peer checks the signatures of others. Then it always signs.
+    pub fn is_checking(&self) -> bool {
+        self.signed && self.signing.is_some()
     }
 
     /// Signs consecutive own messages together.
@@ -181,9 +189,10 @@ impl Author {
         origin: Option<Identity>,
         census: &impl KnownMembers,
     ) -> Result<Option<Identity>, Rejection> {
-        let Some(signer) = self.signing.as_ref().filter(|_| !self.is_origin_of(gossip)) else {
+        let Some(signer) = &self.signing else { return Ok(None) };
+        if !self.signed || self.is_origin_of(gossip) {
             return Ok(None);
-        };
+        }
         let Some(signature) = gossip.signature.as_deref() else { return Err(Rejection::Forged) };
         let (peer, incarnation, network) = (&gossip.origin, gossip.life, &self.network.name);
         let (statement, signature) = match burst {

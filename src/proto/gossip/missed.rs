@@ -7,13 +7,14 @@
 //!
 //! A peer that was away gets no offers. So each link begins with the messages that either side had no
 //! room for, and their ages. A member has missed those that were published since it started, or since
-//! its earlier run ended.
+//! its earlier run ended. The same holds for messages that arrive, and that it can never check.
 
 use std::time::Duration;
 
 use super::MAX_AGE;
 use super::list::MessageList;
 use super::origins::MAX_GROUPS;
+use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::ToHost;
@@ -25,6 +26,8 @@ use crate::proto::message::{Breach, Tag};
 /// Time for other neighbours to offer a message that one has dropped. It is also the least time between
 /// two reports about one origin.
 const GRACE: Duration = Duration::from_secs(3);
+/// Ages travel in whole milliseconds.
+const AGE_ERROR: Duration = Duration::from_millis(1);
 /// Maximum number of origins without a message here whose dropped messages are remembered.
 pub(super) const MAX_UNKNOWN_ORIGINS: usize = 256;
 
@@ -55,8 +58,28 @@ impl Dropped {
     }
 }
 
+/// Why a message that may be genuine cannot be checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Unprovable {
+    Unsigned,
+    LostIdentity,
+}
+
+impl Unprovable {
+    fn words(self) -> &'static str {
+        match self {
+            Self::Unsigned => "they are not signed; give --unsigned-gossip to all peers or to none",
+            Self::LostIdentity => {
+                "their publisher has lost the identity that signed them, and this peer never knew it"
+            }
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct MissedMessages {
+    /// Numbers of messages that could not be checked, and that are not reported yet.
+    unprovable: SortedMap<(Addr, Unprovable), u64>,
     origins: SortedMap<Tag, Dropped>,
     /// Number of messages that were reported.
     pub count: u64,
@@ -156,16 +179,30 @@ impl MissedMessages {
         if count > 0 {
             dropped.has_reported = true;
             self.count = self.count.saturating_add(count);
-            let reason = "its neighbours dropped them before this peer could fetch them";
-            let keys = vec![
-                ("origin", publisher.to_string()),
-                ("count", count.to_string()),
-                ("reason", reason.to_owned()),
-            ];
-            turn.note(Severity::Warn, "gossip missed", keys);
-            turn.reply(ToHost::Missed(count));
+            warn(
+                turn,
+                publisher,
+                count,
+                "its neighbours dropped them before this peer could fetch them",
+            );
         }
         (end < dropped.below).then(|| turn.now + GRACE)
+    }
+
+    /// Notes a message that cannot be checked. Returns whether it was expected, so that a report is due.
+    pub fn note_unprovable(&mut self, published: Time, origin: Addr, cause: Unprovable) -> bool {
+        let is_expected = self.since.is_some_and(|since| since <= published + AGE_ERROR);
+        if is_expected {
+            *self.unprovable.entry((origin, cause)).or_default() += 1;
+        }
+        is_expected
+    }
+
+    pub fn report_unprovable(&mut self, turn: &mut PeerTurn<'_>) {
+        for ((origin, cause), count) in std::mem::take(&mut self.unprovable) {
+            self.count = self.count.saturating_add(count);
+            warn(turn, origin, count, cause.words());
+        }
     }
 
     /// Forgets the origins that have been reported on, and that neither the list nor a neighbour knows.
@@ -175,4 +212,15 @@ impl MissedMessages {
             list.by_tag(tag).is_some() || it.from < it.below || is_noticed
         });
     }
+}
+
+/// Tells the log and the program that messages were missed.
+fn warn(turn: &mut PeerTurn<'_>, origin: Addr, count: u64, reason: &str) {
+    let keys = vec![
+        ("origin", origin.to_string()),
+        ("count", count.to_string()),
+        ("reason", reason.to_owned()),
+    ];
+    turn.note(Severity::Warn, "gossip missed", keys);
+    turn.reply(ToHost::Missed(count));
 }

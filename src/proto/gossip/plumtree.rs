@@ -33,7 +33,7 @@ use super::bursts::OpenBurst;
 use super::downlink::{DownlinkRate, Inflow};
 use super::list::{MessageList, Offer, Rejection};
 use super::logged::Logged;
-use super::missed::{MAX_UNKNOWN_ORIGINS, MissedMessages};
+use super::missed::{MAX_UNKNOWN_ORIGINS, MissedMessages, Unprovable};
 use super::origins::OriginState;
 use super::owed::Owed;
 use super::parent_watch::{ParentWatch, WatchStep};
@@ -96,6 +96,8 @@ pub(super) enum PlumtreeTimer {
     WatchParent,
     /// Report the missed messages of an origin.
     Missed(Tag),
+    /// Report the messages that could not be checked.
+    Unprovable,
 }
 
 /// The state of gossip over one link.
@@ -128,6 +130,8 @@ pub(super) struct Link {
     /// Messages of earlier incarnations that no known identity has signed. Their origins may have
     /// had another identity then.
     pub former: u32,
+    /// Whether the other side is known to check signatures. Otherwise it may pass on unsigned messages in good faith.
+    pub is_checked: bool,
     /// Number of missing messages that this link announced first.
     pub missing: usize,
     /// Whether the other side speaks protocol version 12, and so takes bursts and any rate.
@@ -354,6 +358,21 @@ impl Plumtree {
         self.author.sign_with(signing);
     }
 
+    /// Whether this peer checks the signatures of messages.
+    pub(crate) fn checks_signatures(&self) -> bool {
+        self.author.is_checking()
+    }
+
+    /// Sets whether some member needs signed messages.
+    pub(crate) fn set_signatures_needed(&mut self, is_needed: bool) {
+        self.author.is_needed = is_needed;
+    }
+
+    /// Sets whether a neighbour checks the messages that it forwards.
+    pub(crate) fn set_checked(&mut self, conn: Conn, is_checked: bool) {
+        self.links.entry(conn).and_modify(|link| link.is_checked = is_checked);
+    }
+
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
@@ -447,6 +466,7 @@ impl Plumtree {
                 inflow: Inflow::default(),
                 forged: 0,
                 former: 0,
+                is_checked: false,
                 missing: 0,
                 takes_bursts: version >= Some(VERSION_12),
                 bursts: [None, None],
@@ -647,12 +667,18 @@ impl Plumtree {
                 self.author.record_published(position);
                 self.add_unconfirmed(position);
                 let id = self.deliver(turn, None, &gossip, position);
-                if !self.author.is_signing() {
+                if self.author.is_checking() {
+                    let is_large = gossip.payload.len() >= LARGE;
+                    let is_full = self.burst.add(turn.now, position, gossip);
+                    if is_large || is_full {
+                        self.send_burst(turn);
+                    }
+                } else {
+                    // Members that check nothing pass no burst on, so the others check each signature.
+                    if gossip.signature.is_some() {
+                        self.list.count_check(turn.now, &gossip, None);
+                    }
                     self.pass_on(turn, None, gossip, position);
-                } else if (gossip.payload.len() >= LARGE)
-                    | self.burst.add(turn.now, position, gossip)
-                {
-                    self.send_burst(turn);
                 }
                 Ok(id)
             }
@@ -900,7 +926,7 @@ impl Plumtree {
             }
             let has_it = |it: &Stamp| *it == stamp(id, gossip.signature.as_deref());
             let burst = burst.filter(|burst| burst.stamp_of(gossip.number).is_some_and(has_it));
-            checked = author.is_signing().then(|| burst.cloned());
+            checked = author.is_checking().then(|| burst.cloned());
             author.check((&gossip, burst.map(|it| &**it)), id, identity, census)
         });
         if let (Offer::New(position) | Offer::Known(position), Some(link)) =
@@ -946,12 +972,17 @@ impl Plumtree {
         gossip: &Gossip,
         refusal: Rejection,
     ) -> Result<(), Breach> {
-        let is_forged = refusal == Rejection::Forged;
+        let is_unsigned = refusal == Rejection::Forged
+            && gossip.signature.is_none()
+            && !self.links.get(&conn).is_some_and(|link| link.is_checked);
+        let is_forged = refusal == Rejection::Forged && !is_unsigned;
         let counter =
             if is_forged { &mut self.counters.forged } else { &mut self.counters.refused };
         *counter += 1;
-        if refusal == Rejection::Former {
-            self.record_former(turn.now, conn, gossip);
+        if is_unsigned {
+            self.record_unprovable(turn, conn, gossip, Unprovable::Unsigned);
+        } else if refusal == Rejection::Former {
+            self.record_unprovable(turn, conn, gossip, Unprovable::LostIdentity);
         }
         count_refused(turn, refusal, Some(gossip.origin));
         // Do not log these refusals, or a message flood would flood the log too.
@@ -968,9 +999,16 @@ impl Plumtree {
         if link.forged > MAX_FORGED { Err(Breach) } else { Ok(()) }
     }
 
-    /// Records a refused message of an earlier incarnation that no known identity has signed.
-    /// Comparisons then count it as held.
-    fn record_former(&mut self, now: Time, conn: Conn, gossip: &Gossip) {
+    /// Records a message that may be genuine, and that this peer will never be able to check. Comparisons then count
+    /// it as held, and the program learns that it has missed one.
+    fn record_unprovable(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conn: Conn,
+        gossip: &Gossip,
+        cause: Unprovable,
+    ) {
+        let now = turn.now;
         self.unverified.charge_refusal(now);
         if let Some(link) = self.links.get_mut(&conn) {
             link.former += 1;
@@ -978,6 +1016,9 @@ impl Plumtree {
         let id = message_id(gossip);
         if self.list.add_placeholder(id) {
             let published = Time::from_millis(now.millis().saturating_sub(gossip.age));
+            if self.missed.note_unprovable(published, gossip.origin, cause) {
+                self.timers.set_if_unset(PlumtreeTimer::Unprovable, now + ANNOUNCE_INTERVAL);
+            }
             if let Some(forgotten) = self.unverified.remember_refused(published, id) {
                 self.list.remove_placeholder(&forgotten);
             }
@@ -1100,6 +1141,7 @@ impl Plumtree {
                 PlumtreeTimer::Confirm(conn) => self.confirm_sync(turn, conn),
                 PlumtreeTimer::WatchParent => self.watch_parent(turn),
                 PlumtreeTimer::Missed(tag) => self.report_missed(turn, tag),
+                PlumtreeTimer::Unprovable => self.missed.report_unprovable(turn),
             }
         }
     }

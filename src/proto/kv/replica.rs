@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use super::durability::{DeferredAction, DurableQueue};
 use super::message::{FRAME, ReplicaMessage};
+use super::metadata::Form;
 use super::neighbour_limits::{Limits, NeighbourLimits};
 pub use super::request::{KeyChange, Request, StoreChange, StoreCounters, StoreError};
 use super::seal;
@@ -234,6 +235,11 @@ impl Replication {
         let before = |dot: &Dot| Dot { count: dot.count - 1, ..dot.clone() };
         context.set_all(self.durability.unpushed().rev().map(before).collect());
         context
+    }
+
+    /// Sets the form of metadata that all members read.
+    pub(crate) fn set_form(&mut self, form: Form) {
+        self.store.form = form;
     }
 
     pub(crate) fn set_disk_room(&mut self, room: DiskRoom) {

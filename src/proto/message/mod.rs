@@ -18,6 +18,8 @@ pub mod id;
 pub mod inquiry;
 #[doc(hidden)]
 pub mod lineage;
+#[doc(hidden)]
+pub mod needs;
 pub mod peer;
 #[doc(hidden)]
 pub mod progress;
@@ -48,6 +50,7 @@ pub use self::hello::{
 };
 use self::inquiry::Inquiry;
 use self::lineage::Founding;
+use self::needs::NeedyMember;
 pub use self::peer::{Calls, Detection, Members, Parting};
 use self::progress::Progress;
 pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
@@ -114,6 +117,9 @@ pub enum Envelope {
     /// A message of the store with the times to live of its values. Only the codec uses it, since protocol
     /// version 12.
     Expiring(StoreSync, Vec<(u32, Duration)>),
+    /// One member for each need that the sender knows of. Sent first on a link, and after each change. Since
+    /// protocol version 13.
+    Needs(Vec<NeedyMember>),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -222,6 +228,7 @@ impl Envelope {
             | Self::NotReached { .. }
             | Self::DiskStalled(_)
             | Self::KeyProof(_)
+            | Self::Needs(_)
             | Self::ListNews(_) => true,
             Self::Custody(message) => message.goes_ahead(),
             Self::Numbered(message) => message.goes_ahead(),

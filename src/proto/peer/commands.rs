@@ -25,6 +25,7 @@ impl PeerMachine {
             self.initial_sync.complete();
             self.data_check.skip();
         }
+        self.needs.start(cx, self.gossip.checks_signatures());
         self.detector.mark_awake(now);
         self.contact.reset(now);
         self.reachability.reset(now);

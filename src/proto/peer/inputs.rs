@@ -380,6 +380,11 @@ impl PeerMachine {
             Envelope::Progress(message) => {
                 return self.store_received(link, ReplicaMessage::Progress(message));
             }
+            Envelope::Needs(members) => {
+                self.needs.received(cx, link, members)?;
+                self.gossip.set_checked(conn, self.needs.checks_signatures(link));
+                self.meet_needs();
+            }
             Envelope::Custody(message) => return self.custody_received(link, message),
             Base(Message::Members(message)) => {
                 return self.seedless.received(cx, &self.detector, link, message, Vec::new());

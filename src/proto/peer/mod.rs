@@ -15,6 +15,7 @@
 //! | `peer_states`, `copies`, `hand_over` | which neighbours stay, and which writes they have; what a stop passes on |
 //! | `inspect` | requests for the data of other peers |
 //! | `tag_table`, `tag_fetch` | the tags of all members; when a starting peer has them |
+//! | `member_needs` | the signatures and the form of metadata that some member needs of all |
 //! | `member_watch` | the changes of members, for a host that follows them |
 //! | `claims` | the names that this peer holds or waits for |
 //! | `calls` | direct requests between programs |
@@ -41,6 +42,7 @@ mod hand_over;
 mod initial_sync;
 mod inputs;
 mod inspect;
+mod member_needs;
 mod member_watch;
 mod membership;
 mod overlay;
@@ -71,6 +73,7 @@ use self::failure_detector::FailureDetector;
 use self::hand_over::HandOver;
 use self::initial_sync::InitialSync;
 use self::inspect::Inspector;
+use self::member_needs::MemberNeeds;
 use self::member_watch::MemberWatch;
 use self::membership::contact::Contact;
 use self::membership::lifecycle::Lifecycle;
@@ -139,6 +142,7 @@ pub struct PeerMachine {
     initial_sync: InitialSync,
     data_check: DataCheck,
     states: PeerStates,
+    needs: MemberNeeds,
     copies: Copies,
     /// Set from the command to stop until the leave.
     hand_over: Option<HandOver>,
@@ -246,6 +250,7 @@ impl PeerMachine {
             initial_sync: InitialSync::default(),
             data_check: DataCheck::default(),
             states: PeerStates::default(),
+            needs: MemberNeeds::default(),
             copies: Copies::default(),
             hand_over: None,
             inspector: Inspector::default(),
@@ -436,6 +441,7 @@ enum Part {
     Connections,
     InitialSync,
     DataCheck,
+    Needs,
     Copies,
     HandOver,
     Tags,
@@ -511,6 +517,7 @@ impl PeerMachine {
             (self.cx.connections.wake_at(), Part::Connections),
             (self.initial_sync.wake_at(), Part::InitialSync),
             (self.data_check.wake_at(), Part::DataCheck),
+            (self.needs.wake_at(), Part::Needs),
             (self.copies.wake_at(), Part::Copies),
             (self.hand_over.as_ref().and_then(HandOver::wake_at), Part::HandOver),
             (self.tags.wake_at(), Part::Tags),
@@ -551,6 +558,10 @@ impl PeerMachine {
                 self.check_caught_up();
             }
             Part::DataCheck => self.data_check.wake(),
+            Part::Needs => {
+                self.needs.wake(cx.now());
+                self.meet_needs();
+            }
             Part::Copies => self.copies.wake(cx, self.replica.store()),
             Part::HandOver => _ = self.with_hand_over(HandOver::wake),
             // Each turn ends with the offers that are due.

@@ -13,11 +13,13 @@ use crate::proto::base::bound::Bound;
 use crate::proto::base::protocol_version::{VERSION_11, VERSION_12};
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::kv::heads::ANCHOR_MAKERS;
+use crate::proto::kv::metadata::Form;
 use crate::proto::machine::Remote;
 use crate::proto::machine::commands::PeerReply;
 use crate::proto::machine::event::Severity;
 use crate::proto::membership::registry::{Record, Status};
 use crate::proto::message::Envelope;
+use crate::proto::message::needs::Need;
 use crate::proto::message::signal::Signal;
 
 /// Up to this many member changes are all applied one by one. In a larger batch, only members that
@@ -120,6 +122,7 @@ impl PeerMachine {
             }
             PeerEvent::IncarnationRaised => {
                 self.tags.renew(cx);
+                self.needs.update(cx);
                 match cx.authority() {
                     Authority::Seeds => self.seeds.register_anew(cx),
                     Authority::Peers => self.seedless.announce_self(cx),
@@ -217,6 +220,8 @@ impl PeerMachine {
     // Links.
 
     fn link_up(&mut self, Remote { conn, addr: peer }: Remote, opened_here: bool) {
+        self.needs.link_up(&mut self.cx, conn);
+        self.meet_needs();
         self.replica.send_anchors(&mut self.cx.turn(), conn);
         self.send_state(vec![conn]);
         let cx = &mut self.cx;
@@ -256,6 +261,7 @@ impl PeerMachine {
             self.gossip.collect_confirmations(conn);
         }
         self.states.link_down(conn);
+        self.needs.link_down(&mut self.cx, conn);
         self.copies.link_down(conn);
         self.gossip.link_down(conn);
         self.replica.link_down(conn);
@@ -285,6 +291,8 @@ impl PeerMachine {
 
     /// Updates what depends on the list of members after a change.
     fn members_changed(&mut self) {
+        self.needs.update(&mut self.cx);
+        self.meet_needs();
         let rank = older(&self.cx.members, &self.cx.me(), ANCHOR_MAKERS);
         self.replica.set_rank(&mut self.cx.turn(), rank);
         self.detector.check_all(&mut self.cx);
@@ -292,6 +300,18 @@ impl PeerMachine {
         self.check_caught_up();
         let (mut turn, census) = self.cx.census();
         self.gossip.members_changed(&mut turn, &census);
+    }
+
+    /// Adapts gossip and the store to the needs of the members.
+    pub(super) fn meet_needs(&mut self) {
+        self.gossip.set_signatures_needed(self.needs.has(Need::Signatures));
+        self.replica.set_form(if self.needs.has(Need::PlainMetadata) {
+            Form::Plain
+        } else if self.needs.has(Need::PackedMetadata) {
+            Form::Packed
+        } else {
+            Form::Anchored
+        });
     }
 
     /// Turns the changes of the accepted list into an event for each member.

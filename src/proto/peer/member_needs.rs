@@ -1,0 +1,149 @@
+//! What some member of the network needs of all others, so that releases and settings can change one process at a
+//! time (docs/design/upgrades.md).
+//!
+//! A member has a need because of its settings, or because of the protocol version of its links. Neighbours tell each
+//! other one such member for each need. That report ends with the member's incarnation, so it cannot circle for ever.
+//! The members before protocol version 13 report nothing, but each group of them has a newer neighbour.
+
+use std::time::Duration;
+
+use super::context::Context;
+use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_12, VERSION_13};
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::Timers;
+use crate::proto::machine::event::Severity;
+use crate::proto::machine::{Conn, Remote};
+use crate::proto::message::needs::{Need, NeedyMember};
+use crate::proto::message::{Breach, Envelope};
+
+/// Time for which a need is still met after its member has gone. The report of a further member arrives meanwhile.
+const LINGER: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct MemberNeeds {
+    /// Whether this peer checks signatures.
+    checks_signatures: bool,
+    /// The last report of each neighbour.
+    reported: SortedMap<Conn, Vec<NeedyMember>>,
+    /// The members that this peer reports.
+    known: Vec<NeedyMember>,
+    /// The needs that are still met although no member is known to have them.
+    lingering: Timers<Need>,
+    /// Whether any neighbour's needs are known.
+    is_informed: bool,
+}
+
+/// Whether a member may have a need, as far as the protocol version of its link shows.
+fn follows_from(version: ProtocolVersion, need: Need) -> bool {
+    match need {
+        Need::PlainMetadata => version < VERSION_12,
+        Need::PackedMetadata | Need::Signatures => version < VERSION_13,
+    }
+}
+
+/// The incarnation in which a member or neighbour runs.
+fn incarnation_of(cx: &Context, peer: &Addr) -> Option<Incarnation> {
+    let listed = cx.members.alive(peer).map(|record| record.incarnation);
+    listed.max(cx.neighbours.get(peer).map(|neighbour| neighbour.incarnation))
+}
+
+impl MemberNeeds {
+    pub fn start(&mut self, cx: &mut Context, checks_signatures: bool) {
+        self.checks_signatures = checks_signatures;
+        self.update(cx);
+    }
+
+    pub fn wake_at(&self) -> Option<Time> {
+        self.lingering.next()
+    }
+
+    pub fn wake(&mut self, now: Time) {
+        self.lingering.due(now);
+    }
+
+    /// Whether this peer has to meet a need. Until a neighbour has reported, it signs to be safe.
+    pub fn has(&self, need: Need) -> bool {
+        self.known.iter().any(|member| member.need == need)
+            || self.lingering.is_set(&need)
+            || need == Need::Signatures && !self.is_informed
+    }
+
+    /// Whether a neighbour has reported that it checks signatures itself.
+    pub fn checks_signatures(&self, link: Remote) -> bool {
+        let mut members = self.reported.get(&link.conn).into_iter().flatten();
+        members.any(|member| member.need == Need::Signatures && member.peer == link.addr)
+    }
+
+    pub fn link_up(&mut self, cx: &mut Context, conn: Conn) {
+        if !self.update(cx) {
+            cx.turn().send(conn, Envelope::Needs(self.known.clone()));
+        }
+    }
+
+    pub fn link_down(&mut self, cx: &mut Context, conn: Conn) {
+        self.reported.remove(&conn);
+        self.update(cx);
+    }
+
+    /// Handles the report of a neighbour. The first one of a link is compared with the own settings.
+    pub fn received(
+        &mut self,
+        cx: &mut Context,
+        link: Remote,
+        members: Vec<NeedyMember>,
+    ) -> Result<(), Breach> {
+        if members.len() > Need::ALL.len() {
+            return Err(Breach);
+        }
+        self.is_informed = true;
+        let is_first = self.reported.insert(link.conn, members).is_none();
+        if is_first && self.checks_signatures(link) != self.checks_signatures {
+            let reason =
+                "only one of the two has --unsigned-gossip; all members sign until all have it";
+            cx.log_reason(Severity::Info, "settings differ", "peer", link.addr, reason.to_owned());
+        }
+        self.update(cx);
+        Ok(())
+    }
+
+    /// Finds a member for each need, after a change of the links or the members. Returns whether the result has
+    /// changed, and was sent to the neighbours.
+    pub fn update(&mut self, cx: &mut Context) -> bool {
+        let known: Vec<NeedyMember> =
+            Need::ALL.into_iter().filter_map(|need| self.find(cx, need)).collect();
+        if known == self.known {
+            return false;
+        }
+        for member in std::mem::replace(&mut self.known, known) {
+            if !self.known.iter().any(|other| other.need == member.need) {
+                self.lingering.set(member.need, cx.now() + LINGER);
+            }
+        }
+        let links = cx.links();
+        cx.turn().send_many(links, Envelope::Needs(self.known.clone()));
+        true
+    }
+
+    /// A running member with a need. The one that was found last is preferred, so that reports stay rare.
+    fn find(&self, cx: &Context, need: Need) -> Option<NeedyMember> {
+        if need == Need::Signatures && self.checks_signatures {
+            return Some(NeedyMember { need, peer: cx.me(), incarnation: cx.own.incarnation() });
+        }
+        let older = cx
+            .neighbours
+            .iter()
+            .filter(|(_, link)| follows_from(cx.connections.version(link.conn), need));
+        let older = older.filter_map(|(peer, _)| {
+            Some(NeedyMember { need, peer: *peer, incarnation: incarnation_of(cx, peer)? })
+        });
+        let mut all =
+            self.known.iter().chain(self.reported.values().flatten()).copied().chain(older);
+        all.find(|member| {
+            member.need == need
+                && member.peer != cx.me()
+                && incarnation_of(cx, &member.peer) == Some(member.incarnation)
+        })
+    }
+}
