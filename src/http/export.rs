@@ -2,16 +2,17 @@
 //!
 //! A line has a key and its value, such as `{"key": "colour", "value": "blue"}`. If clients have
 //! written several values concurrently, `siblings` has all of them. `ttl` is the time that the value
-//! has left, or a list with that of each sibling. Large siblings get a line each, and `add` marks
+//! has left, and `expires` its deadline by the wall clock. With siblings, both are lists. Large siblings get a line each, and `add` marks
 //! all but the first. Lines are streamed, so the size of the store does not matter.
 //!
 //! A *framed* export begins and ends with a line without a key. So a cut file can be told from a
 //! whole one. It has to be requested, because readers of plain exports expect a key in each line.
 
 use std::iter::once;
+use std::time::{Duration, SystemTime};
 
 use axum::http::{HeaderName, StatusCode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::answer::{ApiError, LINES, MAX_BODY, Served};
 use super::dump::{in_pieces, list_of, quoted, text_of};
@@ -30,6 +31,10 @@ pub const EXPORT: &str = "export";
 pub const BEGIN: &str = "begin";
 /// The field of its last line.
 pub const END: &str = "end";
+/// The field with the deadline of a value.
+pub const EXPIRES: &str = "expires";
+/// Maximum number of siblings in a line. More get a line each.
+pub const MAX_SIBLINGS: usize = 1_024;
 /// The header with the number of keys.
 const KEYS: HeaderName = HeaderName::from_static("export-keys");
 /// Number of neighbours that show that a network is empty. One alone may be new itself.
@@ -43,10 +48,13 @@ pub async fn export(peer: &PeerHandle, seen: Option<Seen>, is_framed: bool) -> S
         let reason = "its export may lack their keys; GET /kvs?values=true shows what it has";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).with("reason", reason));
     }
+    let now = SystemTime::now();
     let view = peer.store().view(None).await?;
     let keys = view.key_count();
     let frame = |name: &str| is_framed.then(|| format!("{}\n", json!({ name: { "keys": keys } })));
-    let lines = view.entries(&Listing { values: true, ..Listing::default() }).map(lines_of);
+    let lines = view
+        .entries(&Listing { values: true, ..Listing::default() })
+        .map(move |entry| lines_of(entry, now));
     let lines = once(frame(BEGIN)).flatten().chain(lines).chain(frame(END));
     let mut response = in_pieces(LINES, lines);
     response.headers_mut().insert(KEYS, keys.into());
@@ -79,30 +87,37 @@ fn has_whole_store(peer: &PeerMachine) -> bool {
     peer.is_registered() && !(is_empty && knows_others)
 }
 
-fn lines_of((key, versions): Entry) -> String {
+/// The lines of a key that was read at `now`.
+fn lines_of((key, versions): Entry, now: SystemTime) -> String {
     let values: usize = versions.iter().map(|version| version.value.text().len()).sum();
-    let line = (values <= MAX_BODY).then(|| line_of(&key, &versions, false));
+    let line = (values <= MAX_BODY && versions.len() <= MAX_SIBLINGS)
+        .then(|| line_of(&key, &versions, false, now));
     line.filter(|line| line.len() <= MAX_BODY).unwrap_or_else(|| {
         let oldest_first = versions.chunks(1).rev().enumerate();
-        oldest_first.map(|(index, version)| line_of(&key, version, index > 0)).collect()
+        oldest_first.map(|(index, version)| line_of(&key, version, index > 0, now)).collect()
     })
 }
 
-fn line_of(key: &str, versions: &[Version], adds: bool) -> String {
+fn line_of(key: &str, versions: &[Version], adds: bool, now: SystemTime) -> String {
     let add = if adds { "\"add\":true," } else { "" };
     let siblings = match versions {
         [_] => String::new(),
         _ => format!("\"siblings\":{},", list_of(versions)),
     };
-    let ttls: Vec<_> =
-        versions.iter().map(|it| it.value.time_left().map(json::format_ttl)).collect();
-    let ttl = match &ttls[..] {
-        _ if ttls.iter().all(Option::is_none) => String::new(),
-        [ttl] => format!("\"{TTL}\":{},", json!(ttl)),
-        _ => format!("\"{TTL}\":{},", json!(ttls)),
+    let times = |name: &str, format: &dyn Fn(Duration) -> Value| {
+        let times: Vec<_> =
+            versions.iter().map(|version| version.value.time_left().map(format)).collect();
+        match &times[..] {
+            _ if times.iter().all(Option::is_none) => String::new(),
+            [time] => format!("\"{name}\":{},", json!(time)),
+            _ => format!("\"{name}\":{},", json!(times)),
+        }
     };
+    let expires =
+        times(EXPIRES, &|left| humantime::format_rfc3339_millis(now + left).to_string().into());
+    let ttl = times(TTL, &json::format_ttl);
     let value = versions.first().map(text_of).unwrap_or_default();
-    format!("{{{add}\"key\":{},{siblings}{ttl}\"value\":{value}}}\n", quoted(key))
+    format!("{{{add}{expires}\"key\":{},{siblings}{ttl}\"value\":{value}}}\n", quoted(key))
 }
 
 #[cfg(test)]

@@ -51,6 +51,7 @@ mod event_stream;
 mod export;
 mod gossip;
 mod import;
+mod import_lines;
 mod keys;
 mod lasting_streams;
 mod member_feed;

@@ -150,6 +150,21 @@ impl Store {
         self.copied(self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)??).await
     }
 
+    /// Writes values of a backup, all or none. With `adds` they become siblings of the present values.
+    #[cfg(feature = "http")]
+    pub(crate) async fn restore(
+        &self,
+        values: Vec<(Arc<str>, Value)>,
+        adds: bool,
+    ) -> Result<(), StoreError> {
+        let ask = move |waiting: &mut PeerWaiters, answer| {
+            let id = waiting.next_request();
+            waiting.stored.insert(id, answer);
+            Some(ToPeerMachine::Restore { token: id.0, values, adds })
+        };
+        self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?.map(drop)
+    }
+
     /// Writes a value. It replaces all values of the key that the client has seen.
     ///
     /// # Errors

@@ -207,7 +207,7 @@ impl StoreState {
 
     /// All that a client has seen, if the store is small and a write can list it.
     fn whole_past(&self, told: &Told) -> Option<Seen> {
-        if self.is_large() || !told.is_explicit {
+        if self.is_large() || !told.is_explicit || told.is_restore {
             return None;
         }
         let Some(seen) = &told.seen else { return Some(Seen::of(self.context.clone())) };
@@ -247,6 +247,7 @@ impl StoreState {
     /// entries, and otherwise its anchors.
     fn passed_on(&self, told: &Told) -> Seen {
         let (clock, extra) = match &told.seen {
+            _ if told.is_restore => return Seen::default(),
             Some(seen) => (&seen.clock, &seen.extra[..]),
             None => (self.summary(), &[][..]),
         };

@@ -246,7 +246,7 @@ impl Request {
 
 /// Checks whether other replicas would accept this write. They apply this replica's writes in
 /// order, so one refused write would block all later ones.
-fn check_write(key: &str, value: &Value, max_key: usize) -> Result<(), StoreError> {
+pub(super) fn check_write(key: &str, value: &Value, max_key: usize) -> Result<(), StoreError> {
     check_new_key(key, max_key)?;
     Ok(value.check()?)
 }

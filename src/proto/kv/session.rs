@@ -31,6 +31,9 @@ pub(super) struct Told {
     pub implied: SortedSet<Dot>,
     /// Whether `seen` has neither, so that any replica understands all of it.
     pub is_explicit: bool,
+    /// Whether the writes restore a backup. The values were in a store already, so any number of siblings is allowed.
+    /// They pass no past on, so they take no more room than they did there.
+    pub is_restore: bool,
 }
 
 impl StoreState {
@@ -43,7 +46,12 @@ impl StoreState {
         matched: impl IntoIterator<Item = &'a str>,
     ) -> Told {
         let Some(brought) = seen else {
-            return Told { seen: None, implied: SortedSet::new(), is_explicit: true };
+            return Told {
+                seen: None,
+                implied: SortedSet::new(),
+                is_explicit: true,
+                is_restore: false,
+            };
         };
         let mut matched = matched.into_iter().peekable();
         let seen = match matched.peek() {
@@ -66,7 +74,7 @@ impl StoreState {
                 }
             }
         }
-        Told { seen: Some(seen), implied, is_explicit }
+        Told { seen: Some(seen), implied, is_explicit, is_restore: false }
     }
 
     /// The versions of a key that a version vector has, by itself or through its anchors.

@@ -17,6 +17,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Dot, Seen};
 use crate::proto::kv::request::{KeyChange, Reply, Request};
+use crate::proto::kv::value::Value;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
@@ -46,6 +47,13 @@ pub enum ToPeerMachine {
         write: Dot,
         copies: usize,
         within: Duration,
+    },
+    /// Writes values of a backup. With `adds` they become siblings of the present ones. Answered with
+    /// [`PeerReply::Stored`].
+    Restore {
+        token: u64,
+        values: Vec<(Arc<str>, Value)>,
+        adds: bool,
     },
     /// Report each change of a member from now on, as [`ToHost::Member`].
     FollowMembers,

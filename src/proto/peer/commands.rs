@@ -55,6 +55,12 @@ impl PeerMachine {
             ToPeerMachine::Claim(command) => self.claims.command(&mut self.cx, command),
             ToPeerMachine::Call(command) => self.calls.command(&mut self.cx, command),
             ToPeerMachine::Leave { posted } => self.begin_stop(posted),
+            ToPeerMachine::Restore { token, .. } if !self.cx.config.store.replicates => {
+                self.cx.turn().stored(token, Err(StoreError::NoReplica));
+            }
+            ToPeerMachine::Restore { token, values, adds } => {
+                self.replica.restore(&mut self.cx.turn(), token, values, adds);
+            }
             ToPeerMachine::LeaveNow => self.leave(false),
             ToPeerMachine::AwaitCopies { request, write, copies, within } => {
                 self.copies.wait(

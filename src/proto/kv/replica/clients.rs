@@ -10,7 +10,9 @@ use super::{
     DeferredAction, Limit, PeerTurn, Replication, Seen, Value, Version, VersionVector, Write,
 };
 use crate::proto::kv::condition::Condition;
-use crate::proto::kv::request::{Done, KeyChange, Reply, Request, StoreError, seen_in};
+use crate::proto::kv::request::{
+    Done, KeyChange, Reply, Request, StoreError, check_write, seen_in,
+};
 use crate::proto::kv::session::Told;
 use crate::proto::kv::store::{EditResult, Listing};
 use crate::proto::kv::write::{Edit, Edited, exported};
@@ -34,7 +36,7 @@ impl Replication {
         seen: Option<&Seen>,
     ) {
         self.now = turn.now;
-        let mut reply = match request {
+        let reply = match request {
             Request::Get(key) => match self.versions_and_seen(&key, seen) {
                 (versions, seen) if versions.is_empty() => Err(StoreError::NotFound(seen)),
                 (versions, seen) => Ok(Done { versions, seen, ..Done::default() }),
@@ -45,6 +47,38 @@ impl Replication {
             Request::AllIf(edits) => self.edit_all_if(turn, edits, seen),
             Request::Relayed(key, value, clock) => self.relay(turn, (key, value), &clock),
         };
+        self.answer(turn, token, reply);
+    }
+
+    /// Writes values of a backup, all or none. With `adds` they become siblings, and may have the same key. Otherwise
+    /// each replaces the values of its key.
+    pub(crate) fn restore(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        token: u64,
+        values: Vec<(Arc<str>, Value)>,
+        adds: bool,
+    ) {
+        self.now = turn.now;
+        let max_key = self.config.max_key;
+        let reply =
+            match values.iter().try_for_each(|(key, value)| check_write(key, value, max_key)) {
+                Err(error) => Err(error),
+                Ok(()) if self.is_disk_stalled() => Err(StoreError::DiskStalled),
+                Ok(()) if self.is_on_hold => Err(StoreError::Joining),
+                Ok(()) if self.is_stopping => Err(StoreError::Stopped),
+                Ok(()) => {
+                    let seen = adds.then(Seen::default);
+                    let told = Told { is_restore: true, ..self.store.told(seen.as_ref(), [], []) };
+                    let edits =
+                        values.into_iter().map(|(key, value)| Edit { key, value: Some(value) });
+                    self.write(turn, edits.collect(), seen.as_ref(), told)
+                }
+            };
+        self.answer(turn, token, reply);
+    }
+
+    fn answer(&mut self, turn: &mut PeerTurn<'_>, token: u64, mut reply: Reply) {
         if seen_in(&mut reply).is_some_and(|seen| !self.fit(turn, seen)) {
             reply = Err(StoreError::Stopped);
         }
