@@ -21,7 +21,6 @@ use crate::node::PeerHandle;
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::write::Version;
-use crate::proto::machine::config::{Membership, Overlay};
 use crate::proto::peer::PeerMachine;
 
 /// The name of the export. It may also be that of a key. Then only a client that prefers lines gets
@@ -37,13 +36,11 @@ pub const EXPIRES: &str = "expires";
 pub const MAX_SIBLINGS: usize = 1_024;
 /// The header with the number of keys.
 const KEYS: HeaderName = HeaderName::from_static("export-keys");
-/// Number of neighbours that show that a network is empty. One alone may be new itself.
-const WITNESSES: usize = 2;
 
 /// Streams all keys with their values, as they are at one moment.
 pub async fn export(peer: &PeerHandle, seen: Option<Seen>, is_framed: bool) -> Served {
     peer.store().settle(seen).await?;
-    if !peer.look(has_whole_store).await? {
+    if !peer.look(PeerMachine::has_whole_store).await? {
         let error = "This replica has not heard from the others yet; try again later";
         let reason = "its export may lack their keys; GET /kvs?values=true shows what it has";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).with("reason", reason));
@@ -59,32 +56,6 @@ pub async fn export(peer: &PeerHandle, seen: Option<Seen>, is_framed: bool) -> S
     let mut response = in_pieces(LINES, lines);
     response.headers_mut().insert(KEYS, keys.into());
     Ok(response)
-}
-
-/// Whether this replica has no reason to think that other replicas hold a store that it lacks.
-fn has_whole_store(peer: &PeerMachine) -> bool {
-    if let Some(has_data) = peer.has_data_of_network() {
-        return has_data;
-    }
-    let (config, members) = (peer.config(), peer.members());
-    let contacts = match &config.membership {
-        Membership::Open(contacts) => &contacts[..],
-        _ => &[],
-    };
-    let unmet = || contacts.iter().filter(|it| **it != config.me && members.get(it).is_none());
-    // A host name may be that of this peer, or of a member.
-    let living = members.members().filter(|(member, _)| **member != config.me).count()
-        + unmet().filter(|contact| contact.name().is_none()).count();
-    let replica = peer.replica();
-    let (neighbours, is_empty) = (replica.neighbours_heard(), replica.store().context().is_empty());
-    if living > 0 {
-        let links = if config.topology.overlay == Overlay::Hub { 1 } else { config.topology.links };
-        return neighbours >= living.min(WITNESSES).min(links).max(1);
-    }
-    // Former members may come back with their data. They do not block the export of new keys.
-    let knows_others =
-        members.iter().any(|(member, _)| *member != config.me) || unmet().count() > 0;
-    peer.is_registered() && !(is_empty && knows_others)
 }
 
 /// The lines of a key that was read at `now`.
@@ -126,10 +97,10 @@ mod tests {
     use crate::proto::base::address::Addr;
     use crate::proto::base::time::Time;
     use crate::proto::base::version_vector::VersionVector;
-    use crate::proto::machine::config::PeerConfig;
+    use crate::proto::machine::config::{Membership, PeerConfig};
     use crate::proto::machine::network::Network;
     use crate::proto::machine::{Effect, Input, Machine};
-    use crate::proto::message::{Purpose, Role, StoreSync, Welcome};
+    use crate::proto::message::{Members, Purpose, Role, Welcome};
 
     #[test]
     fn a_new_replica_waits_for_the_context_of_its_neighbour_and_not_just_for_the_link() {
@@ -146,9 +117,11 @@ mod tests {
         let welcome =
             Welcome { role, from, incarnation: 7, leaving: false, clock: 0, identity: None };
         peer.handle(now, Input::Opened { conn, welcome }, &mut effects);
-        assert!(peer.neighbours() == [from] && !has_whole_store(&peer));
-        let message = StoreSync::Context { context: VersionVector::new(), answer: false }.into();
+        assert!(peer.neighbours() == [from] && !peer.has_whole_store());
+        let message =
+            Members::Peers { records: Vec::new(), context: VersionVector::new(), caught_up: true }
+                .into();
         peer.handle(now, Input::Received { conn, message }, &mut effects);
-        assert!(has_whole_store(&peer));
+        assert!(peer.has_whole_store());
     }
 }

@@ -44,7 +44,6 @@ struct NeighbourState {
     context_sent: Option<Time>,
     /// Rate limit for seals that arrive outside a snapshot.
     seals: RateLimit,
-    has_sent_context: bool,
     is_congested: bool,
 }
 
@@ -71,15 +70,6 @@ impl NeighbourLimits {
     /// Whether this neighbour is within `MAX_SEALS_PER_MINUTE`. If so, counts the received seal.
     pub fn allows_seal(&mut self, now: Time, conn: Conn) -> bool {
         self.of(conn).seals.allows(now, MAX_SEALS_PER_MINUTE)
-    }
-
-    pub fn record_context_received(&mut self, conn: Conn) {
-        self.of(conn).has_sent_context = true;
-    }
-
-    /// Number of neighbours that have sent their context.
-    pub fn contexts_received(&self) -> usize {
-        self.0.values().filter(|neighbour| neighbour.has_sent_context).count()
     }
 
     pub fn set_congested(&mut self, conn: Conn, is_congested: bool) {

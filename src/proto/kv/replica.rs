@@ -120,11 +120,12 @@ pub struct Replication {
     backlog: backlog::Backlog,
     feeds: feeds::Feeds,
     announcements: progress::Announcements,
-    basis: Basis,
+    /// Whether the disk has a name of this replica. That shows a later run that it was synced.
+    is_name_kept: bool,
     /// Time of the last request or message.
     now: Time,
     limits: Limits,
-    /// Whether client requests are blocked until the initial sync ends.
+    /// Whether client requests are blocked because other replicas may have newer writes.
     is_on_hold: bool,
     is_stopping: bool,
     /// Number of older members, as far as it matters for anchors and seals.
@@ -134,18 +135,6 @@ pub struct Replication {
     /// Whether the application has subscribed to the changes of the store.
     is_followed: bool,
     pub(super) timers: Timers<ReplicaTimer>,
-}
-
-/// The evidence that this replica has the data of the network, and not just the writes of its own
-/// clients.
-#[derive(Debug)]
-enum Basis {
-    /// It began empty, and no other replica has reported any write.
-    Nothing,
-    /// Another replica has reported these writes.
-    Expected(VersionVector),
-    /// It began with the data on its disk, or has had all writes of another replica.
-    Data,
 }
 
 /// The result of receiving the writes of one message.
@@ -160,7 +149,7 @@ struct ReceivedWrites {
 impl Replication {
     pub fn new(store: StoreState, config: StoreConfig) -> Self {
         Self {
-            basis: if store.context().is_empty() { Basis::Nothing } else { Basis::Data },
+            is_name_kept: !store.name().is_empty(),
             store,
             config,
             durability: DurableQueue::default(),
@@ -198,7 +187,7 @@ impl Replication {
         self.timers.next()
     }
 
-    /// Whether client requests are blocked until the initial sync ends.
+    /// Whether client requests are blocked because other replicas may have newer writes.
     pub fn is_on_hold(&self) -> bool {
         self.is_on_hold
     }
@@ -211,22 +200,6 @@ impl Replication {
     /// The store as it is now. It may have writes that are not on disk yet.
     pub(crate) fn view(&self) -> View {
         View::of(&self.store, self.now)
-    }
-
-    /// Whether this replica has data from its disk, or all that another replica once reported. None
-    /// if it began empty, and knows of no writes elsewhere.
-    #[cfg_attr(not(feature = "http"), allow(dead_code))]
-    pub(crate) fn has_data_of_network(&self) -> Option<bool> {
-        match &self.basis {
-            Basis::Nothing if self.transfers.is_fetching_any() || self.jobs.is_merging() => {
-                Some(false)
-            }
-            Basis::Nothing => {
-                (self.counters.snapshots + self.counters.received > 0).then_some(true)
-            }
-            Basis::Expected(theirs) => Some(self.store.covers(theirs)),
-            Basis::Data => Some(true),
-        }
     }
 
     /// The context without the own writes that wait for the disk. No neighbour can get those yet.
@@ -273,11 +246,24 @@ impl Replication {
     /// Starts under a new name. If the disk was restored from a backup, continuing under the old
     /// name would reuse dots.
     pub(crate) fn start(&mut self, turn: &mut PeerTurn<'_>, fresh_name: Replica) {
-        self.store.rename(fresh_name.clone());
-        self.durability.persist(turn, vec![StoreChange::Named(fresh_name)]);
+        self.rename(turn, fresh_name);
         self.schedule_compaction(turn);
         self.date_recovered(turn);
         self.schedule_expiry();
+    }
+
+    fn rename(&mut self, turn: &mut PeerTurn<'_>, name: Replica) {
+        self.store.rename(name.clone());
+        if self.is_name_kept {
+            self.durability.persist(turn, vec![StoreChange::Named(name)]);
+        }
+    }
+
+    /// Writes the name to the disk, now that this replica has the data of the network.
+    pub(crate) fn keep_name(&mut self, turn: &mut PeerTurn<'_>) {
+        if !self.store.name().is_empty() && !std::mem::replace(&mut self.is_name_kept, true) {
+            self.rename(turn, self.store.name().clone());
+        }
     }
 
     /// Records that all batches up to this one are on disk.
@@ -482,12 +468,6 @@ impl Replication {
     /// Records that the queue of a link has filled up or emptied.
     pub(crate) fn set_congested(&mut self, conn: Conn, is_congested: bool) {
         self.neighbours.set_congested(conn, is_congested);
-    }
-
-    /// Number of neighbours that have sent their context.
-    #[cfg_attr(not(feature = "http"), allow(dead_code))]
-    pub(crate) fn neighbours_heard(&self) -> usize {
-        self.neighbours.contexts_received()
     }
 
     pub(crate) fn link_down(&mut self, conn: Conn) {
@@ -802,15 +782,7 @@ impl Replication {
         answer: bool,
     ) {
         self.rename_if_behind(turn, theirs);
-        self.neighbours.record_context_received(conn);
         self.transfers.end_needless(&self.store, conn, theirs);
-        match self.basis {
-            _ if theirs.is_empty() => {}
-            Basis::Data => {}
-            _ if self.store.covers(theirs) => self.basis = Basis::Data,
-            Basis::Nothing => self.basis = Basis::Expected(theirs.clone()),
-            Basis::Expected(_) => {}
-        }
         if !self.store.is_covered_by(theirs) {
             self.repair(turn, conn, theirs);
         }
@@ -1000,8 +972,7 @@ impl Replication {
         let name: Replica = format!("{base}@{}", turn.now.millis()).into();
         let keys = vec![("was", mine.to_string()), ("number", known.to_string())];
         turn.note(Severity::Warn, "replica renamed", keys);
-        self.store.rename(name.clone());
-        self.durability.persist(turn, vec![StoreChange::Named(name)]);
+        self.rename(turn, name);
     }
 
     /// Whether `theirs` credits this replica with more writes or seals than it has made.

@@ -216,11 +216,6 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Whether a snapshot is being fetched.
-    pub fn is_fetching_any(&self) -> bool {
-        self.fetching.is_some()
-    }
-
     pub fn is_fetching_from(&self, conn: Conn) -> bool {
         self.fetching.as_ref().is_some_and(|fetching| fetching.from == conn)
     }

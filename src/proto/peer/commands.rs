@@ -17,13 +17,11 @@ impl PeerMachine {
         self.lifecycle.start(cx);
         let (now, incarnation) = (cx.now(), cx.own.incarnation());
         self.gossip.start(now, incarnation);
+        self.data.start(cx, self.replica.store());
         if cx.config.store.replicates {
             let name = format!("{}@{incarnation}", cx.me());
             self.replica.start(&mut cx.turn(), name.into());
-            self.data_check.start(cx, self.replica.store());
-        } else {
-            self.initial_sync.complete();
-            self.data_check.skip();
+            self.replica.hold_requests();
         }
         self.needs.start(cx, self.gossip.checks_signatures());
         self.detector.mark_awake(now);
@@ -33,11 +31,9 @@ impl PeerMachine {
         self.tags.set(cx, Vec::new(), cx.config.tags.clone());
         self.pings.start(cx);
         self.sync_rounds.start(cx);
-        self.start_initial_sync();
-        let cx = &mut self.cx;
         match cx.config.membership.clone() {
             _ if cx.config.network.has_seeds() => self.seeds.start(cx),
-            Membership::Open(contacts) => self.seedless.start(cx, self.replica.store(), contacts),
+            Membership::Open(contacts) => self.seedless.start(cx, contacts),
             Membership::Fixed(members) => {
                 // A fixed member may never start, so its tags are not waited for.
                 self.tags.skip_fetch();
@@ -157,7 +153,7 @@ impl PeerMachine {
             }
             OperatorCommand::Admit(peer) => self.seedless.admit(&mut self.cx, peer),
             OperatorCommand::Remove(peer) => match self.seedless.remove(&mut self.cx, peer) {
-                _ if self.data_check.dismiss(&peer) => OperatorReply::Removed,
+                _ if self.data.dismiss(&peer) => OperatorReply::Removed,
                 outcome => outcome,
             },
         };

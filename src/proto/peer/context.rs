@@ -295,6 +295,12 @@ impl Context {
         self.members.alive(peer).is_some() || self.neighbours.contains_key(peer)
     }
 
+    /// The incarnation in which a member or neighbour runs.
+    pub fn incarnation_of(&self, peer: &Addr) -> Option<Incarnation> {
+        let listed = self.members.alive(peer).map(|record| record.incarnation);
+        listed.max(self.neighbours.get(peer).map(|neighbour| neighbour.incarnation))
+    }
+
     /// Whether a member has been seen to run. Without seeds, an operator may name one before that.
     pub fn has_seen(&self, peer: &Addr) -> bool {
         let incarnation = self.members.get(peer).map_or(0, |record| record.incarnation);

@@ -1,14 +1,17 @@
 //! Connects the parts that keep data safe while members come and go: `peer_states`, `copies`, `hand_over` and
-//! `data_check` (docs/design/turnover.md).
+//! `data_state` (docs/design/turnover.md).
 
 use super::PeerMachine;
 use super::context::{Authority, Context};
+use super::data_state::Surroundings;
 use super::hand_over::{HandOver, Holdings, warn_of_loss};
 use super::membership::seedless::Seedless;
 use crate::proto::base::address::Addr;
 use crate::proto::base::replica_name;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::commands::ToHost;
+#[cfg(feature = "http")]
+use crate::proto::machine::config::Membership;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
 use crate::proto::message::{Breach, Parting};
@@ -22,20 +25,46 @@ impl PeerMachine {
         store.count_unseen(store.context(), &self.copies.anywhere(), is_own)
     }
 
-    /// Whether this replica has the data that it can get. None if it began empty, and knows of no writes elsewhere.
+    /// Whether this replica has no reason to think that other replicas hold a store that it lacks.
     #[cfg(feature = "http")]
-    pub(crate) fn has_data_of_network(&self) -> Option<bool> {
-        self.data_check.has_known_data().or(self.replica.has_data_of_network())
+    pub(crate) fn has_whole_store(&self) -> bool {
+        let (cx, store) = (&self.cx, self.replica.store());
+        let contacts = match &cx.config.membership {
+            Membership::Open(contacts) => &contacts[..],
+            _ => &[],
+        };
+        let mut unmet =
+            contacts.iter().filter(|peer| **peer != cx.me() && cx.members.get(peer).is_none());
+        if self.data.had_writes() {
+            true
+        } else if cx.members.members().any(|(peer, _)| *peer != cx.me()) {
+            self.data.is_synced()
+        } else {
+            // Former members may come back with their data. They do not block the export of new keys.
+            let knows_others =
+                cx.members.iter().any(|(peer, _)| *peer != cx.me()) || unmet.next().is_some();
+            cx.own.is_registered()
+                && !self.data.lacks_known_writes(store)
+                && !(store.context().is_empty() && knows_others)
+        }
     }
 
-    /// Whether this replica has the data of the network.
-    fn is_synced(&self) -> bool {
-        self.data_check.has_passed()
-            && (self.cx.authority() != Authority::Peers || self.seedless.has_caught_up())
+    /// Ends a turn for the state of the replica.
+    pub(super) fn check_data(&mut self) {
+        if !self.cx.own.has_started() {
+            return;
+        }
+        let knows_others = match self.cx.authority() {
+            _ if self.data.is_synced() => true,
+            Authority::Peers => self.seedless.are_names_tried(self.cx.now()),
+            Authority::Seeds | Authority::Nobody => self.has_member_list(),
+        };
+        let around = Surroundings { knows_others, has_contacts: self.seedless.has_contacts() };
+        self.data.check(&mut self.cx, &self.replica, around);
     }
 
     pub(super) fn send_state(&mut self, conns: Vec<Conn>) {
-        let replica = match self.is_synced() {
+        let replica = match self.data.is_ready() {
             _ if !self.cx.config.store.replicates => ReplicaState::Absent,
             true => ReplicaState::Synced(self.replica.confirmed_context()),
             false => ReplicaState::Fetching,
@@ -46,12 +75,8 @@ impl PeerMachine {
 
     /// Ends a turn for the parts that follow the store.
     pub(super) fn tick_custody(&mut self) {
-        let may_pass = !self.data_check.has_passed()
-            && self.initial_sync.is_complete()
-            && self.has_member_list();
-        self.data_check.check(&mut self.cx, self.replica.store(), may_pass);
         self.copies.confirm(&mut self.cx, &mut self.replica);
-        if self.states.update(self.cx.own.is_stopping(), self.is_synced()) {
+        if self.states.update(self.cx.own.is_stopping(), self.data.is_ready()) {
             self.send_state(self.cx.links());
         }
     }
@@ -61,7 +86,7 @@ impl PeerMachine {
         if matches!(&state.replica, ReplicaState::Synced(writes) if !writes.is_sane()) {
             return Err(Breach);
         }
-        self.data_check.state_reported(self.cx.now(), peer, &state.replica);
+        self.data.state_reported(&self.cx, self.replica.store(), peer, &state.replica);
         Ok(())
     }
 
@@ -75,6 +100,7 @@ impl PeerMachine {
             Custody::State(state) => {
                 if state.is_stopping {
                     self.states.mark_stopping(conn);
+                    self.data.neighbour_stops(&link.addr);
                     self.member_stops(link.addr);
                 }
                 return self.state_received(link.addr, &state);
@@ -111,8 +137,8 @@ impl PeerMachine {
         writes: &VersionVector,
         is_whole: bool,
     ) {
-        if is_whole || self.data_check.has_passed() {
-            self.data_check.announced(&mut self.cx, &self.replica, link.addr, writes);
+        if !self.states.is_stopping(link.conn) || !self.data.is_synced() {
+            self.data.announced(&self.cx, &self.replica, link.addr, writes, is_whole);
         }
         self.writes_reported(link, writes);
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::membership::seed_reports::{Changes, SeedReport};
 use crate::proto::base::address::{Addr, Incarnation, MemberId};
+use crate::proto::base::protocol_version::ProtocolVersion;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::{Conn, OpenError, Remote};
@@ -109,10 +110,6 @@ pub(super) enum PeerEvent {
     SeedsReplaced,
     /// A message about a claim waits to be sent to this seed.
     ClaimMessageQueued { seed: Addr, message: ToVoter },
-    /// One more seed has accepted this peer.
-    SeedAccepted,
-    /// The wait for a quorum to confirm the members that fewer seeds report has ended.
-    WaitForSeedsEnded,
     /// A quorum of seeds has accepted this peer.
     Registered,
 
@@ -121,22 +118,16 @@ pub(super) enum PeerEvent {
     RecordsLearned { link: Remote, reply: AwaitedReply },
     /// A neighbour that has sent its records has its reply.
     RecordsExchanged(Addr),
-    /// A wait for other peers has ended: a host name was probed, or the time to be found is over.
-    WaitForPeersEnded,
-    /// This replica has all data that an existing one had.
-    CaughtUp,
 
     // The store.
     /// The context of the replica at this address is needed.
     ReplicaChosen(Addr),
-    /// No process of this network runs at the address of a member that was asked for its context.
-    ReplicaAbsent(Addr),
-    /// A replica has sent its context, or has failed to answer (`None`).
-    ReplicaAnswered { peer: Addr, context: Option<VersionVector> },
-    /// A neighbour has data that this replica lacks.
-    NeighbourAhead(Conn),
+    /// A replica has sent its context over a connection of this version, or has failed to answer (`None`).
+    ReplicaAnswered { peer: Addr, answer: Option<(VersionVector, ProtocolVersion)> },
     /// Requests to the store need not wait any longer.
     StoreWaitEnded,
+    /// This replica has the data of the network.
+    Synced,
 }
 
 /// The reply to a neighbour that has sent its records.

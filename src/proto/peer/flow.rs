@@ -176,9 +176,7 @@ impl PeerMachine {
             _ => {}
         }
         let paths = self.paths();
-        let result = self.replica.on_message(&mut self.cx.turn(), conn, message, &paths);
-        self.check_caught_up();
-        result
+        self.replica.on_message(&mut self.cx.turn(), conn, message, &paths)
     }
 
     /// Ends a turn: counts its payloads, and uses the room that is left.

@@ -79,7 +79,14 @@ impl PeerMachine {
 
     fn incoming(&mut self, conn: Conn, hello: &Greeting) {
         if self.cx.authority() == Authority::Peers && self.network().objection(hello).is_none() {
-            if let Some(origin) = self.seedless.screen(&self.cx, self.replica.store(), hello) {
+            let is_stranger = strangers::is_stranger(&self.cx, hello);
+            if is_stranger {
+                self.data.mark_probed();
+            }
+            if is_stranger
+                && let Some(origin) =
+                    self.seedless.origin(&self.cx, self.replica.store(), &self.data)
+            {
                 strangers::log_refusal(&mut self.cx, hello.from, &origin);
                 return self.cx.turn().respond(conn, Response::Stranger(origin));
             }
@@ -128,7 +135,7 @@ impl PeerMachine {
                 self.cx.connections.insert_short(since, conn, session);
             }
             _ => {
-                self.seedless.mark_probed();
+                self.data.mark_probed();
                 self.cx.turn().close(conn);
             }
         }
@@ -211,7 +218,7 @@ impl PeerMachine {
             }
             Err(failure) => Err(failure.into_error()),
         };
-        self.data_check.dial_ended(&self.cx, to, &result);
+        self.data.dial_ended(&self.cx, dial, &result);
         let is_probe = matches!(
             dial,
             Dial::Probe(_)

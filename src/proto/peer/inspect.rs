@@ -135,7 +135,7 @@ impl Inspector {
     pub fn ask_replica(&mut self, cx: &mut Context, to: Addr) {
         self.own_questions += 1;
         if !self.ask(cx, RequestId(OWN_QUESTIONS + self.own_questions), to, Topic::Writes) {
-            cx.report(PeerEvent::ReplicaAnswered { peer: to, context: None });
+            cx.report(PeerEvent::ReplicaAnswered { peer: to, answer: None });
         }
     }
 
@@ -160,12 +160,7 @@ impl Inspector {
                 cx.turn().send(conn, message);
             }
             (Ok(_), None) => cx.turn().close(conn),
-            (Err(error), _) => {
-                if error.shows_absence() {
-                    cx.report(PeerEvent::ReplicaAbsent(to));
-                }
-                self.end(cx, command, Err(error.to_string()));
-            }
+            (Err(error), _) => self.end(cx, command, Err(error.to_string())),
         }
     }
 
@@ -191,6 +186,7 @@ impl Inspector {
     fn end(&mut self, cx: &mut Context, command: RequestId, answer: InspectionResult) {
         self.deadlines.cancel(&command);
         let Some(Question { conn, to, .. }) = self.open.remove(&command) else { return };
+        let version = cx.connections.version(conn);
         cx.connections.remove(conn);
         cx.connections.end_dial(conn);
         cx.turn().close(conn);
@@ -198,11 +194,11 @@ impl Inspector {
             cx.turn().operated(command.0, OperatorReply::Asked(answer));
             return;
         }
-        let context = match answer {
-            Ok(Holding::Writes(context)) => Some(context),
+        let answer = match answer {
+            Ok(Holding::Writes(context)) => Some((context, version)),
             _ => None,
         };
-        cx.report(PeerEvent::ReplicaAnswered { peer: to, context });
+        cx.report(PeerEvent::ReplicaAnswered { peer: to, answer });
     }
 }
 

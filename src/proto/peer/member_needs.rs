@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use super::context::Context;
-use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_12, VERSION_13};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -41,12 +40,6 @@ fn follows_from(version: ProtocolVersion, need: Need) -> bool {
         Need::PlainMetadata => version < VERSION_12,
         Need::PackedMetadata | Need::Signatures => version < VERSION_13,
     }
-}
-
-/// The incarnation in which a member or neighbour runs.
-fn incarnation_of(cx: &Context, peer: &Addr) -> Option<Incarnation> {
-    let listed = cx.members.alive(peer).map(|record| record.incarnation);
-    listed.max(cx.neighbours.get(peer).map(|neighbour| neighbour.incarnation))
 }
 
 impl MemberNeeds {
@@ -136,14 +129,14 @@ impl MemberNeeds {
             .iter()
             .filter(|(_, link)| follows_from(cx.connections.version(link.conn), need));
         let older = older.filter_map(|(peer, _)| {
-            Some(NeedyMember { need, peer: *peer, incarnation: incarnation_of(cx, peer)? })
+            Some(NeedyMember { need, peer: *peer, incarnation: cx.incarnation_of(peer)? })
         });
         let mut all =
             self.known.iter().chain(self.reported.values().flatten()).copied().chain(older);
         all.find(|member| {
             member.need == need
                 && member.peer != cx.me()
-                && incarnation_of(cx, &member.peer) == Some(member.incarnation)
+                && cx.incarnation_of(&member.peer) == Some(member.incarnation)
         })
     }
 }

@@ -11,7 +11,7 @@
 //! | `pings`, `failure_detector` | signs of life; from a suspicion to a death |
 //! | `tree`, `sync_rounds` | the parent in the tree of gossip; when to compare with which peers |
 //! | `own_messages` | the messages that a peer generates itself |
-//! | `initial_sync`, `data_check` | how long the clients of a starting replica wait; whether it has the data of the others |
+//! | `data_state` | whether the replica has the data of the others: when it serves, and when it is ready |
 //! | `peer_states`, `copies`, `hand_over` | which neighbours stay, and which writes they have; what a stop passes on |
 //! | `inspect` | requests for the data of other peers |
 //! | `tag_table`, `tag_fetch` | the tags of all members; when a starting peer has them |
@@ -34,12 +34,11 @@ mod connections;
 mod context;
 mod copies;
 mod custody;
-mod data_check;
+mod data_state;
 mod event;
 mod failure_detector;
 mod flow;
 mod hand_over;
-mod initial_sync;
 mod inputs;
 mod inspect;
 mod member_needs;
@@ -68,10 +67,9 @@ use self::claims::PeerClaims;
 use self::connections::Session;
 use self::context::{Authority, Context};
 use self::copies::Copies;
-use self::data_check::DataCheck;
+use self::data_state::DataState;
 use self::failure_detector::FailureDetector;
 use self::hand_over::HandOver;
-use self::initial_sync::InitialSync;
 use self::inspect::Inspector;
 use self::member_needs::MemberNeeds;
 use self::member_watch::MemberWatch;
@@ -139,8 +137,7 @@ pub struct PeerMachine {
     sync_rounds: SyncRounds,
     own_messages: OwnMessages,
     replica: Replication,
-    initial_sync: InitialSync,
-    data_check: DataCheck,
+    data: DataState,
     states: PeerStates,
     needs: MemberNeeds,
     copies: Copies,
@@ -181,7 +178,7 @@ impl PeerMachine {
                 cx.own.is_registered()
                     && (self.seeds.has_whole_list(cx) || !cx.config.network.has_seeds())
             }
-            Authority::Peers => self.seedless.has_list(),
+            Authority::Peers => self.data.has_list(),
             Authority::Nobody => true,
         }
     }
@@ -247,8 +244,7 @@ impl PeerMachine {
             sync_rounds: SyncRounds::default(),
             own_messages: OwnMessages::default(),
             replica: Replication::new(StoreState::new("".into()), config.store.clone()),
-            initial_sync: InitialSync::default(),
-            data_check: DataCheck::default(),
+            data: DataState::default(),
             states: PeerStates::default(),
             needs: MemberNeeds::default(),
             copies: Copies::default(),
@@ -372,11 +368,6 @@ impl PeerMachine {
         &self.replica
     }
 
-    #[cfg(feature = "http")]
-    pub(crate) fn config(&self) -> &PeerConfig {
-        &self.cx.config
-    }
-
     /// Whether this peer suspects a member.
     pub fn suspects(&self, peer: &Addr) -> bool {
         self.detector.is_suspected(peer)
@@ -439,8 +430,7 @@ enum Part {
     Claims,
     Seedless,
     Connections,
-    InitialSync,
-    DataCheck,
+    Data,
     Needs,
     Copies,
     HandOver,
@@ -487,6 +477,8 @@ impl PeerMachine {
             self.step(|peer| peer.wake(part));
         }
         self.step(Self::tick);
+        self.step(Self::check_data);
+        self.step(Self::check_tags);
         self.step(Self::tick_custody);
         self.control_flow();
     }
@@ -515,8 +507,7 @@ impl PeerMachine {
             (self.claims.wake_at(), Part::Claims),
             (self.seedless.wake_at(), Part::Seedless),
             (self.cx.connections.wake_at(), Part::Connections),
-            (self.initial_sync.wake_at(), Part::InitialSync),
-            (self.data_check.wake_at(), Part::DataCheck),
+            (self.data.wake_at(), Part::Data),
             (self.needs.wake_at(), Part::Needs),
             (self.copies.wake_at(), Part::Copies),
             (self.hand_over.as_ref().and_then(HandOver::wake_at), Part::HandOver),
@@ -553,11 +544,7 @@ impl PeerMachine {
                     self.connection_lost(conn, false);
                 }
             }
-            Part::InitialSync => {
-                self.initial_sync.wake();
-                self.check_caught_up();
-            }
-            Part::DataCheck => self.data_check.wake(),
+            Part::Data => self.data.wake(),
             Part::Needs => {
                 self.needs.wake(cx.now());
                 self.meet_needs();
@@ -583,7 +570,6 @@ impl PeerMachine {
             && !self.cx.own.is_leaving()
         {
             self.reachability.check(&mut self.cx);
-            self.check_caught_up();
             self.detector.forget_started(&self.cx.members);
             self.seedless.call_lost(&mut self.cx);
         }
@@ -611,11 +597,8 @@ impl PeerMachine {
         count
     }
 
-    /// Ends a turn for the parts whose work any input may have made due: tags, gossip and the store.
+    /// Ends a turn for the parts whose work any input may have made due: gossip and the store.
     fn tick(&mut self) {
-        if !self.knows_members() && self.has_member_list() {
-            self.tags.check_fetch(&mut self.cx);
-        }
         let (mut turn, rng) = self.cx.turn_with_rng();
         self.gossip.tick(&mut turn, rng);
         if let Some(conn) = self.gossip.take_hanging_parent() {
@@ -627,13 +610,14 @@ impl PeerMachine {
         if self.replica.wake_at().is_some_and(|at| at <= self.cx.now()) {
             let (me, members) = (self.cx.me(), self.cx.members.clone());
             let is_member = |at: SocketAddr| me == at.into() || members.lives_on(&at.into());
-            let taken = |it: &Replication| (it.counters().snapshots, it.counters().received);
-            let before = taken(&self.replica);
             let paths = self.paths();
             self.replica.tick(&mut self.cx.turn(), &paths, is_member);
-            if taken(&self.replica) != before {
-                self.check_caught_up();
-            }
+        }
+    }
+
+    fn check_tags(&mut self) {
+        if !self.knows_members() && self.has_member_list() {
+            self.tags.check_fetch(&mut self.cx);
         }
     }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use super::PeerMachine;
 use super::context::{Authority, older};
-use super::event::PeerEvent;
+use super::event::{AwaitedReply, PeerEvent};
 use super::failure_detector::FailureDetector;
 use super::membership::seed_reports::{Changes, MemberChange, Probed};
+use super::membership::seedless::Seedless;
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::bound::Bound;
@@ -48,9 +49,6 @@ impl PeerMachine {
                 self.fill_links();
             }
             PeerEvent::LinkFailed { peer, error } => {
-                if cx.authority() == Authority::Peers {
-                    self.seedless.contact_failed(cx, peer, &error);
-                }
                 let is_absent = error.shows_absence();
                 self.overlay.dial_failed(cx, &self.detector, peer, error);
                 if is_absent {
@@ -147,10 +145,8 @@ impl PeerMachine {
                     self.detector.log_death(cx, seed, peer, &record);
                 }
                 self.detector.member_gone(&peer, record.incarnation);
-                self.initial_sync.answered(&peer, None);
                 self.tags.member_gone(cx, &peer);
                 self.overlay.member_gone(cx, peer, &record);
-                self.data_check.member_gone(self.replica.store(), &peer, record.status);
                 self.copies.forget(&peer);
             }
             PeerEvent::MemberForgotten { peer, record } => self.member_forgotten(peer, &record),
@@ -180,7 +176,6 @@ impl PeerMachine {
                 self.seeds.list_evaluated(cx);
                 if cx.own.is_registered() {
                     self.fill_links();
-                    self.check_caught_up();
                 }
             }
             PeerEvent::SeedsReplaced => {
@@ -191,29 +186,42 @@ impl PeerMachine {
                 let list = cx.config.network.told_number();
                 self.seeds.send_urgent(cx, seed, Envelope::ToVoter { list, message });
             }
-            PeerEvent::SeedAccepted | PeerEvent::WaitForSeedsEnded => self.check_caught_up(),
             PeerEvent::Registered => {
                 self.claims.ask_anew(cx);
-                self.start_initial_sync();
+                if self.data.registered(cx.now()) && cx.config.store.replicates {
+                    self.replica.hold_requests();
+                }
             }
 
             // Without seeds.
             PeerEvent::RecordsLearned { link, reply } => {
-                self.seedless.reply(cx, self.replica.store(), link, reply);
+                let store = self.replica.store();
+                self.seedless.reply(cx, store, &self.data, link, &reply);
+                if let AwaitedReply::Fetch { context, caught_up } = reply
+                    && context.is_sane()
+                    && cx.connections.is_link(link.conn)
+                    && !self.data.is_synced()
+                {
+                    self.data.list_received(cx, store, link, &context, caught_up);
+                    if caught_up {
+                        self.replica.begin_sync(&mut cx.turn(), link.conn);
+                    }
+                }
             }
             PeerEvent::RecordsExchanged(peer) => self.overlay.records_exchanged(cx, peer),
-            PeerEvent::WaitForPeersEnded | PeerEvent::CaughtUp => self.check_caught_up(),
 
             // The store.
             PeerEvent::ReplicaChosen(peer) => self.inspector.ask_replica(cx, peer),
-            PeerEvent::ReplicaAbsent(peer) => self.data_check.absent(peer),
-            PeerEvent::ReplicaAnswered { peer, context } => {
-                self.data_check.answered(cx.now(), peer, context.as_ref());
-                self.initial_sync.answered(&peer, context);
-                self.check_caught_up();
+            PeerEvent::ReplicaAnswered { peer, answer } => {
+                self.data.answered(cx, self.replica.store(), peer, answer)
             }
-            PeerEvent::NeighbourAhead(conn) => self.replica.begin_sync(&mut cx.turn(), conn),
             PeerEvent::StoreWaitEnded => self.replica.release_requests(&mut cx.turn()),
+            PeerEvent::Synced => {
+                self.replica.keep_name(&mut cx.turn());
+                if cx.authority() == Authority::Peers {
+                    Seedless::announce_synced(cx, self.replica.store());
+                }
+            }
         }
     }
 
@@ -237,15 +245,15 @@ impl PeerMachine {
         self.seeds.polling.report_links_soon(cx);
         self.tree.choose_parent(cx, &mut self.gossip);
         ping(cx, vec![conn]);
-        if cx.authority() == Authority::Peers && self.seedless.greet(cx, conn, opened_here) {
-            // The neighbour answers with the writes that its replica has.
-            self.initial_sync.ask(cx.now(), peer);
+        let is_behind = cx.authority() == Authority::Peers && !self.data.is_synced();
+        if cx.authority() == Authority::Peers && (opened_here || is_behind) {
+            // The neighbour answers with its list, and with the writes that its replica has.
+            Seedless::send_list(cx, conn);
         }
         if opened_here {
             // This fetches messages that were published before the link was up.
             self.gossip.begin_sync(&mut cx.turn(), conn, true);
         }
-        let is_behind = cx.authority() == Authority::Peers && !self.seedless.has_caught_up();
         if opened_here || is_behind {
             self.replica.begin_sync(&mut cx.turn(), conn);
         }
@@ -268,13 +276,7 @@ impl PeerMachine {
         self.tree.link_down(conn);
         self.pings.link_down(conn);
         self.detector.link_down(peer);
-        if self.cx.authority() == Authority::Peers {
-            self.initial_sync.answered(&peer, None);
-            self.check_initial_sync();
-            if self.seedless.link_down(conn) {
-                self.check_caught_up();
-            }
-        }
+        self.seedless.link_down(conn);
     }
 
     fn choose_parent(&mut self) {
@@ -297,7 +299,6 @@ impl PeerMachine {
         self.replica.set_rank(&mut self.cx.turn(), rank);
         self.detector.check_all(&mut self.cx);
         self.fill_links();
-        self.check_caught_up();
         let (mut turn, census) = self.cx.census();
         self.gossip.members_changed(&mut turn, &census);
     }
@@ -346,7 +347,7 @@ impl PeerMachine {
     fn relevant<'a>(&self, changes: &'a Changes) -> Vec<&'a MemberChange> {
         let mut known: SortedSet<Addr> = self.detector.known_peers().copied().collect();
         known.extend(self.overlay.avoided().chain(self.cx.neighbours.keys()));
-        known.extend(self.copies.holders().chain(self.data_check.sources()));
+        known.extend(self.copies.holders());
         known.insert(self.cx.me());
         known.iter().filter_map(|peer| changes.of(peer)).collect()
     }
@@ -372,47 +373,6 @@ impl PeerMachine {
             // Dial `by` to learn whether it lists this peer as dead or as removed. Do not dial if
             // `by` has just refused a link, since it would refuse again.
             cx.call(by);
-        }
-    }
-
-    // The store.
-
-    /// Makes requests to the store wait until this replica has the data of others.
-    pub(super) fn start_initial_sync(&mut self) {
-        if !self.initial_sync.is_complete() {
-            self.initial_sync.begin(&self.cx);
-            self.replica.hold_requests();
-        }
-    }
-
-    fn check_initial_sync(&mut self) {
-        let (cx, store) = (&self.cx, self.replica.store());
-        if cx.authority() == Authority::Peers && self.initial_sync.is_under_way() {
-            self.initial_sync.track_progress(cx.now(), store);
-            if self.seedless.keep_waiting(cx, self.initial_sync.has_fetched(store)) {
-                return;
-            }
-        }
-        let knows_others = match cx.authority() {
-            Authority::Seeds => self.has_member_list(),
-            Authority::Peers => {
-                self.seedless.are_names_tried(cx.now()) && cx.connections.dialled_links() == 0
-            }
-            Authority::Nobody => true,
-        };
-        self.initial_sync.check(&mut self.cx, store, self.replica.last_part(), knows_others);
-    }
-
-    /// Checks whether this replica has the data of the others.
-    pub(super) fn check_caught_up(&mut self) {
-        self.check_initial_sync();
-        if self.cx.authority() == Authority::Peers {
-            self.seedless.check_caught_up(
-                &mut self.cx,
-                &self.overlay,
-                self.replica.store(),
-                &self.initial_sync,
-            );
         }
     }
 }

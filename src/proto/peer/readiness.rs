@@ -2,7 +2,7 @@
 
 use super::PeerMachine;
 use super::context::Authority;
-use super::data_check::Lack;
+use super::data_state::Lack;
 use crate::proto::machine::readiness::{Obstacle, ObstacleKind, Readiness};
 
 impl PeerMachine {
@@ -38,7 +38,7 @@ impl PeerMachine {
             Obstacle::stalled_disk()
         } else if let Some(absence) = self.seedless.absence() {
             Obstacle::new(ObstacleKind::Membership, absence.words())
-        } else if let Some((contact, reason)) = self.seedless.refusing_contact() {
+        } else if let Some((contact, reason)) = self.data.refusal() {
             Obstacle::new(
                 ObstacleKind::Refused,
                 format!("refused by {contact}: {}", reason.words()),
@@ -57,25 +57,21 @@ impl PeerMachine {
             )
         } else if let Some(silent) = self.contact.silent() {
             Obstacle::new(ObstacleKind::CutOff, silent.words())
-        } else if !self.initial_sync.is_complete() || is_open && !self.seedless.has_caught_up() {
-            Obstacle::new(ObstacleKind::Data, fetching)
-        } else if !self.knows_members() {
-            Obstacle::new(ObstacleKind::Members, "fetching the members and their tags")
-        } else {
-            let lack = match self.data_check.lack(self.replica.store())? {
+        } else if let Some(lack) = self.data.lack(cx)
+            && (self.has_member_list() || is_open)
+        {
+            let lack = match lack {
                 Lack::Writes(count, peer) => format!("{count} writes of {peer} have not arrived"),
-                Lack::Doubt(peer, Some(reason)) => {
-                    return Some(Obstacle::new(
-                        ObstacleKind::Refused,
-                        format!("refused by {peer}: {}", reason.words()),
-                    ));
-                }
-                Lack::Doubt(peer, None) => format!(
+                Lack::Silent(peer) => format!(
                     "{peer} may have the data, and does not answer; if it is gone for good, remove it with DELETE /view"
                 ),
                 Lack::Answer => "no replica that has the data has answered".to_owned(),
             };
             Obstacle::new(ObstacleKind::Data, format!("{fetching}: {lack}"))
+        } else if !self.knows_members() || !self.data.is_ready() {
+            Obstacle::new(ObstacleKind::Members, "fetching the members and their tags")
+        } else {
+            return None;
         })
     }
 }

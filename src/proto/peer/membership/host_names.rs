@@ -42,7 +42,7 @@ pub(super) struct HostNames {
 
 impl HostNames {
     /// Starts with the given names. Until `wait_until` this replica waits for names that cannot be
-    /// resolved, and for hosts that do not answer.
+    /// resolved.
     pub fn begin(&mut self, wait_until: Time, names: impl IntoIterator<Item = Addr>) {
         self.found = names.into_iter().map(|name| (name, None)).collect();
         self.untried = self.found.keys().copied().collect();
@@ -107,16 +107,10 @@ impl HostNames {
         backoff(FIND_AGAIN, self.failures - 1)
     }
 
-    /// Records the peer address found for a host name. Returns whether this replica was still
-    /// waiting for that host.
-    pub fn found(&mut self, name: Addr, at: Addr) -> bool {
+    /// Records the peer address found for a host name.
+    pub fn found(&mut self, name: Addr, at: Addr) {
         self.found.insert(name, Some(at));
-        self.untried.remove(&name)
-    }
-
-    /// Extends the wait for unanswered hosts at least until the next lookup round.
-    pub fn wait_longer(&mut self, now: Time) {
-        self.wait_until = self.wait_until.max(now + FIND_AGAIN.1 * 2);
+        self.untried.remove(&name);
     }
 
     /// Stops waiting for an answer from this host.
@@ -160,7 +154,7 @@ mod tests {
         assert_eq!(names.missing(&members).len(), 2);
         let pauses = (0..8).map(|_| names.pause(2, usual).as_millis()).collect::<Vec<_>>();
         assert_eq!(pauses, [100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000]);
-        assert!(names.found(one, at) && !names.found(one, at));
+        names.found(one, at);
         members.merge(at, Record::plain(1, Status::Alive, 1, Vec::new()));
         assert_eq!(names.missing(&members), [other]);
         assert!(!names.are_tried(Time::default()) && names.are_tried(wait_until));

@@ -8,12 +8,10 @@
 //! | `quorum_view`, `seed_reports`, `shared_members` | the records on which a quorum of seeds agrees |
 //! | `contact` | whether anything still arrives from seeds and neighbours |
 //! | `seedless` | membership without seeds |
-//! | `catch_up` | when a new replica has the data of the others, in a network without seeds |
 //! | `host_names`, `search` | finds peers by name, and lost peers, in a network without seeds |
 //! | `lineage`, `strangers` | tells this network without seeds from another one at a reused address |
 //! | `reachability` | whether others reach this peer at its address, in a network without seeds |
 
-mod catch_up;
 pub(super) mod contact;
 mod host_names;
 pub(super) mod lifecycle;

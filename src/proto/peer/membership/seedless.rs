@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::catch_up::{CatchUp, Progress, Surroundings};
 use super::host_names::HostNames;
 use super::search;
 use super::strangers::{self, Strangers};
@@ -34,13 +33,12 @@ use crate::proto::machine::operator::OperatorReply;
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::{Merge, RETENTION, Record, Registry, Status};
 use crate::proto::message::lineage::{Founding, Origin};
-use crate::proto::message::{Breach, Envelope, Greeting, Members, Purpose, Refused, Welcome};
+use crate::proto::message::{Breach, Envelope, Members, Purpose, Refused, Welcome};
 use crate::proto::peer::connections::Dial;
 use crate::proto::peer::context::{Authority, Context, is_believable, may_exceed};
+use crate::proto::peer::data_state::DataState;
 use crate::proto::peer::event::{AwaitedReply, PeerEvent};
 use crate::proto::peer::failure_detector::FailureDetector;
-use crate::proto::peer::initial_sync::InitialSync;
-use crate::proto::peer::overlay::Overlay;
 
 /// Maximum number of records in a network without seeds. Those of past members give way to present
 /// ones, the oldest first.
@@ -80,8 +78,6 @@ impl Absence {
 /// The timers of this part. Timers that are due at the same time fire in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
-    /// A peer with no links and no data stops waiting for an existing network, and may found one.
-    First,
     /// Look for peers that were given by host name.
     FindNames,
     /// Probe lost peers.
@@ -96,7 +92,6 @@ pub struct Seedless {
     contacts: SortedSet<Addr>,
     names: HostNames,
     strangers: Strangers,
-    catch_up: CatchUp,
     absence: Option<Absence>,
     /// Past members, and when this peer learned of each death or leave.
     gone: SortedMap<Addr, Time>,
@@ -122,7 +117,6 @@ impl Seedless {
     /// Handles the timer that is due first.
     pub fn wake(&mut self, cx: &mut Context) {
         match self.timers.due(cx.now()) {
-            Some((_, Timer::First)) => cx.report(PeerEvent::WaitForPeersEnded),
             Some((_, Timer::FindNames)) => self.find_names(cx),
             Some((_, Timer::Search)) => self.search(cx),
             None => self.strangers.warn(cx, is_named(&self.contacts, &self.names)),
@@ -137,23 +131,9 @@ impl Seedless {
         self.absence == Some(Absence::Removed)
     }
 
-    pub fn has_caught_up(&self) -> bool {
-        self.catch_up.is_done()
-    }
-
-    /// A contact that may have the data which this replica waits for, and its reason to refuse this peer.
-    pub fn refusing_contact(&self) -> Option<(Addr, Refused)> {
-        self.catch_up.refusal()
-    }
-
-    /// Whether this peer has the member list of its network.
-    pub fn has_list(&self) -> bool {
-        self.catch_up.has_list()
-    }
-
-    /// Notes that a process has probed this peer.
-    pub fn mark_probed(&mut self) {
-        self.catch_up.mark_probed();
+    /// Whether this peer names other peers.
+    pub fn has_contacts(&self) -> bool {
+        !self.contacts.is_empty() || !self.names.is_empty()
     }
 
     /// Whether the wait for contacts given by host name is over.
@@ -171,7 +151,7 @@ impl Seedless {
     }
 
     /// Starts with the peers in the settings, and with those that this peer knew before a restart.
-    pub fn start(&mut self, cx: &mut Context, store: &StoreState, contacts: Vec<Addr>) {
+    pub fn start(&mut self, cx: &mut Context, contacts: Vec<Addr>) {
         cx.own.gain_registration();
         let me = cx.me();
         let record = record_now(cx, cx.own.incarnation(), Status::Alive);
@@ -186,7 +166,6 @@ impl Seedless {
             cx.lineage.name(*peer);
             cx.report(PeerEvent::Expected(*peer));
         }
-        self.catch_up.begin(cx.now(), store, &contacts);
         self.contacts.extend(contacts);
         self.names.begin(cx.now() + cx.config.detection.suspect_timeout, names);
         self.find_names(cx);
@@ -204,23 +183,24 @@ impl Seedless {
 
     // Lists of members.
 
-    /// Sends this peer's list over a new link, if it opened the link or has not caught up yet.
-    /// Returns whether it has sent them, so that an answer is due.
-    pub fn greet(&self, cx: &mut Context, conn: Conn, opened_here: bool) -> bool {
-        let greets = opened_here || !self.catch_up.is_done();
-        if greets {
-            let list = with_foundings(cx, Members::Handshake(all_records(cx)));
-            cx.turn().send(conn, list);
-        }
-        greets
+    /// Sends this peer's list to a neighbour, which answers with its own.
+    pub fn send_list(cx: &mut Context, conn: Conn) {
+        let list = with_foundings(cx, Members::Handshake(all_records(cx)));
+        cx.turn().send(conn, list);
     }
 
-    fn peers_message(&self, store: &StoreState, records: Vec<(Addr, Record)>) -> Members {
-        Members::Peers {
-            records,
-            context: store.context().clone(),
-            caught_up: self.catch_up.is_done(),
-        }
+    /// Announces that this replica has the data of the network, or is the first of a new one.
+    pub fn announce_synced(cx: &mut Context, store: &StoreState) {
+        strangers::found_network(cx);
+        let keys = vec![("keys", store.keys().len().to_string())];
+        cx.turn().note(Severity::Info, "caught up", keys);
+        cx.turn().member(MemberEvent::Registered);
+        // Other replicas may wait for a neighbour that has caught up.
+        let me = cx.me();
+        let records = cx.members.get(&me).map(|record| (me, record.clone())).into_iter().collect();
+        let message = Members::Peers { records, context: store.context().clone(), caught_up: true };
+        let (links, message) = (cx.links(), with_foundings(cx, message));
+        cx.turn().send_many(links, message);
     }
 
     /// Handles a neighbour's message about members. With seeds it is a breach.
@@ -278,8 +258,7 @@ impl Seedless {
 
     fn exchange_lists(&mut self, cx: &mut Context, conn: Conn) {
         if self.allow_list(cx.now(), conn) {
-            let list = with_foundings(cx, Members::Handshake(all_records(cx)));
-            cx.turn().send(conn, list);
+            Self::send_list(cx, conn);
         }
     }
 
@@ -288,36 +267,25 @@ impl Seedless {
         &mut self,
         cx: &mut Context,
         store: &StoreState,
+        data: &DataState,
         Remote { conn, addr: from }: Remote,
-        reply: AwaitedReply,
+        reply: &AwaitedReply,
     ) {
         let is_link = cx.connections.is_link(conn);
-        self.strangers.note_past(cx, self.catch_up.contexts_ahead().chain([store.context()]));
+        self.strangers.note_past(cx, data.synced_writes().chain([store.context()]));
         match reply {
-            AwaitedReply::Nothing => {}
-            AwaitedReply::SendList => {
-                if is_link && self.allow_list(cx.now(), conn) {
-                    let list = with_foundings(cx, self.peers_message(store, all_records(cx)));
-                    cx.turn().send(conn, list);
-                }
+            AwaitedReply::SendList if is_link && self.allow_list(cx.now(), conn) => {
+                let (context, caught_up) = (store.context().clone(), data.is_synced());
+                let list = with_foundings(
+                    cx,
+                    Members::Peers { records: all_records(cx), context, caught_up },
+                );
+                cx.turn().send(conn, list);
             }
-            AwaitedReply::Fetch { context, caught_up } => {
-                self.catch_up.mark_tried(&from);
-                let context = Some(context).filter(|context| is_link && context.is_sane());
-                if let Some(context) = &context {
-                    self.strangers.compare_pasts(cx, from, context);
-                }
-                if let Some(context) = context.clone()
-                    && caught_up
-                    && !self.catch_up.is_done()
-                {
-                    // A peer without a replica needs none of these writes.
-                    let needed = Some(context).filter(|_| cx.config.store.replicates);
-                    self.catch_up.follow(conn, needed.unwrap_or_default());
-                    cx.report(PeerEvent::NeighbourAhead(conn));
-                }
-                cx.report(PeerEvent::ReplicaAnswered { peer: from, context });
+            AwaitedReply::Fetch { context, .. } if is_link && context.is_sane() => {
+                self.strangers.compare_pasts(cx, from, context);
             }
+            _ => {}
         }
         cx.report(PeerEvent::RecordsExchanged(from));
     }
@@ -546,13 +514,9 @@ impl Seedless {
 
     // Other networks.
 
-    /// Checks the network of a caller. Returns the origin with which this peer refuses it.
-    pub fn screen(&mut self, cx: &Context, store: &StoreState, hello: &Greeting) -> Option<Origin> {
-        if !strangers::is_stranger(cx, hello) {
-            return None;
-        }
-        self.mark_probed();
-        let is_waiting = self.catch_up.awaits_contacts(cx.now(), self.names.are_tried(cx.now()));
+    /// The origin with which this peer refuses a caller of another network. None if any network may take it in.
+    pub fn origin(&self, cx: &Context, store: &StoreState, data: &DataState) -> Option<Origin> {
+        let is_waiting = data.awaits_contacts(cx.now(), self.names.are_tried(cx.now()));
         let named = self.contacts.iter().copied().chain(self.names.addresses());
         strangers::origin(cx, store, named, is_waiting)
     }
@@ -565,7 +529,6 @@ impl Seedless {
     /// Notes that a peer has accepted a connection.
     pub fn reached(&mut self, cx: &mut Context, &Welcome { from, incarnation, .. }: &Welcome) {
         self.strangers.forget(&from);
-        self.catch_up.note_refusal(from, None);
         if cx.members.alive(&from).is_some_and(|record| record.incarnation == incarnation) {
             cx.lineage.end_invitation(from, incarnation);
         }
@@ -674,26 +637,6 @@ impl Seedless {
         }
     }
 
-    /// Notes that no link to a contact could be opened. If nothing listens there, or the process
-    /// belongs to another network, this replica need not wait for it. But a contact that is slow,
-    /// has no free link, or has another version or key may have data. If this replica then founded a
-    /// network, it would seem ready, and an operator might stop the old replicas.
-    pub fn contact_failed(&mut self, cx: &mut Context, peer: Addr, error: &OpenError) {
-        self.catch_up.note_refusal(peer, Some(error));
-        let may_have_data = match error {
-            OpenError::Unreachable | OpenError::Garbage => false,
-            OpenError::TimedOut | OpenError::Local | OpenError::Unresolved => true,
-            OpenError::Refused(refusal) => {
-                matches!(refusal.reason, Refused::AlreadyLinked | Refused::Full)
-                    || refusal.reason.needs_operator()
-            }
-        };
-        if !may_have_data {
-            self.catch_up.mark_tried(&peer);
-            cx.report(PeerEvent::ReplicaAnswered { peer, context: None });
-        }
-    }
-
     /// Looks up each host name at which no member was found. A probe shows the address of the peer
     /// there.
     fn find_names(&mut self, cx: &mut Context) {
@@ -722,24 +665,16 @@ impl Seedless {
 
     /// Handles the result of probing a host name.
     pub fn name_answered(&mut self, cx: &mut Context, name: Addr, result: OpenResult) {
-        self.catch_up.note_refusal(name, result.as_ref().err());
         match result {
             Ok(welcome) if welcome.from.is_for_peers() => self.name_found(cx, name, &welcome),
             Ok(_) => {}
             Err(error) => self.name_not_found(cx, name, &error),
         }
-        cx.report(PeerEvent::WaitForPeersEnded);
     }
 
     fn name_found(&mut self, cx: &mut Context, name: Addr, welcome: &Welcome) {
         let peer = welcome.from;
-        // Wait for this contact's list, unless it is a neighbour and so sends its list anyway.
-        if self.names.found(name, peer)
-            && !cx.neighbours.contains_key(&peer)
-            && !self.catch_up.is_done()
-        {
-            self.catch_up.wait_for(peer);
-        }
+        self.names.found(name, peer);
         cx.lineage.name(peer);
         cx.lineage.end_invitations(&cx.members);
         match cx.members.get(&peer) {
@@ -768,15 +703,9 @@ impl Seedless {
             OpenError::Refused(refusal) if refusal.reason == Refused::Myself => {
                 return self.names.remove(&name);
             }
-            // A peer with another version or key runs there, and may have data.
-            OpenError::Refused(refusal) if refusal.reason.needs_operator() => {
-                self.names.wait_longer(cx.now());
-            }
-            // A peer may run there.
-            OpenError::TimedOut | OpenError::Local | OpenError::Unresolved => {}
-            OpenError::Unreachable | OpenError::Garbage | OpenError::Refused(_) => {
-                self.names.set_tried(&name);
-            }
+            // The name may be about to appear.
+            OpenError::Local | OpenError::Unresolved => {}
+            _ => self.names.set_tried(&name),
         }
         let severity = match error {
             OpenError::Unresolved => Severity::Warn,
@@ -822,7 +751,6 @@ impl Seedless {
         let record = record_now(cx, known.incarnation, Status::Left);
         self.contacts.remove(&peer);
         self.names.removed(&peer);
-        self.catch_up.note_refusal(peer, None);
         cx.lineage.forget(&peer);
         cx.members.edit().merge(peer, record.clone());
         if peer == cx.me() {
@@ -834,80 +762,8 @@ impl Seedless {
         OperatorReply::Removed
     }
 
-    // Catching up.
-
-    /// Handles the end of a link. Returns whether this replica was waiting for data over it.
-    pub fn link_down(&mut self, conn: Conn) -> bool {
+    pub fn link_down(&mut self, conn: Conn) {
         self.lists_sent.remove(&conn);
-        self.catch_up.link_down(conn)
-    }
-
-    fn surroundings(&self, cx: &Context) -> Surroundings {
-        Surroundings {
-            has_link: !cx.neighbours.is_empty(),
-            has_contacts: !self.contacts.is_empty() || !self.names.is_empty(),
-            are_names_tried: self.names.are_tried(cx.now()),
-        }
-    }
-
-    /// Keeps the clients of a replica that started empty waiting, however long that takes. Returns
-    /// whether it does: while it may still be found, and while it lacks the data of a running peer.
-    pub fn keep_waiting(&mut self, cx: &Context, has_fetched: bool) -> bool {
-        if let Some(until) = self.catch_up.looks_until(cx.now(), self.surroundings(cx)) {
-            self.timers.set(Timer::First, until);
-            return true;
-        }
-        let runs = |(peer, record): (&Addr, &Record)| *peer != cx.me() && record.incarnation > 0;
-        let has_others = || {
-            !cx.neighbours.is_empty()
-                || cx.members.members().any(runs)
-                || self.catch_up.refusal().is_some()
-        };
-        self.catch_up.was_empty()
-            && !self.catch_up.is_done()
-            && self.absence.is_none()
-            && !has_fetched
-            && has_others()
-    }
-
-    /// Checks whether this replica has all data that an existing one had, or is the first of a
-    /// network in which all are new. If so, announces that it has caught up.
-    pub fn check_caught_up(
-        &mut self,
-        cx: &mut Context,
-        overlay: &Overlay,
-        store: &StoreState,
-        initial_sync: &InitialSync,
-    ) {
-        let is_calling = cx.connections.dialled_links() > 0 || initial_sync.is_asking();
-        if self.catch_up.is_done() || initial_sync.is_under_way() && is_calling {
-            return;
-        }
-        let me = cx.me();
-        let silent = self.catch_up.contacts_to_call(me, &cx.members);
-        let around = self.surroundings(cx);
-        let progress = self.catch_up.progress(cx.now(), me, &cx.members, store, around);
-        for peer in silent {
-            // A contact whose dial just failed is retried only after its cooldown.
-            if !overlay.is_avoided(cx.now(), &peer) {
-                cx.call(peer);
-            }
-        }
-        match progress {
-            Progress::Waits => return,
-            Progress::LooksUntil(then) => return self.timers.set(Timer::First, then),
-            Progress::CaughtUp => {}
-        }
-        strangers::found_network(cx);
-        let keys = vec![("keys", store.keys().count().to_string())];
-        cx.turn().note(Severity::Info, "caught up", keys);
-        cx.turn().member(MemberEvent::Registered);
-        cx.report(PeerEvent::CaughtUp);
-        // Other replicas may wait for a neighbour that has caught up.
-        let mine = cx.members.get(&me).map(|record| (me, record.clone()));
-        let message = with_foundings(cx, self.peers_message(store, mine.into_iter().collect()));
-        let links = cx.links();
-        cx.turn().send_many(links, message);
     }
 }
 

@@ -217,7 +217,7 @@ pub(super) fn found_network(cx: &mut Context) {
 
 /// Whether a caller belongs to another network, and no operator wants the two joined. A caller of
 /// an earlier release names no network, and is accepted.
-pub(super) fn is_stranger(cx: &Context, hello: &Greeting) -> bool {
+pub fn is_stranger(cx: &Context, hello: &Greeting) -> bool {
     let Some(Introduction { joins, foundings, .. }) = &hello.introduction else {
         return false;
     };

@@ -653,6 +653,36 @@ impl Overlay {
         cx.report(PeerEvent::LinkAttemptEnded);
     }
 
+    /// Dials one of the peers that a full one has named. Without seeds only a link brings the list of members, so a
+    /// peer that is not on it yet is dialled too.
+    fn follow_referral(
+        &self,
+        cx: &mut Context,
+        detector: &FailureDetector,
+        full: Addr,
+        mut others: Vec<Addr>,
+    ) {
+        let is_open = cx.authority() == Authority::Peers;
+        others.truncate(MAX_ALTERNATIVES);
+        others.retain(|other| match cx.members.alive(other) {
+            Some(_) => self.may_link(cx, detector, other),
+            None => {
+                is_open
+                    && other.is_for_peers()
+                    && *other != cx.me()
+                    && !self.is_avoided(cx.now(), other)
+            }
+        });
+        let index = cx.rng.random_range(0..others.len().max(1));
+        let Some(other) = others.get(index).copied() else { return };
+        if is_open && cx.lineage.is_invited(&full) && cx.members.alive(&other).is_none() {
+            // An operator has named the full peer, and so its network.
+            cx.call_to_join(other);
+        } else if self.wanted(cx) > 0 {
+            cx.call(other);
+        }
+    }
+
     /// Reacts to a failed attempt to link, depending on the error.
     pub fn dial_failed(
         &mut self,
@@ -672,15 +702,7 @@ impl Overlay {
                     Refused::NotMember => cx.report(PeerEvent::TakenForDead { by: peer }),
                     _ => {}
                 }
-                let others = refusal.others.into_iter().take(MAX_ALTERNATIVES);
-                let may_link = |other: &Addr| self.may_link(cx, detector, other);
-                let named: Vec<Addr> = others.filter(may_link).collect();
-                let index = cx.rng.random_range(0..named.len().max(1));
-                if let Some(other) = named.get(index)
-                    && self.wanted(cx) > 0
-                {
-                    cx.dial(*other, Purpose::Link, Dial::Link(*other));
-                }
+                self.follow_referral(cx, detector, peer, refusal.others);
             }
             OpenError::Local | OpenError::Unresolved => {}
             OpenError::Unreachable | OpenError::TimedOut | OpenError::Garbage => {

@@ -45,7 +45,7 @@ impl Voted {
     fn new() -> Self {
         let mut voted = Self::among(4);
         voted.stage.skip_tags();
-        voted.stage.peer.data_check.skip();
+        voted.stage.peer.data.skip(&mut voted.stage.peer.cx);
         assert_eq!(voted.seed_conns.len(), 3, "a peer hears all seeds");
         voted
     }

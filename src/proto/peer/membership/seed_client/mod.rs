@@ -368,7 +368,6 @@ impl SeedClient {
                 self.requests.connections.set_refusal(&seed, None);
                 if self.registration.add_accept(cx, seed) {
                     self.count_accepts(cx);
-                    cx.report(PeerEvent::SeedAccepted);
                 }
             }
             SeedRequest::Leave if cx.own.is_leaving() => self.registration.leave_granted(cx.now()),

@@ -11,7 +11,6 @@ use crate::proto::base::time::{Time, backoff};
 use crate::proto::base::timers::Timers;
 use crate::proto::message::ToSeed;
 use crate::proto::peer::context::Context;
-use crate::proto::peer::event::PeerEvent;
 use crate::proto::peer::membership::quorum_view::QuorumView;
 
 /// Interval for polling the seeds for updates. Seeds also push updates unprompted.
@@ -89,8 +88,8 @@ impl Polling {
         match self.timers.due(cx.now()) {
             Some((_, Timer::Refresh)) => self.refresh(cx, requests, view, lists),
             Some((_, Timer::ReportLinks)) => report_links(cx, &mut requests.connections),
-            Some((_, Timer::Confirmation)) => cx.report(PeerEvent::WaitForSeedsEnded),
-            None => {}
+            // Each turn ends with a check of whether the list is whole.
+            Some((_, Timer::Confirmation)) | None => {}
         }
     }
 

@@ -1,0 +1,152 @@
+//! The addresses that may have the data of a network without seeds, and from which no report has arrived.
+//!
+//! Without seeds, silence is enough for a death. So the list of members does not show who may have the data, and a
+//! replica that finds no synced one needs a word from each of its contacts: a report, or a refused connection.
+
+use std::time::Duration;
+
+use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::{SortedMap, SortedSet};
+use crate::proto::base::time::Time;
+use crate::proto::machine::config::Membership;
+use crate::proto::machine::{OpenError, OpenResult};
+use crate::proto::message::Refused;
+use crate::proto::peer::connections::Dial;
+use crate::proto::peer::context::Context;
+
+/// Pause before an address is dialled again.
+const CALL_AGAIN: Duration = Duration::from_secs(1);
+
+/// Why an address may still have the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Doubt {
+    /// It has not been reached yet, or has not reported yet.
+    Untried,
+    Silent,
+    /// It runs with another key or protocol version.
+    Refuses(Refused),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Contacts {
+    doubts: SortedMap<Addr, Doubt>,
+    /// The members that had reported writes, and have died by silence.
+    lost: SortedSet<Addr>,
+    /// Whether this peer is one of its own contacts. Then it may be the first of a network whose others never start.
+    names_itself: bool,
+    /// Whether the replica is new. No time limit then ends its wait for a silent address.
+    is_new: bool,
+    /// The end of the wait for addresses that are not reached.
+    patience: Time,
+    next_call: Time,
+}
+
+fn named(cx: &Context) -> &[Addr] {
+    match &cx.config.membership {
+        Membership::Open(contacts) => contacts,
+        _ => &[],
+    }
+}
+
+impl Contacts {
+    pub fn new(cx: &Context, is_new: bool) -> Self {
+        // A host name is awaited once it has led to an address.
+        let others = named(cx).iter().filter(|peer| **peer != cx.me() && !peer.is_of_name());
+        Self {
+            doubts: others.map(|peer| (*peer, Doubt::Untried)).collect(),
+            lost: SortedSet::new(),
+            names_itself: named(cx).contains(&cx.me()),
+            is_new,
+            patience: cx.now() + cx.config.detection.suspect_timeout,
+            next_call: cx.now(),
+        }
+    }
+
+    /// Handles the result of any dial.
+    pub fn dial_ended(&mut self, cx: &Context, dial: Dial, result: &OpenResult) {
+        let (to, _) = dial.to();
+        let is_name = matches!(dial, Dial::Name(_));
+        let before = self.doubts.get(&to).copied();
+        // A process that has refused this peer does so again after its restart.
+        let keeps_refusal = self.is_new && matches!(before, Some(Doubt::Refuses(_)));
+        match result {
+            _ if before.is_none() && !is_name && !named(cx).contains(&to) => {}
+            Ok(welcome) if before.is_some() || is_name => {
+                self.doubts.remove(&to);
+                self.doubts.insert(welcome.from, Doubt::Untried);
+            }
+            Err(OpenError::Refused(refusal)) if refusal.reason.needs_operator() => {
+                self.doubts.insert(to, Doubt::Refuses(refusal.reason));
+            }
+            Err(OpenError::Refused(refusal)) => match refusal.reason {
+                Refused::AlreadyLinked | Refused::Full => {}
+                reason => {
+                    self.names_itself |= reason == Refused::Myself;
+                    self.doubts.remove(&to);
+                }
+            },
+            Err(_) if keeps_refusal => {}
+            Err(OpenError::TimedOut) => _ = self.doubts.insert(to, Doubt::Silent),
+            Err(OpenError::Unreachable | OpenError::Garbage) => _ = self.doubts.remove(&to),
+            Ok(_) | Err(OpenError::Local | OpenError::Unresolved) => {}
+        }
+    }
+
+    /// Waits for a word from a member that had writes, and has fallen silent.
+    pub fn await_lost(&mut self, peer: Addr) {
+        if self.is_new {
+            self.doubts.insert(peer, Doubt::Silent);
+            self.lost.insert(peer);
+        }
+    }
+
+    /// Stops waiting for an address. Returns whether it was awaited.
+    pub fn dismiss(&mut self, peer: &Addr) -> bool {
+        self.doubts.remove(peer).is_some()
+    }
+
+    pub fn refusal(&self) -> Option<(Addr, Refused)> {
+        self.doubts.iter().find_map(|(peer, doubt)| match doubt {
+            Doubt::Refuses(reason) => Some((*peer, *reason)),
+            Doubt::Untried | Doubt::Silent => None,
+        })
+    }
+
+    pub fn has_untried(&self) -> bool {
+        self.doubts.values().any(|doubt| *doubt == Doubt::Untried)
+    }
+
+    /// The time at which only a new replica still waits for silent addresses.
+    pub fn patience(&self) -> Time {
+        self.patience
+    }
+
+    /// The addresses that this replica waits for. With `skips_silent`, it waits for no silent one.
+    pub fn awaited<'a>(
+        &'a self,
+        cx: &'a Context,
+        skips_silent: bool,
+    ) -> impl Iterator<Item = (Addr, Doubt)> + 'a {
+        let is_patient = cx.now() < self.patience;
+        let is_awaited = move |(peer, doubt): &(Addr, Doubt)| match doubt {
+            Doubt::Refuses(_) => true,
+            Doubt::Untried => is_patient || self.lost.contains(peer),
+            Doubt::Silent if self.lost.contains(peer) => true,
+            Doubt::Silent if self.names_itself || skips_silent => false,
+            Doubt::Silent => is_patient || self.is_new && named(cx).contains(peer),
+        };
+        self.doubts.iter().map(|(peer, doubt)| (*peer, *doubt)).filter(is_awaited)
+    }
+
+    /// Dials these addresses, unless that was done a moment ago. Returns the time of the next round.
+    pub fn call(&mut self, cx: &mut Context, awaited: &[Addr]) -> Time {
+        if cx.now() >= self.next_call {
+            self.next_call = cx.now() + CALL_AGAIN;
+            // Host names are looked up again anyway.
+            for peer in awaited.iter().filter(|peer| !peer.is_of_name()) {
+                cx.call(*peer);
+            }
+        }
+        self.next_call
+    }
+}
