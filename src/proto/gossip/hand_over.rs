@@ -1,13 +1,15 @@
 //! The messages that a peer has to pass on before it stops (`peer::hand_over`).
 //!
 //! At the stop, all held messages are *open*: a neighbour that has left before may have relied on this peer.
-//! A message is passed on once a neighbour that stays has shown that it has it.
+//! A message is passed on once a neighbour that stays has answered that it holds it. Its arrival is not enough,
+//! because the neighbour may be unable to check it.
 
-use std::collections::VecDeque;
-
+use super::authenticity::KnownMembers;
+use super::custody::Evidence;
 use super::list::{MAX_MESSAGES, MessageList};
-use super::plumtree::{Link, Plumtree};
+use super::plumtree::Plumtree;
 use super::runs::{self, gather};
+use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -20,47 +22,37 @@ use crate::proto::message::{Breach, Tag};
 pub(crate) struct AskedMessages(u64);
 
 impl Plumtree {
-    /// Notes a new own message, and forgets those that the list has dropped.
-    pub(super) fn add_unconfirmed(&mut self, position: u64) {
-        let unconfirmed = &mut self.handed.unconfirmed;
-        while unconfirmed.front().is_some_and(|first| self.list.entry(*first).is_none()) {
-            unconfirmed.pop_front();
-        }
-        unconfirmed.push_back(position);
-        self.handed.open.iter_mut().for_each(|open| open.push(position));
-    }
-
-    /// Forgets the own messages that a neighbour has confirmed, before its link ends.
-    pub(crate) fn collect_confirmations(&mut self, conn: Conn) {
-        let mut unconfirmed: VecDeque<u64> = std::mem::take(&mut self.handed.unconfirmed);
-        if let Some(link) = self.links.get(&conn) {
-            unconfirmed.retain(|position| !self.is_confirmed(conn, link, *position));
-        }
-        self.handed.unconfirmed = unconfirmed;
-    }
-
-    /// Whether the neighbour has shown that it has a message. Links deliver in order, so the answers to a
-    /// ping and to all marks confirm what was sent before.
-    fn is_confirmed(&self, conn: Conn, link: &Link, position: u64) -> bool {
-        let Some(entry) = self.list.entry(position) else { return true };
-        let has_arrived =
-            !self.uplink.awaits_receipt(conn) && entry.received() < link.answered_ping;
-        position < link.backpressure.synced_before
-            || link.known.get(position) && (has_arrived || !link.sent.get(position))
-    }
-
-    fn is_own_unconfirmed(&self, position: u64) -> bool {
-        self.handed.unconfirmed.binary_search(&position).is_ok()
-    }
-
-    /// Whether a neighbour that was not asked may lack a message. One that was only announced a message of
-    /// another member has other sources.
-    fn may_lack(&self, conn: Conn, position: u64) -> bool {
-        self.links.get(&conn).is_none_or(|link| {
-            let depends_on_this_peer =
-                self.is_own_unconfirmed(position) || link.owes(position) || link.sent.get(position);
-            depends_on_this_peer && !self.is_confirmed(conn, link, position)
+    /// What a link shows about the messages of its neighbour. Links deliver in order, so the answers to a ping and to all
+    /// marks confirm what was sent before.
+    fn evidence(&self, conn: Conn) -> Option<Evidence> {
+        let link = self.links.get(&conn)?;
+        Some(Evidence {
+            peer: link.peer,
+            known: link.known.clone(),
+            sent: link.sent.clone(),
+            arrived_before: if self.uplink.awaits_receipt(conn) {
+                Time::default()
+            } else {
+                link.answered_ping
+            },
+            synced_before: link.backpressure.synced_before,
         })
+    }
+
+    /// Remembers which messages a neighbour has, before its link ends.
+    pub(crate) fn remember_holder(&mut self, conn: Conn) {
+        if let Some(evidence) = self.evidence(conn) {
+            self.handed.remember(evidence);
+        }
+    }
+
+    /// Stops relying on a former neighbour that stops, is gone, or has restarted.
+    pub(crate) fn forget_holder(&mut self, peer: &Addr) {
+        self.handed.former.retain(|evidence| evidence.peer != *peer);
+    }
+
+    fn is_shown_by(&self, evidence: &Evidence, position: u64) -> bool {
+        self.list.entry(position).is_none_or(|entry| evidence.shows(position, entry.received()))
     }
 
     /// Opens all messages that other members still accept.
@@ -113,6 +105,7 @@ impl Plumtree {
         conn: Conn,
         asked: AskedMessages,
         lacking: &MessageNumbers,
+        census: &impl KnownMembers,
     ) -> Result<(), Breach> {
         check(lacking)?;
         let numbers = lacking.iter().flat_map(|(tag, runs)| {
@@ -121,10 +114,15 @@ impl Plumtree {
         });
         let lacking =
             numbers.flat_map(|(index, first, many)| self.list.positions_in(index, first, many));
-        // A neighbour may refuse a message of another member, for example if it does not know its key.
+        // A member that has joined after the publisher lost its identity will never take its messages.
+        let Some(evidence) = self.evidence(conn) else { return Ok(()) };
         let is_refused = |position: u64| {
-            let link = self.links.get(&conn).filter(|_| !self.is_own_unconfirmed(position));
-            link.is_some_and(|it| it.sent.get(position) && self.is_confirmed(conn, it, position))
+            let origin =
+                self.list.entry(position).map(|entry| (entry.origin.addr, entry.origin.identity));
+            let Some((publisher, Some(identity))) = origin else { return false };
+            evidence.sent.get(position)
+                && self.is_shown_by(&evidence, position)
+                && !census.identities(&publisher, Incarnation::MAX).contains(&identity)
         };
         let lacking: SortedSet<u64> = lacking.filter(|position| !is_refused(*position)).collect();
         self.keep_open(turn, conn, |_, position| {
@@ -135,7 +133,17 @@ impl Plumtree {
 
     /// Handles a sign of life from a neighbour that stays, and whose release answers no questions.
     pub(crate) fn pass_on_unconfirmed(&mut self, turn: &mut PeerTurn<'_>, conn: Conn) {
-        self.keep_open(turn, conn, |gossip, position| gossip.may_lack(conn, position));
+        let Some(evidence) = self.evidence(conn) else { return };
+        self.keep_open(turn, conn, |gossip, position| {
+            // A neighbour that was only announced a message of another member has other sources.
+            let is_own = gossip
+                .list
+                .entry(position)
+                .is_some_and(|entry| entry.origin.tag == gossip.author.tag());
+            let is_owed = gossip.links.get(&conn).is_some_and(|link| link.owes(position));
+            (is_own || is_owed || evidence.sent.get(position))
+                && !gossip.is_shown_by(&evidence, position)
+        });
     }
 
     /// Closes the messages that a neighbour has, and sends it the others.
@@ -157,14 +165,15 @@ impl Plumtree {
         }
     }
 
-    /// Number of open messages that may be at none of the neighbours that stay. Without such a neighbour,
-    /// only own messages count.
-    pub(crate) fn count_at_risk(&self, staying: &[Conn]) -> u64 {
-        let is_at_risk = |position: &u64| match staying {
-            [] => self.is_own_unconfirmed(*position),
-            _ => staying.iter().all(|conn| self.may_lack(*conn, *position)),
-        };
-        self.open().filter(is_at_risk).count() as u64
+    /// Number of open messages that neither these neighbours nor a former one were known to have. That is all that a
+    /// peer knows if no neighbour has answered.
+    pub(crate) fn count_only_here(&self, staying: &[Conn]) -> u64 {
+        let present: Vec<Evidence> =
+            staying.iter().filter_map(|conn| self.evidence(*conn)).collect();
+        let holders = || present.iter().chain(&self.handed.former);
+        self.open()
+            .filter(|position| !holders().any(|holder| self.is_shown_by(holder, *position)))
+            .count() as u64
     }
 }
 

@@ -21,6 +21,7 @@ mod anti_entropy;
 pub(crate) mod authenticity;
 mod bursts;
 pub(crate) mod crossing;
+mod custody;
 mod downlink;
 pub(crate) mod hand_over;
 pub mod index;

@@ -20,7 +20,6 @@
 //! A message crosses a link at most once in each direction, and is delivered to the application
 //! once.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +29,7 @@ use rand::rngs::SmallRng;
 
 use super::authenticity::{Author, KnownMembers, UnverifiedMessages};
 use super::bursts::OpenBurst;
+use super::custody::Custody;
 use super::downlink::{DownlinkRate, Inflow};
 use super::list::{MessageList, Offer, Rejection};
 use super::logged::Logged;
@@ -257,15 +257,6 @@ pub(super) struct MissingMessage {
     pub source: Option<(Conn, Option<u64>)>,
 }
 
-/// The messages that must reach a neighbour before this peer stops.
-#[derive(Debug, Default)]
-pub(super) struct HandOver {
-    /// Log positions of the own messages that may be unconfirmed, oldest first.
-    pub unconfirmed: VecDeque<u64>,
-    /// Log positions of the messages that are not passed on yet. None before the stop.
-    pub open: Option<Vec<u64>>,
-}
-
 /// Gossip status of one link, for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
@@ -306,7 +297,7 @@ pub struct Plumtree {
     /// The links to which messages are owed.
     pub(super) creditors: SortedSet<Conn>,
     pub(super) missed: MissedMessages,
-    pub(super) handed: HandOver,
+    pub(super) handed: Custody,
     burst: OpenBurst,
     logged: Logged,
     /// The payloads of the present turn.
@@ -335,7 +326,7 @@ impl Plumtree {
             downlink: DownlinkRate::default(),
             creditors: SortedSet::new(),
             missed: MissedMessages::default(),
-            handed: HandOver::default(),
+            handed: Custody::default(),
             burst: OpenBurst::default(),
             logged: Logged::default(),
             sent: Payloads::default(),
@@ -665,7 +656,7 @@ impl Plumtree {
         match self.list.offer(turn.now, &gossip, |_, _| true) {
             Offer::New(position) => {
                 self.author.record_published(position);
-                self.add_unconfirmed(position);
+                self.handed.add_own(position);
                 let id = self.deliver(turn, None, &gossip, position);
                 if self.author.is_checking() {
                     let is_large = gossip.payload.len() >= LARGE;

@@ -829,7 +829,7 @@ impl Replication {
                 ReplicaTimer::Anchor => self.make_anchor(turn),
                 ReplicaTimer::Expire => self.delete_expired(turn),
                 ReplicaTimer::Step => self.step(turn, paths),
-                ReplicaTimer::SourceSilent => self.check_source(turn),
+                ReplicaTimer::SourceSilent => self.check_sources(turn),
                 ReplicaTimer::Progress => self.announce_progress(turn, paths),
                 ReplicaTimer::Missing(conn) => self.request_missing(turn, conn),
                 ReplicaTimer::Announce => {

@@ -40,6 +40,7 @@ struct Requested {
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     held: SortedMap<Addr, Held>,
+    stopped: VersionVector,
     /// The clients that wait, each with its last write and the number of copies that it wants.
     waiting: SortedMap<RequestId, (Dot, usize)>,
     deadlines: Timers<RequestId>,
@@ -61,6 +62,16 @@ impl Copies {
         self.held.keys()
     }
 
+    /// The writes that replicas have had when they stopped.
+    pub fn at_stopped(&self) -> &VersionVector {
+        &self.stopped
+    }
+
+    /// Notes that a replica which stops has these writes.
+    pub fn add_stopped(&mut self, store: &StoreState, writes: &VersionVector) {
+        merge_compactly(&mut self.stopped, writes, store);
+    }
+
     /// The writes that any other replica is known to have.
     pub fn anywhere(&self) -> VersionVector {
         let mut all = VersionVector::new();
@@ -79,11 +90,7 @@ impl Copies {
         let Remote { conn, addr } = link;
         match self.held.get_mut(&addr).filter(|held| held.conn == conn) {
             Some(held) => {
-                held.writes.merge(writes);
-                // The entries of ended runs add up over the life of a link.
-                if held.writes.len() > 2 * store.context().len() {
-                    store.compact(&mut held.writes);
-                }
+                merge_compactly(&mut held.writes, writes, store);
                 held.reported = cx.now();
             }
             None => {
@@ -181,5 +188,13 @@ impl Copies {
             }
             count < dot.count
         });
+    }
+}
+
+/// Merges writes into a version vector that lives long. The entries of ended runs would add up there.
+fn merge_compactly(all: &mut VersionVector, writes: &VersionVector, store: &StoreState) {
+    all.merge(writes);
+    if all.len() > 2 * store.context().len() {
+        store.compact(all);
     }
 }

@@ -99,9 +99,12 @@ impl PeerMachine {
         match message {
             Custody::State(state) => {
                 if state.is_stopping {
-                    self.states.mark_stopping(conn);
-                    self.data.neighbour_stops(&link.addr);
-                    self.member_stops(link.addr);
+                    self.neighbour_stops(link);
+                    if let ReplicaState::Synced(writes) = &state.replica
+                        && writes.is_sane()
+                    {
+                        self.writes_reported(link, writes);
+                    }
                 }
                 return self.state_received(link.addr, &state);
             }
@@ -144,15 +147,32 @@ impl PeerMachine {
     }
 
     fn writes_reported(&mut self, link: Remote, writes: &VersionVector) {
-        if !self.states.is_stopping(link.conn) {
-            self.copies.reported(&mut self.cx, self.replica.store(), link, writes);
+        let store = self.replica.store();
+        if self.states.is_stopping(link.conn) {
+            self.copies.add_stopped(store, writes);
+        } else {
+            self.copies.reported(&mut self.cx, store, link, writes);
         }
     }
 
+    /// Handles the news that a neighbour has begun its stop.
+    pub(super) fn neighbour_stops(&mut self, link: Remote) {
+        self.states.mark_stopping(link.conn);
+        self.data.neighbour_stops(&link.addr);
+        self.replica.neighbour_stops(link.conn);
+        if let Some(writes) = self.copies.at(&link.addr).cloned() {
+            self.writes_reported(link, &writes);
+        }
+        self.member_ends(link.addr);
+    }
+
     /// Stops relying on a member that stops or no longer runs.
-    pub(super) fn member_stops(&mut self, peer: Addr) {
+    pub(super) fn member_ends(&mut self, peer: Addr) {
         self.copies.forget(&peer);
-        self.hand_over.iter_mut().for_each(|it| it.member_stops(peer));
+        self.gossip.forget_holder(&peer);
+        if let Some(hand_over) = &mut self.hand_over {
+            hand_over.member_stops(peer);
+        }
     }
 
     /// Notes any message of a neighbour.
@@ -203,7 +223,8 @@ impl PeerMachine {
         act: impl FnOnce(&mut HandOver, &mut Context, &mut Holdings<'_>) -> T,
     ) -> Option<T> {
         let (store, copies, states) = (self.replica.store(), &self.copies, &self.states);
-        let mut own = Holdings { gossip: &mut self.gossip, store, copies, states };
+        let mut own =
+            Holdings { gossip: &mut self.gossip, store, copies, states, has_disk: self.has_disk };
         Some(act(self.hand_over.as_mut()?, &mut self.cx, &mut own))
     }
 

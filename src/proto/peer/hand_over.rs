@@ -58,6 +58,8 @@ pub(super) struct Holdings<'a> {
     pub store: &'a StoreState,
     pub copies: &'a Copies,
     pub states: &'a PeerStates,
+    /// Whether the store outlasts this process.
+    pub has_disk: bool,
 }
 
 /// A hand-over under way.
@@ -71,8 +73,10 @@ pub(super) struct HandOver {
     posted: u64,
     questions: SortedMap<Conn, Question>,
     serial: u64,
-    /// Number of writes and messages that were left at the last answer.
-    left: u64,
+    /// Number of writes and messages that were left at the last answer. None before the first one.
+    left: Option<u64>,
+    /// Number of all writes that each neighbour had at its last answer.
+    received: SortedMap<Conn, u64>,
     /// The last sign of progress. None before a member that stays has given one.
     progress: Option<Time>,
     /// The members that were dialled, and those that stop or no longer run.
@@ -103,7 +107,8 @@ impl HandOver {
             posted,
             questions: SortedMap::new(),
             serial: 0,
-            left: u64::MAX,
+            left: None,
+            received: SortedMap::new(),
             progress: None,
             tried: SortedSet::new(),
             gone: SortedSet::new(),
@@ -153,7 +158,7 @@ impl HandOver {
             Some(at) => (now.since(at), STALL),
             None => (now.since(self.began), SILENCE),
         };
-        let is_over = self.count_left(own) == 0
+        let is_over = self.left(own).is_complete()
             || idle >= limit + allowance
             || now.since(self.began) >= cx.config.drain_timeout
             || staying.is_empty() && !self.may_find_member(cx);
@@ -168,9 +173,10 @@ impl HandOver {
         }
     }
 
-    fn count_left(&self, own: &Holdings<'_>) -> u64 {
+    /// The writes and messages that no member which stays has confirmed.
+    fn left(&self, own: &Holdings<'_>) -> LeaveReport {
         let writes = own.store.count_unseen(&self.writes, &self.passed_writes, |_| true);
-        writes.saturating_add(own.gossip.count_open() + self.posted)
+        LeaveReport { writes, messages: own.gossip.count_open() + self.posted }
     }
 
     /// Whether another member may run and stay.
@@ -223,7 +229,14 @@ impl HandOver {
         lacking: &MessageNumbers,
     ) -> Result<(), Breach> {
         if let Some(question) = self.questions.get(&link.conn).filter(|it| it.serial == serial) {
-            own.gossip.pass_on_lacking(&mut cx.turn(), link.conn, question.messages, lacking)?;
+            let (mut turn, census) = cx.census();
+            own.gossip.pass_on_lacking(
+                &mut turn,
+                link.conn,
+                question.messages,
+                lacking,
+                &census,
+            )?;
             self.count_answer(cx, own, link);
         }
         Ok(())
@@ -245,9 +258,20 @@ impl HandOver {
 
     fn count_answer(&mut self, cx: &mut Context, own: &Holdings<'_>, link: Remote) {
         self.questions.entry(link.conn).and_modify(|question| question.is_answered = true);
-        own.copies.at(&link.addr).into_iter().for_each(|writes| self.passed_writes.merge(writes));
-        let left = self.count_left(own);
-        if left < std::mem::replace(&mut self.left, left) {
+        if let Some(writes) = own.copies.at(&link.addr) {
+            self.passed_writes.merge(writes);
+            // This peer may wait in line while the neighbour fetches from others that stop.
+            if self
+                .received
+                .insert(link.conn, writes.total())
+                .is_some_and(|before| before < writes.total())
+            {
+                self.progress = Some(cx.now());
+            }
+        }
+        let LeaveReport { writes, messages } = self.left(own);
+        let left = writes.saturating_add(messages);
+        if self.left.replace(left).is_none_or(|before| left < before) {
             self.progress = Some(cx.now());
         }
         if left == 0 {
@@ -255,20 +279,28 @@ impl HandOver {
         } else if cx.now().since(self.began) >= SILENCE
             && !std::mem::replace(&mut self.is_logged, true)
         {
-            let LeaveReport { writes, messages } = self.report(cx, own);
             let keys = vec![("writes", writes.to_string()), ("messages", messages.to_string())];
             cx.turn().note(Severity::Info, "handing over", keys);
         }
     }
 
-    /// The writes and messages that may be at no member that stays.
+    /// The writes and messages that may be at no member that stays: those that the hand-over has waited for. If no
+    /// such member has answered, this peer goes by what it knew before.
     fn report(&self, cx: &Context, own: &Holdings<'_>) -> LeaveReport {
-        let mut elsewhere = own.copies.anywhere();
-        elsewhere.merge(&self.passed_writes);
+        if self.left.is_some() {
+            return self.left(own);
+        }
         let staying: Vec<Conn> = own.states.staying(cx).iter().map(|link| link.conn).collect();
-        // Messages are for the members that run. Writes are also for those that start later.
-        let has_readers = !staying.is_empty() || self.may_find_member(cx);
-        let messages = if has_readers { own.gossip.count_at_risk(&staying) } else { 0 };
+        let mut elsewhere = own.copies.anywhere();
+        let messages = if !staying.is_empty() || self.may_find_member(cx) {
+            own.gossip.count_only_here(&staying)
+        } else {
+            // The whole network stops. No member could read a message, and the writes are on the disks.
+            if own.has_disk {
+                elsewhere.merge(own.copies.at_stopped());
+            }
+            0
+        };
         let writes = own.store.count_unseen(&self.writes, &elsewhere, |_| true);
         LeaveReport { writes, messages: messages + self.posted }
     }

@@ -427,8 +427,7 @@ impl PeerMachine {
                         let neighbour = cx.neighbours.get(&peer);
                         let incarnation = neighbour.map(|neighbour| neighbour.incarnation);
                         self.detector.departs(cx, peer, incarnation);
-                        self.states.mark_stopping(conn);
-                        self.member_stops(peer);
+                        self.neighbour_stops(link);
                     }
                     Parting::Unlink => {}
                 }

@@ -137,6 +137,8 @@ pub struct PeerMachine {
     sync_rounds: SyncRounds,
     own_messages: OwnMessages,
     replica: Replication,
+    /// Whether the store was read from a disk, on which it outlasts this process.
+    has_disk: bool,
     data: DataState,
     states: PeerStates,
     needs: MemberNeeds,
@@ -244,6 +246,7 @@ impl PeerMachine {
             sync_rounds: SyncRounds::default(),
             own_messages: OwnMessages::default(),
             replica: Replication::new(StoreState::new("".into()), config.store.clone()),
+            has_disk: false,
             data: DataState::default(),
             states: PeerStates::default(),
             needs: MemberNeeds::default(),
@@ -291,6 +294,7 @@ impl PeerMachine {
     #[must_use]
     pub fn recovered(mut self, store: StoreState) -> Self {
         self.replica = Replication::new(store, self.cx.config.store.clone());
+        self.has_disk = true;
         self
     }
 

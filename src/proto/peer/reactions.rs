@@ -52,7 +52,7 @@ impl PeerMachine {
                 let is_absent = error.shows_absence();
                 self.overlay.dial_failed(cx, &self.detector, peer, error);
                 if is_absent {
-                    self.member_stops(peer);
+                    self.member_ends(peer);
                 }
             }
             PeerEvent::LinkAttemptEnded => self.fill_links(),
@@ -138,6 +138,7 @@ impl PeerMachine {
             // Members.
             PeerEvent::MemberRenewed(member) => {
                 self.overlay.mark_reachable(&member.peer);
+                self.gossip.forget_holder(&member.peer);
                 self.detector.member_renewed(cx, member);
             }
             PeerEvent::MemberGone { peer, record, seed } => {
@@ -148,6 +149,7 @@ impl PeerMachine {
                 self.tags.member_gone(cx, &peer);
                 self.overlay.member_gone(cx, peer, &record);
                 self.copies.forget(&peer);
+                self.gossip.forget_holder(&peer);
             }
             PeerEvent::MemberForgotten { peer, record } => self.member_forgotten(peer, &record),
             PeerEvent::MembersChanged => {
@@ -266,7 +268,7 @@ impl PeerMachine {
 
     fn forget_link(&mut self, Remote { conn, addr: peer }: Remote) {
         if !self.states.is_stopping(conn) {
-            self.gossip.collect_confirmations(conn);
+            self.gossip.remember_holder(conn);
         }
         self.states.link_down(conn);
         self.needs.link_down(&mut self.cx, conn);

@@ -2,7 +2,8 @@
 //!
 //! Small writes are pushed along the tree, to neighbours that have all earlier ones. Everything else is
 //! offered when the uplink has room. A replica accepts one offer at a time, and gets a frame of the writes
-//! beyond its context. So no write is on its way to it twice (docs/design/slow-links.md).
+//! beyond its context. So no write is on its way to it twice (docs/design/slow-links.md). A neighbour that stops cannot
+//! wait for its turn, so its offer is accepted beside others if it has further writes.
 //!
 //! A link that carries a stream gets all writes in order, without offers (`gossip::crossing`).
 //!
@@ -81,6 +82,7 @@ struct Feed {
     /// How long its offers are declined in favour of the tree.
     patience: Option<Duration>,
     awaited: Option<Awaited>,
+    is_stopping: bool,
 }
 
 /// The writes of an offer that was declined in favour of the tree.
@@ -105,16 +107,17 @@ impl Feed {
     }
 }
 
-/// The neighbour from which this replica fetches writes.
-#[derive(Clone, Copy, Debug)]
+/// A neighbour from which this replica fetches writes.
+#[derive(Debug)]
 struct Source {
-    conn: Conn,
+    /// The context of its offer.
+    offered: VersionVector,
     since: Time,
     progress: Time,
 }
 
 impl Source {
-    fn end(self) -> Time {
+    fn end(&self) -> Time {
         let end = self.progress + SOURCE_SILENCE + self.progress.since(self.since) / 2;
         end.min(self.since + MAX_SOURCE_TIME)
     }
@@ -127,7 +130,7 @@ pub(super) struct Feeds {
     creditors: SortedSet<Conn>,
     /// The links with writes that wait for their stream.
     streams: SortedSet<Conn>,
-    source: Option<Source>,
+    sources: SortedMap<Conn, Source>,
     /// Time at which a pushed write was last applied.
     last_push: Time,
 }
@@ -150,7 +153,7 @@ impl Feeds {
         self.links.remove(&conn);
         self.creditors.remove(&conn);
         self.streams.remove(&conn);
-        self.source.take_if(|source| source.conn == conn).is_some()
+        self.sources.remove(&conn).is_some()
     }
 }
 
@@ -187,8 +190,8 @@ impl Replication {
         writes: Vec<Arc<Write>>,
         paths: &Paths,
     ) {
-        let Feeds { links, creditors, streams, source, last_push } = &mut self.feeds;
-        match source.as_mut().filter(|source| Some(source.conn) == from) {
+        let Feeds { links, creditors, streams, sources, last_push } = &mut self.feeds;
+        match from.and_then(|conn| sources.get_mut(&conn)) {
             Some(source) => source.progress = turn.now,
             None if from.is_some() => *last_push = turn.now,
             None => {}
@@ -282,9 +285,10 @@ impl Replication {
             Exchange::Offer(theirs) => {
                 let accepts = self.accepts(turn.now, conn, theirs);
                 if accepts {
-                    let source = Source { conn, since: turn.now, progress: turn.now };
-                    self.feeds.source = Some(source);
-                    self.timers.set(ReplicaTimer::SourceSilent, source.end());
+                    let source =
+                        Source { offered: theirs.clone(), since: turn.now, progress: turn.now };
+                    self.timers.set_earlier(ReplicaTimer::SourceSilent, source.end());
+                    self.feeds.sources.insert(conn, source);
                     self.neighbours.record_context_sent(turn.now, conn);
                 }
                 let answer = if accepts { Exchange::Accept } else { Exchange::Decline };
@@ -297,8 +301,10 @@ impl Replication {
                 (feed.offered, feed.next_offer) = (None, turn.now + DECLINED_PAUSE);
             }
             Exchange::End => {
-                if self.feeds.source.take_if(|source| source.conn == conn).is_some() {
-                    self.timers.cancel(&ReplicaTimer::SourceSilent);
+                if self.feeds.sources.remove(&conn).is_some() {
+                    if self.feeds.sources.is_empty() {
+                        self.timers.cancel(&ReplicaTimer::SourceSilent);
+                    }
                     self.invite_offers(turn.now);
                 }
             }
@@ -333,7 +339,13 @@ impl Replication {
         if self.store.covers(theirs) || self.store.name().is_empty() || self.is_stopping {
             return false;
         }
-        let has_source = self.feeds.source.is_some_and(|source| source.conn != conn);
+        let mut others = self.feeds.sources.iter().filter(|(other, _)| **other != conn).peekable();
+        let mut has_source = others.peek().is_some();
+        if has_source && feed.is_stopping {
+            let mut expected = self.store.context().clone();
+            others.for_each(|(_, source)| expected.merge(&source.offered));
+            has_source = self.store.is_as_far(&expected, theirs);
+        }
         if has_source || self.transfers.is_fetching_well(now) || self.jobs.is_merging() {
             return false;
         }
@@ -397,23 +409,30 @@ impl Replication {
         true
     }
 
-    /// Gives up a source that has fallen silent.
-    pub(super) fn check_source(&mut self, turn: &mut PeerTurn<'_>) {
-        let now = turn.now;
-        match self.feeds.source.map(Source::end) {
-            Some(end) if now < end => self.timers.set(ReplicaTimer::SourceSilent, end),
-            _ => {
-                if self.feeds.source.take().is_some() {
-                    turn.timed_out("offered writes");
-                }
-                self.invite_offers(now);
-            }
+    /// Gives up the sources that have fallen silent.
+    pub(super) fn check_sources(&mut self, turn: &mut PeerTurn<'_>) {
+        let (now, before) = (turn.now, self.feeds.sources.len());
+        self.feeds.sources.retain(|_, source| now < source.end());
+        let has_lost_one = self.feeds.sources.len() < before;
+        if has_lost_one {
+            turn.timed_out("offered writes");
         }
+        if has_lost_one || self.feeds.sources.is_empty() {
+            self.invite_offers(now);
+        }
+        if let Some(end) = self.feeds.sources.values().map(Source::end).min() {
+            self.timers.set(ReplicaTimer::SourceSilent, end);
+        }
+    }
+
+    /// Notes that a neighbour has begun its stop.
+    pub(crate) fn neighbour_stops(&mut self, conn: Conn) {
+        self.feeds.links.entry(conn).and_modify(|feed| feed.is_stopping = true);
     }
 
     /// Notes that a part of a message has arrived over a link.
     pub(crate) fn arriving(&mut self, now: Time, conn: Conn) {
-        if let Some(source) = self.feeds.source.as_mut().filter(|source| source.conn == conn) {
+        if let Some(source) = self.feeds.sources.get_mut(&conn) {
             (source.progress, self.last_part) = (now, now);
         }
         if self.transfers.is_fetching_from(conn) {
