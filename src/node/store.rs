@@ -11,7 +11,7 @@ use super::recent::{Follower, Recent};
 use super::waiters::PeerWaiters;
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::condition::{Condition, ETag};
-use crate::proto::kv::request::{Done, KeyChange, Request, StoreError};
+use crate::proto::kv::request::{Done, KeyChange, Reply, Request, StoreError};
 use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::value::Value;
 use crate::proto::kv::view::View;
@@ -114,24 +114,38 @@ impl Store {
         Self(self.0.clone(), (copies > 1).then_some((copies, within.min(MAX_WAIT))))
     }
 
-    /// Waits for the copies of a request's writes. A replica applies them in order, so the last one stands
-    /// for all.
-    async fn copied(&self, done: Done) -> Result<Done, StoreError> {
-        let last = done.edited.iter().rev().find_map(Edited::dot).cloned();
-        let Some(((copies, within), write)) = self.1.zip(last) else { return Ok(done) };
+    /// Waits until other replicas have the state that the answer to a write shows. A replica applies a request's writes
+    /// in order, so the last one stands for all. A key that is absent may have been deleted by an earlier attempt, so
+    /// that answer needs all that its metadata requires.
+    async fn copied(&self, reply: Reply) -> Reply {
+        let Some((copies, within)) = self.1 else { return reply };
+        let (writes, seen) = match &reply {
+            Ok(Done { edited, seen, .. }) if edited.contains(&Edited::Absent) => {
+                (seen.bound(), seen)
+            }
+            Ok(Done { edited, seen, .. }) => {
+                let last = edited.last().and_then(Edited::dot);
+                (last.map(|dot| (dot.replica.clone(), dot.count)).into_iter().collect(), seen)
+            }
+            Err(StoreError::NotFound(seen)) => (seen.bound(), seen),
+            Err(_) => return reply,
+        };
+        if writes.is_empty() {
+            return reply;
+        }
         let ask = move |waiting: &mut PeerWaiters, answer| {
             let request = waiting.next_request();
             waiting.copied.insert(request, answer);
-            Some(ToPeerMachine::AwaitCopies { request, write, copies, within })
+            Some(ToPeerMachine::AwaitCopies { request, writes, copies, within })
         };
         let start = Instant::now();
         match self.0.ask(ask).await.unwrap_or(1) {
-            confirmed if confirmed >= copies => Ok(done),
+            confirmed if confirmed >= copies => reply,
             copies => {
                 // A stop of the peer ends the wait early.
                 let waited =
                     Duration::from_millis(start.elapsed().as_millis() as u64 + 1).min(within);
-                Err(StoreError::FewCopies { copies, waited, seen: done.seen })
+                Err(StoreError::FewCopies { copies, waited, seen: seen.clone() })
             }
         }
     }
@@ -142,12 +156,14 @@ impl Store {
         request: Request,
         seen: Option<Seen>,
     ) -> Result<Done, StoreError> {
+        let is_write = request.writes();
         let ask = |waiting: &mut PeerWaiters, answer| {
             let id = waiting.next_request();
             waiting.stored.insert(id, answer);
             Some(PeerCommand::Store { token: id.0, request, seen }.into())
         };
-        self.copied(self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)??).await
+        let reply = self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?;
+        if is_write { self.copied(reply).await } else { reply }
     }
 
     /// Writes values of a backup, all or none. With `adds` they become siblings of the present values.

@@ -251,10 +251,11 @@ impl Fleet {
         let key = format!("copied {id}");
         self.ask(id, &key, Request::put(key.clone(), value(50_000)));
         let write = peer(&self.load, id).replica().store().get(&key)[0].dot.clone();
+        let writes = [(write.replica, write.count)].into_iter().collect();
         let (request, within) = (RequestId(1), LIMIT);
         self.load
             .world
-            .command(id, ToPeerMachine::AwaitCopies { request, write, copies: 2, within });
+            .command(id, ToPeerMachine::AwaitCopies { request, writes, copies: 2, within });
         let is_copied =
             |(_, it): &(NodeId, ToHost)| matches!(it, ToHost::Copied { copies: 2.., .. });
         self.wait("no copy", |load| load.other_replies.iter().flatten().any(is_copied));

@@ -15,7 +15,7 @@ use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::{Dot, Seen};
+use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{KeyChange, Reply, Request};
 use crate::proto::kv::value::Value;
 use crate::proto::membership::change::BootstrapStage;
@@ -41,10 +41,10 @@ pub enum ToPeerMachine {
     },
     /// Ends the hand-over of a stop, with a warning about what is left.
     LeaveNow,
-    /// Wait until `copies` replicas have an own write on disk. Answered with [`ToHost::Copied`].
+    /// Wait until `copies` replicas have these writes on disk. Answered with [`ToHost::Copied`].
     AwaitCopies {
         request: RequestId,
-        write: Dot,
+        writes: VersionVector,
         copies: usize,
         within: Duration,
     },

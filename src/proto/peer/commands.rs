@@ -58,12 +58,12 @@ impl PeerMachine {
                 self.replica.restore(&mut self.cx.turn(), token, values, adds);
             }
             ToPeerMachine::LeaveNow => self.leave(false),
-            ToPeerMachine::AwaitCopies { request, write, copies, within } => {
+            ToPeerMachine::AwaitCopies { request, writes, copies, within } => {
                 self.copies.wait(
                     &mut self.cx,
                     self.replica.store(),
                     request,
-                    (write, copies),
+                    (writes, copies),
                     within,
                 );
             }

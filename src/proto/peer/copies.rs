@@ -30,19 +30,19 @@ struct Held {
     reported: Time,
 }
 
-/// A write of a neighbour that this replica confirms when it is on disk.
-#[derive(Debug)]
+/// The writes that a neighbour waits for. This replica confirms them when they are on disk.
+#[derive(Debug, Default)]
 struct Requested {
-    dot: Dot,
-    confirmed: u64,
+    writes: VersionVector,
+    confirmed: VersionVector,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     held: SortedMap<Addr, Held>,
     stopped: VersionVector,
-    /// The clients that wait, each with its last write and the number of copies that it wants.
-    waiting: SortedMap<RequestId, (Dot, usize)>,
+    /// The clients that wait, each with its writes and the number of copies that it wants.
+    waiting: SortedMap<RequestId, (VersionVector, usize)>,
     deadlines: Timers<RequestId>,
     requested: SortedMap<Conn, Requested>,
 }
@@ -98,7 +98,9 @@ impl Copies {
                 self.forget_oldest(cx);
             }
         }
-        let is_copied = |(_, (dot, copies)): &(_, &(Dot, usize))| self.count(store, dot) >= *copies;
+        let is_copied = |(_, (writes, copies)): &(_, &(VersionVector, usize))| {
+            self.count(store, writes) >= *copies
+        };
         let done: Vec<RequestId> =
             self.waiting.iter().filter(is_copied).map(|(id, _)| *id).collect();
         done.into_iter().for_each(|request| self.answer(cx, store, request));
@@ -119,28 +121,33 @@ impl Copies {
 
     // Clients that wait.
 
-    /// Number of replicas that have an own write on disk, this one included.
-    fn count(&self, store: &StoreState, dot: &Dot) -> usize {
-        1 + self.held.values().filter(|held| store.is_known_with(&held.writes, dot)).count()
+    /// Number of replicas that have these writes on disk, this one included.
+    fn count(&self, store: &StoreState, writes: &VersionVector) -> usize {
+        1 + self.held.values().filter(|held| store.is_as_far(&held.writes, writes)).count()
     }
 
-    /// Answers once `copies` replicas have an own write on disk, or the time has passed.
+    /// Answers once `copies` replicas have these writes on disk, or the time has passed.
     pub fn wait(
         &mut self,
         cx: &mut Context,
         store: &StoreState,
         request: RequestId,
-        (dot, copies): (Dot, usize),
+        (writes, copies): (VersionVector, usize),
         within: Duration,
     ) {
-        let is_over = self.count(store, &dot) >= copies;
-        self.waiting.insert(request, (dot.clone(), copies));
+        let is_over = self.count(store, &writes) >= copies;
+        self.waiting.insert(request, (writes.clone(), copies));
         if is_over {
             return self.answer(cx, store, request);
         }
         self.deadlines.set(request, cx.now() + within);
-        let links = cx.links();
-        cx.turn().send_many(links, Custody::AwaitCopy(dot));
+        // A neighbour with protocol version 12 remembers only the last request, and own writes are the newest.
+        let (own, others): (Vec<_>, Vec<_>) =
+            writes.iter().partition(|(replica, _)| *replica == store.name());
+        for (replica, count) in others.into_iter().chain(own) {
+            let (links, write) = (cx.links(), Dot { replica: replica.clone(), count });
+            cx.turn().send_many(links, Custody::AwaitCopy(write));
+        }
     }
 
     /// Answers the client whose time has passed first.
@@ -159,19 +166,19 @@ impl Copies {
 
     fn answer(&mut self, cx: &mut Context, store: &StoreState, request: RequestId) {
         self.deadlines.cancel(&request);
-        if let Some((dot, _)) = self.waiting.remove(&request) {
-            cx.turn().reply(ToHost::Copied { request, copies: self.count(store, &dot) });
+        if let Some((writes, _)) = self.waiting.remove(&request) {
+            cx.turn().reply(ToHost::Copied { request, copies: self.count(store, &writes) });
         }
     }
 
     // Neighbours that wait.
 
-    /// Notes that a neighbour waits for this replica to have a write. It replaces an earlier one.
-    pub fn request_received(&mut self, conn: Conn, dot: Dot) {
-        let earlier = self.requested.get(&conn).filter(|it| it.dot.replica == dot.replica);
-        let (count, confirmed) = earlier.map_or((0, 0), |it| (it.dot.count, it.confirmed));
-        let dot = Dot { count: count.max(dot.count), ..dot };
-        self.requested.insert(conn, Requested { dot, confirmed });
+    /// Notes that a neighbour waits for this replica to have a write.
+    pub fn request_received(&mut self, conn: Conn, dot: &Dot) {
+        let writes = &mut self.requested.entry(conn).or_default().writes;
+        if writes.has_room_for(&dot.replica) {
+            writes.add(dot);
+        }
     }
 
     pub fn link_down(&mut self, conn: Conn) {
@@ -180,13 +187,18 @@ impl Copies {
 
     /// Confirms the requested writes that have arrived, once they are on disk.
     pub fn confirm(&mut self, cx: &mut Context, replica: &mut Replication) {
-        self.requested.retain(|conn, Requested { dot, confirmed }| {
-            let count = replica.store().count(&dot.replica);
-            if count > std::mem::replace(confirmed, count) {
-                let copied = Custody::Copied(Dot { replica: dot.replica.clone(), count });
-                replica.send_when_durable(&mut cx.turn(), *conn, copied.into());
+        self.requested.retain(|conn, Requested { writes, confirmed }| {
+            for (name, _) in writes.iter() {
+                let count = replica.store().count(name);
+                if count > confirmed.get(name) {
+                    confirmed.raise(name, count);
+                    let copied = Custody::Copied(Dot { replica: name.clone(), count });
+                    replica.send_when_durable(&mut cx.turn(), *conn, copied.into());
+                }
             }
-            count < dot.count
+            writes.retain(|name, count| confirmed.get(name) < count);
+            confirmed.retain(|name, _| writes.get(name) > 0);
+            !writes.is_empty()
         });
     }
 }

@@ -123,7 +123,7 @@ impl PeerMachine {
             Custody::AwaitCopy(dot) | Custody::Copied(dot) if !dot.is_sane() => return Err(Breach),
             Custody::AwaitCopy(dot) => {
                 if self.cx.config.store.replicates {
-                    self.copies.request_received(conn, dot);
+                    self.copies.request_received(conn, &dot);
                 }
             }
             Custody::Copied(dot) => {
