@@ -270,6 +270,9 @@ impl<M: Hosted> Host<M> {
             self.conns.close_all(&mut self.log);
             self.log.flush();
         }
+        if let Some(write) = self.machine.last_write(&mut self.waiters) {
+            let _ = timeout(limit, task::spawn_blocking(write)).await;
+        }
         let _ = timeout(FAREWELL_TIME, self.conns.farewells()).await;
         if let Some(notes) = self.notes.take() {
             notes.finish(limit).await;

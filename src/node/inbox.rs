@@ -87,6 +87,11 @@ pub trait Hosted:
         None
     }
 
+    /// The blocking write with which a process ends, if it has one.
+    fn last_write(&self, _waiting: &mut Self::Waiters) -> Option<Box<dyn FnOnce() + Send>> {
+        None
+    }
+
     /// Passes a reply to the caller that waits for it. Log lines about the same event are written
     /// first.
     fn on_reply(waiting: &mut Self::Waiters, log: &mut HostLog, clock: Clock, reply: Self::Reply);

@@ -1,11 +1,11 @@
 //! Keeps the numbers of the messages that a peer has logged on disk, so that its next run does not log them again.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Notify};
-use tokio::time::{sleep, timeout};
+use tokio::sync::Notify;
+use tokio::time::sleep;
 
 use super::handle::{Handle, Stopped};
 use crate::proto::peer::PeerMachine;
@@ -17,7 +17,8 @@ const DELAY: Duration = Duration::from_millis(500);
 /// The file is never synced, because its loss only repeats lines.
 #[derive(Debug)]
 pub struct LoggedFile {
-    path: Mutex<PathBuf>,
+    /// None after the last write, which no earlier text may overtake.
+    path: Mutex<Option<PathBuf>>,
     /// Notified at each delivery.
     pub changed: Notify,
 }
@@ -28,18 +29,18 @@ impl LoggedFile {
     pub fn open(dir: &Path) -> (Arc<Self>, Option<String>) {
         let path = dir.join("logged");
         let text = std::fs::read_to_string(&path).ok();
-        (Arc::new(Self { path: path.into(), changed: Notify::new() }), text)
+        (Arc::new(Self { path: Mutex::new(Some(path)), changed: Notify::new() }), text)
     }
 
-    async fn write(&self, peer: &Handle<PeerMachine>) -> Result<(), Stopped> {
-        let path = self.path.lock().await;
-        let (text, path) = (peer.look(PeerMachine::logged_text).await?, path.clone());
+    /// Replaces the file. A failure only repeats lines, and a failing disk is reported elsewhere.
+    pub fn write(&self, text: &str, is_last: bool) {
+        let mut kept = self.path.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(path) = &*kept else { return };
         let new = path.with_extension("new");
-        let _ = task::spawn_blocking(move || {
-            std::fs::write(&new, text).and_then(|()| std::fs::rename(new, path))
-        })
-        .await;
-        Ok(())
+        let _ = std::fs::write(&new, text).and_then(|()| std::fs::rename(new, path));
+        if is_last {
+            *kept = None;
+        }
     }
 
     /// Writes the file after deliveries, until the peer has stopped.
@@ -50,12 +51,8 @@ impl LoggedFile {
                 () = self.changed.notified() => sleep(DELAY).await,
                 () = peer.inbox.closed() => {}
             }
-            self.write(&peer).await?;
+            let (file, text) = (Arc::clone(&self), peer.look(PeerMachine::logged_text).await?);
+            let _ = task::spawn_blocking(move || file.write(&text, false)).await;
         }
-    }
-
-    /// Writes the file before a stop, which a slow disk must not hold up.
-    pub async fn write_last(&self, peer: &Handle<PeerMachine>) {
-        let _ = timeout(DELAY / 5, self.write(peer)).await;
     }
 }

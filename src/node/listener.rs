@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::task::AbortHandle;
 
 use super::connection_limits::{Caller, ConnectionCounter, ConnectionSlots};
@@ -360,8 +361,12 @@ impl<M: Hosted> Acceptor<M> {
 
     /// Passes a connection that is not a link to the server of the other protocol.
     fn pass_on(&self, from: Addr, stream: TcpStream) {
-        // Sending fails if that server's queue is full or the server has stopped.
-        if self.other.as_ref().is_none_or(|other| other.try_send(stream).is_err()) {
+        // That server closes its queue at a stop, which is no overload.
+        if self
+            .other
+            .as_ref()
+            .is_none_or(|other| matches!(other.try_send(stream), Err(TrySendError::Full(_))))
+        {
             self.notes.log.over_limit(Limit::Unserved, Some(from));
         }
     }

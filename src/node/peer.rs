@@ -224,9 +224,6 @@ impl Peer {
 
     async fn hand_over(&self) -> Result<LeaveReport, Stopped> {
         self.handle.post_room.close();
-        if let Some(file) = self.handle.with_waiters(|waiting| waiting.logged.clone()).await? {
-            file.write_last(&self.handle).await;
-        }
         self.handle
             .ask(|waiting, left| {
                 waiting.left = Some(left);

@@ -139,6 +139,11 @@ impl Hosted for PeerMachine {
         ToPeerMachine::Leave { posted: waiting.posted.len() as u64 }
     }
 
+    fn last_write(&self, waiting: &mut PeerWaiters) -> Option<Box<dyn FnOnce() + Send>> {
+        let (file, text) = (waiting.logged.take()?, self.logged_text());
+        Some(Box::new(move || file.write(&text, true)))
+    }
+
     fn network(&self) -> &Network {
         PeerMachine::network(self)
     }

@@ -625,7 +625,11 @@ fn proven(
         let ends_unknown = record.status != Status::Alive && cx.registry.get(peer).is_none();
         let others = cx.electorate.count().saturating_sub(1).max(1);
         let enough = if ends_unknown { enough.min(others) } else { enough };
-        let reason = match cx.electorate.check_record(&seed, peer, record, quorum, enough) {
+        let proof = cx.electorate.check_record(&seed, peer, record, quorum, enough);
+        // A seed that replaces another one never knew that voter, and takes such records from the other seeds.
+        let is_expected =
+            matches!(proof, Proof::Unproven) && cx.voting.stage != BootstrapStage::Voting;
+        let reason = match proof {
             Proof::Proven => return true,
             Proof::Unproven => {
                 is_all = false;
@@ -638,7 +642,7 @@ fn proven(
             ("peer", peer.to_string()),
             ("reason", reason.to_owned()),
         ];
-        if is_assumed {
+        if is_assumed || is_expected {
             cx.turn.note(Severity::Debug, "commit refused", keys);
         } else {
             cx.note_change(Severity::Warn, "commit refused", seed, reason, keys);
