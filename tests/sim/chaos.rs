@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::planted::Flaw;
@@ -20,6 +21,7 @@ use rumormill::proto::machine::config::{Membership, PeerConfig, SeedConfig};
 use rumormill::proto::machine::network::Network;
 use rumormill::proto::machine::operator::OperatorCommand;
 
+use super::bounds;
 use super::check::{Checks, Violation};
 use super::faults::FaultInjector;
 use super::node::{Kind, NodeId, seed_addr};
@@ -95,6 +97,7 @@ pub fn with_seeds(number: u64, seeds: u8, flaw: Flaw) -> (World, Network, Vec<No
 
 /// One run: 20 to 30 s of faults, then calm until the network has healed or the time is up.
 fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
+    let _bounds = bounds::draw(number);
     let mut rng = SmallRng::seed_from_u64(number);
     let seeds = match rule {
         Rule::Seeds if rng.random_bool(0.8) => 3,
@@ -106,6 +109,7 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
     let mut operator = (rule == Rule::Changing).then(|| Operator::new(&mut world, number, flaw));
     if let (Rule::Peers, Some(checks)) = (rule, &mut world.checks) {
         checks.open = true;
+        world.keyed = rng.random();
     }
     if in_words {
         world.trace.in_words();
@@ -133,7 +137,7 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
             .gossip_count(rng.random_range(0..=6))
             .fanout(rng.random_range(1..=2))
             .links(rng.random_range(2..=3))
-            .max_links(if rng.random() { 8 } else { 64 })
+            .max_links(*[7, 8, 64].choose(&mut rng).unwrap())
             .with_flaw(flaw);
         let id = world.add(addr, Kind::Peer(config));
         let delay = if all_at_once { 0 } else { rng.random_range(0..8_000) };
@@ -155,6 +159,7 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
     }
     injector.end(&mut world);
     let healed_after = calm(&mut world, &mut injector);
+    bounds::add_reached(&mut world.tally);
     finish(world, number, healed_after)
 }
 
@@ -321,7 +326,9 @@ pub fn must_cover(numbers: &Range<u64>, quick: u64, deep: u64) -> bool {
 }
 
 /// Kinds of events that must occur at least once in all runs together.
-const COVERED: [&str; 34] = [
+const COVERED: [&str; 36] = [
+    "power cuts",
+    "old copies restored",
     "registrations",
     "rejected registrations",
     "deaths",
@@ -425,6 +432,11 @@ fn check_runs(rule: Rule, quick: u64, deep: u64) {
         bad.len(),
         bad.iter().take(3).map(|number| trace_tail(*number, rule)).collect::<String>()
     );
+    let unreached = bounds::unreached(&tally);
+    println!("bounds that no run has reached: {unreached:?}");
+    if rule == Rule::Seeds && runs >= deep {
+        assert_eq!(unreached, [], "no run has reached these bounds");
+    }
     let possible = |what: &&&str| rule != Rule::Peers || !OF_SEEDS.contains(what);
     let of_changes = OF_CHANGES.iter().filter(|_| rule == Rule::Changing);
     let covered = COVERED.iter().filter(possible).chain(of_changes);

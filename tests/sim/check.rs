@@ -217,13 +217,15 @@ impl Checks {
             }
         }
         // One turn may answer several clients. Each answer is judged by all writes of the turn.
+        let mut writes: Vec<StoreChange> = Vec::new();
         for effect in effects {
-            let Effect::Persist { changes, .. } = effect else { continue };
-            let writes: Vec<StoreChange> = changes.iter().filter_map(write_of).collect();
-            let store = node.peer().map(|peer| peer.replica().store());
-            if let Some(what) = store.and_then(|store| self.stores.keeps(store, &writes)) {
-                self.violate(7, node.addr, what);
+            if let Effect::Persist { changes, .. } = effect {
+                writes.extend(changes.iter().filter_map(write_of));
             }
+        }
+        let store = node.peer().map(|peer| peer.replica().store());
+        if let Some(what) = store.and_then(|store| self.stores.keeps(store, &writes)) {
+            self.violate(7, node.addr, what);
         }
         for effect in effects {
             match effect {

@@ -50,6 +50,7 @@ pub fn assert_clean(runs: &[(u64, Programs)]) {
 }
 
 fn run(number: u64, flaw: Flaw) -> Programs {
+    let _bounds = super::bounds::draw(number);
     let mut rng = SmallRng::seed_from_u64(number);
     let (mut world, network, seeds) = with_seeds(number, if rng.random() { 3 } else { 5 }, flaw);
     (world.checks, world.disks_survive) = (None, true);

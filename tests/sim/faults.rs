@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::SortedSet;
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::time::Time;
 use rumormill::proto::kv::request::Request;
 use rumormill::proto::kv::value::Value;
@@ -20,6 +20,7 @@ use rumormill::proto::machine::commands::PeerCommand;
 use rumormill::proto::membership::change::BootstrapStage;
 
 use super::node::{Kind, NodeId, State};
+use super::stores::ReplicaDisk;
 use super::wire::Conditions;
 use super::world::World;
 
@@ -46,6 +47,8 @@ pub struct FaultInjector {
     undo: Vec<(Time, Undo)>,
     pub seeds: Vec<NodeId>,
     leaving: SortedSet<NodeId>,
+    /// An earlier copy of some peers' disks.
+    backups: SortedMap<NodeId, ReplicaDisk>,
     tokens: u64,
     /// The token of the last request of each client of the store.
     clients: [u64; CLIENTS],
@@ -53,7 +56,7 @@ pub struct FaultInjector {
     pub anchor: Option<NodeId>,
 }
 
-const KINDS: usize = 12;
+const KINDS: usize = 14;
 
 /// Keys of the store. There are few, so that writes conflict.
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
@@ -72,6 +75,7 @@ impl FaultInjector {
             undo: Vec::new(),
             seeds,
             leaving: SortedSet::new(),
+            backups: SortedMap::new(),
             tokens: 0,
             clients: [0; CLIENTS],
             anchor: None,
@@ -242,6 +246,13 @@ impl FaultInjector {
                     self.ask_store(world, id);
                 }
             }
+            Some(11) => self.cut_power(world),
+            Some(12) => {
+                let Some(id) = self.a_peer(world) else { return };
+                for _ in 0..self.rng.random_range(2..=12) {
+                    self.publish(world, id);
+                }
+            }
             _ => {
                 // The restart is so fast that perhaps no node notices. But it takes at least a
                 // millisecond, the unit of incarnations.
@@ -251,6 +262,34 @@ impl FaultInjector {
                 self.later(world, 3..50, Undo::Start(id));
             }
         }
+    }
+
+    /// Ends a peer right after some writes, without closing its connections. It returns within seconds: with its disk,
+    /// an old copy of it, or none.
+    fn cut_power(&mut self, world: &mut World) {
+        let Some(id) = self.a_spare_peer(world) else { return };
+        if world.conditions.cuts.len() >= 2 {
+            return;
+        }
+        let backup = world.copy_replica_disk(id);
+        let backup = self.backups.insert(id, backup.clone()).unwrap_or(backup);
+        for _ in 0..self.rng.random_range(0..=3) {
+            self.ask_store(world, id);
+        }
+        world.run_for(ms(self.rng.random_range(0..120)));
+        if world.nodes[id].state == State::Down {
+            return;
+        }
+        world.tally.one("power cuts");
+        world.cut(1 << id);
+        world.crash(id);
+        match self.rng.random_range(0..3) {
+            0 => world.lose_replica_disk(id),
+            1 => world.restore_replica_disk(id, backup),
+            _ => {}
+        }
+        let back = world.now + ms(self.rng.random_range(500..5_000));
+        self.undo.extend([(back, Undo::Heal), (back, Undo::Start(id))]);
     }
 
     fn publish(&mut self, world: &mut World, id: NodeId) {

@@ -165,6 +165,7 @@ impl Run {
 }
 
 fn run(number: u64, flaw: ClaimFlaw) -> Programs {
+    let _bounds = super::bounds::draw(number);
     let mut rng = SmallRng::seed_from_u64(number);
     let (mut world, network, seeds) =
         with_seeds(number, if rng.random_bool(0.8) { 3 } else { 5 }, Flaw::None);

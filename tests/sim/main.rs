@@ -18,6 +18,8 @@
 //! - [`addresses`] reuses and changes the addresses of networks without seeds.
 //! - [`recovery`] moves, wipes and restores seeds, and edits CONFIG. [`dns`] resolves their names.
 //! - [`turnover`] replaces all peers several times. In [`writers`] every member writes.
+//! - [`bounds`] draws the bounds of each random run. [`sizes`] crosses the usual ones.
+//! - [`data_state`] has crashes and power cuts, after which peers have to be ready.
 //! - [`planted`] shows that the checkers find planted bugs.
 //! - [`heal`] partitions a network for a minute, or loses a fifth of its messages.
 //! - [`forged`] has malicious peers, [`member_lists`] seeds that lose their data or lie.
@@ -33,6 +35,8 @@
 mod addresses;
 pub(crate) mod bandwidth;
 #[cfg(test)]
+mod bounds;
+#[cfg(test)]
 mod chaos;
 mod check;
 #[cfg(test)]
@@ -41,6 +45,8 @@ mod claims;
 mod clocks;
 #[cfg(test)]
 mod crowds;
+#[cfg(test)]
+mod data_state;
 #[cfg(test)]
 mod degree;
 mod disk;
@@ -87,6 +93,8 @@ mod regions;
 mod restarts;
 #[cfg(test)]
 mod settle;
+#[cfg(test)]
+mod sizes;
 #[cfg(test)]
 mod slow_chaos;
 #[cfg(test)]

@@ -448,6 +448,7 @@ const TROUBLES: [&str; 9] = [
 ];
 
 fn run(number: u64) -> Tally {
+    let _bounds = super::bounds::draw(number);
     let has_names = number % 4 < 2;
     let first = [0, 1, 2, 3, 4];
     let mut site = Site::new(number, has_names, &first[..[3, 3, 1, 5, 3][number as usize % 5]]);

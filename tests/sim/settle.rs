@@ -1,4 +1,4 @@
-//! Checks of a network that had time to heal: invariants 3, 4, 5 and 7 (docs/design/invariants.md),
+//! Checks of a network that had time to heal: invariants 3, 4, 5, 7 and 11 (docs/design/invariants.md),
 //! and a connected overlay.
 
 use rumormill::proto::base::address::{Addr, Incarnation};
@@ -25,6 +25,7 @@ pub fn unsettled_except(world: &World, excused: &SortedSet<NodeId>) -> Vec<Viola
     messages(world, excused, &mut found);
     stores(world, &mut found);
     shape(world, &mut found);
+    readiness(world, &mut found);
     found
 }
 
@@ -114,6 +115,16 @@ pub fn lists(world: &World, found: &mut Vec<Violation>) {
     }
 }
 
+/// Each peer is ready.
+fn readiness(world: &World, found: &mut Vec<Violation>) {
+    for node in &world.nodes {
+        if let Some(peer) = node.peer().filter(|peer| !peer.is_ready()) {
+            let what = format!("is not ready: {}", peer.readiness().reason);
+            found.push(Violation { invariant: 11, whose: node.addr, what });
+        }
+    }
+}
+
 /// All replicas have seen the same writes and show the values that follow from them.
 fn stores(world: &World, found: &mut Vec<Violation>) {
     let Some(checks) = &world.checks else { return };
@@ -139,23 +150,24 @@ fn stores(world: &World, found: &mut Vec<Violation>) {
 fn messages(world: &World, excused: &SortedSet<NodeId>, found: &mut Vec<Violation>) {
     let Some(checks) = &world.checks else { return };
     let lives: Vec<_> = world.peers_up().into_iter().map(|id| (id, world.nodes[id].life)).collect();
-    // Version 10 has no notice of evicted messages.
-    let reported = |id: NodeId| match world.nodes[id].peer() {
-        _ if world.old_nodes != 0 => u64::MAX,
-        peer => peer.map_or(0, missed),
-    };
     let mut reported: SortedMap<NodeId, u64> =
-        excused.iter().map(|id| (*id, reported(*id))).collect();
+        lives.iter().map(|(id, _)| (*id, world.nodes[*id].peer().map_or(0, missed))).collect();
     for (id, publication) in &checks.published {
         let has = |life| checks.delivered.get(life).is_some_and(|ids| ids.contains(id));
         let Some((holder, _)) = lives.iter().find(|life| has(life)) else { continue };
         for life in &lives {
             let was_there = checks.registered.get(life).is_some_and(|at| *at <= publication.at);
-            // If the publisher lost its identity since, other peers cannot prove that the message
-            // was its own.
-            let is_lost = world.is_somebody_else_since(&publication.origin, publication.at);
-            if was_there && !has(life) && !is_lost {
-                if let Some(left) = reported.get_mut(&life.0).filter(|left| **left > 0) {
+            if was_there && !has(life) {
+                let is_excused = excused.contains(&life.0);
+                // Version 10 has no notice of evicted messages.
+                if is_excused && world.old_nodes != 0 {
+                    continue;
+                }
+                // If the publisher lost its identity since, a peer may be unable to check the message.
+                let may_miss =
+                    is_excused || world.is_somebody_else_since(&publication.origin, publication.at);
+                if let Some(left) = reported.get_mut(&life.0).filter(|left| may_miss && **left > 0)
+                {
                     *left -= 1;
                     continue;
                 }

@@ -12,6 +12,7 @@ use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::gossip::MAX_PAYLOAD;
 
 use super::bandwidth::{FULL_QUEUES_OF_READERS, Rates};
+use super::bounds;
 use super::chaos::{for_all, must_cover, numbers, panic_message};
 use super::distance::Regions;
 use super::node::NodeId;
@@ -314,7 +315,8 @@ fn run(number: u64) -> (Tally, Vec<String>) {
     let mut broken = run.unsettled();
     if let Some(slowness) = run.slowness() {
         run.load.world.tally.one("runs with a timed delivery");
-        if slowness > MAX_SLOWNESS {
+        // Tiny windows cost time.
+        if slowness > MAX_SLOWNESS && bounds::are_usual(number) {
             broken.push(format!("slow: a message took {slowness:.1} times what the links need"));
         }
     }
@@ -326,6 +328,7 @@ fn run(number: u64) -> (Tally, Vec<String>) {
         broken.push(format!("full queue: {closed} links to reading neighbours were closed"));
     }
     (0..world.nodes.len()).for_each(|id| world.tally_counters(id));
+    bounds::add_reached(&mut world.tally);
     (world.tally, broken)
 }
 
@@ -345,6 +348,7 @@ fn a_publisher_keeps_what_a_new_link_had_no_room_for() {
 fn networks_with_limited_links_lose_no_accepted_message() {
     let numbers = numbers(QUICK_RUNS, DEEP_RUNS);
     let outcomes = for_all(numbers.clone(), |number| {
+        let _bounds = bounds::draw(number);
         let outcome = catch_unwind(AssertUnwindSafe(|| run(number)));
         outcome.unwrap_or_else(|panic| (Tally::default(), vec![panic_message(&*panic)]))
     });

@@ -13,7 +13,8 @@
 
 use std::sync::Arc;
 
-use rumormill::proto::base::replica_name::Replica;
+use rumormill::proto::base::bound::Bound;
+use rumormill::proto::base::replica_name::{Replica, is_anchor_name, run_of};
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::base::version_vector::{Dot, Seen, VersionVector};
 use rumormill::proto::kv::request::{Done, Reply, StoreChange, StoreError, seen_of};
@@ -80,15 +81,12 @@ impl ReplicaDisk {
     pub fn context(&self) -> VersionVector {
         self.context.iter().map(|(name, count)| (name.clone(), *count)).collect()
     }
-
-    pub fn name(&self) -> Option<&Replica> {
-        self.name.as_ref()
-    }
 }
 
-/// True if a replica of that name made the write.
+/// True if a replica of that name made the write, the seal or the anchor.
 fn is_by(dot: &Dot, name: &str) -> bool {
-    dot.replica.strip_suffix('!').unwrap_or(&dot.replica) == name
+    let maker = dot.replica.strip_suffix('!').unwrap_or(&dot.replica);
+    maker == name || run_of(maker).is_some_and(|run| Some(run) == run_of(name))
 }
 
 /// True if the writer had seen `dot`, according to its version vector.
@@ -115,8 +113,16 @@ pub struct Stores {
     knew_at: SortedMap<Dot, SortedSet<Dot>>,
     /// The versions that a client has read or written itself, by token.
     used: SortedMap<u64, SortedSet<Dot>>,
-    /// Whether a store has had more than 16 writers. A value then does not pass on all that its writer had seen.
-    has_many_writers: bool,
+    /// The versions that the last answer to a client has shown or written, by token.
+    shown: SortedMap<u64, SortedSet<Dot>>,
+    /// The writes that a client has seen because it has written without metadata, by token.
+    assumed: SortedMap<u64, SortedSet<Dot>>,
+    /// The context of each write's replica right before it.
+    context_before: SortedMap<Dot, VersionVector>,
+    /// Whether some nodes speak an earlier protocol version, so that metadata may have an earlier form.
+    pub has_earlier_releases: bool,
+    /// Whether a replica has served a client without remembering all its anchors.
+    has_lacked_anchors: bool,
 }
 
 impl Stores {
@@ -128,16 +134,45 @@ impl Stores {
 
     /// Called before a replica stores changes. Returns an error if they are wrong.
     pub fn keeps(&mut self, store: &StoreState, changes: &[StoreChange]) -> Option<String> {
-        for change in changes {
+        for (index, change) in changes.iter().enumerate() {
             let StoreChange::Write(write) = change else { continue };
             match self.writes.get(&write.dot) {
                 Some(known) if known == write => {}
                 Some(known) => return Some(format!("{write:?} has the dot of {known:?}")),
-                None if is_by(&write.dot, store.name()) => self.made(write),
+                None if is_by(&write.dot, store.name()) => {
+                    self.made(write);
+                    self.note_context(store, &write.dot, &changes[index..]);
+                }
                 None => return Some(format!("takes {write:?}, which nobody has made")),
             }
         }
         None
+    }
+
+    /// Records the context of a replica before a new write. `later` are that write and the rest of its turn.
+    fn note_context(&mut self, store: &StoreState, dot: &Dot, later: &[StoreChange]) {
+        let is_later = |replica: &Replica, count: u64| {
+            let is_it = |change: &StoreChange| matches!(change, StoreChange::Write(write) if write.dot.replica == *replica && write.dot.count == count);
+            later.iter().any(is_it)
+        };
+        let before = |(replica, count): (&Replica, u64)| {
+            (
+                replica.clone(),
+                (1..=count).rev().find(|count| !is_later(replica, *count)).unwrap_or(0),
+            )
+        };
+        let context = self.full(store.context()).iter().map(before).collect();
+        self.context_before.insert(dot.clone(), context);
+    }
+
+    /// Whether a replica remembers each anchor that it has applied.
+    fn remembers_anchors(&self, store: &StoreState) -> bool {
+        let is_kept = |dot: &Dot| {
+            let mut chains =
+                store.anchor_chains().iter().filter(|chain| chain.maker == dot.replica);
+            chains.any(|chain| chain.anchors.iter().any(|(number, _)| *number == dot.count))
+        };
+        self.writes.keys().filter(|dot| is_anchor_name(&dot.replica) && store.has(dot)).all(is_kept)
     }
 
     /// Called when a process has ended, with its own writes that are on its disk. The others never
@@ -170,9 +205,14 @@ impl Stores {
         if !self.full(disk).covers(&seen) {
             return Some(format!("answers for {seen}, and has {disk} on its disk"));
         }
-        self.has_many_writers |= store.context().iter().count() > 16;
-        let used = before.and_then(|before| self.used.get(&before).cloned());
+        self.has_lacked_anchors |= !self.remembers_anchors(store);
+        let earlier = |of: &SortedMap<u64, SortedSet<Dot>>| {
+            before.and_then(|before| of.get(&before).cloned())
+        };
+        let (used, assumed) = (earlier(&self.used), earlier(&self.assumed));
+        let last_shown = earlier(&self.shown).unwrap_or_default();
         self.used.insert(token, used.unwrap_or_default());
+        self.assumed.insert(token, assumed.unwrap_or_default());
         let known = before.map(|before| self.knew.get(&before).cloned().unwrap_or_default());
         let context = self.full(store.context());
         let lacks = known.iter().flatten().find(|dot| !context.contains(dot));
@@ -189,13 +229,14 @@ impl Stores {
         match reply {
             Ok(Done { edited, versions, .. }) if versions.is_empty() => {
                 self.gone.insert(token, gone);
-                self.edited(token, keys.iter().zip(edited), known.as_ref(), store)
+                self.edited(token, keys.iter().zip(edited), known.as_ref(), &last_shown, store)
             }
             Ok(Done { versions, .. }) | Err(StoreError::Unseen { versions, .. }) => {
                 let mut known = known.unwrap_or_default();
                 for version in versions {
                     known.extend(self.behind(&version.dot));
                     self.used.entry(token).or_default().insert(version.dot.clone());
+                    self.shown.entry(token).or_default().insert(version.dot.clone());
                 }
                 self.knew.insert(token, known);
                 let shown = versions.iter().map(|version| &version.dot);
@@ -217,18 +258,26 @@ impl Stores {
         token: u64,
         edits: impl Iterator<Item = (&'a Arc<str>, &'a Edited)>,
         known: Option<&SortedSet<Dot>>,
+        last_shown: &SortedSet<Dot>,
         store: &StoreState,
     ) -> Option<String> {
         let (mut knows, mut wrong) = (known.cloned().unwrap_or_default(), None);
         self.knew.insert(token, knows.clone());
         for (key, edited) in edits {
             if let Some(dot) = edited.dot() {
-                wrong = wrong.or(self.wrote(token, dot.clone(), known.cloned(), store));
+                wrong = wrong.or(self.wrote(token, dot.clone(), known.cloned(), last_shown, store));
                 knows.extend(self.knew.remove(&token).unwrap_or_default());
             }
             self.knew.insert(token, knows.clone());
-            let gone = self.gone.remove(&token).unwrap_or_default();
-            self.is_shown(token, key, gone, edited.dot());
+            let mut gone = self.gone.remove(&token).unwrap_or_default();
+            if Bound::MetadataWrites.was_reached() || Bound::Writers.was_reached() {
+                // A value that the metadata has forgotten may still stand beside the write at another replica.
+                let write = edited.dot().and_then(|dot| self.writes.get(dot));
+                gone.extend(write.iter().flat_map(|write| &write.replaces).cloned());
+                self.gone.insert(token, gone);
+            } else {
+                self.is_shown(token, key, gone, edited.dot());
+            }
             // `wrote` judges the values that the write has left.
             let stands = |dot: &Dot| store.get(key).iter().any(|version| version.dot == *dot);
             self.gone.entry(token).or_default().retain(|dot| !stands(dot));
@@ -274,7 +323,14 @@ impl Stores {
     }
 
     fn told(&self, write: &Write) -> SortedSet<Dot> {
-        let past = self.full(&write.past.clock);
+        let mut past = self.full(&write.past.clock);
+        let anchors = self.writes.values().filter(|anchor| is_anchor_name(&anchor.dot.replica));
+        let named: Vec<&VersionVector> = anchors
+            .filter(|anchor| past.contains(&anchor.dot))
+            .map(|anchor| &anchor.past.floor)
+            .collect();
+        named.into_iter().for_each(|writes| past.merge(writes));
+        let past = self.full(&past);
         self.writes.keys().filter(|dot| had_seen(write, &past, dot)).cloned().collect()
     }
 
@@ -310,19 +366,40 @@ impl Stores {
         token: u64,
         dot: Dot,
         known: Option<SortedSet<Dot>>,
+        last_shown: &SortedSet<Dot>,
         store: &StoreState,
     ) -> Option<String> {
         let write = self.writes.get(&dot)?.clone();
-        let has_to_use = self.has_many_writers && known.is_some();
+        let has_metadata = known.is_some();
         // A client that sends no metadata counts as having seen all writes of the replica.
-        let known = known.unwrap_or_else(|| self.told(&write));
+        let known = known.unwrap_or_else(|| {
+            let context = &self.context_before[&dot];
+            let all: SortedSet<Dot> =
+                self.writes.keys().filter(|dot| context.contains(dot)).cloned().collect();
+            self.assumed.insert(token, all.clone());
+            all
+        });
         if let Some(lost) = write.replaces.iter().find(|replaced| !known.contains(replaced)) {
             return Some(format!("{write:?} replaces {lost:?}, which its client never saw"));
         }
-        let used = self.used.entry(token).or_default();
-        let replaced = if has_to_use { &*used } else { &known };
-        let stands = store.get(&write.key).iter().find(|version| replaced.contains(&version.dot));
-        used.insert(dot.clone());
+        let has_anchors = !self.has_lacked_anchors;
+        let is_replaced = |version: &&Version| match &version.dot {
+            dot if !has_metadata => known.contains(dot),
+            // Full metadata still has the values of the last read. That may take a note, and room for its floor.
+            dot if Bound::MetadataWrites.was_reached() => {
+                last_shown.contains(dot)
+                    && has_anchors
+                    && !self.has_earlier_releases
+                    && !Bound::MetadataFloor.was_reached()
+            }
+            // A value no longer passes on all that its writer had seen.
+            dot if Bound::Writers.was_reached() => {
+                self.used[&token].contains(dot) || has_anchors && self.assumed[&token].contains(dot)
+            }
+            dot => known.contains(dot),
+        };
+        let stands = store.get(&write.key).iter().find(is_replaced);
+        self.used.entry(token).or_default().insert(dot.clone());
         if let Some(version) = stands {
             return Some(format!(
                 "{:?} stands beside {write:?}, whose client had seen it",

@@ -19,6 +19,7 @@ use rumormill::proto::membership::registry::Status;
 use rumormill::proto::peer::PeerMachine;
 
 use super::bandwidth::Rates;
+use super::bounds;
 use super::chaos::{for_all, must_cover, numbers, panic_message};
 use super::distance::Regions;
 use super::node::NodeId;
@@ -315,7 +316,8 @@ impl Fleet {
             );
         }
         self.load.write_trace(name);
-        let world = self.load.world;
+        let mut world = self.load.world;
+        bounds::add_reached(&mut world.tally);
         self.broken
             .extend(world.checks.iter().flat_map(|of| &of.violations).map(ToString::to_string));
         (world.tally, self.broken)
@@ -363,6 +365,7 @@ fn run(number: u64) -> (Tally, Vec<String>) {
 fn a_fleet_that_is_replaced_loses_nothing() {
     let numbers = numbers(RUNS.0, RUNS.1);
     let outcomes = for_all(numbers.clone(), |number| {
+        let _bounds = bounds::draw(number);
         let outcome = catch_unwind(AssertUnwindSafe(|| run(number)));
         outcome.unwrap_or_else(|panic| (Tally::default(), vec![panic_message(&*panic)]))
     });
@@ -485,9 +488,12 @@ fn a_stop_with_nobody_to_take_the_data_is_quick_and_counts_it() {
             all.iter().filter(|it| **it == id || !is_cut_off).for_each(|id| fleet.load.stop(*id));
             let took = fleet.wait("the stop", |load| !load.world.nodes[id].is_up());
             assert!(took < ms(if is_cut_off { 2_000 } else { 500 }), "{took:?}");
-            // A peer that stops too is no receipt, and reads no message either.
+            // If all stop, no member could read a message, and only the last writes may be on no other disk.
             let LeaveReport { writes, messages, .. } = fleet.reports[&id];
-            assert_eq!((writes, messages), if is_cut_off { (7, 3) } else { (9, 0) });
+            match is_cut_off {
+                true => assert_eq!((writes, messages), (7, 3)),
+                false => assert!(writes <= 7 && messages == 0, "{writes} {messages}"),
+            }
         });
     }
 }
@@ -542,4 +548,53 @@ fn a_far_peer_finishes_its_leave() {
             "{far:?} one way, {seeds} seeds"
         );
     });
+}
+
+#[test]
+fn peers_that_stop_together_report_no_write_that_all_have_on_disk() {
+    with_and_without_seeds(Rates::UNLIMITED, |fleet| {
+        fleet.load.offer(fleet.serving[0], &Job::Write(value(10)), 9, Duration::ZERO);
+        fleet.settle();
+        fleet.load.run_for(ms(1_000));
+        let all = fleet.serving.clone();
+        all.iter().for_each(|id| fleet.load.stop(*id));
+        fleet.wait("the stop", |load| load.world.peers_up().is_empty());
+        assert!(fleet.reports.values().all(LeaveReport::is_complete), "{:?}", fleet.reports);
+    });
+}
+
+#[test]
+fn five_of_seven_peers_stop_together_with_five_megabytes_each() {
+    for_all(0..4, |number| {
+        let mut fleet = Fleet::new(2 * number, 3, 7, None, Rates::UNLIMITED);
+        let old = fleet.retire(5);
+        for id in fleet.load.peers.clone() {
+            fleet.load.world.set_rates(id, Rates { up: Rates::mbit(5.0).up, ..Rates::UNLIMITED });
+        }
+        fleet.stop(old, &Job::Write(value(50_000)), 100);
+        assert!(fleet.reports.values().all(LeaveReport::is_complete), "{:?}", fleet.reports);
+        assert_eq!(fleet.load.logged("store is behind"), 0);
+        fleet.settle();
+        assert_eq!(fleet.broken, [""; 0]);
+    });
+}
+
+#[test]
+fn a_stop_counts_the_messages_that_its_neighbour_cannot_check() {
+    // This number has a key, and no earlier release.
+    let mut fleet = Fleet::new(7, 3, 2, None, Rates::UNLIMITED);
+    let [publisher, neighbour] = fleet.serving[..] else { unreachable!() };
+    (0..3).for_each(|seed| fleet.load.world.crash(seed));
+    fleet.load.crash(neighbour);
+    fleet.load.run_for(ms(100));
+    fleet.load.world.start(neighbour);
+    fleet.wait("no link", |load| !peer(load, neighbour).neighbours().is_empty());
+    fleet.load.offer(publisher, &Job::Publish(100), 600, Duration::ZERO);
+    fleet.wait("requests", |load| load.unaccepted() == 0);
+    fleet.load.stop(publisher);
+    fleet.wait("the stop", |load| !load.world.nodes[publisher].is_up());
+    assert_eq!(
+        (fleet.reports[&publisher].messages, fleet.load.delivered[&neighbour].len()),
+        (600, 0)
+    );
 }

@@ -1,4 +1,4 @@
-//! Networks in the middle of an upgrade. In every second checked run, some nodes speak only protocol
+//! Networks in the middle of an upgrade. In three of eight checked runs, some nodes speak only protocol
 //! version 10, 11 or 12. All that crosses their links is encoded in that version, and decoded again.
 //!
 //! `.ci/mixed` runs the machines and the programs of earlier releases.
@@ -21,7 +21,8 @@ pub fn old_version(number: u64) -> ProtocolVersion {
 /// The old nodes of a run, as bits. It takes no random number from the run, so the faults of a run do
 /// not depend on its versions.
 pub fn old_nodes(number: u64) -> u64 {
-    if number.is_multiple_of(2) {
+    // Runs with an odd number have a key, and some of them have only new nodes.
+    if number.is_multiple_of(2) || number % 8 == 7 {
         0
     } else {
         number.wrapping_mul(0x9e37_79b9_7f4a_7c15).swap_bytes()

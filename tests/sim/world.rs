@@ -308,6 +308,9 @@ impl World {
             ..fresh
         };
         let life = node.life;
+        if let Some(checks) = &mut self.checks {
+            checks.stores.has_earlier_releases |= self.old_nodes != 0;
+        }
         self.note(id, || format!("== starts, life {life}"));
         self.give(id, Input::Start);
     }
@@ -348,6 +351,19 @@ impl World {
         self.another_disk(id);
     }
 
+    /// A backup of a peer's disk.
+    pub fn copy_replica_disk(&mut self, id: NodeId) -> ReplicaDisk {
+        self.replica_disks.entry(id).or_default().kept.clone()
+    }
+
+    /// Replaces a peer's store by a backup. The peer must be down.
+    pub fn restore_replica_disk(&mut self, id: NodeId, copy: ReplicaDisk) {
+        assert!(self.nodes[id].state == State::Down, "nobody takes the disk out of a running peer");
+        self.note(id, || "== gets an old copy of its disk".to_owned());
+        self.tally.one("old copies restored");
+        self.replica_disks.entry(id).or_default().kept = copy;
+    }
+
     fn end(&mut self, id: NodeId) {
         self.tally_counters(id);
         if let Some(network) = self.nodes[id].network() {
@@ -361,8 +377,8 @@ impl World {
         } else if self.nodes[id].is_peer() {
             let replica_disk = self.replica_disks.entry(id).or_default();
             replica_disk.crash(&mut self.rng);
-            if let (Some(checks), Some(name)) = (&mut self.checks, replica_disk.kept.name()) {
-                checks.stores.ends(name, &replica_disk.kept.context());
+            if let (Some(checks), Some(peer)) = (&mut self.checks, self.nodes[id].peer()) {
+                checks.stores.ends(peer.replica().store().name(), &replica_disk.kept.context());
             }
         }
         if let Some(checks) = &mut self.checks {

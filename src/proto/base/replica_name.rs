@@ -75,7 +75,8 @@ pub fn is_anchor_name(name: &str) -> bool {
 }
 
 /// The address and the incarnation of the run that writes, or makes anchors, under a usual name.
-pub(crate) fn run_of(name: &str) -> Option<(SocketAddr, u64)> {
+#[doc(hidden)]
+pub fn run_of(name: &str) -> Option<(SocketAddr, u64)> {
     parse(name).map(|(addr, time)| (addr, time % ANCHOR_OFFSET))
 }
 

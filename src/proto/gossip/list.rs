@@ -295,6 +295,10 @@ impl MessageList {
         self.held += 1;
         self.bytes += gossip.payload.len();
         self.evict(now, index);
+        debug_assert!(
+            self.held <= MAX_MESSAGES && self.bytes <= MAX_BYTES,
+            "the list is over its limits"
+        );
         position
     }
 

@@ -498,6 +498,7 @@ impl Plumtree {
             // Neither side knows what the other has missed since the former parent fell silent.
             self.announce_now(turn.now);
         }
+        debug_assert!(parent.is_none() || !root, "the root has a parent");
         self.tree.parent = parent;
         self.tree.is_root = root;
         self.update_edges(turn);

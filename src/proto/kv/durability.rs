@@ -86,6 +86,7 @@ impl DurableQueue {
             self.durable += 1;
             self.unwritten.1 -= self.unwritten.0.pop_front().unwrap_or(0);
         }
+        debug_assert_eq!(self.unwritten.0.len() as u64, self.batches_used - self.durable);
         while self.deferred.front().is_some_and(|(batch, _)| *batch <= self.durable) {
             let (_, action) = self.deferred.pop_front()?;
             if let Some(writes) = self.perform(turn, action) {

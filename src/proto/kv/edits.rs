@@ -134,6 +134,8 @@ impl StoreState {
         if !self.has_room_for_writes(&drafts, most) {
             return None;
         }
+        // Other replicas apply this one's writes in order, so one that they refuse would block all later ones.
+        debug_assert!(drafts.iter().all(Write::is_sane), "an own write is invalid: {drafts:?}");
         let writes: Vec<Arc<Write>> = drafts.into_iter().map(Arc::new).collect();
         writes.iter().for_each(|write| self.apply(write));
         let dots: Vec<Dot> = writes.iter().map(|write| write.dot.clone()).collect();

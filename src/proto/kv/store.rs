@@ -472,6 +472,7 @@ impl StoreState {
         }
         self.advance_summary(write);
         self.advance_heads(write);
+        debug_assert!(self.covers(&self.heads), "a head is no write of this replica's context");
         self.follow_lamport(write.lamport, 0);
         self.log.size += write.size();
         self.log.writes.push_back(write.clone());
@@ -493,6 +494,10 @@ impl StoreState {
         let staying = self.table.get(&write.key).iter().filter(stays).cloned();
         let mut versions: Vec<Version> = staying.chain(write.version()).collect();
         sort_versions(&mut versions);
+        debug_assert!(
+            versions.windows(2).all(|pair| pair[0].dot != pair[1].dot),
+            "a key has one version twice"
+        );
         Arc::make_mut(&mut self.table).set(&write.key, versions);
         if write.value.is_none() {
             self.deletes.add(&write.dot);

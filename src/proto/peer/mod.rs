@@ -80,6 +80,7 @@ use self::membership::reachability::Reachability;
 use self::membership::seed_client::SeedClient;
 use self::membership::seedless::{Absence, Seedless};
 use self::overlay::Overlay;
+use self::overlay::neighbours::Neighbour;
 use self::own_messages::OwnMessages;
 use self::peer_states::PeerStates;
 use self::pings::{Pings, ping};
@@ -485,6 +486,35 @@ impl PeerMachine {
         self.step(Self::check_tags);
         self.step(Self::tick_custody);
         self.control_flow();
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
+        }
+    }
+
+    /// Asserts what has to hold between the parts at the end of a turn.
+    fn assert_invariants(&self) {
+        let cx = &self.cx;
+        debug_assert!(cx.neighbours.len() <= cx.config.topology.max_links, "too many links");
+        debug_assert!(!cx.neighbours.contains_key(&cx.me()), "a peer is its own neighbour");
+        debug_assert!(
+            self.hand_over.is_none() || cx.own.is_stopping(),
+            "a hand-over without a stop"
+        );
+        debug_assert!(
+            !(self.data.is_synced() && self.replica.is_on_hold()),
+            "a synced replica does not serve"
+        );
+        // The end of a leave closes all connections at once.
+        if cx.own.is_leaving() {
+            return;
+        }
+        for (peer, Neighbour { conn, .. }) in cx.neighbours.iter() {
+            debug_assert_eq!(cx.connections.get(*conn), Some(Session::Neighbour(*peer)));
+            debug_assert!(
+                self.gossip.flow(*conn).is_some(),
+                "gossip does not know the link to {peer}"
+            );
+        }
     }
 
     /// Handles one input or timer, and then delivers the events that follow from it.

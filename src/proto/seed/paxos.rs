@@ -142,6 +142,10 @@ impl Paxos {
     /// already promised.
     pub fn accept(&mut self, round: Round, list: SeedList) -> Result<AcceptorState, Round> {
         self.promise(list.number, round)?;
+        debug_assert!(
+            self.state.accepted.as_ref().is_none_or(|(earlier, _)| *earlier <= round),
+            "an earlier round is accepted after a later one"
+        );
         self.state.accepted = Some((round, list));
         Ok(self.state.clone())
     }

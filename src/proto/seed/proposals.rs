@@ -249,6 +249,10 @@ impl Proposals {
             VoteEffect::Undecided => {}
             VoteEffect::Rejected => self.reject(cx, number),
             VoteEffect::Accepted(record) => {
+                debug_assert!(
+                    record.voters.len() >= quorum,
+                    "a commit without a quorum of the seeds in force"
+                );
                 let (peer, me) = (ballot.change.peer, cx.electorate.me());
                 let decision = Some(Box::new(ballot.decision(cx.turn.wall(), me, true)));
                 let deadline = cx.turn.now

@@ -35,6 +35,12 @@ impl Replication {
         request: Request,
         seen: Option<&Seen>,
     ) {
+        debug_assert!(!self.is_on_hold, "a request is served while requests are held");
+        debug_assert!(
+            matches!(request, Request::Relayed(..))
+                || seen.is_none_or(|seen| self.store.is_as_far_as(seen)),
+            "a client is served by a replica that lacks its past"
+        );
         self.now = turn.now;
         let reply = match request {
             Request::Get(key) => match self.versions_and_seen(&key, seen) {

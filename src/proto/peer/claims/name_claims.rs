@@ -516,6 +516,7 @@ impl NameClaims {
 
     fn grant(&mut self, cx: &mut Context, waiter: &Waiter, mut votes: Lease) {
         let (token, ttl) = (votes.token, waiter.need().ttl);
+        debug_assert!(self.held.is_none(), "a peer holds one name twice");
         votes.granted(cx.now());
         let held = Held {
             command: Some(waiter.command),

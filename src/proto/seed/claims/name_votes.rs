@@ -178,6 +178,10 @@ impl NameVotes {
         if token <= self.ended || token < least && !is_renewal {
             return Decision::Answer(ClaimVote::Low(least));
         }
+        debug_assert!(
+            holds || token >= self.last,
+            "a new claim has a lower token than an earlier one"
+        );
         self.last = self.last.max(token);
         let vote = Vote::new(peer, token, lease, now + lease);
         self.own =
