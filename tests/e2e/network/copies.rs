@@ -35,7 +35,10 @@ fn a_write_waits_for_its_copies_or_says_that_it_is_here_only() {
     until("the copies", || (metric(one, "store_writes_only_here") == 0).then_some(()));
 
     network.signal(peers[1], "STOP");
-    assert_eq!(put("d").0, 201);
+    // The retry of a delete finds no key, and still has only one copy.
+    for _ in 0..2 {
+        assert_eq!(ask_json(one, "DELETE /kvs/c?copies=2&timeout=100ms", "").0, 504);
+    }
     assert_eq!(network.stop(peers[0], "TERM").0, Some(0));
     let count = network.wait_for("the warning", |log| {
         Some(log.events("writes may be lost").next()?.number("count"))

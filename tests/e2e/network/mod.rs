@@ -26,6 +26,7 @@ mod replay;
 mod routes;
 mod seed_kills;
 mod slow;
+mod stops;
 mod strangers;
 mod turnover;
 mod versions;

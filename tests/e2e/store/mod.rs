@@ -9,5 +9,6 @@ mod console;
 mod disk;
 mod history;
 mod replicas;
+mod sizes;
 mod terminal;
 mod view;
