@@ -228,15 +228,17 @@ mod tests {
     #[tokio::test]
     async fn a_slow_reader_gets_its_response_and_a_stalled_one_is_disconnected() {
         let (mut near, far) = duplex(1_024);
-        let unread = Duration::from_secs(2);
-        let mut client = ClientStream::new(far, TIMEOUT, unread);
-        let answer = tokio::spawn(async move { client.write_all(&[1; 4_096]).await });
-        let mut bytes = [0; 1_024];
+        let mut client = ClientStream::new(far, TIMEOUT, Duration::from_secs(3_600));
+        let (mut bytes, mut last) = ([0; 1_024], None);
+        client.write_all(&bytes).await.unwrap();
         for _ in 0..3 {
-            sleep(unread * 2 / 5).await;
+            assert!(tokio::time::timeout(TIMEOUT, client.write_all(&bytes)).await.is_err());
+            let deadline = client.unread.as_ref().map(|unread| unread.deadline());
+            assert!(deadline > last, "each read gives the client its whole time again");
+            last = deadline;
             near.read_exact(&mut bytes).await.unwrap();
+            client.write_all(&bytes).await.unwrap();
         }
-        answer.await.unwrap().unwrap();
         let (_near, far) = duplex(1_024);
         let begun = Instant::now();
         let unread = ClientStream::new(far, TIMEOUT, TIMEOUT).write_all(&[1; 4_096]).await;

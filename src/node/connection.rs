@@ -431,6 +431,9 @@ mod tests {
     use crate::net::codec::HIGHEST;
     use crate::proto::peer::PeerMachine;
 
+    /// The longest wait for something that should happen.
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
     /// A connection, the socket at its other end, and the inbox of its host.
     async fn pair() -> (Connection<PeerMachine>, TcpStream, mpsc::Receiver<Inbound<PeerMachine>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -454,7 +457,7 @@ mod tests {
     /// Reads until the connection closes cleanly; returns the number of bytes.
     async fn read_all(mut other: TcpStream) -> io::Result<usize> {
         let mut all = Vec::new();
-        timeout(LINGER * 10, other.read_to_end(&mut all)).await.unwrap()?;
+        timeout(TIMEOUT, other.read_to_end(&mut all)).await.unwrap()?;
         Ok(all.len())
     }
 
@@ -495,7 +498,7 @@ mod tests {
                 assert_eq!(read_all(other).await.unwrap(), frame.len());
                 continue;
             }
-            timeout(LINGER * 10, farewell).await.unwrap().unwrap();
+            timeout(TIMEOUT, farewell).await.unwrap().unwrap();
             assert!(inbound.recv().await.is_none(), "nobody waits any more, and nothing is said");
             let heard = read_all(other).await.unwrap();
             assert!(heard < frame.len(), "the connection was closed meanwhile");

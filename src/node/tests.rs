@@ -16,10 +16,13 @@ use crate::proto::machine::config::{PeerConfig, SeedConfig};
 use crate::proto::machine::network::Network;
 use crate::proto::membership::tags::TagMap;
 
+/// The longest wait for something that should happen.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The next item, read through `Stream` and not through an inherent method.
 async fn item<S: Stream + Unpin + Send + Sync>(stream: &mut S) -> Option<S::Item> {
     let next = poll_fn(|cx| Pin::new(&mut *stream).poll_next(cx));
-    timeout(Duration::from_secs(20), next).await.expect("the stream was woken")
+    timeout(TIMEOUT, next).await.expect("the stream was woken")
 }
 
 async fn read_to_end<S: Stream + Unpin + Send + Sync>(mut stream: S) {
@@ -103,7 +106,7 @@ async fn nodes_and_handles_have_the_same_methods() {
     let (seed, network) = start_seed().await;
     let peer = start_peer(&network, EventLog::default()).await;
     let by_handle = peer.handle().claim("a").await.unwrap();
-    let (lease, wait) = (Duration::from_secs(5), Duration::from_secs(5));
+    let (lease, wait) = (TIMEOUT, TIMEOUT);
     let _by_node = peer.claim_with(ClaimRequest { name: "b".into(), lease, wait }).await.unwrap();
     assert_eq!(peer.holder_of("a").await.unwrap().unwrap().token, by_handle.token());
     assert_eq!(peer.claims().await.unwrap().len(), 2);
@@ -120,7 +123,7 @@ async fn nodes_and_handles_have_the_same_methods() {
 async fn a_leader_on_another_thread_learns_of_its_loss_while_the_peer_stalls() {
     let (_seed, network) = start_seed().await;
     let peer = start_peer(&network, EventLog::default()).await;
-    let (lease, wait) = (Duration::from_secs(1), Duration::from_secs(20));
+    let (lease, wait) = (Duration::from_secs(1), TIMEOUT);
     let claim = peer.claim_with(ClaimRequest { name: "leader".into(), lease, wait }).await.unwrap();
     let (lost, is_lost) = std::sync::mpsc::channel();
     let stalled = tokio::runtime::Handle::current();

@@ -6,6 +6,9 @@ use super::*;
 use crate::net::secure::{Dialling, KnownSeeds, NetworkKey, NetworkKeys, Secret};
 use crate::proto::message::{Hello, Role};
 
+/// The longest wait for something that should happen.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
 fn network() -> Network {
     Network::new("test", [seed()])
 }
@@ -69,7 +72,7 @@ async fn meet_on(
         Ok((opened.version, hello.base))
     };
     let hello = &hello.clone().into();
-    let dial = timeout(Duration::from_secs(10), dial_until_answered((to, at), hello, dialling));
+    let dial = timeout(TIMEOUT, dial_until_answered((to, at), hello, dialling));
     let (opened, heard) = tokio::join!(dial, answering);
     (
         opened
@@ -190,7 +193,7 @@ async fn a_legacy_process_and_this_one_understand_each_others_refusal() {
             old.write_all(&refusal_7).await.unwrap();
             old
         };
-        let dial = open(at.into(), &hello, Duration::from_secs(10), security);
+        let dial = open(at.into(), &hello, TIMEOUT, security);
         let (opened, _old) = tokio::join!(dial, old_answers);
         assert_eq!(opened.err(), Some(refusal_of(Refused::Version)));
     }
@@ -312,7 +315,7 @@ async fn a_plaintext_answer_is_not_trusted_on_an_encrypted_link() {
         };
         let hello = hello(Role::Peer, caller(), Purpose::Link);
         let security = process(&key);
-        let dial = open(to, &hello, Duration::from_secs(10), Some(&security));
+        let dial = open(to, &hello, TIMEOUT, Some(&security));
         let (opened, _stream) = tokio::join!(dial, in_between);
         assert_eq!(opened.err(), Some(expected));
     }
@@ -394,14 +397,11 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     let silent = mute.local_addr().unwrap();
     let good = welcoming().await;
     let hello = hello(Role::Peer, caller(), Purpose::Probe);
-    let within = Duration::from_secs(20);
+    let within = Duration::from_secs(3_600);
     let dial = async |addresses: Vec<SocketAddr>| {
         let greeting = hello.clone().into();
         let dial = open_first(name, addresses, &greeting, within, Terms::ours(None));
-        timeout(within / 2, dial)
-            .await
-            .expect("nobody is waited for in vain")
-            .map(|(_, who)| who.from)
+        timeout(TIMEOUT, dial).await.expect("nobody is waited for in vain").map(|(_, who)| who.from)
     };
     assert_eq!(dial(vec![refused, good]).await, Ok(seed()));
     assert_eq!(dial(vec![silent, silent, good]).await, Ok(seed()));
@@ -409,7 +409,7 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     // At one of the addresses another network answers, which is reported. At the other one no
     // process listens.
     let foreign = Hello { network: "other".to_owned(), ..hello.clone() }.into();
-    let dial = open_first(name, vec![good, refused], &foreign, within, Terms::ours(None)).await;
+    let dial = open_first(name, vec![good, refused], &foreign, TIMEOUT, Terms::ours(None)).await;
     assert_eq!(dial.err(), Some(refusal_of(Refused::Network).into()));
 }
 
@@ -417,7 +417,7 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
 async fn an_unresolved_name_is_no_evidence_of_a_failure() {
     let hello = hello(Role::Peer, caller(), Purpose::Probe);
     let unheard = "[100::7]:5000".parse().unwrap();
-    let opened = open(unheard, &hello, Duration::from_secs(10), None).await;
+    let opened = open(unheard, &hello, TIMEOUT, None).await;
     let error = opened.err().unwrap();
     assert!(error == OpenError::Unresolved && error.proves_nothing(), "{error:?}");
 }

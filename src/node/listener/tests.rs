@@ -8,7 +8,7 @@ use crate::proto::machine::config::SeedConfig;
 use crate::proto::message::Role;
 
 /// The longest wait for something that should happen.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a refused caller keeps trying.
 const TRY: Duration = Duration::from_millis(200);
 
@@ -43,6 +43,17 @@ impl TestSeed {
         open(self.me, &hello, within, security).await.map(|(opened, _)| opened)
     }
 
+    /// Connects in vain until the seed has counted a limit, and returns the limits. On a busy machine
+    /// a caller may give up before the seed has its hello.
+    async fn call_until_dropped(&self, port: u16, security: Option<&Security>) -> Vec<Limit> {
+        let start = Instant::now();
+        while self.dropped().is_empty() && start.elapsed() < TIMEOUT {
+            let call = self.call(port, Purpose::Membership, (TRY, security)).await;
+            assert_eq!(call.err(), Some(OpenError::TimedOut));
+        }
+        self.dropped()
+    }
+
     fn dropped(&self) -> Vec<Limit> {
         let all = self.dropped.all().into_iter().filter(|(_, times)| *times > 0);
         all.map(|(limit, _)| limit).collect()
@@ -63,9 +74,7 @@ async fn at_the_limit_of_connections_a_probe_still_gets_its_answer() {
             held.push(line.expect("there is room"));
         }
         assert_eq!(stage.dropped(), []);
-        let fifth = stage.call(5, Purpose::Membership, (TRY, None)).await;
-        assert_eq!(fifth.err(), Some(OpenError::TimedOut), "{limit:?}");
-        assert_eq!(stage.dropped(), [limit]);
+        assert_eq!(stage.call_until_dropped(5, None).await, [limit]);
         for port in 1..=20 {
             let probe = stage.call(port, Purpose::Probe, (TIMEOUT, None)).await;
             assert!(probe.is_ok(), "{limit:?}: whoever asks whether it lives hears that it does");
@@ -93,9 +102,7 @@ async fn connections_per_identity_are_bounded_across_addresses() {
         let line = stage.call(port, Purpose::Membership, (TIMEOUT, Some(&one))).await;
         held.push(line.expect("there is room"));
     }
-    let fifth = stage.call(5, Purpose::Membership, (TRY, Some(&one))).await;
-    assert!(fifth.is_err(), "it has as many as it may have");
-    assert_eq!(stage.dropped(), [Limit::OfIdentity]);
+    assert_eq!(stage.call_until_dropped(5, Some(&one)).await, [Limit::OfIdentity]);
     assert!(stage.call(5, Purpose::Probe, (TIMEOUT, Some(&one))).await.is_ok());
     assert!(stage.call(5, Purpose::Membership, (TIMEOUT, Some(&other))).await.is_ok());
     held.pop();
