@@ -6,11 +6,10 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
-use std::time::Duration;
 
 use crate::harness::{CONFIG, Piped, Running, Sandbox, output};
 use crate::support::process::{PEER, SEED};
-use crate::support::wait::until;
+use crate::support::wait::{NEVER, until};
 
 fn seed_args(sandbox: &Sandbox) -> [String; 3] {
     [sandbox.seed().ip().to_string(), sandbox.seed().port().to_string(), CONFIG.into()]
@@ -491,12 +490,10 @@ fn sigint_and_sigterm_are_a_clean_stop() {
     let sandbox = Sandbox::new();
     for signal in ["INT", "TERM"] {
         let mut seed = start_seed(&sandbox, &[], &[]);
-        let mut peer = start_peer(&sandbox, &["--gossip-count", "0"]);
-        let limit = Duration::from_millis(2_500); // 2 s to leave, and the process around it
+        let mut peer = start_peer(&sandbox, &["--gossip-count", "0", "--drain-timeout", NEVER]);
         for running in [&mut peer, &mut seed] {
-            let (code, error, took) = running.process.stop(signal);
+            let (code, error, _) = running.process.stop(signal);
             assert_eq!((code, error.as_str()), (Some(0), ""), "after SIG{signal}");
-            assert!(took < limit, "SIG{signal} took {took:?}");
         }
     }
     let log = sandbox.log();
@@ -504,11 +501,11 @@ fn sigint_and_sigterm_are_a_clean_stop() {
 }
 
 #[test]
-fn a_peer_leaves_in_time_while_all_seeds_are_down() {
+fn a_peer_leaves_without_waiting_while_all_seeds_are_down() {
     let sandbox = Sandbox::new();
-    let (code, _, took) = start_peer(&sandbox, &[]).process.stop("INT");
-    assert_eq!(code, Some(0));
-    assert!(took < Duration::from_millis(2_500), "{took:?}");
+    let options = ["--drain-timeout", NEVER, "--probe-timeout", NEVER];
+    let (code, error, _) = start_peer(&sandbox, &options).process.stop("INT");
+    assert_eq!((code, error.as_str()), (Some(0), ""));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
 use rumormill::net::codec::{self, ProtocolVersion};
@@ -22,8 +22,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-/// The longest time for opening a connection.
-const OPENING: Duration = Duration::from_secs(5);
+use super::wait::TIMEOUT;
 
 /// The reason why a request failed.
 #[derive(Debug, PartialEq, Eq)]
@@ -108,7 +107,7 @@ impl Stub {
     /// Opens a connection of any kind.
     pub async fn dial(&self, to: impl Into<Addr>, purpose: Purpose) -> Result<Line, OpenError> {
         let hello = self.network.hello(Role::Peer, self.addr, self.incarnation, purpose);
-        let opened = handshake::open(to.into(), &hello, OPENING, self.security.as_ref()).await;
+        let opened = handshake::open(to.into(), &hello, TIMEOUT, self.security.as_ref()).await;
         opened.map(|(opened, _)| Line::of(opened))
     }
 

@@ -3,8 +3,12 @@
 use std::time::{Duration, Instant};
 
 /// The longest wait for an expected event before a test fails. It allows for a machine that
-/// compiles at the same time. Tests of speed have bounds of their own.
+/// compiles at the same time. It is the only upper bound on wall time (docs/testing.md).
 pub const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The value for a time limit of a process that must not run out. It is far beyond [`TIMEOUT`], so an
+/// event that a test sees was not caused by that limit.
+pub const NEVER: &str = "1h";
 
 /// The pause between two checks of a condition.
 const INTERVAL: Duration = Duration::from_millis(5);

@@ -21,7 +21,7 @@ use crate::support::wait::until;
 const COUNTS_INTERRUPTS: &str = "sh -c 'trap \"echo int >> log\" INT; echo runs > log; until [ -e go ]; do sleep 0.01; done; rm go'";
 
 fn lock(peer: &Member) -> String {
-    format!("{PEER} --attach {} lock job --wait 20s --", peer.addr)
+    format!("{PEER} --attach {} lock job --wait 1m --", peer.addr)
 }
 
 /// Runs a line of bash at a terminal of its own. Returns the keyboard too.
@@ -136,7 +136,7 @@ fn a_background_process_does_not_delay_an_answer() {
     let peer = fleet.start("");
     let _answer = fleet.handler(&peer, "log", "answer run -- sh");
     let (code, answer, _) =
-        fleet.attach(&peer, "query run 'tail -f c & echo $! > pid; echo up' --timeout 20s");
+        fleet.attach(&peer, "query run 'tail -f c & echo $! > pid; echo up' --timeout 1m");
     let pid = fleet.until_file("pid", |_| true);
     fleet.sandbox.sh(&format!("kill {pid}")).status().unwrap();
     assert!(code == 0 && answer.contains(": up\n"), "{answer}");
@@ -197,11 +197,11 @@ fn the_end_of_a_proxy_frees_the_name_only_after_the_command() {
     });
     let script = "trap \"\" TERM; echo $$ > pid; exec sleep 60";
     let line =
-        format!("exec {PEER} --attach {via} lock job --wait 20s --lease 2s -- sh -c '{script}'");
+        format!("exec {PEER} --attach {via} lock job --wait 1m --lease 2s -- sh -c '{script}'");
     let mut first = fleet.sandbox.start(&line);
     let runs = process_in(&fleet, "pid");
     sockets.try_iter().for_each(|socket| _ = socket.shutdown(Shutdown::Both));
-    assert_eq!(peer.ask("PUT /claims/job?wait=20s", &serde_json::Value::Null).0, 200);
+    assert_eq!(peer.ask("PUT /claims/job?wait=1m", &serde_json::Value::Null).0, 200);
     assert!(!runs());
     assert_eq!(first.end().0, Some(1));
 }
@@ -250,7 +250,7 @@ fn an_ignored_interrupt_stays_ignored_and_a_real_time_signal_is_reported() {
 #[test]
 fn lock_says_that_it_ends_a_process_that_the_command_has_left() {
     let fleet = Fleet::new();
-    let words = "lock job --wait 20s -- sh -c 'sleep 60 & echo $! > pid'";
+    let words = "lock job --wait 1m -- sh -c 'sleep 60 & echo $! > pid'";
     let (code, _, error) = fleet.attach(&fleet.start(""), words);
     assert!(code == 0 && error.contains("--keep-children"), "{error}");
     assert!(!process_in(&fleet, "pid")());

@@ -23,7 +23,7 @@ fn open(to: SocketAddr, request: &str, accept: &str) -> BufReader<TcpStream> {
 fn waiters_leave_room_for_the_health_check_and_the_renewal() {
     let fleet = Fleet::new();
     let peer = fleet.start("");
-    let token = &peer.ask("PUT /claims/job?ttl=1m&wait=10s", &json!(null)).1["token"];
+    let token = &peer.ask("PUT /claims/job?ttl=1m&wait=1m", &json!(null)).1["token"];
     let wait = |_| open(peer.addr, "PUT /claims/job?wait=1m&hold=connection", "*/*");
     let mut waiters: Vec<_> = (0..520).map(wait).collect();
     let one_more = || peer.ask("POST /queries/any", &json!(null)).0;
@@ -47,7 +47,7 @@ fn simultaneous_queries_are_all_answered() {
     let peer = fleet.start("");
     let _answer = fleet.handler(&peer, "log", "answer hi -- echo hello");
     let asked: Vec<_> =
-        (0..48).map(|_| open(peer.addr, "POST /queries/hi?timeout=25s", "*/*")).collect();
+        (0..48).map(|_| open(peer.addr, "POST /queries/hi?timeout=1m", "*/*")).collect();
     for answer in asked {
         let answer = std::io::read_to_string(answer).unwrap();
         assert!(answer.contains("hello"), "{answer}");

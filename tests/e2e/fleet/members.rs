@@ -3,11 +3,10 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::harness::{Running, Sandbox, free_address};
+use crate::harness::{Running, Sandbox, free_address, output};
 use crate::support::http::send;
 use crate::support::process::PEER;
 use crate::support::wait::{TIMEOUT, until};
@@ -56,7 +55,7 @@ impl Fleet {
     /// Runs `peer --attach` to its end. Returns the exit code, stdout and stderr.
     pub fn attach(&self, member: &Member, words: &str) -> (i32, String, String) {
         let mut command = self.sandbox.sh(&format!("exec {PEER} --attach {} {words}", member.addr));
-        let output = command.stdout(Stdio::piped()).output().unwrap();
+        let output = output(&mut command);
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
     }

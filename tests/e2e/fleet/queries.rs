@@ -1,12 +1,11 @@
 //! `answer` and `query`, and their routes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use super::members::{Fleet, balancer};
-use crate::support::wait::until;
+use crate::support::wait::{NEVER, until};
 
 #[test]
 fn a_query_prints_the_answers_of_matching_members_and_names_the_silent_ones() {
@@ -14,10 +13,10 @@ fn a_query_prints_the_answers_of_matching_members_and_names_the_silent_ones() {
     let (asker, web) = (fleet.start(""), fleet.start("--tag role=web --tag name=web1"));
     let _answer = fleet.handler(&web, "log", "answer shout -- tr a-z A-Z");
     asker.until_listed("tag=role=web", 1);
-    let start = Instant::now();
-    let answered = fleet.attach(&asker, "query shout 'a; b' --tag role=web --timeout 1m");
+    // The query ends with the last answer.
+    let answered =
+        fleet.attach(&asker, &format!("query shout 'a; b' --tag role=web --timeout {NEVER}"));
     assert_eq!(answered, (0, format!("{} web1: A; B\n", web.addr), String::new()));
-    assert!(start.elapsed() < Duration::from_secs(30), "it ends with the last answer");
     let (code, answers, error) = fleet.attach(&asker, "query shout x");
     assert_eq!((code, answers), (1, format!("{} web1: X\n", web.addr)));
     assert!(error.contains(&format!("{} (no program answers shout there)", asker.addr)), "{error}");
@@ -31,8 +30,8 @@ fn a_command_that_fails_hangs_or_prints_too_much_gives_no_answer() {
     let peer = fleet.start("");
     let _answer = fleet.handler(&peer, "log", "answer run -- sh");
     for (script, timeout, reason) in [
-        ("exit 3", "20s", "exit status: 3"),
-        ("yes", "20s", "longer than"),
+        ("exit 3", NEVER, "exit status: 3"),
+        ("yes", NEVER, "longer than"),
         ("sleep 60", "300ms", "in time"),
     ] {
         let request = format!("POST /queries/run?timeout={timeout}");
@@ -51,7 +50,8 @@ fn a_plain_http_client_answers_a_query() {
     let mut queries = peer.follow("/queries/load", None);
     assert_eq!(queries.event().0, "serving");
     let results = std::thread::scope(|scope| {
-        let asking = scope.spawn(|| peer.ask("POST /queries/load?timeout=20s", &Value::Null).1);
+        let asking = scope
+            .spawn(|| peer.ask(&format!("POST /queries/load?timeout={NEVER}"), &Value::Null).1);
         let query = queries.event().1;
         assert_eq!((&query["from"], &query["payload"]), (&json!(peer.addr), &json!("")));
         let request = format!("PUT /answers/{}", query["id"].as_str().unwrap());
@@ -73,7 +73,8 @@ fn a_query_does_not_wait_for_a_program_that_has_ended() {
     let mut queries = peer.follow("/queries/load", None);
     queries.event();
     let results = std::thread::scope(|scope| {
-        let asking = scope.spawn(|| peer.ask("POST /queries/load?timeout=4s", &Value::Null).1);
+        let asking = scope
+            .spawn(|| peer.ask(&format!("POST /queries/load?timeout={NEVER}"), &Value::Null).1);
         queries.event();
         drop(queries);
         asking.join().unwrap()

@@ -113,7 +113,7 @@ fn a_write_or_message_that_no_other_peer_has_is_named_and_fails_with_wait() {
     }
     let other = fleet.start("");
     for words in commands {
-        let (code, _, error) = fleet.attach(&peer, &format!("{words} --wait 20s"));
+        let (code, _, error) = fleet.attach(&peer, &format!("{words} --wait 1m"));
         assert_eq!((code, error.as_str()), (0, ""), "{words}");
     }
     other.process.signal("STOP");
@@ -128,7 +128,7 @@ fn a_write_or_message_that_no_other_peer_has_is_named_and_fails_with_wait() {
 fn only_a_held_name_gives_the_conflict_exit_code() {
     let fleet = Fleet::new();
     let (peer, words) = (fleet.start(""), "lock job --conflict-exit-code 75 -- true");
-    assert_eq!(peer.ask("PUT /claims/job?wait=10s", &json!(null)).0, 200);
+    assert_eq!(peer.ask("PUT /claims/job?wait=1m", &json!(null)).0, 200);
     assert_eq!(fleet.attach(&peer, words).0, 75);
     let without_peer = format!("{PEER} --attach {} {words}", free_address());
     assert_eq!(fleet.sandbox.sh(&without_peer).status().unwrap().code(), Some(1));

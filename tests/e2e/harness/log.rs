@@ -217,13 +217,6 @@ impl Log {
         })
     }
 
-    /// The time from `listening` to the last `registered` of a peer's first start.
-    pub fn registration_time(&self, peer: SocketAddr) -> Duration {
-        let began = self.of_node(peer, "listening").next().expect("listening").time;
-        let ended = self.of_node(peer, "registered").last().expect("registered").time;
-        between(began, ended)
-    }
-
     /// The current neighbours of each of these peers, according to its own lines.
     pub fn overlay(&self, peers: &[SocketAddr]) -> SortedMap<SocketAddr, SortedSet<SocketAddr>> {
         let mut overlay: SortedMap<SocketAddr, SortedSet<SocketAddr>> =

@@ -8,6 +8,6 @@ mod network;
 mod process;
 mod sandbox;
 
-pub use network::{Network, ask, ask_json, metric, wait_until_ready};
+pub use network::{Network, ask, ask_json, is_open, metric, wait_until_ready};
 pub use process::{Piped, Running, output};
 pub use sandbox::{CONFIG, Sandbox, free_address, fresh_key};

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -56,7 +57,13 @@ impl Network {
     /// Three running seeds that are connected and vote. A seed that is killed earlier has nothing
     /// on disk, and does not vote without both others.
     pub fn with_three_seeds() -> Self {
+        Self::with_three_seeds_and(&[])
+    }
+
+    /// The same, with these environment variables for all processes.
+    pub fn with_three_seeds_and(env: &[(&'static str, &str)]) -> Self {
         let mut network = Self::of_seeds(3);
+        network.env.extend(env.iter().map(|(name, value)| (*name, (*value).to_owned())));
         network.start_three_seeds();
         network.wait_for("three seeds that vote", |log| {
             (log.events("voting from now on").count() == 3).then_some(())
@@ -301,6 +308,12 @@ fn is_connected(overlay: &SortedMap<SocketAddr, SortedSet<SocketAddr>>) -> bool 
         }
     }
     reached.len() == overlay.len()
+}
+
+/// Whether the other side has neither closed a connection nor sent anything.
+pub fn is_open(stream: &TcpStream) -> bool {
+    stream.set_nonblocking(true).unwrap();
+    stream.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
 /// Sends an HTTP request. Returns the head of the answer in lower case, and its body.

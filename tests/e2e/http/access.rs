@@ -3,13 +3,14 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use super::{Network, Node, raw_with, start};
 use crate::harness::Sandbox;
 use crate::support::process::{PEER, SEED};
+use crate::support::wait::{TIMEOUT, until};
 
 const TOKEN: &str = "0123456789abcdef-a-token-for-tests";
 
@@ -106,7 +107,7 @@ fn a_body_that_does_not_come_gets_408_also_at_a_key_that_ends_like_the_import() 
         (request, stream)
     });
     for (request, mut stream) in streams {
-        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut answer = [0; 12];
         stream.read_exact(&mut answer).expect(request);
         assert_eq!(&answer, b"HTTP/1.1 408", "{request}");
@@ -116,27 +117,36 @@ fn a_body_that_does_not_come_gets_408_also_at_a_key_that_ends_like_the_import() 
 #[test]
 fn the_token_is_checked_before_the_body_is_read() {
     let (peer, _sandbox) = peer(Some(TOKEN));
-    // The client announces a body and waits for a request to send it.
-    let asked = Instant::now();
-    let mut stream = TcpStream::connect(peer.http).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-    stream
-        .write_all(b"PUT /kvs/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n")
+    // The body never comes. A server that reads it would answer 408, or `100 Continue` first.
+    for expect in ["", "Expect: 100-continue\r\n"] {
+        let mut stream = TcpStream::connect(peer.http).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        write!(
+            stream,
+            "PUT /kvs/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n{expect}\r\n"
+        )
         .unwrap();
-    let mut answer = String::new();
-    let _ = stream.read_to_string(&mut answer);
-    assert!(answer.starts_with("HTTP/1.1 401 "), "{answer}");
-    assert!(asked.elapsed() < Duration::from_secs(2), "after {:?}", asked.elapsed());
-    // A client that sends its whole body first, in pieces, can do so and sees the answer.
-    let mut stream = TcpStream::connect(peer.http).unwrap();
-    write!(stream, "PUT /kvs/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", 1 << 20)
-        .unwrap();
-    for piece in 0..64 {
-        let sent = stream.write_all(&[b'x'; 1 << 14]);
-        assert!(sent.is_ok(), "it hung up before piece {piece}: {sent:?}");
-        // The test is about a slow client.
-        std::thread::sleep(Duration::from_millis(2));
+        let mut answer = String::new();
+        let _ = stream.read_to_string(&mut answer);
+        assert!(answer.starts_with("HTTP/1.1 401 "), "{answer}");
     }
+    // A client that sends its whole body first, in pieces, can do so and sees the answer. The server
+    // hangs up if a busy machine lets the client pause for long, and then the test tries again.
+    let mut stream = until("the server takes the whole body", || {
+        let mut stream = TcpStream::connect(peer.http).unwrap();
+        write!(
+            stream,
+            "PUT /kvs/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
+            1 << 20
+        )
+        .unwrap();
+        for _ in 0..64 {
+            stream.write_all(&[b'x'; 1 << 14]).ok()?;
+            // The test is about a slow client.
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        Some(stream)
+    });
     let mut answer = [0; 12];
     stream.read_exact(&mut answer).unwrap();
     assert_eq!(&answer, b"HTTP/1.1 401");

@@ -31,7 +31,7 @@ fn a_refusal_names_the_holder_after_a_wait_and_behind_another_claim() {
     let network = Network::with_peers(2);
     let [holder, other] = &network.peers[..] else { panic!("two peers") };
     let refused = (409, json!(holder.addr));
-    assert_eq!(claim(holder, "?wait=10s").0, 200);
+    assert_eq!(claim(holder, "?wait=1m").0, 200);
     assert_eq!(claim(other, "?wait=100ms"), refused);
     let mut waiting = start_waiting(other);
     assert_eq!(claim(other, "?wait=100ms"), refused);
@@ -45,7 +45,7 @@ fn a_refusal_names_the_holder_after_a_wait_and_behind_another_claim() {
 fn clients_of_one_peer_take_turns() {
     let network = Network::with_peers(1);
     let peer = &network.peers[0];
-    assert_eq!(claim(peer, "?wait=10s").0, 200);
+    assert_eq!(claim(peer, "?wait=1m").0, 200);
     let mut waiting = start_waiting(peer);
     assert_eq!(claim(peer, "?wait=100ms"), (409, json!(peer.addr)));
     assert_eq!(release(peer), 200);
@@ -56,7 +56,7 @@ fn clients_of_one_peer_take_turns() {
 fn a_client_that_hangs_up_no_longer_waits() {
     let network = Network::with_peers(2);
     let [holder, other] = &network.peers[..] else { panic!("two peers") };
-    assert_eq!(claim(holder, "?wait=10s").0, 200);
+    assert_eq!(claim(holder, "?wait=1m").0, 200);
     let mut waiting = start_waiting(other);
     assert_eq!(claim(other, "?wait=100ms").0, 409);
     waiting.shutdown(std::net::Shutdown::Write).unwrap();
@@ -122,8 +122,8 @@ fn a_token_releases_and_renews_only_its_own_grant() {
     let network = Network::with_peers(2);
     let [peer, other] = &network.peers[..] else { panic!("two peers") };
     // The first client dies, and a second one at the same peer gets the name.
-    let (began, first) = (Instant::now(), take(peer, "?ttl=500ms&wait=10s"));
-    let second = take(peer, "?ttl=1m&wait=10s");
+    let (began, first) = (Instant::now(), take(peer, "?ttl=500ms&wait=1m"));
+    let second = take(peer, "?ttl=1m&wait=1m");
     assert!(second > first && began.elapsed() >= SECOND / 2);
     assert_eq!(status(peer, "DELETE", &format!("?token={first}")), 412);
     assert_eq!(status(peer, "PUT", &format!("?ttl=1m&token={first}")), 412);
@@ -144,11 +144,14 @@ fn a_renewed_time_to_live_outlasts_its_peer() {
     for end in ["KILL", "TERM"] {
         let network = Network::with_peers(2);
         let [peer, other] = &network.peers[..] else { panic!("two peers") };
-        let token = take(peer, "?ttl=1s&wait=10s");
-        let renewed = Instant::now();
-        take(peer, &format!("?ttl=2s&token={token}"));
+        // On a busy machine the first time to live may be over before the renewal.
+        let (token, renewed) = wait::until("a renewal", || {
+            let (token, renewed) = (take(peer, "?ttl=1s&wait=1m"), Instant::now());
+            (status(peer, "PUT", &format!("?ttl=2s&token={token}")) == 200)
+                .then_some((token, renewed))
+        });
         peer.process.signal(end);
-        assert!(take(other, "?wait=20s") > token);
+        assert!(take(other, "?wait=1m") > token);
         assert!(renewed.elapsed() >= SECOND * 2, "{end}: {:?}", renewed.elapsed());
     }
 }
@@ -165,14 +168,14 @@ fn a_request_that_timed_out_leaves_no_claim() {
     assert_eq!(status_of(&mut stream), "400");
     until(|| !waiting());
     network.seed.process.signal("CONT");
-    take(peer, "?wait=10s");
+    take(peer, "?wait=1m");
 }
 
 #[test]
 fn a_connection_holds_a_name_until_it_closes() {
     let network = Network::with_peers(2);
     let [peer, other] = &network.peers[..] else { panic!("two peers") };
-    let mut stream = Stream::open(peer, "PUT", "hold=connection&lease=1m&wait=10s");
+    let mut stream = Stream::open(peer, "PUT", "hold=connection&lease=1m&wait=1m");
     let ((first, grant), (second, renewal)) = (stream.next(), stream.next());
     assert_eq!((&*first, &*second, &renewal["token"]), ("granted", "renewed", &grant["token"]));
     assert!((30_000..60_000).contains(&renewal["left_ms"].as_u64().unwrap()), "{renewal}");
@@ -185,7 +188,7 @@ fn a_connection_holds_a_name_until_it_closes() {
     assert!(stream.lost() > SECOND * 30);
     assert_eq!(claim(other, "?wait=100ms").0, 409);
     drop(stream);
-    take(other, "?wait=10s");
+    take(other, "?wait=1m");
     let log = network.sandbox.log();
     assert!(log.contains(&format!("claim granted name=job token={}", grant["token"])), "{log}");
 }
@@ -193,7 +196,7 @@ fn a_connection_holds_a_name_until_it_closes() {
 #[test]
 fn a_connection_reports_the_loss_of_the_seeds() {
     let Network { peers, seed, sandbox: _sandbox } = Network::with_peers(1);
-    let mut stream = Stream::open(&peers[0], "PUT", "hold=connection&lease=1s&wait=10s");
+    let mut stream = Stream::open(&peers[0], "PUT", "hold=connection&lease=1s&wait=1m");
     drop(seed);
     assert_eq!(stream.lost(), Duration::ZERO);
 }
@@ -206,7 +209,7 @@ fn a_watch_shows_each_holder() {
         (Stream::open(other, "GET", "watch=true"), json!({"holder": null, "token": null}));
     assert_eq!((watch.next().1, status(other, "GET", "")), (free.clone(), 404));
     for holder in [peer, other] {
-        let token = take(holder, "?wait=10s");
+        let token = take(holder, "?wait=1m");
         assert_eq!(watch.next().1, json!({"holder": holder.addr, "token": token}));
         for node in [holder, &network.seed] {
             assert!(raw(node, "GET", "/metrics", b"").2.contains("rumormill_claims_held 1"));
@@ -221,7 +224,7 @@ fn a_watch_shows_each_holder() {
 fn a_name_may_have_slashes() {
     let network = Network::with_peers(1);
     let peer = &network.peers[0];
-    assert_eq!(raw(peer, "PUT", "/claims/jobs/eu/1?wait=10s", b"").0, 200);
+    assert_eq!(raw(peer, "PUT", "/claims/jobs/eu/1?wait=1m", b"").0, 200);
     assert_eq!(get(peer, "/claims").1["claims"][0]["name"], "jobs/eu/1");
     assert_eq!(raw(peer, "DELETE", "/claims/jobs%2Feu%2F1", b"").0, 200);
 }

@@ -12,6 +12,10 @@ use crate::support::process::wait_for_exit;
 const STUBBORN: &str =
     "trap '' TERM; (setsid sh -c 'echo $$; exec sleep 60' &); echo $$ $PPID; exec sleep 60";
 
+/// The command gets SIGKILL when an eighth of the lease is left. That is a second here, because a busy
+/// machine may not run the guard for a part of it.
+const LEASE: &str = "8s";
+
 fn lock(peer: &Node, options: &[&str], script: &str) -> Command {
     let mut command = clean_command(PEER);
     command.args(["--attach", &peer.http.to_string(), "lock", "job"]).args(options);
@@ -31,6 +35,14 @@ fn runs(pid: Pid) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
 
+/// Whether a process has got SIGKILL. It runs no more code, but needs a processor to end.
+fn is_killed(pid: Pid) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:\t"));
+    let kill = 1 << (Signal::SIGKILL as u32 - 1);
+    pending.is_some_and(|mask| u64::from_str_radix(mask, 16).unwrap() & kill != 0)
+}
+
 #[test]
 fn the_command_gets_the_token_and_its_exit_code_is_passed_on() {
     let network = Network::with_peers(1);
@@ -39,7 +51,7 @@ fn the_command_gets_the_token_and_its_exit_code_is_passed_on() {
         "echo $RUMORMILL_CLAIM_TOKEN; {program} --attach {} --json claims; exit 7",
         peer.http
     );
-    let (code, text) = code_and_text(lock(peer, &["--wait", "10s"], &script).output().unwrap());
+    let (code, text) = code_and_text(lock(peer, &["--wait", "1m"], &script).output().unwrap());
     let [token, claims] = text.lines().collect::<Vec<_>>()[..] else { panic!("{text}") };
     assert!(code == Some(7) && claims.contains(&format!("\"token\":{token}")), "{text}");
     assert_eq!(get(peer, "/claims/job").0, 404);
@@ -68,7 +80,7 @@ fn at_least_runs_a_command_once_across_three_peers() {
 fn ends_before_the_next_holder(strike: impl FnOnce(&Network, &Child, Pid)) -> Option<i32> {
     let network = Network::with_peers(2);
     let mut running =
-        lock(&network.peers[0], &["--wait", "10s", "--lease", "2s"], STUBBORN).spawn().unwrap();
+        lock(&network.peers[0], &["--wait", "1m", "--lease", LEASE], STUBBORN).spawn().unwrap();
     let lines = BufReader::new(running.stdout.take().unwrap()).lines().take(2);
     let mut lines: Vec<String> = lines.map(Result::unwrap).collect();
     lines.sort_by_key(String::len);
@@ -77,11 +89,11 @@ fn ends_before_the_next_holder(strike: impl FnOnce(&Network, &Child, Pid)) -> Op
     let [child, command, guard] = pids[..] else { panic!("{lines:?}") };
     assert!(runs(child) && runs(command));
     strike(&network, &running, guard);
-    assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=20s", b"").0, 200);
+    assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=1m", b"").0, 200);
     // The connection closes a moment before the last process that had it is gone.
     let is_ending =
         |pid| fs::read_dir(format!("/proc/{pid}/fd")).map_or(true, |open| open.count() == 0);
-    assert!([child, command].into_iter().all(|pid| !runs(pid) || is_ending(pid)));
+    assert!([child, command].into_iter().all(|pid| is_killed(pid) || !runs(pid) || is_ending(pid)));
     wait_for_exit(&mut running, "lock ends")
 }
 
@@ -95,10 +107,14 @@ fn the_command_and_its_children_end_first_when_the_name_is_lost() {
 
 #[test]
 fn the_command_and_its_children_end_first_when_the_peer_dies_hangs_or_leaves() {
-    for end in ["KILL", "STOP", "TERM"] {
-        let strike = |network: &Network, _: &Child, _| network.peers[0].process.signal(end);
-        assert_eq!(ends_before_the_next_holder(strike), Some(1), "{end}");
-    }
+    // Each case waits for the end of a lease.
+    std::thread::scope(|scope| {
+        for end in ["KILL", "STOP", "TERM"] {
+            let strike =
+                move |network: &Network, _: &Child, _| network.peers[0].process.signal(end);
+            scope.spawn(move || assert_eq!(ends_before_the_next_holder(strike), Some(1), "{end}"));
+        }
+    });
 }
 
 #[test]
@@ -120,7 +136,7 @@ fn a_stopped_guard_still_ends_the_command_first() {
 #[test]
 fn at_least_outlasts_a_crash_of_the_peer() {
     let network = Network::with_peers(2);
-    let options = ["--wait", "10s", "--lease", "500ms", "--at-least", "1m"];
+    let options = ["--wait", "1m", "--lease", "500ms", "--at-least", "1m"];
     let script = format!("kill -9 {}; sleep 60", network.peers[0].process.0.id());
     assert_eq!(lock(&network.peers[0], &options, &script).status().unwrap().code(), Some(1));
     assert_eq!(raw(&network.peers[1], "PUT", "/claims/job?wait=2s", b"").0, 409);

@@ -349,15 +349,16 @@ fn keys_and_values_may_be_anything_within_their_bounds() {
     assert_eq!(raw(peer, "PUT", "/kvs/k", b"{").0, 400);
     let big = json!({"value": "x".repeat(1 << 20)}).to_string();
     assert_eq!(raw(peer, "PUT", "/kvs/k", big.as_bytes()).0, 413);
-    // The server does not wait long for an announced body that does not arrive.
-    let mut stream = TcpStream::connect(peer.http).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
-    stream
-        .write_all(b"PUT /kvs/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999999\r\n\r\n")
-        .unwrap();
-    let mut answer = String::new();
-    let _ = stream.read_to_string(&mut answer);
-    assert!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("{\"error\":"), "{answer}");
+    // The server refuses a huge body unread. Otherwise it would answer 408, or `100 Continue` first.
+    for expect in ["", "Expect: 100-continue\r\n"] {
+        let mut stream = TcpStream::connect(peer.http).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let head = "PUT /kvs/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999999999";
+        write!(stream, "{head}\r\n{expect}\r\n").unwrap();
+        let mut answer = String::new();
+        let _ = stream.read_to_string(&mut answer);
+        assert!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("{\"error\":"), "{answer}");
+    }
     // Text that is not valid UTF-8 is refused like any other mistake.
     for (method, path) in [("PUT", "/kvs/%ff"), ("GET", "/kvs/%ff"), ("DELETE", "/replica/kvs/%ff")]
     {
@@ -411,7 +412,7 @@ fn keys_and_values_may_be_anything_within_their_bounds() {
 }
 
 #[test]
-fn metadata_from_the_future_is_answered_with_503_in_time() {
+fn metadata_from_the_future_is_answered_with_503_after_the_causal_wait() {
     let mut network = Network::with_peers(1);
     network.start_peer(&["--causal-wait", "0s"]);
     let [waits, answers] = network.peers.as_slice() else { panic!("two peers") };
@@ -436,7 +437,7 @@ fn is_behind(waits: &Node, answers: &Node, metadata: &Value) {
         let body = serde_json::from_str(&body).unwrap();
         assert_eq!(told((status, body)), ((503, expected.clone()), metadata.clone()));
         assert!(head.contains("retry-after: 1"), "{head}");
-        assert!(asked.elapsed() >= at_least && asked.elapsed() < Duration::from_secs(5));
+        assert!(asked.elapsed() >= at_least, "{:?}", asked.elapsed());
     }
 }
 

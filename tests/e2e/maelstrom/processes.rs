@@ -2,8 +2,8 @@
 //! nodes, partitions the network, and sends requests of clients.
 //!
 //! Latencies are measured as in Maelstrom: from the answer to a broadcast to the last read without
-//! the value. They have only loose bounds here, because time is real and the machine may be busy.
-//! `network` tests the same node against its goals in simulated time.
+//! the value. They are only printed here, because time is real and the machine may be busy.
+//! `tests/sim/maelstrom` tests the same node against its goals in simulated time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use crate::support::cpu::without_heavy_load;
 use crate::support::depth::{is_deep, quick_or_deep};
 use crate::support::process::{PEER, clean_command, wait_for_exit};
+use crate::support::wait::TIMEOUT;
 
 /// Latency of a link between two nodes.
 const LATENCY: Duration = Duration::from_millis(100);
@@ -25,8 +26,6 @@ const LATENCY: Duration = Duration::from_millis(100);
 const PACE: Duration = Duration::from_millis(10);
 /// The quiet time after the load. Maelstrom counts its messages too.
 const QUIET: Duration = Duration::from_secs(10);
-/// The longest time for an answer. A node that takes longer hangs.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct Driver {
     /// The nodes that have been started.
@@ -183,7 +182,7 @@ impl Driver {
 
     /// Waits until every request has its reply.
     pub fn settle(&mut self) {
-        let end = Instant::now() + ANSWER_TIMEOUT;
+        let end = Instant::now() + TIMEOUT;
         while !self.open.is_empty() {
             assert!(Instant::now() < end, "no answer to {:?}", self.open);
             self.play_until(Instant::now() + PACE);
@@ -221,7 +220,7 @@ impl Driver {
                 return start.elapsed();
             }
             let lacking: Vec<usize> = self.shown.iter().map(|shown| all - shown.len()).collect();
-            assert!(start.elapsed() < ANSWER_TIMEOUT, "lacking at each node: {lacking:?} of {all}");
+            assert!(start.elapsed() < TIMEOUT, "lacking at each node: {lacking:?} of {all}");
             self.play_until(Instant::now() + PACE * 10);
         }
     }
@@ -263,7 +262,6 @@ fn twenty_five_processes_receive_every_broadcast_at_two_messages_per_operation()
         "25 processes: {each:.2} messages an operation, median {median:?}, most {most:?}, whole after {whole:?}"
     );
     assert!(each <= 2.5, "{each} messages an operation");
-    assert!(median <= Duration::from_secs(1), "{median:?}");
     driver.end();
 }
 

@@ -7,12 +7,10 @@ use serde_json::{Value, json};
 
 use super::processes::Driver;
 use crate::support::depth::quick_or_deep;
+use crate::support::wait::TIMEOUT;
 
 /// The groups of nodes in each partition.
 const CUTS: [[usize; 5]; 2] = [[0, 1, 0, 1, 1], [0, 1, 2, 3, 4]];
-/// The time after the last partition within which all nodes must agree. Maelstrom's last reads come
-/// after ten seconds.
-const AGREED: Duration = Duration::from_secs(10);
 
 /// Makes a request every twenty milliseconds, for one second without a partition and for six
 /// seconds during each. In the quick suite a partition lasts one second.
@@ -52,7 +50,7 @@ fn counts(workload: &str, least: i64) {
             break;
         }
         let values = &driver.values;
-        assert!(start.elapsed() < AGREED, "{workload}: {values:?} instead of {sum}");
+        assert!(start.elapsed() < TIMEOUT, "{workload}: {values:?} instead of {sum}");
         driver.play_until(Instant::now() + Duration::from_millis(100));
     }
     println!("{workload}: {sum} at all nodes {:?} after the last cut", start.elapsed());

@@ -1,28 +1,26 @@
 //! Seeds that are down, stopped, or restarted with an empty disk.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use super::joining::assert_each_committed_once;
 use crate::harness::Network;
 use crate::support::http;
-use crate::support::wait::TIMEOUT;
+use crate::support::wait::{NEVER, TIMEOUT};
 
 const QUIET: [&str; 2] = ["--gossip-count", "0"];
+/// The time limits of requests and votes follow from this one. So a peer or seed that waits for an
+/// absent seed never goes on.
+const NO_TIME_LIMIT: [(&str, &str); 1] = [("RUMORMILL_PROBE_TIMEOUT", NEVER)];
 
 #[test]
-fn registration_is_quick_with_one_of_three_seeds_down() {
-    let mut network = Network::with_three_seeds();
+fn registration_does_not_wait_for_one_of_three_seeds_that_is_down() {
+    let mut network = Network::with_three_seeds_and(&NO_TIME_LIMIT);
     let seeds = network.seeds();
     network.kill(seeds[1]);
     let peers = network.start_peers(6, &QUIET);
     network.wait_for("registered peers", |log| {
         peers.iter().all(|peer| log.is_registered(*peer)).then_some(())
     });
-    for peer in &peers {
-        let took = network.log.registration_time(*peer);
-        assert!(took < Duration::from_secs(1), "{peer} took {took:?}");
-    }
     let up = [seeds[0], seeds[2]];
     network
         .wait_for("full lists", |log| up.iter().all(|seed| log.size_at(*seed) == 6).then_some(()));
@@ -81,17 +79,13 @@ fn a_peer_that_dies_while_all_seeds_lose_their_data_is_removed() {
 
 #[test]
 fn registration_succeeds_despite_a_hung_seed() {
-    let mut network = Network::with_three_seeds();
+    let mut network = Network::with_three_seeds_and(&NO_TIME_LIMIT);
     let seeds = network.seeds();
     network.signal(seeds[0], "STOP");
     let peers = network.start_peers(6, &QUIET);
     network.wait_for("registered peers", |log| {
         peers.iter().all(|peer| log.is_registered(*peer)).then_some(())
     });
-    for peer in &peers {
-        let took = network.log.registration_time(*peer);
-        assert!(took < Duration::from_secs(3), "{peer} took {took:?}");
-    }
     network.wait_for_overlay(&peers);
     // The stopped seed also learns of all changes.
     network.signal(seeds[0], "CONT");

@@ -16,8 +16,12 @@ fn a_write_waits_for_its_copies_or_says_that_it_is_here_only() {
     assert_eq!(ask_json(other, "GET /kvs/a", "").0, 200);
     assert_eq!(ask_json(one, "DELETE /kvs/a?copies=2", "").0, 200);
     assert_eq!(ask_json(other, "GET /kvs/a", "").0, 404);
-    let (status, answer) = put("b?copies=3&timeout=2s");
-    assert_eq!((status, &answer["copies"]), (504, &json!(2)), "{answer}");
+    // On a busy machine the second copy may come after the timeout.
+    until("two of three copies", || {
+        let (status, answer) = put("b?copies=3&timeout=1s");
+        assert_eq!(status, 504, "{answer}");
+        (answer["copies"] == 2).then_some(())
+    });
     for query in ["copies=0", "copies=4", "copies=two", "timeout=1s", "copies=2&timeout=1"] {
         assert_eq!(put(&format!("refused?{query}")).0, 400, "{query}");
     }

@@ -7,8 +7,13 @@ use std::time::Duration;
 use crate::harness::Network;
 use crate::harness::log::{Log, between};
 use crate::support::ports::Reserved;
+use crate::support::wait::NEVER;
 
 use rumormill::proto::base::sorted::SortedSet;
+
+/// Allowance in microseconds for the difference between a machine's clock and the system's. A machine
+/// follows the system's clock only in steps of 10 ms.
+const CLOCK_ERROR: i64 = 100_000;
 
 /// Waits until every seed has committed the death of a peer, and returns the time of the last
 /// commit.
@@ -46,14 +51,16 @@ fn wait_for_return(network: &mut Network, peer: SocketAddr, former: u64) {
 }
 
 #[test]
-fn a_killed_peer_is_voted_out_within_a_second_and_its_links_are_replaced() {
-    let (mut network, peers) = Network::with_peers(8, &["--gossip-count", "0"]);
+fn a_killed_peer_is_voted_out_before_any_timeout_and_its_links_are_replaced() {
+    // Only closed and refused connections can show the death.
+    let limits = [("RUMORMILL_SUSPECT_TIMEOUT", NEVER), ("RUMORMILL_PROBE_TIMEOUT", NEVER)];
+    let mut network = Network::with_three_seeds_and(&limits);
+    let peers = network.start_peers(8, &["--gossip-count", "0", "--ping-interval", "10m"]);
+    network.wait_for_members(&peers);
     let overlay = network.wait_for_overlay(&peers);
     let (&victim, links) = overlay.iter().max_by_key(|(_, links)| links.len()).unwrap();
     let killed = network.kill(victim);
-    let removed = wait_for_death(&mut network, victim);
-    let took = between(killed, removed);
-    assert!(took < Duration::from_secs(1), "removed at all seeds after {took:?}");
+    wait_for_death(&mut network, victim);
 
     let seeds = network.seeds();
     let left: Vec<SocketAddr> = peers.iter().copied().filter(|peer| *peer != victim).collect();
@@ -97,7 +104,7 @@ fn a_killed_peer_is_voted_out_within_a_second_and_its_links_are_replaced() {
         assert_eq!(own, line.addr.ip().to_string());
         let (seconds, micros) = timestamp.split_once('.').unwrap();
         let micros: i64 = format!("{seconds}{micros}").parse().unwrap();
-        assert!(between(micros, said[0].time) < Duration::from_secs(1), "{text:?}");
+        assert!((killed - CLOCK_ERROR..said[0].time + CLOCK_ERROR).contains(&micros), "{text:?}");
     }
     assert!(log.about(victim, "dead-node proposed").count() >= 1);
     for line in log.about(victim, "dead-node proposed") {
@@ -139,8 +146,9 @@ fn a_hung_peer_is_removed_and_rejoins_when_it_resumes() {
     network.signal(hung, "STOP");
     let removed = wait_for_death(&mut network, hung);
     let took = between(stopped, removed);
-    assert!(took < Duration::from_secs(6), "removed at all seeds after {took:?}");
     assert!(took > Duration::from_secs(2), "a hung peer has its suspect timeout, not {took:?}");
+    let first = network.log.about(hung, "suspected").next().unwrap();
+    assert_eq!(first.value("reason"), "silent for the suspect timeout");
     network.signal(hung, "CONT");
     wait_for_return(&mut network, hung, former);
     network.wait_for_overlay(&peers);

@@ -11,13 +11,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::harness::{Network, fresh_key};
+use crate::harness::{Network, fresh_key, is_open};
 use crate::support::cpu::heavy_load;
-use crate::support::stub::fresh_security;
-use crate::support::wait::TIMEOUT;
+use crate::support::stub::{Stub, fresh_security};
+use crate::support::wait::{NEVER, TIMEOUT, until};
 
 /// Connections to each process.
 const BAD: usize = 1_000;
+/// Silent connections before a valid one. A process keeps the newest 512 that have sent no hello.
+const SILENT: usize = 600;
+/// Number of the newest silent connections that have to outlast the handshake of the valid one.
+const SPARED: usize = 500;
 /// The greatest growth of a process in bytes.
 const GROWTH: u64 = 10 << 20;
 /// A slow connection sends one byte at this interval, and so misses every deadline.
@@ -89,6 +93,8 @@ fn a_thousand_bad_connections_neither_exhaust_memory_nor_delay_others() {
     let _load = heavy_load();
     let mut network = Network::of_seeds(3);
     let key = fresh_key();
+    // On a busy machine a flooded process may need more than the usual second for a handshake.
+    network.env.push(("RUMORMILL_PROBE_TIMEOUT", NEVER.to_owned()));
     network.give_keys("key", &[&key]);
     network.start_three_seeds();
     let options = ["--gossip-count", "20", "--gossip-interval", "50ms"];
@@ -98,8 +104,8 @@ fn a_thousand_bad_connections_neither_exhaust_memory_nor_delay_others() {
     let targets = [network.seeds()[0], peers[1]];
     let before = targets.map(|target| network.resident(target));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let kinds =
-        kinds(&Name::new(DEFAULT_NETWORK, network.seeds().into_iter().map(Into::into)), &key);
+    let name = Name::new(DEFAULT_NETWORK, network.seeds().into_iter().map(Into::into));
+    let kinds = kinds(&name, &key);
     let mut open = JoinSet::new();
     for number in 0..BAD {
         for target in targets {
@@ -111,15 +117,24 @@ fn a_thousand_bad_connections_neither_exhaust_memory_nor_delay_others() {
     let members = [&peers[..], &[newcomer]].concat();
     network.wait_for_members(&members);
     network.wait_for_messages(&members, 20 * members.len());
-    let took = network.log.registration_time(newcomer);
-    assert!(took < Duration::from_secs(1), "{took:?}");
+    let security = Some(fresh_security(&name, &key));
+    let caller = runtime.block_on(Stub::start_as(&name, (network.host, 0).into(), security));
+    for (target, purpose) in targets.into_iter().zip([Purpose::Membership, Purpose::Probe]) {
+        // The other bad connections may displace the silent ones, and then the test tries again.
+        until("an answer before the silent connections have timed out", || {
+            let connect = |_| std::net::TcpStream::connect(target).unwrap();
+            let silent: Vec<_> = (0..SILENT).map(connect).collect();
+            runtime.block_on(caller.dial(target, purpose)).unwrap();
+            silent.iter().rev().take(SPARED).all(is_open).then_some(())
+        });
+    }
     // The attacked processes close all connections.
     let ended = async { while open.join_next().await.is_some_and(|done| done.is_ok()) {} };
     runtime.block_on(async { tokio::time::timeout(TIMEOUT, ended).await }).expect("all closed");
     assert!(open.is_empty(), "one of them was not even let in");
     for (target, before) in targets.into_iter().zip(before) {
         let grown = network.resident(target).saturating_sub(before);
-        println!("{target} grew by {} KiB; the newcomer was registered in {took:?}", grown >> 10);
+        println!("{target} grew by {} KiB", grown >> 10);
         assert!(grown < GROWTH, "{target} grew by {grown} bytes");
         assert!(network.is_running(target));
     }

@@ -2,7 +2,6 @@
 //! member's address.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use rumormill::net::codec::{self, HIGHEST};
 use rumormill::net::handshake;
@@ -136,7 +135,7 @@ fn an_impostor_cannot_register_the_address_of_a_member() {
             opened.stream.write_all(&sealed).await.unwrap();
             let mut bytes = [0; 4_096];
             let answer = opened.stream.read(&mut bytes);
-            let answer = tokio::time::timeout(Duration::from_secs(10), answer).await;
+            let answer = tokio::time::timeout(TIMEOUT, answer).await;
             assert!(answer.expect("it is answered").unwrap() > 0);
         }
     });

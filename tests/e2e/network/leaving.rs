@@ -1,10 +1,10 @@
 //! A peer that leaves in order is not reported dead, and the log continues after it was renamed.
 
 use std::fs;
-use std::time::Duration;
 
 use crate::harness::Network;
 use crate::harness::log::Log;
+use crate::support::wait::NEVER;
 
 use rumormill::proto::base::sorted::SortedMap;
 
@@ -14,14 +14,13 @@ const OPTIONS: [&str; 4] = ["--gossip-interval", "150ms", "--gossip-count", "100
 
 #[test]
 fn a_stopped_peer_leaves_without_being_suspected() {
-    let (mut network, mut peers) = Network::with_peers(6, &OPTIONS);
+    let options = [&OPTIONS[..], &["--drain-timeout", NEVER]].concat();
+    let (mut network, mut peers) = Network::with_peers(6, &options);
     network.wait_for_overlay(&peers);
     let seeds = network.seeds();
     for signal in ["TERM", "INT"] {
         let leaver = peers.remove(2);
-        let (code, took) = network.stop(leaver, signal);
-        assert_eq!(code, Some(0), "after SIG{signal}");
-        assert!(took < Duration::from_secs(2), "SIG{signal} took {took:?}");
+        assert_eq!(network.stop(leaver, signal).0, Some(0), "after SIG{signal}");
         network.wait_for("the leave in its own log", |log| {
             log.events("leaving").any(|line| line.addr == leaver).then_some(())
         });

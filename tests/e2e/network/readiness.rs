@@ -87,7 +87,7 @@ fn seeds_whose_disks_stall_are_no_quorum() {
     assert!(http[..3].iter().all(|seed| metric(*seed, "quorum") == 0));
     drop(disks);
     http.iter().copied().for_each(wait_until_ready);
-    assert_eq!(ask_json(http[3], "PUT /claims/job?wait=20s", "").0, 200);
+    assert_eq!(ask_json(http[3], "PUT /claims/job?wait=1m", "").0, 200);
 }
 
 #[test]

@@ -147,11 +147,11 @@ fn ready_waits_for_a_process_that_does_not_listen_yet() {
     let _seed = sandbox.start_seed(&format!("--ephemeral --http {http}"));
     let (code, said, _) = asks.end();
     assert_eq!((code, said.as_str()), (Some(0), ""));
-    // If no process listens there, the console fails within a short time.
+    // If no process listens there, the console gives up, but not at once.
     let asked = Instant::now();
     let (code, said) = sandbox.refused(&format!("--attach {} ready", free_address()));
     assert!(code == Some(1) && said.contains("--http"), "{code:?} {said}");
-    assert!((Duration::from_secs(1)..Duration::from_secs(4)).contains(&asked.elapsed()));
+    assert!(asked.elapsed() >= Duration::from_secs(1));
 }
 
 #[test]
@@ -243,8 +243,6 @@ fn an_interrupt_ends_a_stream_before_it_ends_the_peer() {
     writeln!(commands, "put k 1").unwrap();
     assert!(answers.any(|line| line == "created"), "it serves the next command");
     peer.signal("INT");
-    let left = Instant::now();
-    wait_for_exit(&mut peer.0, "the leave");
-    assert!(left.elapsed() < Duration::from_secs(10), "it leaves");
+    assert_eq!(wait_for_exit(&mut peer.0, "the leave"), Some(0));
     assert!(sandbox.log().contains(&format!("leave committed peer={at}")));
 }

@@ -5,14 +5,13 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
 use super::follow::{ask, http_of};
 use crate::harness::{Running, Sandbox, free_address};
 use crate::support::namespaces::Namespaces;
 use crate::support::process::{PEER, SEED, clean_command};
 use crate::support::require::require;
-use crate::support::wait::until;
+use crate::support::wait::{TIMEOUT, until};
 
 use rumormill::proto::base::sorted::SortedSet;
 
@@ -221,7 +220,7 @@ fn a_node_restarts_on_a_group_accessible_volume() {
 /// Listens as systemd does, at the path `notify`. The function returns the next message.
 fn notes(sandbox: &Sandbox) -> impl Fn() -> String + use<> {
     let notes = UnixDatagram::bind(sandbox.path("notify")).unwrap();
-    notes.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    notes.set_read_timeout(Some(TIMEOUT)).unwrap();
     move || {
         let mut text = [0; 1_000];
         let len = notes.recv(&mut text).expect("a note");
@@ -257,7 +256,7 @@ fn a_socket_for_notes_may_have_an_abstract_name() {
     let sandbox = Sandbox::new();
     let name = format!("rumormill-{}", sandbox.seed());
     let notes = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
-    notes.set_read_timeout(Some(crate::support::wait::TIMEOUT)).unwrap();
+    notes.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut command = sandbox.sh(&sandbox.seed_line("--ephemeral"));
     let _seed = Running::start(command.env("NOTIFY_SOCKET", format!("@{name}")));
     assert!(notes.recv(&mut [0; 1_000]).unwrap() > 0);

@@ -2,10 +2,13 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
 
-use crate::harness::{Running, Sandbox};
-use crate::support::wait::until;
+use crate::harness::{Running, Sandbox, is_open};
+use crate::support::wait::{TIMEOUT, until};
+
+/// Number of the newest half-open requests that have to outlast a client's request. One address may
+/// have twice as many connections.
+const SPARED: usize = 256;
 
 /// A seed with HTTP, and its HTTP address.
 fn seed(sandbox: &Sandbox) -> (Running, SocketAddr) {
@@ -38,17 +41,14 @@ fn half_open(ip: &str, to: SocketAddr, many: usize) -> Vec<TcpStream> {
 }
 
 fn assert_served(to: SocketAddr, what: &str) {
-    let start = Instant::now();
     let mut stream = from("127.0.0.1", to);
-    stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
         .write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         .unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap_or_else(|error| panic!("{what}: {error}"));
     assert!(answer.starts_with("HTTP/1.1 200"), "{what}: {answer}");
-    let took = start.elapsed();
-    assert!(took < Duration::from_secs(1), "{what}: {took:?}");
 }
 
 #[test]
@@ -58,7 +58,8 @@ fn half_open_requests_from_one_address_block_no_client() {
         let (_seed, http) = seed(&sandbox);
         let crowd: Vec<TcpStream> = ips.iter().flat_map(|ip| half_open(ip, http, 1_100)).collect();
         assert_served(http, &format!("1,100 from each of {ips:?}"));
-        drop(crowd);
+        // The client did not have to wait until the requests before it timed out.
+        assert!(crowd.iter().rev().take(SPARED).all(is_open), "{ips:?}");
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
 
 use serde_json::Value;
 
@@ -22,7 +21,7 @@ pub fn http_of(sandbox: &Sandbox, who: &str) -> SocketAddr {
 /// All lines from the first one on, read as they arrive.
 fn follow(http: SocketAddr) -> impl Iterator<Item = Value> {
     let mut stream = TcpStream::connect(http).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
         .write_all(b"GET /events HTTP/1.1\r\nHost: localhost\r\nLast-Event-ID: 1\r\n\r\n")
         .unwrap();

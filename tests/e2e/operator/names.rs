@@ -4,7 +4,6 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
-use std::time::Duration;
 
 use serde_json::Value;
 
@@ -13,7 +12,7 @@ use crate::harness::{Running, Sandbox, free_address};
 use crate::support::http;
 use crate::support::process::{PEER, SEED};
 use crate::support::require::require;
-use crate::support::wait::until;
+use crate::support::wait::{TIMEOUT, until};
 
 /// Local addresses that no other test uses.
 fn ip(last: u8) -> String {
@@ -88,7 +87,7 @@ impl Hosts {
 /// The answer to a request, if there is one.
 fn ask(to: SocketAddr, request: &str, body: &str) -> Option<Value> {
     let headers = [&format!("Host: {to}"), "Content-Type: application/json"];
-    let response = http::send(to, request, &headers, body.as_bytes(), Duration::from_secs(5));
+    let response = http::send(to, request, &headers, body.as_bytes(), TIMEOUT);
     serde_json::from_str(&response.ok()?.body).ok()
 }
 

@@ -1,7 +1,6 @@
 //! A process that has just restarted gives its clients the whole answer, or 503.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -45,7 +44,7 @@ fn wait_for_members(at: SocketAddr, alive: usize, all: usize) {
 }
 
 #[test]
-fn a_first_peer_that_lost_its_data_is_found_within_a_second_and_answers_no_404() {
+fn a_first_peer_that_lost_its_data_is_found_and_answers_no_404() {
     let sandbox = Sandbox::new();
     let at: Vec<SocketAddr> = (0..14).map(|_| free_address()).collect();
     // The survivors 2 and 3 name only peer 1, which dies. Ten others name the first peer.
@@ -65,9 +64,8 @@ fn a_first_peer_that_lost_its_data_is_found_within_a_second_and_answers_no_404()
         wait_for_members(at[2], 2, 14);
         peers[0] = start_without_seeds(&sandbox, at[0], at[0]);
         until("it listens", || ask(at[0], "GET /ready", ""));
-        let began = Instant::now();
+        // A peer that is found too late founds a network, and lists only itself.
         let (_, members) = first_answer(at[0], "GET /members");
-        assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
         assert_eq!(count(&members, "alive"), 3, "{signal}: {members}");
         assert_eq!(first_answer(at[0], "GET /kvs/key").0, 200, "{signal}");
         wait_for_members(at[2], 3, 14);
@@ -75,14 +73,13 @@ fn a_first_peer_that_lost_its_data_is_found_within_a_second_and_answers_no_404()
 }
 
 #[test]
-fn a_first_peer_that_is_new_holds_a_request_and_serves_within_two_seconds() {
+fn a_first_peer_that_is_new_holds_a_request_until_it_serves() {
     let (sandbox, at) = (Sandbox::new(), free_address());
     let _peer = start_without_seeds(&sandbox, at, at);
     until("it listens", || ask(at, "GET /ready", ""));
-    let began = Instant::now();
+    // The answer would be 503 if the peer waited longer to be found than a request waits.
     assert_eq!(ask(at, "GET /kvs/key", "").unwrap().0, 404);
     assert_eq!(ask(at, "GET /ready", "").unwrap().0, 200, "it serves only once it is ready");
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
 }
 
 #[test]
@@ -133,7 +130,6 @@ fn a_peer_that_restarts_without_tags_does_not_show_its_old_ones() {
         let _peer = running.insert(start(&sandbox, PEER, at, &format!("c --ephemeral {options}")));
         until("it listens", || ask(at, "GET /ready", ""));
         [&seed, &witness].iter().for_each(|process| process.signal("CONT"));
-        let began = Instant::now();
         let record = until("its new run", || {
             let (_, list) = ask(other, "GET /members", "")?;
             let is_new =
@@ -142,8 +138,9 @@ fn a_peer_that_restarts_without_tags_does_not_show_its_old_ones() {
             (tags == 0 || record["tags"]["a"] == "b").then_some(record)
         });
         assert_eq!(record["tags"].as_object().map_or(0, |tags| tags.len()), tags, "{record}");
-        first_answer(at, "GET /members");
-        assert!(began.elapsed() < Duration::from_millis(2_900), "it waited for a link");
+        assert_eq!(count(&first_answer(at, "GET /members").1, "alive"), 2);
         incarnation = record["incarnation"].clone();
     }
+    let log = sandbox.log();
+    assert!(!log.contains("limit=links_brief"), "it had to wait for a link:\n{log}");
 }

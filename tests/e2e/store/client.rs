@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rumormill::client::{Attempt, Client, ClientError};
 use serde_json::json;
@@ -217,7 +217,7 @@ async fn a_broken_stream_resumes_even_if_each_call_is_cancelled() {
     });
     let mut changes = client(&[addr]).watch("").await.unwrap();
     assert_eq!(changes.next().await.unwrap().unwrap().key, "one");
-    let mut dropped = 0;
+    let (mut dropped, start) = (0, Instant::now());
     let change = loop {
         match tokio::time::timeout(Duration::from_millis(20), changes.next()).await {
             Ok(change) => break change.unwrap().unwrap(),
@@ -226,7 +226,7 @@ async fn a_broken_stream_resumes_even_if_each_call_is_cancelled() {
         if dropped == 5 {
             go.send(()).unwrap();
         }
-        assert!(dropped < 500, "it never comes to an end");
+        assert!(start.elapsed() < TIMEOUT, "it never comes to an end");
     };
     assert_eq!(change.key, "two");
 }

@@ -1,12 +1,12 @@
 //! Networks without seeds: which replicas are in the view, and what data a new replica has.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
 
 use super::replicas::{Replicas, ask, get, put};
-use crate::support::wait::until;
+use crate::support::wait::{NEVER, until};
 
 /// Settings with which the death of a stopped process is decided within seconds.
 const FAST_TIMERS: [&str; 7] = [
@@ -171,7 +171,7 @@ fn new_replicas_wait_only_for_the_oldest() {
 fn metadata_may_name_a_replica_that_is_not_known_yet() {
     let mut replicas = Replicas::on_loopback(2);
     let addrs = replicas.addrs.clone();
-    replicas.start(0, &addrs[..1], &[&FAST_TIMERS[..], &["--causal-wait", "20s"]].concat());
+    replicas.start(0, &addrs[..1], &[&FAST_TIMERS[..], &["--causal-wait", NEVER]].concat());
     until("the first runs", || get(addrs[0], "/ready"));
     put(addrs[0], "key", json!(1));
     // The metadata names an unknown replica, which joins while its client waits.
@@ -181,11 +181,9 @@ fn metadata_may_name_a_replica_that_is_not_known_yet() {
     replicas.start(1, &addrs[..1], &FAST_TIMERS);
     let (status, body) = asking.join().unwrap();
     assert_eq!((status, &body["value"]), (200, &json!(1)), "{body}");
-    // A name that no replica can have is refused at once.
-    let asked = Instant::now();
+    // A name that no replica can have is refused without that wait.
     let seen = json!({"causal-metadata": {"nobody@5": 1}});
     assert_eq!(ask(addrs[0], "GET", "/kvs/key", &seen).unwrap().0, 400);
-    assert!(asked.elapsed() < Duration::from_secs(10));
 }
 
 #[test]
