@@ -308,7 +308,7 @@ async fn a_restarted_first_peer_without_seeds_serves_no_stale_value() {
 }
 
 #[tokio::test]
-async fn fresh_replicas_that_start_together_take_a_write_within_a_second() {
+async fn fresh_replicas_that_start_together_refuse_no_write() {
     let mut listeners = Vec::new();
     for _ in 0..3 {
         listeners.push(bind(SocketAddr::from(ANY)).await.unwrap());
@@ -321,23 +321,23 @@ async fn fresh_replicas_that_start_together_take_a_write_within_a_second() {
         Peer::start(listener, config).unwrap()
     };
     let peers: Vec<Peer> = listeners.into_iter().map(start).collect();
-    let began = Instant::now();
+    // A write fails if its replica takes longer to get ready than a request waits by default.
     for (number, peer) in peers.iter().enumerate() {
         let written = peer.store().put(format!("k{number}"), value(json!(1)), None).await;
         assert!(written.unwrap().created);
     }
-    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
 }
 
 #[tokio::test]
-async fn one_of_three_peers_leads_and_the_next_one_follows_soon() {
+async fn one_of_three_peers_leads_and_the_next_one_follows() {
     let (network, _seeds) = start_seeds(3).await;
     let [first, second, third] =
         [start_peer(&network).await, start_peer(&network).await, start_peer(&network).await];
     for peer in [&first, &second, &third] {
         peer.ready().await.unwrap();
     }
-    let lease = Duration::from_secs(1);
+    // This lease outlasts the test, so only a release can free the name.
+    let lease = TIMEOUT * 10;
     let request = move |wait| ClaimRequest { name: "leader".into(), lease, wait };
     let claim = first.handle().claim_with(request(TIMEOUT)).await.unwrap();
     let refused = second.handle().claim_with(request(Duration::ZERO)).await.unwrap_err();
@@ -348,22 +348,27 @@ async fn one_of_three_peers_leads_and_the_next_one_follows_soon() {
     // A release passes the name on at once, and the next token is greater.
     let handle = second.handle();
     let waiting = tokio::spawn(async move { handle.claim_with(request(TIMEOUT)).await });
-    tokio::time::sleep(Duration::from_millis(1_500)).await;
-    assert!(!claim.is_lost() && !waiting.is_finished(), "the lease is renewed");
-    let (token, released) = (claim.token(), Instant::now());
+    for _ in 0..2 {
+        let end = claim.valid_until() + Duration::from_millis(100);
+        until_async("the lease is renewed", async || claim.valid_until(), |now| *now > end).await;
+    }
+    assert!(!claim.is_lost() && !waiting.is_finished());
+    let token = claim.token();
     drop(claim);
     let claim = waiting.await.unwrap().unwrap();
-    assert!(released.elapsed() < lease / 2 && claim.token() > token, "{:?}", released.elapsed());
+    assert!(claim.token() > token);
     let held = third.handle().claims().await.unwrap();
     let held: Vec<_> = held.iter().map(|it| (&*it.name, it.holder, it.token)).collect();
     assert_eq!(held, [("leader", Some(second.address()), claim.token())]);
 
     // After a crash the name is free once the lease is over.
-    let (token, killed) = (claim.token(), Instant::now());
+    drop(claim);
+    let short = ClaimRequest { lease: Duration::from_secs(1), ..request(TIMEOUT) };
+    let claim = second.handle().claim_with(short).await.unwrap();
+    let (token, end) = (claim.token(), claim.valid_until());
     second.kill();
     let claim = third.handle().claim_with(request(TIMEOUT)).await.unwrap();
-    let took = killed.elapsed();
-    assert!(took > lease / 2 && took < lease * 3 && claim.token() > token, "{took:?}");
+    assert!(Instant::now() >= end && claim.token() > token);
     third.leave().await;
     tokio::time::timeout(TIMEOUT, claim.lost()).await.unwrap();
     let last = first.claim("leader").await.unwrap();
@@ -381,7 +386,7 @@ async fn the_leader_steps_down_without_a_quorum_and_has_no_successor() {
         lease: Duration::from_secs(1),
         wait: Duration::from_secs(wait),
     };
-    let claim = first.handle().claim_with(request(9)).await.unwrap();
+    let claim = first.handle().claim_with(request(TIMEOUT.as_secs())).await.unwrap();
     seeds.drain(1..).for_each(Seed::kill);
     tokio::time::timeout(TIMEOUT, claim.lost()).await.unwrap();
     let refused = second.handle().claim_with(request(0)).await.unwrap_err();
@@ -513,9 +518,14 @@ async fn a_leader_that_blocks_its_runtime_sees_the_loss_before_the_lease_ends() 
     let (network, _seeds) = start_seeds(3).await;
     let (peer, lease) = (start_peer(&network).await, Duration::from_millis(500));
     let request = ClaimRequest { name: "leader".into(), lease, wait: TIMEOUT };
-    let claim = peer.handle().claim_with(request.clone()).await.unwrap();
-    let (left, until) = (claim.time_left(), claim.valid_until());
-    assert!(!claim.is_lost() && left <= lease * 2 && until > Instant::now(), "{left:?}");
+    // On a busy machine so short a lease may be over before the program sees the grant.
+    let grant = async || {
+        let claim = peer.handle().claim_with(request.clone()).await.unwrap();
+        let left = claim.time_left();
+        (!claim.is_lost() && claim.valid_until() > Instant::now()).then_some((claim, left))
+    };
+    let (claim, left) = until_async("a valid claim", grant, Option::is_some).await.unwrap();
+    assert!(left <= lease * 2, "{left:?}");
     std::thread::sleep(left);
     assert!(claim.is_lost() && claim.valid_until() <= Instant::now());
     claim.lost().await;

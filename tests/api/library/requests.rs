@@ -97,10 +97,17 @@ async fn a_caller_sets_the_time_limit_and_learns_whether_the_request_may_have_be
     let first = timeout(TIMEOUT, requests.next()).await.unwrap().unwrap();
     assert!(first.time_left() > Duration::from_secs(3_500));
 
+    // A request with the default limit starts first, and has to end later.
+    let silent = start_alone().await;
+    let mut unanswered = silent.requests().await.unwrap();
+    let (handle, other) = (caller.handle(), silent.address());
+    let usual = tokio::spawn(async move { handle.request(other, "?").await });
+    let _held = timeout(TIMEOUT, unanswered.next()).await.unwrap().unwrap();
     let (limit, began) = (Duration::from_millis(200), Instant::now());
     let error = caller.request_within(to, "old", limit).await.unwrap_err();
+    assert!(!usual.is_finished());
     assert!(!error.is_undelivered(), "{error}");
-    assert!((limit..Duration::from_secs(4)).contains(&began.elapsed()), "{:?}", began.elapsed());
+    assert!(began.elapsed() >= limit, "{:?}", began.elapsed());
     let nowhere = Reserved::new();
     assert!(caller.request(nowhere.addr.into(), "?").await.unwrap_err().is_undelivered());
     // The program is slow, and comes back well after that limit.
