@@ -11,4 +11,5 @@ mod released_api;
 mod sources;
 #[path = "../support/mod.rs"]
 mod support;
+mod wall_time;
 mod wire;
