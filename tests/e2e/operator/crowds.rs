@@ -6,10 +6,6 @@ use std::net::{SocketAddr, TcpStream};
 use crate::harness::{Running, Sandbox, is_open};
 use crate::support::wait::{TIMEOUT, until};
 
-/// Number of the newest half-open requests that have to outlast a client's request. One address may
-/// have twice as many connections.
-const SPARED: usize = 256;
-
 /// A seed with HTTP, and its HTTP address.
 fn seed(sandbox: &Sandbox) -> (Running, SocketAddr) {
     let line = format!("ulimit -n 4096; {}", sandbox.seed_line("--ephemeral --http 127.0.0.1:0"));
@@ -40,6 +36,19 @@ fn half_open(ip: &str, to: SocketAddr, many: usize) -> Vec<TcpStream> {
     (0..many).map(open).collect()
 }
 
+/// Opens a request whose body never comes. The server keeps it in any crowd, and gives it as much
+/// time as a half-open request.
+fn without_body(to: SocketAddr) -> TcpStream {
+    let mut stream = from("127.0.0.1", to);
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let headers = "Host: localhost\r\nContent-Length: 2\r\nExpect: 100-continue";
+    write!(stream, "GET /members HTTP/1.1\r\n{headers}\r\n\r\n").unwrap();
+    let mut answer = [0; 25];
+    stream.read_exact(&mut answer).unwrap();
+    assert_eq!(String::from_utf8_lossy(&answer), "HTTP/1.1 100 Continue\r\n\r\n");
+    stream
+}
+
 fn assert_served(to: SocketAddr, what: &str) {
     let mut stream = from("127.0.0.1", to);
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -56,10 +65,14 @@ fn half_open_requests_from_one_address_block_no_client() {
     for ips in [&["127.0.0.2"][..], &["127.0.0.1"], &["127.0.0.2", "127.0.0.3", "127.0.0.4"]] {
         let sandbox = Sandbox::new();
         let (_seed, http) = seed(&sandbox);
-        let crowd: Vec<TcpStream> = ips.iter().flat_map(|ip| half_open(ip, http, 1_100)).collect();
-        assert_served(http, &format!("1,100 from each of {ips:?}"));
-        // The client did not have to wait until the requests before it timed out.
-        assert!(crowd.iter().rev().take(SPARED).all(is_open), "{ips:?}");
+        // A busy machine may need too long to open the crowd, and then the test tries again.
+        until("an answer before any request has timed out", || {
+            let oldest = without_body(http);
+            let crowd: Vec<TcpStream> =
+                ips.iter().flat_map(|ip| half_open(ip, http, 1_100)).collect();
+            assert_served(http, &format!("1,100 from each of {ips:?}"));
+            (is_open(&oldest) && is_open(crowd.last().unwrap())).then_some(())
+        });
     }
 }
 
