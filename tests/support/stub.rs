@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
 use rumormill::net::codec::{self, ProtocolVersion};
@@ -22,7 +22,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-use super::wait::TIMEOUT;
+/// The longest time for opening a connection. It equals `wait::TIMEOUT`, which the benchmarks lack.
+const OPENING: Duration = Duration::from_secs(30);
 
 /// The reason why a request failed.
 #[derive(Debug, PartialEq, Eq)]
@@ -107,7 +108,7 @@ impl Stub {
     /// Opens a connection of any kind.
     pub async fn dial(&self, to: impl Into<Addr>, purpose: Purpose) -> Result<Line, OpenError> {
         let hello = self.network.hello(Role::Peer, self.addr, self.incarnation, purpose);
-        let opened = handshake::open(to.into(), &hello, TIMEOUT, self.security.as_ref()).await;
+        let opened = handshake::open(to.into(), &hello, OPENING, self.security.as_ref()).await;
         opened.map(|(opened, _)| Line::of(opened))
     }
 
