@@ -304,7 +304,7 @@ mod tests {
         for round in 0..200_u8 {
             let before = vec![round; 10 + usize::from(round)];
             let shared =
-                if round % 3 == 0 { Bytes::from(vec![round; 60_000]) } else { Bytes::new() };
+                if round % 3 == 0 { Bytes::from(vec![round; 150_000]) } else { Bytes::new() };
             let after: &[u8] = if round % 3 == 0 { &[1] } else { &[] };
             let frame = Frame { before: &before, shared, after };
             expected.extend([frame.before, &frame.shared, after].concat());
@@ -326,7 +326,7 @@ mod tests {
             expected.push(blocked);
             write.writable().await.unwrap();
         }
-        assert!(blocked > 0, "4 MB fit into a socket");
+        assert!(blocked > 0, "10 MB fit into a socket");
         assert_eq!(queue.len(), 0);
         assert_eq!(reader.await.unwrap(), expected[..all]);
     }
