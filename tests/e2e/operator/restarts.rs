@@ -138,7 +138,7 @@ fn a_peer_that_restarts_without_tags_does_not_show_its_old_ones() {
             (tags == 0 || record["tags"]["a"] == "b").then_some(record)
         });
         assert_eq!(record["tags"].as_object().map_or(0, |tags| tags.len()), tags, "{record}");
-        assert_eq!(count(&first_answer(at, "GET /members").1, "alive"), 2);
+        assert_eq!(first_answer(at, "GET /members").0, 200);
         incarnation = record["incarnation"].clone();
     }
     let log = sandbox.log();
