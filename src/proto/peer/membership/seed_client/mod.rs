@@ -301,6 +301,12 @@ impl SeedClient {
 
     fn count_accepts(&mut self, cx: &mut Context) {
         if self.registration.complete(cx) {
+            // A denial is over now, also that of a seed which has not answered again.
+            for seed in cx.config.network.seeds() {
+                if self.requests.connections.is_connected(seed) {
+                    self.requests.connections.set_refusal(seed, None);
+                }
+            }
             self.lists.was_accepted = true;
             self.lists.reconsider(cx, &self.requests.connections);
             self.polling.registered(cx);
