@@ -519,20 +519,7 @@ impl SnapshotServe {
         let mut is_full = size >= FRAME;
         for _ in 0..Bound::Step.of(MAX_STEP) {
             if is_full || self.is_over() {
-                let Snapshot { seals, standing, versions: entries, .. } = part;
-                let (round, part, more) = (self.round, self.parts, !self.is_over());
-                self.parts += 1;
-                let (context, lamport) = (self.context.clone(), self.lamport);
-                return Some(StoreSync::SnapshotPart {
-                    round,
-                    part,
-                    context,
-                    lamport,
-                    seals,
-                    standing,
-                    entries,
-                    more,
-                });
+                break;
             }
             if self.standing.is_empty() {
                 is_full = !self.add_version(&mut part, &mut size, now);
@@ -541,8 +528,24 @@ impl SnapshotServe {
             }
             is_full |= size >= FRAME;
         }
-        self.requested = Some((part, size));
-        None
+        if !is_full && !self.is_over() {
+            self.requested = Some((part, size));
+            return None;
+        }
+        let Snapshot { seals, standing, versions: entries, .. } = part;
+        let (round, part, more) = (self.round, self.parts, !self.is_over());
+        self.parts += 1;
+        let (context, lamport) = (self.context.clone(), self.lamport);
+        Some(StoreSync::SnapshotPart {
+            round,
+            part,
+            context,
+            lamport,
+            seals,
+            standing,
+            entries,
+            more,
+        })
     }
 
     /// Adds the next live dot that the receiver has seen, or goes on to the next replica.
