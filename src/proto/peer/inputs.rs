@@ -80,7 +80,7 @@ impl PeerMachine {
     fn incoming(&mut self, conn: Conn, hello: &Greeting) {
         if self.cx.authority() == Authority::Peers && self.network().objection(hello).is_none() {
             let is_stranger = strangers::is_stranger(&self.cx, hello);
-            if is_stranger {
+            if is_stranger && hello.from != self.cx.me() {
                 self.data.mark_probed();
             }
             if is_stranger

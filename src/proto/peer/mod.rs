@@ -578,7 +578,11 @@ impl PeerMachine {
                     self.connection_lost(conn, false);
                 }
             }
-            Part::Data => self.data.wake(),
+            Part::Data => {
+                self.data.wake();
+                // A request whose own wait ends in this turn is served first.
+                self.check_data();
+            }
             Part::Needs => {
                 self.needs.wake(cx.now());
                 self.meet_needs();

@@ -130,7 +130,9 @@ impl Contacts {
         let is_patient = cx.now() < self.patience;
         let is_awaited = move |(peer, doubt): &(Addr, Doubt)| match doubt {
             Doubt::Refuses(_) => true,
-            Doubt::Untried => is_patient || self.lost.contains(peer),
+            Doubt::Untried => {
+                is_patient || self.lost.contains(peer) || self.is_new && named(cx).contains(peer)
+            }
             Doubt::Silent if self.lost.contains(peer) => true,
             Doubt::Silent if self.names_itself || skips_silent => false,
             Doubt::Silent => is_patient || self.is_new && named(cx).contains(peer),

@@ -375,18 +375,17 @@ impl DataState {
         }
         self.reports.take_ended(cx);
         self.reports.track(now, store, replica.last_part());
-        match self.reports.get_mut(&peer).filter(|report| report.missing > 0) {
-            Some(report) if now.since(report.progress) >= STALL => {
-                let first = report.overdue.map_or(now, |(first, _)| first);
-                report.overdue = Some((first, now));
+        if self.reports.get(&peer).is_none_or(|report| report.missing == 0) {
+            self.reports.remove(&peer);
+            if !store.covers(writes) {
+                self.reports.add(cx, store, peer, ReportKind::Answered, writes);
             }
-            Some(_) => {}
-            None => {
-                self.reports.remove(&peer);
-                if !store.covers(writes) {
-                    self.reports.add(cx, store, peer, ReportKind::Answered, writes);
-                }
-            }
+        }
+        if let Some(report) = self.reports.get_mut(&peer)
+            && now.since(report.progress) >= STALL
+        {
+            let first = report.overdue.map_or(now, |(first, _)| first);
+            report.overdue = Some((first, now));
         }
     }
 

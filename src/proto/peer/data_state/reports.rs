@@ -13,7 +13,7 @@ use crate::proto::peer::context::Context;
 pub(super) const STALL: Duration = Duration::from_secs(10);
 
 /// What a member has reported about its replica. It belongs to one run of that member, and ends with it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Report {
     incarnation: Incarnation,
     /// The writes that it had first. Later ones are left out, because a busy network would never be caught up with.
@@ -39,19 +39,23 @@ pub(super) enum ReportKind {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Reports(SortedMap<Addr, Report>);
+pub(super) struct Reports {
+    present: SortedMap<Addr, Report>,
+    /// The reports with missing writes whose members have a new incarnation. They count for nothing.
+    ended: SortedMap<Addr, Report>,
+}
 
 impl Reports {
     pub fn get(&self, peer: &Addr) -> Option<&Report> {
-        self.0.get(peer)
+        self.present.get(peer)
     }
 
     pub fn get_mut(&mut self, peer: &Addr) -> Option<&mut Report> {
-        self.0.get_mut(peer)
+        self.present.get_mut(peer)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Addr, &Report)> + Clone {
-        self.0.iter()
+        self.present.iter()
     }
 
     /// The reports with writes that are missing here.
@@ -60,7 +64,7 @@ impl Reports {
     }
 
     pub fn remove(&mut self, peer: &Addr) {
-        self.0.remove(peer);
+        self.present.remove(peer);
     }
 
     /// Adds a report, unless the same run has given one that shows as much.
@@ -74,7 +78,7 @@ impl Reports {
     ) {
         let Some(incarnation) = cx.incarnation_of(&peer) else { return };
         if self
-            .0
+            .present
             .get(&peer)
             .is_some_and(|known| known.incarnation == incarnation && known.kind >= kind)
         {
@@ -83,16 +87,20 @@ impl Reports {
         // A peer without a replica needs no writes.
         let writes = if cx.config.store.replicates { writes.clone() } else { VersionVector::new() };
         let missing = store.count_missing(&writes);
-        self.0.insert(
-            peer,
-            Report { incarnation, writes, kind, missing, progress: cx.now(), overdue: None },
-        );
+        // A member also takes a new incarnation to refute a suspicion. If it reports the same writes, they stay stalled.
+        let repeated = self.ended.remove(&peer).filter(|earlier| {
+            store.is_as_far(&writes, &earlier.writes)
+                && store.count_missing(&earlier.writes) == earlier.missing
+        });
+        let (progress, overdue) =
+            repeated.map_or((cx.now(), None), |earlier| (earlier.progress, earlier.overdue));
+        self.present.insert(peer, Report { incarnation, writes, kind, missing, progress, overdue });
     }
 
     /// Counts the missing writes anew. `fetched` is the last time at which a part of any transfer has arrived, since
     /// a report may have to wait in line behind it.
     pub fn track(&mut self, now: Time, store: &StoreState, fetched: Time) {
-        for report in self.0.values_mut().filter(|report| report.missing > 0) {
+        for report in self.present.values_mut().filter(|report| report.missing > 0) {
             let missing = store.count_missing(&report.writes);
             debug_assert!(missing <= report.missing, "a replica has lost writes while it ran");
             let progress = if missing < report.missing { now } else { fetched };
@@ -107,13 +115,20 @@ impl Reports {
     pub fn take_ended(&mut self, cx: &Context) -> Vec<(Addr, Report)> {
         let has_ended =
             |(peer, report): &(&Addr, &Report)| cx.incarnation_of(peer) != Some(report.incarnation);
-        let ended: Vec<Addr> = self.0.iter().filter(has_ended).map(|(peer, _)| *peer).collect();
-        ended.into_iter().filter_map(|peer| Some((peer, self.0.remove(&peer)?))).collect()
+        let ended: Vec<Addr> =
+            self.present.iter().filter(has_ended).map(|(peer, _)| *peer).collect();
+        let ended: Vec<(Addr, Report)> = ended
+            .into_iter()
+            .filter_map(|peer| Some((peer, self.present.remove(&peer)?)))
+            .collect();
+        self.ended.extend(ended.iter().filter(|(_, report)| report.missing > 0).cloned());
+        self.ended.retain(|peer, _| cx.incarnation_of(peer).is_some());
+        ended
     }
 
     /// Takes each answer back, so that its member is asked again. Its writes are still needed meanwhile.
     pub fn outdate(&mut self) {
-        for report in self.0.values_mut() {
+        for report in self.present.values_mut() {
             report.kind = ReportKind::Unanswered;
         }
     }
