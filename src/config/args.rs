@@ -388,9 +388,8 @@ pub struct PeerArgs {
     )]
     pub gossip_count: u64,
 
-    /// With --key-file: do not sign messages, nor check signatures. This saves 25 to 70 µs a message
-    /// at each peer, and lets any member publish in another's name. Set it at all peers of a
-    /// network or at none
+    /// With --key-file: do not check the signatures of messages, and do not sign once no member checks.
+    /// This saves 25 to 70 µs a message at each peer, and lets any member publish in another's name
     #[arg(long, env = "RUMORMILL_UNSIGNED_GOSSIP")]
     pub unsigned_gossip: bool,
 

@@ -37,6 +37,11 @@ pub(crate) trait KnownMembers {
     /// owner, and any previous owner from `incarnation` onwards.
     fn identities(&self, peer: &Addr, incarnation: Incarnation) -> Vec<Identity>;
 
+    /// The identity of the latest owner of an address.
+    fn owner(&self, _peer: &Addr) -> Option<Identity> {
+        None
+    }
+
     /// Whether this incarnation may be so new that no seed has reported it to this peer yet.
     fn may_be_new_incarnation(&self, peer: &Addr, incarnation: Incarnation) -> bool;
 

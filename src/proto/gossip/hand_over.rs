@@ -9,7 +9,7 @@ use super::custody::Evidence;
 use super::list::{MAX_MESSAGES, MessageList};
 use super::plumtree::Plumtree;
 use super::runs::{self, gather};
-use crate::proto::base::address::{Addr, Incarnation};
+use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -114,15 +114,16 @@ impl Plumtree {
         });
         let lacking =
             numbers.flat_map(|(index, first, many)| self.list.positions_in(index, first, many));
-        // A member that has joined after the publisher lost its identity will never take its messages.
         let Some(evidence) = self.evidence(conn) else { return Ok(()) };
+        let is_checked = self.links.get(&conn).is_some_and(|link| link.is_checked);
+        // The neighbour will never take a message that it cannot check, and has reported it as missed. Such a
+        // message is unsigned, or its publisher has lost its identity.
         let is_refused = |position: u64| {
-            let origin =
-                self.list.entry(position).map(|entry| (entry.origin.addr, entry.origin.identity));
-            let Some((publisher, Some(identity))) = origin else { return false };
-            evidence.sent.get(position)
-                && self.is_shown_by(&evidence, position)
-                && !census.identities(&publisher, Incarnation::MAX).contains(&identity)
+            let Some(held) = self.list.entry(position) else { return false };
+            let origin = held.origin;
+            let is_unprovable = is_checked && !held.is_signed()
+                || origin.identity.is_some() && origin.identity != census.owner(&origin.addr);
+            is_unprovable && evidence.sent.get(position) && self.is_shown_by(&evidence, position)
         };
         let lacking: SortedSet<u64> = lacking.filter(|position| !is_refused(*position)).collect();
         self.keep_open(turn, conn, |_, position| {

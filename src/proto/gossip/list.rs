@@ -74,6 +74,10 @@ pub struct HeldMessage<'a> {
 }
 
 impl HeldMessage<'_> {
+    pub(super) fn is_signed(&self) -> bool {
+        self.arrival.signature().is_some()
+    }
+
     pub fn payload(&self) -> Bytes {
         self.arrival.payload()
     }

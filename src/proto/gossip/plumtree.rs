@@ -45,7 +45,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::Flaw;
-use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_11, VERSION_12};
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_11, VERSION_12, VERSION_13};
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::signature::Signing;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -130,7 +130,8 @@ pub(super) struct Link {
     /// Messages of earlier incarnations that no known identity has signed. Their origins may have
     /// had another identity then.
     pub former: u32,
-    /// Whether the other side is known to check signatures. Otherwise it may pass on unsigned messages in good faith.
+    /// Whether the other side checks signatures. Otherwise it may pass on unsigned messages in good faith. From protocol
+    /// version 13 on, a peer reports if it does not.
     pub is_checked: bool,
     /// Number of missing messages that this link announced first.
     pub missing: usize,
@@ -457,7 +458,7 @@ impl Plumtree {
                 inflow: Inflow::default(),
                 forged: 0,
                 former: 0,
-                is_checked: false,
+                is_checked: version >= Some(VERSION_13),
                 missing: 0,
                 takes_bursts: version >= Some(VERSION_12),
                 bursts: [None, None],

@@ -111,8 +111,11 @@ impl KnownMembers for MemberCensus<'_> {
     fn identities(&self, peer: &Addr, incarnation: Incarnation) -> Vec<Identity> {
         // Include the recorded identity for any incarnation, since the member may have restarted
         // after its record was made.
-        let known = self.record(peer).and_then(|record| record.identity);
-        known.into_iter().chain(self.previous.of(peer, incarnation)).collect()
+        self.owner(peer).into_iter().chain(self.previous.of(peer, incarnation)).collect()
+    }
+
+    fn owner(&self, peer: &Addr) -> Option<Identity> {
+        self.record(peer)?.identity
     }
 
     fn may_be_new_incarnation(&self, peer: &Addr, incarnation: Incarnation) -> bool {
