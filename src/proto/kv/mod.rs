@@ -6,7 +6,7 @@
 //! - `replica` keeps replicas up to date with each other, and serves the clients. `request` has
 //!   their requests and answers, and `condition` their conditions on versions.
 //! - `edits` makes the writes of a client. `session` decides what it has seen, and `metadata` has the JSON of that.
-//! - `heads` lets few dots stand for a whole context in the past of a write, and `anchors` in what a client has
+//! - `heads` lets few dots stand for a whole context in the past of a write, and `summary` with `anchors` in what a client has
 //!   seen. `clock_compaction` removes ended runs from the context, with the seals in `seal`.
 //! - `snapshot` sends a replica what it lacks, if that is more than the log holds, and `merge`
 //!   takes it in.
@@ -41,6 +41,7 @@ pub mod seal;
 mod session;
 pub mod snapshot;
 pub mod store;
+mod summary;
 mod table;
 pub mod value;
 pub(crate) mod view;

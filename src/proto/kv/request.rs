@@ -244,6 +244,10 @@ impl Request {
     }
 }
 
+/// A key with one value.
+#[doc(hidden)]
+pub type KeyValue = (Arc<str>, Value);
+
 /// Checks whether other replicas would accept this write. They apply this replica's writes in
 /// order, so one refused write would block all later ones.
 pub(super) fn check_write(key: &str, value: &Value, max_key: usize) -> Result<(), StoreError> {

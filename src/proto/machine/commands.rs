@@ -16,8 +16,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Seen, VersionVector};
-use crate::proto::kv::request::{KeyChange, Reply, Request};
-use crate::proto::kv::value::Value;
+use crate::proto::kv::request::{KeyChange, KeyValue, Reply, Request};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
@@ -52,7 +51,7 @@ pub enum ToPeerMachine {
     /// [`PeerReply::Stored`].
     Restore {
         token: u64,
-        values: Vec<(Arc<str>, Value)>,
+        values: Vec<KeyValue>,
         adds: bool,
     },
     /// Report each change of a member from now on, as [`ToHost::Member`].
