@@ -268,5 +268,5 @@ fn unsigned_gossip_is_rolled_out_and_back_without_a_lost_message() {
         let is_any_checking = is_signed || id != peers[5];
         assert_eq!(newest.outgoing(load.world.now).signature.is_some(), is_any_checking);
     }
-    assert_eq!(load.logged("link closed"), 0);
+    assert_eq!((load.logged("link closed"), load.logged("gossip may be lost")), (0, 0));
 }

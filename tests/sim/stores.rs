@@ -263,8 +263,13 @@ impl Stores {
     ) -> Option<String> {
         let (mut knows, mut wrong) = (known.cloned().unwrap_or_default(), None);
         self.knew.insert(token, knows.clone());
+        let mut first_context = None;
         for (key, edited) in edits {
             if let Some(dot) = edited.dot() {
+                // The writes of one request have not seen each other.
+                if let Some(context) = self.context_before.get_mut(dot) {
+                    *context = first_context.get_or_insert_with(|| context.clone()).clone();
+                }
                 wrong = wrong.or(self.wrote(token, dot.clone(), known.cloned(), last_shown, store));
                 knows.extend(self.knew.remove(&token).unwrap_or_default());
             }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rumormill::net::codec::{self, Naming, Numbering};
 use rumormill::proto::base::address::Addr;
+use rumormill::proto::base::bound::Bound;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::commands::AboutSeeds;
 use rumormill::proto::machine::interface::{Input, OpenFailure};
@@ -323,7 +324,8 @@ impl World {
         }
         let lost = !self.conditions.is_orderly && (self.is_cut(link) || self.is_lost());
         if let Some(checks) = &mut self.checks {
-            let excused = self.links[link].disorderly;
+            // A receiver that has had no room for a message needs it again.
+            let excused = self.links[link].disorderly || Bound::Unverified.was_reached();
             checks.sent(&self.nodes[id], (link, from), &message, lost, excused);
         }
         if lost {

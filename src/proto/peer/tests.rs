@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::connections::Dial;
 use super::*;
-use crate::proto::base::protocol_version::VERSION_10;
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_10, VERSION_11, VERSION_13};
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{Request, StoreError};
 use crate::proto::kv::value::Value;
@@ -103,6 +103,11 @@ impl Stage {
         self.peer.tags.skip_fetch();
     }
 
+    /// Ends the wait for the data of other replicas.
+    fn skip_data(&mut self) {
+        self.peer.data.skip(&mut self.peer.cx);
+    }
+
     fn give(&mut self, input: Input<ToPeerMachine>) {
         self.peer.handle(self.now, input, &mut self.effects);
     }
@@ -124,6 +129,10 @@ impl Stage {
 
     /// A member opens a link.
     fn link(&mut self, number: u16) -> Conn {
+        self.link_in(VERSION_10, number)
+    }
+
+    fn link_in(&mut self, version: ProtocolVersion, number: u16) -> Conn {
         self.incoming += 2;
         let conn = self.incoming;
         // The peer's own attempt to link fails, because the other link exists already.
@@ -135,7 +144,7 @@ impl Stage {
         }
         let network = self.peer.cx.config.network.clone();
         let hello = network.hello(Role::Peer, addr(number), 1, Purpose::Link);
-        self.give(Input::Incoming { conn, hello: hello.into(), version: VERSION_10 });
+        self.give(Input::Incoming { conn, hello: hello.into(), version });
         conn
     }
 
@@ -359,6 +368,7 @@ fn a_suspect_refutes_by_raising_its_incarnation_but_not_for_every_liar() {
 fn a_suspect_stays_a_member_while_no_quorum_could_readmit_it() {
     let mut stage = Stage::new(5, 3);
     stage.skip_tags();
+    stage.skip_data();
     let links = [stage.link(3), stage.link(4)];
     let (before, me) = (stage.peer.incarnation(), addr(5));
     let seed =

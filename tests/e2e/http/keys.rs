@@ -493,7 +493,7 @@ fn an_export_can_be_imported_into_another_network() {
         &["Host: localhost", "Accept: application/x-ndjson"],
         b"",
     );
-    assert_eq!(lines.lines().count(), 7);
+    assert_eq!(lines.lines().count(), 8);
 }
 
 #[test]
@@ -513,7 +513,7 @@ fn a_value_expires_at_every_peer() {
     assert_eq!(get(other, "/kvs/exact?versions=true").1["versions"][0]["ttl"], "1h 1s 500ms");
     let (_, _, lines) = raw(other, "GET", "/kvs/export", b"");
     // An export has the time that is left.
-    assert!(lines.contains(r#"{"key":"other","ttl":"1h 29m "#), "{lines}");
+    assert!(lines.contains(r#""key":"other","ttl":"1h 29m "#), "{lines}");
     let left = get(other, "/kvs/other").1["expires_in"].clone();
     assert!(left.as_str().unwrap().starts_with("1h 29m "), "{left}");
     until(|| get(peer, "/kvs/session").0 == 404);
@@ -587,6 +587,8 @@ fn an_import_keeps_each_time_to_live_and_names_the_line_of_an_error() {
     let mut exported = get(peer, "/kvs/export").1;
     let left = std::mem::replace(&mut exported["ttl"][0], "1h".into());
     assert!(left == "1h" || left.as_str().unwrap().starts_with("59m "), "{left}");
+    let expires = exported.as_object_mut().unwrap().remove("expires").unwrap();
+    assert!(expires[0].is_string() && expires[1].is_null(), "{expires}");
     assert_eq!(exported.to_string(), line);
     let long_key = format!("\n{}\n{line}\n", json!({"key": "k".repeat(51), "value": 1}));
     let long_value = json!({"key": "b", "value": "v".repeat(200_000)}).to_string();

@@ -88,12 +88,18 @@ fn a_stop_counts_the_messages_that_its_only_neighbour_cannot_check() {
     start(&mut network, publisher, &["--drain-timeout", "2s"]);
     start(&mut network, neighbour, &[]);
     network.wait_for_overlay(&[publisher, neighbour]);
-    network.seeds().into_iter().for_each(|seed| drop(network.kill(seed)));
+    for seed in network.seeds() {
+        network.kill(seed);
+    }
     network.kill(neighbour);
     start(&mut network, neighbour, &[]);
-    network.wait_for("the new link", |log| (log.of_node(publisher, "neighbour up").count() >= 2).then_some(()));
+    network.wait_for("the new link", |log| {
+        (log.of_node(publisher, "neighbour up").count() >= 2).then_some(())
+    });
     (0..600).for_each(|number| publish(publisher, &number.to_string()));
     assert_eq!(network.stop(publisher, "TERM").0, Some(0));
-    let count = network.wait_for("the warning", |log| Some(log.events("gossip may be lost").next()?.number("count")));
+    let count = network.wait_for("the warning", |log| {
+        Some(log.events("gossip may be lost").next()?.number("count"))
+    });
     assert_eq!(count as usize + messages_at(neighbour), 600);
 }

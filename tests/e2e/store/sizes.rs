@@ -39,7 +39,9 @@ fn export(from: SocketAddr) -> String {
 }
 
 fn import(to: SocketAddr, lines: &str) -> (u16, Value) {
-    let answer = http::send(to, "POST /kvs/import", &["Host: localhost"], lines.as_bytes(), TIMEOUT).unwrap();
+    let answer =
+        http::send(to, "POST /kvs/import", &["Host: localhost"], lines.as_bytes(), TIMEOUT)
+            .unwrap();
     (answer.status, serde_json::from_str(&answer.body).unwrap())
 }
 
@@ -61,7 +63,9 @@ fn a_script_that_begins_without_metadata_leaves_no_siblings_among_twenty_writers
     }
     for (round, pair) in replicas.addrs.windows(2).enumerate().skip(14) {
         keys.iter().for_each(|key| drop(put(pair[0], key, json!(round))));
-        until("the old values", || get(pair[1], "/kvs/gone").filter(|(_, found)| found["value"] == round));
+        until("the old values", || {
+            get(pair[1], "/kvs/gone").filter(|(_, found)| found["value"] == round)
+        });
         let mut seen = Value::Null;
         for key in keys {
             let (method, body) = match key {
@@ -101,7 +105,8 @@ fn a_backup_restores_more_siblings_than_one_replica_accepts() {
     add_siblings(&[other], "key", 150..300);
     ask(one, "PUT", "/view", &json!({ "socket-address": other.to_string() }));
     wait_for_siblings(one, "key", 300);
-    let lines = until("all keys", || Some(export(one)).filter(|lines| lines.lines().count() == 303));
+    let lines =
+        until("all keys", || Some(export(one)).filter(|lines| lines.lines().count() == 303));
     let (status, answer) = import(restored, &lines);
     assert_eq!((status, &answer["written"]), (200, &json!(301)), "{answer}");
     assert_eq!(export(restored), lines);
@@ -126,8 +131,13 @@ fn an_import_keeps_each_deadline_and_goes_on_after_a_refused_line() {
         json!({ "key": "last", "value": 1 }),
     ];
     let (status, answer) = import(peer, &lines.map(|line| line.to_string()).join("\n"));
-    let refused: Vec<&Value> = answer["refused"].as_array().unwrap().iter().map(|it| &it["line"]).collect();
-    assert_eq!((status, &answer["written"], json!(refused)), (400, &json!(2), json!([2, 4])), "{answer}");
+    let refused: Vec<&Value> =
+        answer["refused"].as_array().unwrap().iter().map(|it| &it["line"]).collect();
+    assert_eq!(
+        (status, &answer["written"], json!(refused)),
+        (400, &json!(2), json!([2, 4])),
+        "{answer}"
+    );
     assert_eq!(get(peer, "/kvs").unwrap().1["keys"], json!(["last", "of 0.1.2"]));
 }
 
@@ -147,7 +157,10 @@ fn a_client_whose_metadata_has_forgotten_its_keys_gets_advice_that_works() {
     };
     let first = batch(0..1_100, &json!({}));
     let again = batch(0..1, &first["causal-metadata"]);
-    assert!(again["siblings"] == true && again["advice"].as_str().unwrap().contains("without"), "{again}");
+    assert!(
+        again["siblings"] == true && again["advice"].as_str().unwrap().contains("without"),
+        "{again}"
+    );
     put(peer, "own-0", json!(2));
     assert_eq!(get(peer, "/kvs/own-0").unwrap().1.get("siblings"), None);
 }

@@ -121,7 +121,8 @@ fn spread(stage: &Stage) -> (Vec<u64>, usize) {
 
 #[test]
 fn a_message_forged_for_a_member_is_refused() {
-    let mut stage = Stage::new(4, 3);
+    let mut stage = Stage::new(4, 0);
+    (0..3).for_each(|number| _ = stage.link_in(VERSION_13, number));
     stage.peer.gossip.sign_with(Some(Arc::new(Toy(5))));
     let network = stage.peer.cx.config.network.clone();
     stage.peer.cx.members.replace(addr(0), alive(0).with(|facts| facts.identity = OWNER));

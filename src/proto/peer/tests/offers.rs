@@ -13,7 +13,7 @@ const LARGE: usize = 100_000;
 impl Stage {
     /// Links a neighbour that understands signals.
     fn link_with_signals(&mut self, number: u16) -> Conn {
-        let conn = self.link(number);
+        let conn = self.link_in(VERSION_11, number);
         self.hear(conn, Signal::Hello);
         conn
     }
@@ -118,6 +118,7 @@ fn a_replica_accepts_the_writes_of_one_neighbour_at_a_time() {
 fn a_replica_that_keeps_nothing_of_a_stream_does_not_get_all_of_it_again() {
     const WRITES: usize = 20;
     let mut stage = Stage::new(4, 0);
+    stage.skip_data();
     let conn = stage.link_with_signals(1);
     let empty = || StoreSync::Context { context: VersionVector::new(), answer: true };
     stage.hear(conn, empty());

@@ -261,7 +261,7 @@ fn a_replica_is_ready_once_it_has_caught_up_with_another() {
 }
 
 #[test]
-fn the_oldest_peer_queries_known_members_that_it_has_no_link_with() {
+fn the_oldest_peer_calls_a_silent_contact_although_it_has_links_enough() {
     let mut stage = stage(&[1, 2, 3, 4]);
     stage.skip_tags();
     let younger = |number| {
@@ -283,7 +283,6 @@ fn the_oldest_peer_queries_known_members_that_it_has_no_link_with() {
     for (number, link) in links {
         stage.hear(link, says(number));
     }
-    assert!(stage.peer.cx.connections.dials().is_empty(), "it has links enough");
     stage.hear(links[0].1, Message::Members(Members::Changed(vec![younger(4)])));
     stage.pass(Duration::from_millis(500));
     assert!(!stage.peer.is_ready(), "that one may have something");
@@ -505,6 +504,7 @@ fn a_probe_that_was_sent_to_a_host_name_does_not_show_that_the_address_works() {
 #[test]
 fn a_host_name_invites_the_network_at_its_address_only_at_the_first_contact() {
     let mut stage = stage_of(vec![named()]);
+    stage.skip_data();
     let find = |stage: &mut Stage, incarnation| {
         let probe = stage.dialled(named()).expect("it is looked for");
         stage.effects.clear();

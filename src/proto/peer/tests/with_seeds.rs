@@ -45,7 +45,7 @@ impl Voted {
     fn new() -> Self {
         let mut voted = Self::among(4);
         voted.stage.skip_tags();
-        voted.stage.peer.data.skip(&mut voted.stage.peer.cx);
+        voted.stage.skip_data();
         assert_eq!(voted.seed_conns.len(), 3, "a peer hears all seeds");
         voted
     }
@@ -738,6 +738,7 @@ fn a_starting_peer_knows_the_members_once_a_neighbour_has_sent_its_tags_or_has_n
         (vec![sum(), pong()], (false, true)), // an earlier release marks no end
     ] {
         let mut stage = Stage::new(1, 0);
+        stage.skip_data();
         let conn = stage.link(0);
         messages.iter().for_each(|message| stage.hear(conn, message.clone()));
         let at_once = stage.peer.is_ready();
