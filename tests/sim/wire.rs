@@ -14,6 +14,8 @@ use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::commands::AboutSeeds;
 use rumormill::proto::machine::interface::{Input, OpenFailure};
 use rumormill::proto::machine::{Conn, OpenError};
+use rumormill::proto::message::Council;
+use rumormill::proto::message::Message;
 use rumormill::proto::message::{Answer, Envelope, Greeting, Purpose, Refusal, Refused, Response};
 
 use super::bandwidth::frame_size;
@@ -322,7 +324,7 @@ impl World {
         if let Some(watch) = &mut self.watch {
             watch.weigh(short.as_ref().unwrap_or(&message));
         }
-        let lost = !self.conditions.is_orderly && (self.is_cut(link) || self.is_lost());
+        let lost = self.may_disturb(&message) && (self.is_cut(link) || self.is_lost());
         if let Some(checks) = &mut self.checks {
             // A receiver that has had no room for a message needs it again.
             let excused = self.links[link].disorderly || Bound::Unverified.was_reached();
@@ -339,6 +341,16 @@ impl World {
             self.post(link, end, message.clone(), short.as_ref());
         }
         self.post(link, end, message, short.as_ref());
+    }
+
+    /// Whether a message may be lost or overtaken. The last frame of a seed's records vouches for the earlier ones,
+    /// which relies on TCP.
+    fn may_disturb(&self, message: &Envelope) -> bool {
+        let is_part = matches!(
+            message,
+            Envelope::Base(Message::Council(Council::Records { done: None, .. }))
+        );
+        !(self.conditions.is_orderly || is_part && Bound::RecordsOfFrame.was_reached())
     }
 
     /// The form in which a host sends a message of the store, if sizes matter in this run.
@@ -367,7 +379,7 @@ impl World {
 
     /// Carries a message that has left its sender to an end of a link.
     pub(super) fn propagate(&mut self, link: usize, end: usize, message: Envelope) {
-        let held_back = !self.conditions.is_orderly && self.chance(self.conditions.overtaken);
+        let held_back = self.may_disturb(&message) && self.chance(self.conditions.overtaken);
         let mut at = self.now + self.crosses(link);
         at = at.max(self.links[link].floor[end]);
         if held_back {

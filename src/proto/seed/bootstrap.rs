@@ -178,7 +178,11 @@ impl Bootstrap {
         // its CONFIG it would found a second network.
         let lacks_list =
             cx.electorate.network().is_assumed() && cx.connections.is_list_in_force_elsewhere();
-        if cx.voting.may_vote || lacks_list {
+        // A history may arrive in parts. The seeds of an earlier list may lack the latest records.
+        let own = Some(cx.electorate.network().told_number());
+        let is_behind = cx.voting.stage == BootstrapStage::Fresh
+            && cx.electorate.seeds().iter().any(|seed| cx.connections.list_at(seed) > own);
+        if cx.voting.may_vote || lacks_list || is_behind {
             return None;
         }
         let others = cx.connections.stages();

@@ -288,6 +288,8 @@ pub(super) struct RegistrySync {
     tree: IgnoredInEq<HashTree>,
     /// The latest record count and root hash of each seed, including this one.
     held: IgnoredInEq<SortedMap<Addr, Held>>,
+    /// The seeds that have sent a record without verified votes since their last comparison ended.
+    unproven: SortedSet<Addr>,
     removal: Option<Removal>,
     last_round: u64,
     remove_at: Option<Time>,
@@ -432,7 +434,10 @@ impl RegistrySync {
         let (records, is_all) = proven(cx, seed, records);
         // The comparison is incomplete if records were skipped for lack of verified votes. The next
         // comparison resends those records.
-        let compared = done.filter(|_| is_all);
+        if !is_all {
+            self.unproven.insert(seed);
+        }
+        let compared = done.filter(|_| !self.unproven.remove(&seed));
         let mut writes: Vec<PendingWrite> = records.into_iter().map(PendingWrite::record).collect();
         writes.extend(compared.map(|stage| PendingWrite::Compared { seed, stage }));
         if !writes.is_empty() {
@@ -553,7 +558,8 @@ fn send_records(
     mut wanted: Fingerprints,
     done: Option<BootstrapStage>,
 ) {
-    let frames = frames::<_, Vec<_>>(records, Bound::RecordsOfFrame.of(RECORDS_A_FRAME), |_| 1);
+    let most = Bound::RecordsOfFrame.applied_to(records.len(), RECORDS_A_FRAME);
+    let frames = frames::<_, Vec<_>>(records, most, |_| 1);
     for (records, more) in with_more(frames) {
         let wanted = if more { Vec::new() } else { std::mem::take(&mut wanted) };
         let done = done.filter(|_| !more);
@@ -620,11 +626,14 @@ fn proven(
         {
             return false;
         }
-        // With two seeds, no third seed can vouch for a record. Accepting the death or leave of a
-        // member unknown here removes no live member, so the other seed alone is enough.
-        let ends_unknown = record.status != Status::Alive && cx.registry.get(peer).is_none();
+        // With two seeds, no third seed can vouch for a record. The other seed alone is enough if the record changes no
+        // member here: it ends an unknown one, or differs only in its time and its voters.
+        let is_harmless = match cx.registry.get(peer) {
+            Some(known) => known.same_transition(record) && known.identity == record.identity,
+            None => record.status != Status::Alive,
+        };
         let others = cx.electorate.count().saturating_sub(1).max(1);
-        let enough = if ends_unknown { enough.min(others) } else { enough };
+        let enough = if is_harmless { enough.min(others) } else { enough };
         let proof = cx.electorate.check_record(&seed, peer, record, quorum, enough);
         // A seed that replaces another one never knew that voter, and takes such records from the other seeds.
         let is_expected =
@@ -635,7 +644,10 @@ fn proven(
                 is_all = false;
                 "not enough of its voters can be checked; other seeds have to tell it, too"
             }
-            Proof::Invalid => "it does not name a quorum of distinct seeds",
+            Proof::Invalid => {
+                is_all &= !is_assumed;
+                "it does not name a quorum of distinct seeds"
+            }
         };
         let keys = vec![
             ("from", seed.to_string()),
