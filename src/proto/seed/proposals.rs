@@ -524,6 +524,9 @@ impl Ballot {
         if self.stage != Stage::Voting || voted || !list.contains(&voter) {
             return VoteEffect::Undecided;
         }
+        // A seed without a list in force goes by its CONFIG, which may have changed since the earlier votes.
+        self.accepts.retain(|voter, _| list.contains(voter));
+        self.rejects.retain(|voter, _| list.contains(voter));
         self.known = self.known.max(known);
         match vote {
             Ok(accept) => {
