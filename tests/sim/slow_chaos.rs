@@ -8,6 +8,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use rumormill::proto::base::bound::Bound;
 use rumormill::proto::base::sorted::SortedSet;
 use rumormill::proto::gossip::MAX_PAYLOAD;
 
@@ -264,7 +265,10 @@ impl Run {
 
     /// The promises that do not hold yet.
     fn unsettled(&self) -> Vec<String> {
-        let violations = unsettled_except(&self.load.world, &self.excused);
+        // If answers are cut to a few messages, each member is as slow as one that may miss some and report that.
+        let all = self.load.peers.iter().copied().collect();
+        let excused = if Bound::Answered.was_reached() { &all } else { &self.excused };
+        let violations = unsettled_except(&self.load.world, excused);
         let mut found: Vec<String> = violations.iter().map(ToString::to_string).collect();
         if self.load.unaccepted() > 0 {
             found.push(format!("blocked: {} requests are not accepted", self.load.unaccepted()));

@@ -163,6 +163,7 @@ impl Stores {
         };
         let context = self.full(store.context()).iter().map(before).collect();
         self.context_before.insert(dot.clone(), context);
+        self.has_lacked_anchors |= !is_anchor_name(&dot.replica) && !self.remembers_anchors(store);
     }
 
     /// Whether a replica remembers each anchor that it has applied.

@@ -36,6 +36,8 @@ impl StoreState {
         if self.count(&maker) > 0 && self.anchors.position(&maker).is_some() {
             changed.retain(|replica, count| self.anchors.last_own.get(replica) < count);
         }
+        // After a snapshot, the summary may also have entries that have not changed.
+        changed.merge(&self.unanchored.without(&maker));
         Arc::make_mut(&mut self.anchors).last_own = self.context.clone();
         Some(self.write_keyless(now, maker, changed))
     }
