@@ -162,12 +162,13 @@ impl Record {
 
     /// Compares two records of one peer. The later incarnation takes precedence, then the later
     /// status. Two seeds may commit the same change with different voters or times. Then the rest
-    /// of the record breaks the tie, so that all seeds end up with the same record.
+    /// of the record breaks the tie, so that all seeds end up with the same record. The later seed list
+    /// comes first, because the earlier one may belong to a history that was given up.
     pub(crate) fn precedence(&self, other: &Self) -> Ordering {
         (self.incarnation, self.status)
             .cmp(&(other.incarnation, other.status))
-            .then_with(|| other.at.cmp(&self.at))
             .then_with(|| self.list.cmp(&other.list))
+            .then_with(|| other.at.cmp(&self.at))
             .then_with(|| self.voters.cmp(&other.voters))
             .then_with(|| self.identity.cmp(&other.identity))
     }
@@ -579,5 +580,7 @@ mod tests {
         let other_voters =
             record(6, Status::Alive).with(|facts| facts.voters = [1, 2].iter().copied().collect());
         assert_eq!(registry.merge(addr, other_voters), Merge::Detail);
+        let later_list = record(6, Status::Alive).with(|facts| (facts.list, facts.at) = (2, 9));
+        assert_eq!(registry.merge(addr, later_list), Merge::Detail);
     }
 }
