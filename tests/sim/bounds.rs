@@ -21,12 +21,17 @@ fn rng_of(number: u64) -> SmallRng {
 
 /// Draws the bounds of a run. They hold for this thread until the result is dropped.
 pub fn draw(number: u64) -> Drawn {
+    draw_except(number, &[])
+}
+
+/// The same, but some bounds keep their usual values.
+pub fn draw_except(number: u64, kept: &[Bound]) -> Drawn {
     let mut rng = rng_of(number);
     let share = if rng.random_bool(USUAL_RUNS) { 0.0 } else { rng.random_range(0.1..0.9) };
     // Half of the lowered bounds get their least value, and the others up to 16 times that.
     Drawn::new(|bound| {
         let factor = if rng.random() { 1 } else { rng.random_range(2..=16) };
-        rng.random_bool(share).then_some(bound.least() * factor)
+        (rng.random_bool(share) && !kept.contains(&bound)).then_some(bound.least() * factor)
     })
 }
 

@@ -29,6 +29,9 @@ const DEEP_RUNS: u64 = 60;
 const FLOOD_EVERY: u64 = 12;
 /// Bytes of a flood: more than the 16 MiB that a peer keeps of one origin.
 const FLOOD_BYTES: std::ops::Range<usize> = 18 << 20..24 << 20;
+/// The bounds of what crosses a link in one round trip. A flood keeps their usual values: with tiny ones, each
+/// member is so slow that it may miss messages.
+const RATE_BOUNDS: [Bound; 2] = [Bound::Offered, Bound::Answered];
 /// Bytes of the smallest payload or value.
 const SMALLEST: usize = 100;
 /// Bytes of the largest value.
@@ -265,11 +268,8 @@ impl Run {
 
     /// The promises that do not hold yet.
     fn unsettled(&self) -> Vec<String> {
-        // If answers are cut to a few messages, each member is as slow as one that may miss some and report that.
-        let all = self.load.peers.iter().copied().collect();
-        let excused = if Bound::Answered.was_reached() { &all } else { &self.excused };
-        let violations = unsettled_except(&self.load.world, excused);
-        let mut found: Vec<String> = violations.iter().map(ToString::to_string).collect();
+                let violations = unsettled_except(&self.load.world, &self.excused);
+let mut found: Vec<String> = violations.iter().map(ToString::to_string).collect();
         if self.load.unaccepted() > 0 {
             found.push(format!("blocked: {} requests are not accepted", self.load.unaccepted()));
         }
@@ -352,7 +352,8 @@ fn a_publisher_keeps_what_a_new_link_had_no_room_for() {
 fn networks_with_limited_links_lose_no_accepted_message() {
     let numbers = numbers(QUICK_RUNS, DEEP_RUNS);
     let outcomes = for_all(numbers.clone(), |number| {
-        let _bounds = bounds::draw(number);
+        let kept: &[_] = if number.is_multiple_of(FLOOD_EVERY) { &RATE_BOUNDS } else { &[] };
+        let _bounds = bounds::draw_except(number, kept);
         let outcome = catch_unwind(AssertUnwindSafe(|| run(number)));
         outcome.unwrap_or_else(|panic| (Tally::default(), vec![panic_message(&*panic)]))
     });
