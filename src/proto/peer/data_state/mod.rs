@@ -505,7 +505,8 @@ impl DataState {
         }
         if is_lacking && status != Some(Status::Left) {
             starting.abandoned.merge(&report.writes);
-            if status == Some(Status::Dead) && cx.authority() == Authority::Peers {
+            // A peer that has no member list yet knows no status.
+            if status != Some(Status::Alive) && cx.authority() == Authority::Peers {
                 starting.contacts.await_lost(peer);
             }
         }
