@@ -85,6 +85,15 @@ pub fn message(message: &MessageView) -> Value {
     shown
 }
 
+/// Adds the mark of a delivery whose earlier writes or messages are missing.
+#[cfg_attr(not(feature = "http"), allow(dead_code))]
+pub(crate) fn marked(mut shown: Value, is_incomplete: bool) -> Value {
+    if is_incomplete {
+        shown["incomplete"] = true.into();
+    }
+    shown
+}
+
 /// The field with the time to live of a value, such as `30s`.
 pub const TTL: &str = "ttl";
 

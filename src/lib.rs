@@ -146,8 +146,9 @@ pub use self::{
     logging::Sink,
     node::{
         Claim, EventLog, Follower, Found, Handle, Logged, MemberEvents, Members, Messages, Missed,
-        News, Node, Peer, PeerHandle, PeerStatus, Port, Publisher, Received, Request, RequestError,
-        Requests, Seed, SeedHandle, SeedStatus, Stopped, Store, TagChanges, Values, Written, bind,
+        News, Node, Peer, PeerHandle, PeerStatus, Port, Publisher, Received, Reply, Request,
+        RequestError, Requests, Seed, SeedHandle, SeedStatus, Stopped, Store, TagChanges, Values,
+        Written, bind,
     },
     proto::base::address::{Addr, BadAddr, Incarnation},
     proto::base::identity::{Identity, NoIdentity},
@@ -162,7 +163,7 @@ pub use self::{
     proto::kv::store::{Entry, Listing},
     proto::kv::value::{Cid, Value, ValueError},
     proto::kv::write::{Edit, Edited, Version},
-    proto::machine::claims::{ClaimError, ClaimRequest},
+    proto::machine::claims::{ClaimError, ClaimRequest, LastHolder},
     proto::machine::commands::{
         ConfiguredSeeds, Delivery, LeaveReport, MemberEvent, PublishError, TopicError,
     },

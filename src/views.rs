@@ -105,9 +105,19 @@ pub(crate) fn member(
 
 /// Copies the newest messages of a peer, at most `most`, oldest first.
 pub fn messages(machine: &PeerMachine, most: usize) -> Vec<MessageView> {
-    let list = machine.rumors().list();
-    let newest = list.iter().skip(list.len().saturating_sub(most));
-    newest.map(|(_, entry)| MessageView::of(machine, entry)).collect()
+    marked_messages(machine, most).into_iter().map(|(message, _)| message).collect()
+}
+
+/// The last messages in the order of their delivery, each with whether that was incomplete.
+pub(crate) fn marked_messages(machine: &PeerMachine, most: usize) -> Vec<(MessageView, bool)> {
+    let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
+    let newest =
+        deliveries.numbers().rev().filter_map(|number| deliveries.get(list, number)).take(most);
+    let mut messages: Vec<_> = newest
+        .map(|(entry, is_incomplete)| (MessageView::of(machine, entry), is_incomplete))
+        .collect();
+    messages.reverse();
+    messages
 }
 
 pub fn message(machine: &PeerMachine, id: MessageId) -> Option<MessageView> {

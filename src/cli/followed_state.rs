@@ -139,11 +139,10 @@ async fn versions_of(key: &str, client: &mut Client) -> Result<Option<Value>, Cl
     client.versions(key).await
 }
 
-/// Chooses the version that was written last. Its time travels with it, so all replicas choose the same.
+/// Takes the first version, as every reader does. It is the one that was written last.
 fn latest(key: &str, versions: &Value) -> State {
     let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
-    let micros = |version: &&Value| text_of(version, "ts").replace('.', "").parse::<u64>().ok();
-    let chosen = versions.iter().rev().max_by_key(micros).map(|version| &version["value"]);
+    let chosen = versions.first().map(|version| &version["value"]);
     let conflict = chosen.filter(|_| versions.len() > 1).map(|chosen| {
         let short = |value: &Value| format!("{:.60}", value.to_string());
         let all: Vec<String> = versions.iter().map(|version| short(&version["value"])).collect();
@@ -166,13 +165,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_value_written_last_wins_whichever_is_shown_first() {
+    fn the_first_value_wins_whatever_the_clocks_have_shown() {
         let version = |value: Value, ts| json!({ "value": value, "ts": ts });
-        let both = json!([version("v1".into(), "9.000002"), version("v2".into(), "10.000001")]);
+        let both = json!([version("v2".into(), "9.000002"), version("v1".into(), "10.000001")]);
         let State { input, conflict, .. } = latest("version", &both);
         assert_eq!(input, "v2");
         assert!(
-            conflict.unwrap().contains(r#"values "v1", "v2"; using the one written last, "v2""#)
+            conflict.unwrap().contains(r#"values "v2", "v1"; using the one written last, "v2""#)
         );
         let one = latest("config", &json!([version(json!({"a": "b"}), "1.000000")]));
         assert_eq!((one.input, one.conflict), (r#"{"a":"b"}"#.to_owned(), None));

@@ -12,7 +12,8 @@ use crate::proto::kv::request::StoreChange;
 use crate::proto::machine::calls::{CallCommand, CallError, CallReply};
 use crate::proto::machine::claims::{ClaimCommand, ClaimReply, ClaimTerm};
 use crate::proto::machine::commands::{
-    PeerCommand, PeerReply, SeedChange, SeedCommand, ToHost, ToPeerMachine, ToSeedMachine,
+    PeerCommand, PeerReply, SeedChange, SeedCommand, SeedWrite, ToHost, ToPeerMachine,
+    ToSeedMachine,
 };
 use crate::proto::machine::interface::{self, OpenFailure, StateMachine};
 use crate::proto::machine::{Conn, DiskRoom, OpenError, RequestId};
@@ -74,10 +75,10 @@ fn released_reply(reply: ToHost) -> Option<PeerReply> {
         ToHost::Claim(ClaimReply::Found { request, claims }) => {
             PeerReply::Claims { token: request.0, claims }
         }
-        ToHost::Call(CallReply::Ended { request, result }) => {
+        ToHost::Call(CallReply::Ended { request, result, .. }) => {
             PeerReply::Replied { token: request.0, result: result.map_err(reason_of) }
         }
-        ToHost::Call(CallReply::Called { reply_to, from, kind, payload }) => {
+        ToHost::Call(CallReply::Called { reply_to, from, kind, payload, .. }) => {
             PeerReply::Called { reply_to, from, payload: version_10::write_request(kind, payload) }
         }
         _ => return None,
@@ -122,10 +123,18 @@ fn input_of<C, D: From<C>>(
     }
 }
 
-fn released_effect<R, S, K>(
+fn released_change(write: SeedWrite) -> Option<SeedChange> {
+    match write {
+        SeedWrite::Base(change) => Some(change),
+        SeedWrite::LastHolders(..) => None,
+    }
+}
+
+fn released_effect<R, S, K, L>(
     effect: interface::Effect<R, K>,
     reply: fn(R) -> Option<S>,
-) -> Option<Effect<S, K>> {
+    change: fn(K) -> Option<L>,
+) -> Option<Effect<S, L>> {
     use interface::Effect as New;
     Some(match effect {
         New::Open { conn, to, hello, within } => {
@@ -141,7 +150,9 @@ fn released_effect<R, S, K>(
             Effect::SendMany { conns, message: version_10::into_message(message)? }
         }
         New::Close { conn } => Effect::Close { conn },
-        New::Persist { batch, changes } => Effect::Persist { batch, changes },
+        New::Persist { batch, changes } => {
+            Effect::Persist { batch, changes: changes.into_iter().filter_map(change).collect() }
+        }
         New::Reply(new) => Effect::Reply(reply(new)?),
         New::Log(event) => Effect::Log(event),
         New::Stopped => Effect::Stopped,
@@ -149,16 +160,17 @@ fn released_effect<R, S, K>(
 }
 
 /// Runs one turn, and adds its effects in their released form.
-fn turn<M: StateMachine, R>(
+fn turn<M: StateMachine, R, K>(
     machine: &mut M,
     now: Time,
     input: interface::Input<M::Command>,
-    effects: &mut Vec<Effect<R, M::Change>>,
+    effects: &mut Vec<Effect<R, K>>,
     reply: fn(M::Reply) -> Option<R>,
+    change: fn(M::Change) -> Option<K>,
 ) {
     let mut new = Vec::new();
     machine.handle(now, input, &mut new);
-    effects.extend(new.into_iter().filter_map(|effect| released_effect(effect, reply)));
+    effects.extend(new.into_iter().filter_map(|effect| released_effect(effect, reply, change)));
 }
 
 impl Machine for PeerMachine {
@@ -173,11 +185,11 @@ impl Machine for PeerMachine {
         effects: &mut Vec<EffectOf<Self>>,
     ) {
         let input = input_of(input, |conn| self.other_end(conn));
-        turn(self, now, input, effects, released_reply);
+        turn(self, now, input, effects, released_reply, Some);
     }
 
     fn set_clock(&mut self, now: Time, ahead: i64, effects: &mut Vec<EffectOf<Self>>) {
-        turn(self, now, interface::Input::ClockSet { ahead }, effects, released_reply);
+        turn(self, now, interface::Input::ClockSet { ahead }, effects, released_reply, Some);
     }
 
     fn set_disk_room(&mut self, room: DiskRoom) {
@@ -191,7 +203,7 @@ impl Machine for PeerMachine {
     }
 
     fn arriving(&mut self, now: Time, conn: Conn, effects: &mut Vec<EffectOf<Self>>) {
-        turn(self, now, interface::Input::Arriving { conn }, effects, released_reply);
+        turn(self, now, interface::Input::Arriving { conn }, effects, released_reply, Some);
     }
 
     fn wake_at(&self) -> Option<Time> {
@@ -210,11 +222,18 @@ impl Machine for SeedMachine {
         input: Input<Self::Command>,
         effects: &mut Vec<EffectOf<Self>>,
     ) {
-        turn(self, now, input_of::<_, ToSeedMachine>(input, |_| None), effects, Some);
+        turn(
+            self,
+            now,
+            input_of::<_, ToSeedMachine>(input, |_| None),
+            effects,
+            Some,
+            released_change,
+        );
     }
 
     fn set_clock(&mut self, now: Time, ahead: i64, effects: &mut Vec<EffectOf<Self>>) {
-        turn(self, now, interface::Input::ClockSet { ahead }, effects, Some);
+        turn(self, now, interface::Input::ClockSet { ahead }, effects, Some, released_change);
     }
 
     fn wake_at(&self) -> Option<Time> {

@@ -71,7 +71,7 @@ pub(crate) fn write(envelope: &Envelope) -> Option<Cow<'_, Message>> {
 
 /// Like [`write()`], without a copy of a message that has the same form in both versions.
 pub(crate) fn into_message(envelope: Envelope) -> Option<Message> {
-    match envelope {
+    match envelope.without_pasts().unwrap_or(envelope) {
         Envelope::Base(message) => Some(message),
         other => write(&other).map(Cow::into_owned),
     }
@@ -292,7 +292,7 @@ fn write_to_voter(message: ToVoter, list: u64) -> Option<Claims> {
             Claims::Request { name, token, lease, list, sent, waits, holds }
         }
         ToVoter::Release { name, token, held } => Claims::Release { name, token: token.0, held },
-        ToVoter::Try(_) => return None,
+        ToVoter::Try(_) | ToVoter::ReleaseAfter { .. } => return None,
     })
 }
 
@@ -329,7 +329,7 @@ fn write_to_claimant(message: ToClaimant) -> Option<Claims> {
         ToClaimant::Free { name, place } => Claims::Free { name, place },
         ToClaimant::NoRival { name, number } => answer(name, number << 1, ClaimVote::Low(1)),
         ToClaimant::Unready { name, number } => answer(name, number << 1, ClaimVote::Unready),
-        ToClaimant::NotFree { .. } => return None,
+        ToClaimant::NotFree { .. } | ToClaimant::VoteAfter { .. } => return None,
     })
 }
 

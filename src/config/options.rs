@@ -48,6 +48,11 @@ pub struct PeerOptions {
     #[arg(long, env = "RUMORMILL_DRAIN_TIMEOUT", value_name = "DUR", default_value = "25s", value_parser = super::values::wait)]
     pub(crate) drain_timeout: Duration,
 
+    /// Time without progress after which a message, query, tag or lock is delivered although the writes or messages before
+    /// it are missing; with 0s nothing waits
+    #[arg(long, env = "RUMORMILL_DELIVERY_WAIT", value_name = "DUR", default_value = "5s", value_parser = super::values::wait)]
+    pub(crate) delivery_wait: Duration,
+
     #[command(flatten)]
     pub(crate) node: NodeOptions,
 }
@@ -62,7 +67,8 @@ impl SeedOptions {
 impl PeerOptions {
     /// Returns the peer's settings. If its address has to be looked up, the caller replaces and checks `me`.
     pub(crate) fn resolve(&self) -> Result<PeerConfig, ArgsError> {
-        Ok(self.args.resolve_with(&self.node.advertise)?.drain_timeout(self.drain_timeout))
+        let config = self.args.resolve_with(&self.node.advertise)?;
+        Ok(config.drain_timeout(self.drain_timeout).delivery_wait(self.delivery_wait))
     }
 }
 

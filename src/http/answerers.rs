@@ -13,6 +13,7 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 use super::answer::{ApiError, Served, bad, ok, without_mark};
 use super::client_reader::{ClientReader, closed};
 use super::event_stream::{Followers, SLOW};
+use crate::json::marked;
 use crate::node::{PeerHandle, Request, Requests, Stopped, random_seed};
 use crate::proto::base::sorted::SortedMap;
 use crate::task;
@@ -76,7 +77,7 @@ impl Programs {
         self.open.retain(|_, (_, request)| !request.time_left().is_zero());
         let left = u64::try_from(request.time_left().as_millis()).unwrap_or(u64::MAX);
         let data = json!({ "id": id, "from": request.from, "payload": payload, "left_ms": left });
-        let data = data.to_string();
+        let data = marked(data, request.is_incomplete()).to_string();
         let room =
             Arc::clone(room).try_acquire_many_owned(data.len().try_into().unwrap_or(u32::MAX));
         let is_sent = self.open.len() < MAX_OPEN_QUERIES

@@ -19,9 +19,12 @@ use super::answer::{
 use super::client_reader::{ClientReader, closed};
 use super::event_stream::{EventSender, Followers, SLOW, open_stream};
 use super::routing::{delete, get, put};
+use crate::json::marked;
 use crate::node::{Claim, PeerHandle};
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::machine::claims::{ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE};
+use crate::proto::machine::claims::{
+    ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, LastHolder,
+};
 use crate::proto::message::claims::{LEASES, NamedClaim};
 use crate::task;
 
@@ -70,6 +73,33 @@ impl From<ClaimError> for ApiError {
 fn token_of(parameters: &mut Parameters) -> Result<Option<u64>, ApiError> {
     let token = parameters.remove("token").map(|text| text.parse());
     token.transpose().map_err(|_| bad("token is the number that the grant has returned"))
+}
+
+/// Applies the parameter `finished`, which says what the next holder is told about the grant with this token.
+async fn set_finished(
+    peer: &PeerHandle,
+    name: &Arc<str>,
+    token: Option<u64>,
+    parameters: &mut Parameters,
+) -> Result<(), ApiError> {
+    match (parameters.contains_key("finished"), token) {
+        (false, _) => Ok(()),
+        (true, None) => Err(bad("finished is about one grant, and needs its token")),
+        (true, Some(token)) => {
+            Ok(peer.finish(Arc::clone(name), token, flag_of(parameters, "finished")?).await?)
+        }
+    }
+}
+
+/// The token of a grant, and what it says about the last holders.
+fn grant_json(claim: &Claim) -> Value {
+    let mut grant = marked(json!({ "token": claim.token() }), claim.is_incomplete());
+    match claim.last_holder() {
+        LastHolder::Released => grant["last_holder"] = "released".into(),
+        LastHolder::Lost => grant["last_holder"] = "lost".into(),
+        LastHolder::Unknown => {}
+    }
+    grant
 }
 
 // Holders.
@@ -131,6 +161,7 @@ async fn claim(
     let hold_until = parameters.remove("hold");
     let (term, usual_lease) = match (hold_until.as_deref(), ttl, token) {
         (None, Some(ttl), Some(token)) => {
+            set_finished(&peer, &name, Some(token), parameters).await?;
             peer.renew(name, token, ttl).await?;
             return Ok(ok(&json!({ "token": token })));
         }
@@ -145,6 +176,7 @@ async fn claim(
         }
         (Some(_), ..) => return Err(bad("hold can only be connection or lease")),
     };
+    set_finished(&peer, &name, None, parameters).await?;
     let (wait, lease) = (wait.unwrap_or_default(), lease.unwrap_or(usual_lease));
     let slot =
         (term == ClaimTerm::Client || !wait.is_zero()).then(|| followers.enter()).transpose()?;
@@ -162,7 +194,9 @@ async fn claim(
         claim = peer.claim_for(ClaimRequest { name, lease, wait }, term) => claim?,
     };
     if term != ClaimTerm::Client {
-        return Ok(ok(&json!({ "token": claim.keep() })));
+        let grant = grant_json(&claim);
+        claim.keep();
+        return Ok(ok(&grant));
     }
     let (events, answer) = open_stream();
     task::spawn(async move {
@@ -171,6 +205,8 @@ async fn claim(
         // A proxy closes its connections too, while the client behind it is still at work.
         if hold_until.as_deref() == Some("lease") {
             sleep_until(promised).await;
+            // The client has not released the name.
+            let _ = peer.finish(claim.name().into(), claim.token(), false).await;
         }
     });
     Ok(answer)
@@ -194,8 +230,9 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<ClientReader>) 
             promised = Instant::now() + left;
             // After a pause of this process, a renewal may be noticed when its time is over.
             kind = if left.is_zero() { "lost" } else { kind };
-            let data =
-                json!({ "token": token, "left_ms": left.as_millis(), "held_ms": held.as_millis() });
+            let mut data =
+                if kind == "granted" { grant_json(claim) } else { json!({ "token": token }) };
+            (data["left_ms"], data["held_ms"]) = (json!(left.as_millis()), json!(held.as_millis()));
             // A client that does not read misses renewals, but is sent the loss.
             let _ = timeout(left.max(HALF_CLOSED), events.send(Ok(named(kind, &data)))).await;
             if kind == "lost" {
@@ -218,7 +255,9 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<ClientReader>) 
 
 /// Releases a name that this peer holds. With `token` it releases only that grant.
 async fn release(State(peer): State<PeerHandle>, uri: Uri, name: Name) -> Served {
-    let (name, token) = (Arc::from(path_of(name)?), token_of(&mut parameters_of(&uri)?)?);
+    let (name, parameters) = (Arc::from(path_of(name)?), &mut parameters_of(&uri)?);
+    let token = token_of(parameters)?;
+    set_finished(&peer, &name, token, parameters).await?;
     if !peer.release(Arc::clone(&name), token).await? {
         return Err(match token {
             Some(_) => ClaimError::Over.into(),

@@ -64,15 +64,17 @@ async fn messages(
         return watch(&followers, MessageFeed::open(peer, start, topic.map(Arc::from)).await?);
     }
     let copied = if topic.is_some() { usize::MAX } else { most };
-    let mut messages = peer.look(move |machine| views::messages(machine, copied)).await?;
-    messages.retain(|message| topic.is_none() || message.topic == topic);
+    let mut messages = peer.look(move |machine| views::marked_messages(machine, copied)).await?;
+    messages.retain(|(message, _)| topic.is_none() || message.topic == topic);
     let newest = messages.iter().skip(messages.len().saturating_sub(most));
-    Ok(ok(&json!({ "messages": newest.map(json::message).collect::<Value>() })))
+    let newest =
+        newest.map(|(message, is_incomplete)| json::marked(json::message(message), *is_incomplete));
+    Ok(ok(&json!({ "messages": newest.collect::<Value>() })))
 }
 
 fn watch(followers: &Followers, mut feed: MessageFeed) -> Served {
-    let copy = |machine: &PeerMachine, message: HeldMessage<'_>| {
-        (MessageView::of(machine, message), message.published())
+    let copy = |machine: &PeerMachine, message: HeldMessage<'_>, is_incomplete| {
+        (MessageView::of(machine, message), message.published(), is_incomplete)
     };
     followers.stream(|client| async move {
         let position = |cursor: &Cursor| Event::default().id(cursor.to_string());
@@ -84,9 +86,11 @@ fn watch(followers: &Followers, mut feed: MessageFeed) -> Served {
             let missed = missed_event_of(missed);
             let after_gap = feed.cursor().filter(|_| missed.is_some() && messages.is_empty());
             let after_gap = after_gap.map(position);
-            let messages = messages.into_iter().map(|(cursor, (message, published))| {
-                position(&cursor).data(whole(&message, published).to_string())
-            });
+            let messages =
+                messages.into_iter().map(|(cursor, (message, published, is_incomplete))| {
+                    position(&cursor)
+                        .data(json::marked(whole(&message, published), is_incomplete).to_string())
+                });
             for event in missed.into_iter().chain(after_gap).chain(messages) {
                 client.send_timeout(Ok(event), SLOW).await?;
             }

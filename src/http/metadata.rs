@@ -201,7 +201,7 @@ impl From<StoreError> for ApiError {
         let status = match &error {
             StoreError::NotFound(_) => StatusCode::NOT_FOUND,
             StoreError::Unseen { .. } | StoreError::TooManySiblings => StatusCode::CONFLICT,
-            StoreError::Changed { .. } => StatusCode::PRECONDITION_FAILED,
+            StoreError::Changed { .. } | StoreError::ClaimLost => StatusCode::PRECONDITION_FAILED,
             StoreError::TooManyReplicas | StoreError::Full | StoreError::DiskFull => {
                 StatusCode::INSUFFICIENT_STORAGE
             }

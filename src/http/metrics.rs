@@ -27,6 +27,8 @@ pub struct Sample {
     counters: Vec<Metric>,
     /// Why the node is not ready. None if it is.
     obstacle: Option<Obstacle>,
+    /// Number of incomplete deliveries of each kind. A seed has none.
+    incomplete: Vec<(&'static str, u64)>,
 }
 
 fn number(count: usize) -> u64 {
@@ -38,6 +40,7 @@ pub fn of_peer(peer: &PeerMachine) -> Sample {
     Sample {
         gauges: gauges_of_peer(peer),
         obstacle: peer.obstacle(),
+        incomplete: peer.incomplete_deliveries().collect(),
         counters: vec![
             ("gossip_received", "Messages accepted from others", gossip.received),
             ("gossip_duplicates", "Payloads that came again", gossip.duplicates),
@@ -82,6 +85,11 @@ fn gauges_of_peer(peer: &PeerMachine) -> Vec<Metric> {
             "store_writes_only_here",
             "Writes of this peer that no other replica is known to have",
             peer.writes_only_here(),
+        ),
+        (
+            "deliveries_waiting_bytes",
+            "Bytes of the deliveries that wait for earlier writes or messages",
+            number(peer.waiting_deliveries()),
         ),
         ("store_keys", "Keys of the store", number(store.keys().len())),
         (
@@ -131,15 +139,19 @@ pub fn of_seed(seed: &SeedMachine) -> Sample {
         ],
         counters: Vec::new(),
         obstacle: seed.obstacle(),
+        incomplete: Vec::new(),
     }
 }
 
 /// Counts what was dropped because of a limit, with the limit as the label. All limits are present
 /// from the start. So an alert can distinguish a count of zero from a misspelt name.
-fn dropped(all: &[(Limit, u64)]) -> Family<[(&'static str, &'static str); 1], Counter> {
+fn counters(
+    label: &'static str,
+    all: impl Iterator<Item = (&'static str, u64)>,
+) -> Family<[(&'static str, &'static str); 1], Counter> {
     let family = Family::<_, Counter>::default();
-    for (limit, times) in all {
-        family.get_or_create(&[("limit", limit.label())]).inc_by(*times);
+    for (value, times) in all {
+        family.get_or_create(&[(label, value)]).inc_by(times);
     }
     family
 }
@@ -173,7 +185,17 @@ pub fn answer(sample: &Sample, drops: &[(Limit, u64)]) -> Response {
         "1 for the reason for which the node is not ready",
         not_ready(obstacle),
     );
-    registry.register("dropped", "What was dropped because of a limit, by limit", dropped(drops));
+    let drops = counters("limit", drops.iter().map(|(limit, times)| (limit.label(), *times)));
+    registry.register("dropped", "What was dropped because of a limit, by limit", drops);
+    if !sample.incomplete.is_empty() {
+        let help =
+            "Deliveries that were made although earlier writes or messages were missing, by kind";
+        registry.register(
+            "deliveries_incomplete",
+            help,
+            counters("kind", sample.incomplete.iter().copied()),
+        );
+    }
     let mut text = String::new();
     // Writing into a string cannot fail.
     let _ = encode(&mut text, &registry);

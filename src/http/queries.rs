@@ -19,7 +19,7 @@ use super::event_stream::Followers;
 use super::members::{Selection, require_members};
 use super::routing::{get, post, put};
 use super::tags::TagFilter;
-use crate::json::parse_duration;
+use crate::json::{marked, parse_duration};
 use crate::node::{PeerHandle, RequestError};
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_PAYLOAD;
@@ -115,7 +115,7 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
             asking.spawn(async move { (index, asked.await) });
         }
         let Some(Ok((index, mut result))) = asking.join_next().await else { break };
-        bytes += result.as_ref().map_or(0, String::len);
+        bytes += result.as_ref().map_or(0, |(answer, _): &(String, bool)| answer.len());
         if result.is_ok() && bytes > MAX_ANSWERS_BYTES {
             result = Err(format!(
                 "all answers together exceed {MAX_ANSWERS_BYTES} bytes; ask fewer members"
@@ -125,11 +125,11 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
     }
     let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
     for (member, result) in members.iter().zip(results) {
-        let (list, field, text) = match result {
+        let (list, field, (text, is_incomplete)) = match result {
             Ok(answer) => (&mut answers, "answer", answer),
-            Err(reason) => (&mut unanswered, "reason", reason),
+            Err(reason) => (&mut unanswered, "reason", (reason, false)),
         };
-        let mut shown = json!({ "member": member.address, field: text });
+        let mut shown = marked(json!({ "member": member.address, field: text }), is_incomplete);
         if let Some(name) = member.tags.get("name") {
             shown["name"] = json!(name);
         }
@@ -138,22 +138,22 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
     Ok(ok(&json!({ "answers": answers, "unanswered": unanswered })))
 }
 
-/// Returns the answer of one member, or the reason why there is none.
+/// Returns the answer of one member and whether it is incomplete, or the reason why there is none.
 async fn ask_one(
     peer: PeerHandle,
     member: Addr,
     query: String,
     request: Bytes,
     deadline: Instant,
-) -> Result<String, String> {
+) -> Result<(String, bool), String> {
     let left = deadline.saturating_duration_since(Instant::now());
     if left.is_zero() {
         return Err("the time was over before it was asked".to_owned());
     }
     let reply = peer.send_request(member, CallKind::Query, request, left).await;
     match reply.map_err(|_| RequestError::Stopped.to_string())? {
-        Ok(reply) => match serde_json::from_slice(&reply) {
-            Ok(Answer::Answer(text)) => Ok(text),
+        Ok(reply) => match serde_json::from_slice(&reply.payload) {
+            Ok(Answer::Answer(text)) => Ok((text, reply.is_incomplete)),
             Ok(Answer::Error(reason)) => Err(reason),
             Err(_) => Err("its reply is no answer to a query; upgrade that peer".to_owned()),
         },

@@ -62,6 +62,8 @@ impl Options {
             .suspect_timeout(Duration::from_secs(6))
             .sync_interval(Duration::from_secs(3))
             .gossip_count(0)
+            // No workload needs an order of messages.
+            .delivery_wait(Duration::ZERO)
             // No workload uses the key-value store.
             .replicates(false);
         Self { batch, workload: None, peer }

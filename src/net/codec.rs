@@ -171,7 +171,10 @@ fn is_since_12(envelope: &Envelope) -> bool {
 }
 
 fn is_since_13(envelope: &Envelope) -> bool {
-    matches!(envelope, Envelope::Progress(Progress::Anchors(_)) | Envelope::Needs(_))
+    matches!(
+        envelope,
+        Envelope::Progress(Progress::Anchors(_)) | Envelope::Needs(_) | Envelope::Ordered(_)
+    )
 }
 
 /// Serialises a message for this protocol version.
@@ -180,6 +183,11 @@ fn put_envelope(
     version: ProtocolVersion,
     buffer: &mut Vec<u8>,
 ) -> Result<(), EncodeError> {
+    if version < VERSION_13
+        && let Some(earlier) = envelope.without_pasts()
+    {
+        return put_envelope(&earlier, version, buffer);
+    }
     buffer.extend(version.mark());
     let ttls = match envelope {
         Envelope::Base(Message::StoreSync(message)) => Some((message, message.ttls())),

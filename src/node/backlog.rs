@@ -1,6 +1,6 @@
 //! The items that a subscriber has not read yet, and which of them it loses if it falls behind.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::commands::{Delivery, MemberEvent};
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::{self, TagMap};
+use crate::proto::message::id::MessageId;
 
 /// Maximum number of messages queued for a subscriber. Further messages are dropped and counted.
 const MAX_UNTAKEN: usize = 65_536;
@@ -51,12 +52,30 @@ pub struct MessageBacklog {
     bytes: usize,
     /// If set, messages that were published before this time are left out.
     since: Option<Time>,
+    /// The last messages that were incomplete, and the same in their order.
+    incomplete: (HashSet<MessageId>, VecDeque<MessageId>),
 }
 
 impl MessageBacklog {
     /// Leaves out the messages that were published before `now`.
     pub fn skip_old(&mut self, now: Time) {
         self.since = Some(now);
+    }
+
+    pub fn is_incomplete(&self, id: &MessageId) -> bool {
+        self.incomplete.0.contains(id)
+    }
+
+    /// Remembers a mark for as long as its message is unread, or among the last ones that were read.
+    fn mark(&mut self, id: MessageId) {
+        let (all, in_order) = &mut self.incomplete;
+        all.insert(id);
+        in_order.push_back(id);
+        if in_order.len() > 2 * MAX_UNTAKEN
+            && let Some(oldest) = in_order.pop_front()
+        {
+            all.remove(&oldest);
+        }
     }
 
     pub fn add_missed(&mut self, more: u64) {
@@ -68,17 +87,20 @@ impl MessageBacklog {
 }
 
 impl Backlog for MessageBacklog {
-    /// A message, and the time at which it had its age.
-    type In = (Delivery, Time);
+    /// A message, the time at which it had its age, and whether it is incomplete.
+    type In = (Delivery, Time, bool);
     type Out = Received;
 
-    fn push(&mut self, (delivery, at): Self::In) {
+    fn push(&mut self, (delivery, at, is_incomplete): Self::In) {
         if self.since.is_some_and(|it| at.since(it) < Duration::from_millis(delivery.gossip.age)) {
             return;
         }
         let bytes = self.bytes + delivery.gossip.payload.len();
         if self.items.len() < MAX_UNTAKEN && bytes <= MAX_UNTAKEN_BYTES {
             self.bytes = bytes;
+            if is_incomplete {
+                self.mark(delivery.id);
+            }
             self.items.push_back(Received::Message(delivery));
         } else {
             self.add_missed(1);

@@ -7,16 +7,17 @@ use tokio::runtime;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
 
-use super::claim_waiters::{Grant, Lookup, Validity};
+use super::claim_waiters::{Grant, Inherited, Lookup, Validity};
 #[cfg(feature = "http")]
 use super::handle::Stopped;
 use super::handle::also_on_node;
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
+use super::store::Store;
 use super::waiters::PeerWaiters;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE,
+    ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, HeldName, LastHolder,
 };
 use crate::proto::message::claims::{FencingToken, NamedClaim};
 use crate::proto::peer::PeerMachine;
@@ -31,6 +32,9 @@ const CLOCK_CHECK: Duration = Duration::from_secs(1);
 ///
 /// The name is released when this value is dropped. The peer loses it if no quorum of seeds has
 /// answered for most of the lease, or if it leaves.
+///
+/// A name is granted once this peer's store has what the last holders wrote, unless the claim
+/// [is incomplete](Self::is_incomplete). [`Claim::store`] checks that, and the claim itself, at each request.
 ///
 /// ```
 #[doc = include_str!("../example_setup.txt")]
@@ -49,6 +53,7 @@ pub struct Claim {
     token: FencingToken,
     /// Its sender is dropped when the peer reports the loss.
     validity: watch::Receiver<Validity>,
+    inherited: Inherited,
     guard: CancelOnDrop,
 }
 
@@ -92,6 +97,17 @@ impl CancelOnDrop {
     }
 }
 
+impl Drop for Claim {
+    fn drop(&mut self) {
+        // A task that panics has not finished its work.
+        if std::thread::panicking() {
+            let held = HeldName { name: Arc::clone(&self.name), token: self.token };
+            let finish = ClaimCommand::Finish { held, is_finished: false };
+            let _ = self.guard.peer.inbox.try_send(Inbound::Ask(Box::new(|_| Some(finish.into()))));
+        }
+    }
+}
+
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.cancel();
@@ -109,6 +125,36 @@ impl Claim {
     /// holder that was asleep can do no harm.
     pub fn token(&self) -> u64 {
         self.token.0
+    }
+
+    /// Whether the last holder has released the name, or has lost it and may have left its work half done.
+    pub fn last_holder(&self) -> LastHolder {
+        self.inherited.last_holder
+    }
+
+    /// Whether the name was granted although this peer's store may lack writes of the last holders. The grant has waited
+    /// for those until they stopped arriving ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)).
+    pub fn is_incomplete(&self) -> bool {
+        self.inherited.is_incomplete
+    }
+
+    /// The store, for the holder of this name. Its requests fail with [`StoreError::Behind`](crate::StoreError::Behind)
+    /// while writes of the last holders may be missing, and with [`StoreError::ClaimLost`](crate::StoreError::ClaimLost)
+    /// once the claim is lost or dropped. So a read is never stale, and no write follows the next holder's grant.
+    ///
+    /// ```
+    #[doc = include_str!("../example_setup.txt")]
+    /// let claim = peer.claim("counter").await?;
+    /// let store = claim.store();
+    /// let count = store.find("counter", None).await?.map_or(0, |found| found.versions[0].value.json().as_u64().unwrap_or(0));
+    /// store.put("counter", rumormill::Value::new(&(count + 1).into())?, None).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn store(&self) -> Store {
+        self.guard
+            .peer
+            .store()
+            .for_holder(HeldName { name: Arc::clone(&self.name), token: self.token })
     }
 
     /// Waits until the peer no longer holds the name. It ends with the lease also if the peer's
@@ -148,11 +194,10 @@ impl Claim {
         Instant::now() + self.time_left()
     }
 
-    /// Keeps the name until it is released or its time to live is over, and returns the token.
+    /// Keeps the name until it is released or its time to live is over.
     #[cfg(feature = "http")]
-    pub(crate) fn keep(self) -> u64 {
+    pub(crate) fn keep(self) {
         self.guard.disarm();
-        self.token.0
     }
 
     /// The validity, for a client in another process. It closes with the loss, and keeps its last value.
@@ -228,8 +273,8 @@ impl PeerHandle {
             waiting.claims.granted.insert(id, (Arc::clone(&request.name), answer));
             ClaimCommand::Claim { request: id, claim: request, term }
         });
-        let Grant { token, validity } = granted.await??;
-        Ok(Claim { name, token, validity, guard })
+        let Grant { token, validity, inherited } = granted.await??;
+        Ok(Claim { name, token, validity, inherited, guard })
     }
 
     /// Gives the machine the command that `ask` returns, and waits for the answer.
@@ -265,6 +310,18 @@ impl PeerHandle {
             ClaimCommand::Renew { request: id, name, token: FencingToken(token), ttl }
         });
         renewed.await?.map(drop)
+    }
+
+    /// Sets whether the next holder of a name is told that this grant was released, or lost.
+    #[cfg(feature = "http")]
+    pub(crate) async fn finish(
+        &self,
+        name: Arc<str>,
+        token: u64,
+        is_finished: bool,
+    ) -> Result<(), Stopped> {
+        let held = HeldName { name, token: FencingToken(token) };
+        self.tell(move |_| Some(ClaimCommand::Finish { held, is_finished }.into())).await
     }
 
     /// Gives up the name that was granted with this token. Without a token, it takes the name from

@@ -10,7 +10,7 @@ use super::log::HostLog;
 use crate::clock::Clock;
 use crate::proto::base::time::Time;
 use crate::proto::machine::RequestId;
-use crate::proto::machine::claims::{ClaimError, ClaimReply};
+use crate::proto::machine::claims::{ClaimError, ClaimReply, LastHolder};
 use crate::proto::message::claims::{FencingToken, NamedClaim};
 
 /// The time up to which a claim is valid, with the host's clock. So any thread can compare the two.
@@ -33,10 +33,18 @@ impl Validity {
     }
 }
 
+/// What a grant says about the last holders of its name.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Inherited {
+    pub last_holder: LastHolder,
+    pub is_incomplete: bool,
+}
+
 /// The answer to a claim or a renewal.
 pub struct Grant {
     pub token: FencingToken,
     pub validity: watch::Receiver<Validity>,
+    pub inherited: Inherited,
 }
 
 type Found = Result<Vec<NamedClaim>, ClaimError>;
@@ -59,6 +67,8 @@ pub struct ClaimWaiters {
     pub ending: HashMap<RequestId, oneshot::Sender<bool>>,
     /// The names that this peer holds, with their tokens. Removing one notifies its holder.
     held: HashMap<(Arc<str>, FencingToken), watch::Sender<Validity>>,
+    /// That of the grant which comes next.
+    inherited: Inherited,
 }
 
 impl ClaimWaiters {
@@ -72,6 +82,9 @@ impl ClaimWaiters {
                 let held = self.held.entry((name, token));
                 held.or_insert_with(|| watch::Sender::new(validity)).send_replace(validity);
             }
+            ClaimReply::Inherited { last_holder, is_incomplete, .. } => {
+                self.inherited = Inherited { last_holder, is_incomplete };
+            }
             // The name may stay taken for the time that was left.
             ClaimReply::Lost { name, token } => drop(self.held.remove(&(name, token))),
             ClaimReply::Ended { request, was_held } => {
@@ -83,10 +96,11 @@ impl ClaimWaiters {
 
     /// Answers the caller of a claim or a renewal.
     fn answer(&mut self, id: RequestId, result: Result<FencingToken, ClaimError>) {
+        let inherited = std::mem::take(&mut self.inherited);
         let Some((name, caller)) = self.granted.remove(&id) else { return };
         let _ = caller.send(result.and_then(|token| {
             let held = self.held.get(&(name, token)).ok_or(ClaimError::Over)?;
-            Ok(Grant { token, validity: held.subscribe() })
+            Ok(Grant { token, validity: held.subscribe(), inherited })
         }));
     }
 

@@ -1,4 +1,4 @@
-//! Reads the messages of a peer in the order of their arrival, for a client that can resume.
+//! Reads the messages of a peer in the order of their delivery, for a client that can resume.
 //!
 //! The messages stay in the peer's own list, so a reader that falls behind costs no memory. It misses
 //! those that the list has dropped meanwhile.
@@ -18,6 +18,7 @@ use crate::proto::gossip::list::HeldMessage;
 use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
 use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
+use std::ops::Range;
 
 /// Maximum positions and bytes that are read at once, except for a single larger message. The peer
 /// handles no input meanwhile.
@@ -28,7 +29,7 @@ const MAX_BATCH: (u64, usize) = (4_096, 256 << 10);
 pub struct Cursor {
     /// Identifies the run of the peer, because positions begin anew at each start.
     run: u64,
-    /// The position of the next message in the list.
+    /// The number of the next delivery.
     position: u64,
     /// When the reader began. Messages that were published earlier are left out.
     began: Time,
@@ -111,8 +112,8 @@ impl Reader {
         start: Start,
         topic: Option<Arc<str>>,
     ) -> (Self, bool) {
-        let (run, list) = (machine.started().micros(), machine.rumors().list());
-        let (first, next) = (list.first_position(), list.next_position());
+        let run = machine.started().micros();
+        let Range { start: first, end: next } = machine.rumors().deliveries().numbers();
         let oldest = Cursor {
             run,
             position: first,
@@ -152,16 +153,17 @@ impl Reader {
 
     /// Reads on. Also returns whether the end of the list is reached.
     fn read<T>(&mut self, machine: &PeerMachine, copy: Copier<T>) -> (Batch<T>, bool) {
-        let list = machine.rumors().list();
-        let first = self.cursor.position.max(list.first_position());
+        let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
+        let Range { start, end } = deliveries.numbers();
+        let first = self.cursor.position.max(start);
         let unfetched = machine.rumors().missed();
         let mut missed = first.saturating_sub(self.cursor.position.max(self.counts_from))
             + unfetched.saturating_sub(std::mem::replace(&mut self.cursor.unfetched, unfetched));
         let (mut messages, mut bytes) = (Vec::new(), 0);
         self.cursor.position = first;
-        for position in first..list.next_position().min(first + MAX_BATCH.0) {
+        for position in first..end.min(first + MAX_BATCH.0) {
             self.cursor.position = position + 1;
-            let Some(message) = list.entry(position) else {
+            let Some((message, is_incomplete)) = deliveries.get(list, position) else {
                 missed += u64::from(position >= self.counts_from);
                 continue;
             };
@@ -171,7 +173,7 @@ impl Reader {
             }
             if self.wants(&message) {
                 self.cursor.read.add(&message.origin.tag, message.published());
-                messages.push((self.cursor.clone(), copy(machine, message)));
+                messages.push((self.cursor.clone(), copy(machine, message, is_incomplete)));
                 bytes += message.bytes();
             }
             if bytes >= MAX_BATCH.1 {
@@ -179,12 +181,12 @@ impl Reader {
             }
         }
         let missed = if missed == 0 { Missed::Nothing } else { Missed::Some(missed) };
-        (Batch { missed, messages }, self.cursor.position >= list.next_position())
+        (Batch { missed, messages }, self.cursor.position >= end)
     }
 }
 
-/// Copies the parts of a message that a client gets.
-type Copier<T> = fn(&PeerMachine, HeldMessage<'_>) -> T;
+/// Copies the parts of a message that a client gets. The flag shows whether its delivery was incomplete.
+type Copier<T> = fn(&PeerMachine, HeldMessage<'_>, bool) -> T;
 
 /// The messages of a peer for one client.
 pub struct MessageFeed {

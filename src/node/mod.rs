@@ -78,6 +78,7 @@ pub use publisher::Publisher;
 #[cfg(feature = "http")]
 pub(crate) use recent::Recent;
 pub use recent::{Follower, Missed, News};
+pub use request_queue::Reply;
 pub use requests::{Request, RequestError, Requests};
 pub use seed::{Seed, SeedHandle, SeedStatus};
 pub use store::{Found, Store, Written};

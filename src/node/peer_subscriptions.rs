@@ -15,11 +15,14 @@ use super::peer::{Peer, PeerHandle};
 use super::subscription::Subscription;
 use super::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
-use crate::proto::machine::commands::{MemberEvent, ToPeerMachine};
+use crate::proto::machine::commands::{Delivery, MemberEvent, ToPeerMachine};
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::TagMap;
 
 /// A [`Stream`] of the messages that a peer delivers.
+///
+/// The messages of one member come in the order in which it has published them, and after its earlier writes. So a
+/// read of the store finds those writes, unless the message [is incomplete](Self::is_incomplete).
 ///
 /// Up to 65,536 unread messages with 32 MiB in all are kept. Further ones are reported as
 /// [`Received::Missed`].
@@ -43,6 +46,14 @@ impl Messages {
     /// The next message. None once the peer has stopped.
     pub async fn next(&mut self) -> Option<Received> {
         self.0.next().await
+    }
+
+    /// Whether a message of this stream was delivered although earlier writes or messages of its publisher were missing.
+    /// It has waited for those until they stopped arriving
+    /// ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)). A message that comes too late for its turn is
+    /// incomplete too. The stream remembers that for the last 65,536 messages that were read.
+    pub fn is_incomplete(&self, message: &Delivery) -> bool {
+        self.0.with_backlog(|backlog| backlog.is_incomplete(&message.id))
     }
 
     /// Waits for one message, and takes all that have arrived by then, up to `limit`. Returns their

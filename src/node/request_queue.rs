@@ -26,8 +26,19 @@ pub struct QueuedRequest {
     pub reply_to: ReplyTo,
     pub from: Addr,
     pub payload: Bytes,
+    pub is_incomplete: bool,
     pub arrived: Instant,
     _room: OwnedSemaphorePermit,
+}
+
+/// The reply to a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reply {
+    /// Its content.
+    pub payload: Bytes,
+    /// Whether this peer's store may lack writes that the other member had made before its reply.
+    pub is_incomplete: bool,
 }
 
 /// The host's end of the queue.
@@ -49,12 +60,19 @@ impl RequestQueue {
     }
 
     /// Queues a request, or refuses it.
-    pub fn offer(&self, reply_to: ReplyTo, from: Addr, payload: Bytes) {
+    pub fn offer(&self, reply_to: ReplyTo, from: Addr, payload: Bytes, is_incomplete: bool) {
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         let Ok(_room) = Arc::clone(&self.room).try_acquire_many_owned(bytes) else {
             return (self.refuse)(reply_to, Undelivered::Other(FULL.to_owned()));
         };
-        let request = QueuedRequest { reply_to, from, payload, arrived: Instant::now(), _room };
+        let request = QueuedRequest {
+            reply_to,
+            from,
+            payload,
+            is_incomplete,
+            arrived: Instant::now(),
+            _room,
+        };
         match self.requests.try_send(request) {
             Ok(()) => {}
             Err(TrySendError::Full(_)) => {

@@ -17,7 +17,7 @@ use super::handle::{Stopped, also_on_node};
 use super::in_flight::InFlight;
 use super::inbox::Inbound;
 use super::peer::{Peer, PeerHandle};
-use super::request_queue::{QueuedRequest, RequestQueue};
+use super::request_queue::{QueuedRequest, Reply, RequestQueue};
 use super::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_PAYLOAD;
@@ -96,6 +96,7 @@ pub struct Request {
     pub from: Addr,
     /// Its content.
     pub payload: Bytes,
+    is_incomplete: bool,
     reply_to: ReplyTo,
     deadline: Instant,
     peer: PeerHandle,
@@ -103,6 +104,12 @@ pub struct Request {
 }
 
 impl Request {
+    /// Whether this peer's store may lack writes that the sender had made before. A request waits for those, unless
+    /// they stop arriving ([`PeerConfig::delivery_wait`](crate::PeerConfig::delivery_wait)).
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
     /// The time until the caller's time limit ends. A later reply is discarded.
     pub fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
@@ -180,7 +187,7 @@ impl Stream for Requests {
             let is_awaited = waited < reply_to.limit
                 && (waited < RECHECK_AFTER || ready!(check.poll(cx, is_open)));
             check.cancel();
-            if let Some(QueuedRequest { from, payload, .. }) = first.take()
+            if let Some(QueuedRequest { from, payload, is_incomplete, .. }) = first.take()
                 && is_awaited
             {
                 let (deadline, peer) = (arrived + reply_to.limit, peer.clone());
@@ -191,6 +198,7 @@ impl Stream for Requests {
                 return Poll::Ready(Some(Request {
                     from,
                     payload,
+                    is_incomplete,
                     reply_to,
                     deadline,
                     peer,
@@ -243,6 +251,20 @@ also_on_node!(
             payload: impl Into<Bytes>,
             limit: Duration,
         ) -> Result<Bytes, RequestError> {
+            Ok(self.request_reply(to, payload, limit).await?.payload)
+        }
+
+        /// As [`Peer::request_within`], and also shows whether the other member's earlier writes have arrived.
+        ///
+        /// # Errors
+        ///
+        /// As [`Peer::request_within`].
+        pub async fn request_reply(
+            &self,
+            to: Addr,
+            payload: impl Into<Bytes>,
+            limit: Duration,
+        ) -> Result<Reply, RequestError> {
             let payload = payload.into();
             if payload.len() > MAX_PAYLOAD {
                 return Err(RequestError::TooLong(payload.len()));
@@ -270,7 +292,7 @@ impl PeerHandle {
         kind: CallKind,
         payload: Bytes,
         limit: Duration,
-    ) -> Result<Result<Bytes, CallError>, Stopped> {
+    ) -> Result<Result<Reply, CallError>, Stopped> {
         let request = RequestId(REQUESTS_MADE.fetch_add(1, Ordering::Relaxed) + 1);
         let mut guard =
             SendOnDrop(Some((CommandSender::new(self), CallCommand::Cancel { request })));

@@ -148,9 +148,10 @@ impl Seed {
         let records = store.records().iter().cloned();
         let machine = machine.recovered(store.standing(), founders, records);
         let machine = machine.with_claims(store.claims().to_vec());
+        let machine = machine.with_last_holders(store.last_holders().to_vec());
         let machine = machine.with_lists(store.lists().clone());
         Ok(Self::run_durable(machine, port, me, network, Some(file), |(durable, failed)| {
-            store.start(durable, failed)
+            store.start_writer(durable, failed)
         })?)
     }
 

@@ -16,6 +16,7 @@ use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::value::Value;
 use crate::proto::kv::view::View;
 use crate::proto::kv::write::{Edit, Edited, Version};
+use crate::proto::machine::claims::HeldName;
 use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use crate::proto::machine::config::MAX_WAIT;
 use crate::task;
@@ -51,7 +52,12 @@ const MAX_LISTED: usize = 1_000;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Store(PeerHandle, Copies);
+pub struct Store {
+    peer: PeerHandle,
+    copies: Copies,
+    /// The grant for which the requests are made, if any.
+    holder: Option<HeldName>,
+}
 
 /// The number of replicas that need a write before it is answered, and the time to wait for them.
 type Copies = Option<(usize, Duration)>;
@@ -83,7 +89,7 @@ pub struct Found {
 impl PeerHandle {
     /// The key-value store at this peer.
     pub fn store(&self) -> Store {
-        Store(self.clone(), None)
+        Store { peer: self.clone(), copies: None, holder: None }
     }
 }
 
@@ -111,14 +117,18 @@ impl Store {
     /// ```
     #[must_use]
     pub fn copies(&self, copies: usize, within: Duration) -> Self {
-        Self(self.0.clone(), (copies > 1).then_some((copies, within.min(MAX_WAIT))))
+        Self { copies: (copies > 1).then_some((copies, within.min(MAX_WAIT))), ..self.clone() }
+    }
+
+    pub(super) fn for_holder(self, held: HeldName) -> Self {
+        Self { holder: Some(held), ..self }
     }
 
     /// Waits until other replicas have the state that the answer to a write shows. A replica applies a request's writes
     /// in order, so the last one stands for all. A key that is absent may have been deleted by an earlier attempt, so
     /// that answer needs all that its metadata requires.
     async fn copied(&self, reply: Reply) -> Reply {
-        let Some((copies, within)) = self.1 else { return reply };
+        let Some((copies, within)) = self.copies else { return reply };
         let (writes, seen) = match &reply {
             Ok(Done { edited, seen, .. }) if edited.contains(&Edited::Absent) => {
                 (seen.bound(), seen)
@@ -139,7 +149,7 @@ impl Store {
             Some(ToPeerMachine::AwaitCopies { request, writes, copies, within })
         };
         let start = Instant::now();
-        match self.0.ask(ask).await.unwrap_or(1) {
+        match self.peer.ask(ask).await.unwrap_or(1) {
             confirmed if confirmed >= copies => reply,
             copies => {
                 // A stop of the peer ends the wait early.
@@ -157,13 +167,25 @@ impl Store {
         seen: Option<Seen>,
     ) -> Result<Done, StoreError> {
         let is_write = request.writes();
+        if self.holder.is_some() && seen.is_some() {
+            // The request of a holder cannot wait in the machine, because the claim may end meanwhile.
+            let nothing = Listing { limit: Some(0), ..Listing::default() };
+            self.send(None, Request::List(nothing), seen.clone()).await?;
+        }
+        let reply = self.send(self.holder.clone(), request, seen).await;
+        if is_write { self.copied(reply).await } else { reply }
+    }
+
+    async fn send(&self, holder: Option<HeldName>, request: Request, seen: Option<Seen>) -> Reply {
         let ask = |waiting: &mut PeerWaiters, answer| {
             let id = waiting.next_request();
             waiting.stored.insert(id, answer);
-            Some(PeerCommand::Store { token: id.0, request, seen }.into())
+            Some(match holder {
+                Some(held) => ToPeerMachine::StoreAsHolder { held, token: id.0, request, seen },
+                None => PeerCommand::Store { token: id.0, request, seen }.into(),
+            })
         };
-        let reply = self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?;
-        if is_write { self.copied(reply).await } else { reply }
+        self.peer.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?
     }
 
     /// Writes values of a backup, all or none. With `adds` they become siblings of the present values.
@@ -178,7 +200,7 @@ impl Store {
             waiting.stored.insert(id, answer);
             Some(ToPeerMachine::Restore { token: id.0, values, adds })
         };
-        self.0.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?.map(drop)
+        self.peer.ask(ask).await.map_err(|Stopped| StoreError::Stopped)?.map(drop)
     }
 
     /// Writes a value. It replaces all values of the key that the client has seen.
@@ -336,7 +358,7 @@ impl Store {
     /// The whole store at one moment, with everything in `seen`. It is on disk, like any answer.
     pub(crate) async fn view(&self, seen: Option<Seen>) -> Result<View, StoreError> {
         self.settle(seen).await?;
-        let view = self.0.look(|peer| peer.replica().view()).await;
+        let view = self.peer.look(|peer| peer.replica().view()).await;
         Ok(view.map_err(|Stopped| StoreError::Stopped)?.covered_by(&self.settle(None).await?))
     }
 
@@ -365,7 +387,7 @@ impl Store {
             let _ = answer.send(changes.follow(last));
             is_first.then_some(PeerCommand::Follow.into())
         };
-        self.0.ask(follow).await
+        self.peer.ask(follow).await
     }
 
     /// Applies a write or delete relayed by a replica of another implementation. `clock` is the

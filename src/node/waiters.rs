@@ -17,7 +17,7 @@ use super::kept_logged::LoggedFile;
 use super::log::HostLog;
 use super::member_events::events_of;
 use super::recent::Recent;
-use super::request_queue::RequestQueue;
+use super::request_queue::{self, RequestQueue};
 use super::subscription::Subscribers;
 use crate::clock::Clock;
 use crate::proto::base::address::Addr;
@@ -63,10 +63,12 @@ pub struct PeerWaiters {
     pub copied: HashMap<RequestId, oneshot::Sender<usize>>,
     pub stored: HashMap<RequestId, oneshot::Sender<Reply>>,
     pub operated: HashMap<RequestId, oneshot::Sender<OperatorReply>>,
-    pub replied: HashMap<RequestId, oneshot::Sender<Result<Bytes, CallError>>>,
+    pub replied: HashMap<RequestId, oneshot::Sender<Result<request_queue::Reply, CallError>>>,
     pub claims: ClaimWaiters,
     pub subscribers: Subscribers<MessageBacklog>,
     deliveries_at: Time,
+    /// The last message that was announced as incomplete.
+    incomplete: Option<MessageId>,
     /// The program that takes requests of other programs.
     calls: Option<RequestQueue>,
     /// The part of the HTTP API that takes queries.
@@ -167,12 +169,13 @@ impl Hosted for PeerMachine {
         match reply {
             ToHost::Base(reply) => on_base_reply(waiting, log, reply),
             ToHost::Claim(reply) => waiting.claims.on_reply(log, clock, reply),
-            ToHost::Call(CallReply::Ended { request, result }) => {
+            ToHost::Call(CallReply::Ended { request, result, is_incomplete }) => {
+                let result = result.map(|payload| request_queue::Reply { payload, is_incomplete });
                 answer(&mut waiting.replied, log, request, result);
             }
-            ToHost::Call(CallReply::Called { reply_to, from, kind, payload }) => {
+            ToHost::Call(CallReply::Called { reply_to, from, kind, payload, is_incomplete }) => {
                 if let Some(queue) = waiting.queue_of(kind) {
-                    queue.offer(reply_to, from, payload);
+                    queue.offer(reply_to, from, payload, is_incomplete);
                 }
             }
             ToHost::Copied { request, copies } => answer(&mut waiting.copied, log, request, copies),
@@ -181,6 +184,7 @@ impl Hosted for PeerMachine {
                 waiting.deliveries_at = now;
                 waiting.logged.iter().for_each(|file| file.changed.notify_one());
             }
+            ToHost::Incomplete(id) => waiting.incomplete = Some(id),
             ToHost::Member(diff) => {
                 log.flush();
                 notify_watchers(waiting, &diff);
@@ -226,7 +230,8 @@ fn on_base_reply(waiting: &mut PeerWaiters, log: &mut HostLog, reply: PeerReply)
                 delivery.gossip.payload = payload;
                 topic
             });
-            waiting.subscribers.send(topic, &(delivery, waiting.deliveries_at));
+            let is_incomplete = waiting.incomplete == Some(delivery.id);
+            waiting.subscribers.send(topic, &(delivery, waiting.deliveries_at, is_incomplete));
         }
         PeerReply::Member(
             event @ (MemberEvent::Registered

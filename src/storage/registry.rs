@@ -17,9 +17,12 @@ use crate::proto::base::signature::{SIGNATURE, Signature};
 use crate::proto::base::sorted::sort_by_key;
 use crate::proto::machine::Batch;
 use crate::proto::machine::claims::{StoredClaim, forgotten_claims};
-use crate::proto::machine::commands::{KeptLists, SeedChange};
+use crate::proto::machine::commands::{KeptLists, SeedChange, SeedWrite};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::{Facts, Record, Status};
+use crate::proto::message::claims::LastHolders;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
 
 /// Name of the file in the data directory.
 const FILE: &str = "registry.redb";
@@ -32,6 +35,8 @@ const LISTS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("lists");
 /// The seed's votes on claims, as JSON, keyed by the claimed name. Files of earlier releases do not
 /// have this table.
 const CLAIMS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("claims");
+/// The last holders of each name in `CLAIMS`, as JSON. Releases before 0.1.3 ignore this table.
+const LAST_HOLDERS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("last holders");
 /// Key of the Paxos acceptor state in `LISTS`.
 const VOW: u64 = 0;
 /// Format of the file.
@@ -68,6 +73,7 @@ pub struct OpenStore {
     records: Vec<(Addr, Record)>,
     lists: KeptLists,
     claims: Vec<StoredClaim>,
+    last_holders: Vec<(Arc<str>, LastHolders)>,
 }
 
 impl OpenStore {
@@ -79,8 +85,8 @@ impl OpenStore {
     /// If the file is in use, damaged, foreign, or of another format. It is then left unchanged.
     pub fn open(dir: &Path) -> Result<Self, StorageError> {
         let (database, file, kept) = open_of(dir, &FORMAT, read_all)?;
-        let (standing, founders, records, lists, claims) = kept;
-        Ok(Self { database, file, standing, founders, records, lists, claims })
+        let (standing, founders, records, lists, (claims, last_holders)) = kept;
+        Ok(Self { database, file, standing, founders, records, lists, claims, last_holders })
     }
 
     pub(crate) fn directory(&self) -> &Path {
@@ -111,6 +117,10 @@ impl OpenStore {
         &self.claims
     }
 
+    pub(crate) fn last_holders(&self) -> &[(Arc<str>, LastHolders)] {
+        &self.last_holders
+    }
+
     /// The stored records, in order of address.
     #[doc(hidden)]
     pub fn records(&self) -> &[(Addr, Record)] {
@@ -131,6 +141,15 @@ impl OpenStore {
     ) -> Result<RegistryStore, StorageError> {
         Writer::start((self.database, self.file), "registry", RegistryWriter, durable, failed)
     }
+
+    /// As [`start`](Self::start), for all changes of today's seed.
+    pub(crate) fn start_writer(
+        self,
+        durable: impl FnMut(u64) + Send + 'static,
+        failed: impl FnOnce(String) + Send + 'static,
+    ) -> Result<Writer<SeedWrite>, StorageError> {
+        Writer::start((self.database, self.file), "registry", RegistryWriter, durable, failed)
+    }
 }
 
 /// Writes all pending batches in one commit, unless a `SetAside` backup splits them. It never
@@ -145,13 +164,34 @@ impl Backend<SeedChange> for RegistryWriter {
         file: &Path,
         group: &[Batch<SeedChange>],
     ) -> Result<(), redb::Error> {
+        let writes = |(batch, changes): &Batch<SeedChange>| {
+            (*batch, changes.iter().cloned().map(SeedWrite::Base).collect())
+        };
+        Backend::<SeedWrite>::write(
+            self,
+            database,
+            file,
+            &group.iter().map(writes).collect::<Vec<_>>(),
+        )
+    }
+}
+
+impl Backend<SeedWrite> for RegistryWriter {
+    fn write(
+        &mut self,
+        database: &Database,
+        file: &Path,
+        group: &[Batch<SeedWrite>],
+    ) -> Result<(), redb::Error> {
         if group.iter().all(|(_, changes)| changes.is_empty()) {
             return Ok(());
         }
-        let changes: Vec<&SeedChange> = group.iter().flat_map(|(_, changes)| changes).collect();
-        for part in changes.split_inclusive(|change| matches!(change, SeedChange::SetAside(_))) {
+        let changes: Vec<&SeedWrite> = group.iter().flat_map(|(_, changes)| changes).collect();
+        for part in changes
+            .split_inclusive(|change| matches!(change, SeedWrite::Base(SeedChange::SetAside(_))))
+        {
             write(database, part)?;
-            if let Some(SeedChange::SetAside(number)) = part.last() {
+            if let Some(SeedWrite::Base(SeedChange::SetAside(number))) = part.last() {
                 set_aside(database, &file.with_file_name(format!("registry-{number}.redb")))?;
             }
         }
@@ -160,7 +200,7 @@ impl Backend<SeedChange> for RegistryWriter {
 }
 
 /// Writes changes in one transaction.
-fn write(database: &Database, changes: &[&SeedChange]) -> Result<(), redb::Error> {
+fn write(database: &Database, changes: &[&SeedWrite]) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     {
         let mut meta = transaction.open_table(META)?;
@@ -168,7 +208,15 @@ fn write(database: &Database, changes: &[&SeedChange]) -> Result<(), redb::Error
         let mut table = transaction.open_table(RECORDS)?;
         let mut lists = transaction.open_table(LISTS)?;
         let mut claims = transaction.open_table(CLAIMS)?;
+        let mut last_holders = transaction.open_table(LAST_HOLDERS)?;
         for change in changes {
+            let change = match change {
+                SeedWrite::Base(change) => change,
+                SeedWrite::LastHolders(name, holders) => {
+                    last_holders.insert(&**name, json(holders).as_slice())?;
+                    continue;
+                }
+            };
             match change {
                 SeedChange::Standing(standing) => {
                     meta.insert(STANDING_KEY, encode_standing(*standing))?;
@@ -196,12 +244,14 @@ fn write(database: &Database, changes: &[&SeedChange]) -> Result<(), redb::Error
                     table.retain(|_, _| false)?;
                     lists.retain(|_, _| false)?;
                     claims.retain(|_, _| false)?;
+                    last_holders.retain(|_, _| false)?;
                 }
                 SeedChange::Claim(claim) => {
                     claims.insert(&*claim.name, json(claim).as_slice())?;
                 }
                 SeedChange::ForgetClaim { name, floor } => {
                     claims.remove(&**name)?;
+                    last_holders.remove(&**name)?;
                     let floor = forgotten_claims(*floor);
                     claims.insert(&*floor.name, json(&floor).as_slice())?;
                 }
@@ -287,7 +337,8 @@ fn copy(database: &Database, file: &Path) -> Result<(), redb::Error> {
     Ok(())
 }
 
-type StoredRegistry = (BootstrapStage, Vec<u64>, Vec<(Addr, Record)>, KeptLists, Vec<StoredClaim>);
+type StoredRegistry = (BootstrapStage, Vec<u64>, Vec<(Addr, Record)>, KeptLists, StoredNames);
+type StoredNames = (Vec<StoredClaim>, Vec<(Arc<str>, LastHolders)>);
 
 /// Serialises a seed list, acceptor state or claim as JSON. This cannot fail for those types.
 fn json(kept: &impl Serialize) -> Vec<u8> {
@@ -309,8 +360,17 @@ fn read_lists(transaction: &ReadTransaction, config: Option<u64>) -> Result<Kept
     Ok(kept)
 }
 
-fn read_claims(transaction: &ReadTransaction) -> Result<Vec<StoredClaim>, String> {
-    let table = match transaction.open_table(CLAIMS) {
+fn read_names(transaction: &ReadTransaction) -> Result<StoredNames, String> {
+    let claims = read_by_name(transaction, CLAIMS)?.into_iter().map(|(_, claim)| claim);
+    Ok((claims.collect(), read_by_name(transaction, LAST_HOLDERS)?))
+}
+
+/// Reads a table that files of earlier releases lack.
+fn read_by_name<T: DeserializeOwned>(
+    transaction: &ReadTransaction,
+    table: TableDefinition<'_, &str, &[u8]>,
+) -> Result<Vec<(Arc<str>, T)>, String> {
+    let table = match transaction.open_table(table) {
         Err(redb::TableError::TableDoesNotExist(_)) => return Ok(Vec::new()),
         table => table.map_err(|e| e.to_string())?,
     };
@@ -318,7 +378,8 @@ fn read_claims(transaction: &ReadTransaction) -> Result<Vec<StoredClaim>, String
     for entry in table.iter().map_err(|e| e.to_string())? {
         let (name, value) = entry.map_err(|e| e.to_string())?;
         let claim = serde_json::from_slice(value.value());
-        claims.push(claim.map_err(|_| format!("unreadable claim of {:?}", name.value()))?);
+        let claim = claim.map_err(|_| format!("unreadable claim of {:?}", name.value()))?;
+        claims.push((name.value().into(), claim));
     }
     Ok(claims)
 }
@@ -352,7 +413,7 @@ fn read_all(database: &Database, file: &Path) -> Result<StoredRegistry, StorageE
     for entry in table.iter().map_err(|e| damaged(e.to_string()))? {
         founders.push(entry.map_err(|e| damaged(e.to_string()))?.0.value());
     }
-    let claims = read_claims(&transaction).map_err(damaged)?;
+    let claims = read_names(&transaction).map_err(damaged)?;
     Ok((standing, founders, records, lists, claims))
 }
 

@@ -1,4 +1,4 @@
-//! The messages that versions 11 and 12 have added keep their bytes, and their meaning in earlier versions.
+//! The messages that versions 11 to 13 have added keep their bytes, and their meaning in earlier versions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,31 +16,33 @@ use rumormill::proto::membership::seed_list::SeedList;
 use rumormill::proto::message::burst::Burst;
 use rumormill::proto::message::call::{Call, CallKind, Undelivered};
 use rumormill::proto::message::claims::{
-    ClaimVote, FencingToken, LineState, NamedClaim, Report, ReportedVote, ToClaimant, ToVoter,
-    VoteRequest,
+    ClaimVote, FencingToken, LastHolders, LineState, NamedClaim, Release, Report, ReportedVote,
+    ToClaimant, ToVoter, VoteRequest,
 };
 use rumormill::proto::message::custody::{Custody, PeerState, ReplicaState};
 use rumormill::proto::message::inquiry::{Inquiry, Sighting};
 use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
 use rumormill::proto::message::needs::{Need, NeedyMember};
+use rumormill::proto::message::order::Ordered;
 use rumormill::proto::message::progress::{AnchorChain, Progress};
 use rumormill::proto::message::seed_lists::{Intent, ListNews};
 use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
 use rumormill::proto::message::tags::TagSync;
-use rumormill::proto::message::{Envelope, Greeting, Hello, Members, Response};
+use rumormill::proto::message::{Broadcast, Envelope, Greeting, Hello, Members, Response, Tags};
 
-use crate::wire::{addr, assert_recorded, clock, golden, hello, only, record};
+use crate::wire::{addr, assert_recorded, clock, golden, gossip, hello, only, record, tagged};
 
 /// Names all kinds of messages. A missing kind does not compile, and a kind without an example fails a
 /// test.
 macro_rules! kinds {
-    ($($name:literal $pattern:pat,)*) => {
+    ($($name:literal $pattern:pat $(if $guard:expr)?,)*) => {
         const KINDS: &[&str] = &[$($name),*];
 
         fn kind(message: &Envelope) -> &'static str {
             match message {
                 Envelope::Base(_) | Envelope::Expiring(..) => unreachable!("wire.rs has these"),
-                $($pattern => $name,)*
+                $($pattern $(if $guard)? => $name,)*
+                Envelope::Ordered(_) => unreachable!("a kind is missing"),
             }
         }
     };
@@ -109,6 +111,13 @@ kinds! {
     "Flow::Stream" Envelope::Flow(Signal::Stream(_)),
     "ToVoter::Try" Envelope::ToVoter { message: ToVoter::Try(_), .. },
     "ToClaimant::NotFree" Envelope::ToClaimant(ToClaimant::NotFree { .. }),
+    "Ordered::Gossip" Envelope::Ordered(it) if matches!(**it, Ordered::Gossip(..)),
+    "Ordered::Call" Envelope::Ordered(it) if matches!(**it, Ordered::Call(..)),
+    "Ordered::Tags" Envelope::Ordered(it) if matches!(**it, Ordered::Tags(_)),
+    "Ordered::AskStart" Envelope::Ordered(it) if matches!(**it, Ordered::AskStart(_)),
+    "Ordered::Start" Envelope::Ordered(it) if matches!(**it, Ordered::Start(..)),
+    "ToVoter::ReleaseAfter" Envelope::ToVoter { message: ToVoter::ReleaseAfter { .. }, .. },
+    "ToClaimant::VoteAfter" Envelope::ToClaimant(ToClaimant::VoteAfter { .. }),
 }
 
 fn founding() -> Founding {
@@ -181,6 +190,36 @@ fn of_version_13() -> Vec<Envelope> {
         Progress::Anchors(vec![chain]).into(),
         Envelope::Needs(
             needs.map(|need| NeedyMember { need, peer: addr(6001), incarnation: 5 }).into(),
+        ),
+        Ordered::AskStart([7; 8]).into(),
+        Ordered::Start([7; 8], 3).into(),
+    ]
+}
+
+/// The messages that name a past, each with the one that an earlier version gets instead.
+fn with_pasts() -> Vec<(Envelope, Envelope)> {
+    let (name, token, sent) = (|| Arc::from("job"), FencingToken(8), Time::from_micros(300));
+    let reply = || Call::Reply { number: 3, result: Ok("ho".into()) };
+    let release = Release { token, past: Some(clock()), is_finished: true };
+    let last = LastHolders {
+        release: Some(release.clone()),
+        lost: 3,
+        unknown: 4,
+        forgotten: clock(),
+        is_partial: true,
+    };
+    let to_voter = |message| Envelope::ToVoter { list: 0, message };
+    vec![
+        (Ordered::Gossip(gossip(), clock()).into(), Broadcast::Gossip(gossip()).into()),
+        (Ordered::Call(reply(), clock()).into(), reply().into()),
+        (Ordered::Tags(vec![(tagged(), clock())]).into(), Tags::Changed(vec![tagged()]).into()),
+        (
+            to_voter(ToVoter::ReleaseAfter { name: name(), release }),
+            to_voter(ToVoter::Release { name: name(), token, held: true }),
+        ),
+        (
+            ToClaimant::VoteAfter { name: name(), token, sent, last: Box::new(last) }.into(),
+            ToClaimant::Vote { name: name(), token, sent, vote: ClaimVote::Granted }.into(),
         ),
     ]
 }
@@ -264,7 +303,8 @@ pub fn examples() -> Vec<Envelope> {
         Envelope::ToVoter { list: 2, message: ToVoter::Try(vote_request()) },
         ToClaimant::NotFree { name: "job".into(), token: FencingToken(8) }.into(),
     ];
-    [of_flow(), of_claims(), others, of_version_12(), numbered(), of_version_13()].concat()
+    let pasts = with_pasts().into_iter().map(|(message, _)| message).collect();
+    [of_flow(), of_claims(), others, of_version_12(), numbered(), of_version_13(), pasts].concat()
 }
 
 /// The frames of the examples that this version has a form for. Each is read back.
@@ -289,6 +329,9 @@ fn frames(version: ProtocolVersion) -> Vec<(&'static str, Vec<u8>)> {
 
     for message in examples() {
         let mut frame = Vec::new();
+        if version < VERSION_13 && with_pasts().iter().any(|(with, _)| *with == message) {
+            continue;
+        }
         match codec::encode_envelope(&message, version, &mut frame) {
             Err(EncodeError::Version(_)) => continue,
             result => result.unwrap(),
@@ -322,4 +365,18 @@ fn version_9_has_no_form_for_claims_and_calls() {
     let is_later = |name: &str| ["To", "Call"].iter().any(|start| name.starts_with(start));
     let names = |version| frames(version).into_iter().map(|(name, _)| name);
     assert!(names(VERSION_9).eq(names(VERSION_10).filter(|name| !is_later(name))));
+}
+
+#[test]
+fn an_earlier_version_gets_a_message_without_its_past() {
+    for version in [VERSION_10, VERSION_11, VERSION_12] {
+        for (with, without) in with_pasts() {
+            let [with, without] = [with, without].map(|message| {
+                let mut frame = Vec::new();
+                codec::encode_envelope(&message, version, &mut frame).unwrap();
+                frame
+            });
+            assert_eq!(with, without, "in version {version}");
+        }
+    }
 }

@@ -47,7 +47,16 @@ fn prefix(depth: u8, nibbles: u64) -> Prefix {
     Prefix::new(depth, nibbles).unwrap()
 }
 
-fn gossip() -> Gossip {
+pub fn tagged() -> TaggedMember {
+    TaggedMember {
+        member: addr(6000),
+        incarnation: 5,
+        number: 7,
+        tags: [("role".into(), "web".into())].into(),
+    }
+}
+
+pub fn gossip() -> Gossip {
     Gossip {
         origin: addr(6000),
         life: 1_795_250_907_430,
@@ -293,13 +302,7 @@ fn later() -> Vec<Message> {
         Calls::Reply { number: 7, result: Ok("ho".into()) },
         Calls::Reply { number: 7, result: Err("no".into()) },
     ];
-    let tagged = TaggedMember {
-        member: addr(6000),
-        incarnation: 5,
-        number: 7,
-        tags: [("role".into(), "web".into())].into(),
-    };
-    let tags = [Tags::Sum(300), Tags::Changed(vec![tagged])];
+    let tags = [Tags::Sum(300), Tags::Changed(vec![tagged()])];
     let all = claims.into_iter().map(Message::Claims);
     all.chain(calls.map(Message::Calls)).chain(tags.map(Message::Tags)).collect()
 }

@@ -12,6 +12,7 @@ use rumormill::proto::base::address::Incarnation;
 use rumormill::proto::base::protocol_version::HIGHEST;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
+use rumormill::proto::machine::commands::SeedWrite;
 use rumormill::proto::machine::event::Event;
 use rumormill::proto::machine::interface::{EffectOf, StateMachine};
 use rumormill::proto::machine::{Conn, OpenError};
@@ -240,7 +241,12 @@ impl World {
             Effect::Persist { batch, changes } => {
                 let unsynced = &mut self.process(place).disk.unsynced;
                 let nothing = changes.is_empty() && unsynced.is_empty();
-                unsynced.push_back((batch, changes));
+                // The model has no store, so the pasts of holders do not matter.
+                let base = changes.into_iter().filter_map(|write| match write {
+                    SeedWrite::Base(change) => Some(change),
+                    SeedWrite::LastHolders(..) => None,
+                });
+                unsynced.push_back((batch, base.collect()));
                 if nothing {
                     todo.extend(self.process(place).sync().map(|input| (place, input)));
                 }

@@ -15,7 +15,7 @@ use bincode::enc::write::SizeWriter;
 use rumormill::net::codec;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
-use rumormill::proto::message::{Broadcast, Envelope, Message, StoreSync};
+use rumormill::proto::message::{Envelope, Message, StoreSync};
 
 use super::check::Side;
 use super::node::{NodeId, State};
@@ -82,9 +82,12 @@ pub(super) fn frame_size(message: &Envelope) -> usize {
 
 /// The number of gossip payloads and values in a message.
 fn payloads(message: &Envelope) -> usize {
+    if message.gossip().is_some() {
+        return 1;
+    }
     let Envelope::Base(message) = message else { return 0 };
     match message {
-        Message::Broadcast(Broadcast::Gossip(_)) | Message::StoreSync(StoreSync::Write(_)) => 1,
+        Message::StoreSync(StoreSync::Write(_)) => 1,
         Message::StoreSync(StoreSync::Writes(writes)) => writes.len(),
         Message::StoreSync(StoreSync::SnapshotPart { entries, .. }) => {
             entries.iter().map(|(_, versions)| versions.len()).sum()
@@ -499,7 +502,7 @@ mod tests {
         let (origin, payload) = (peer_addr(0), vec![0; bytes].into());
         let gossip =
             Gossip { origin, life: 1, number: 1, offset: 0, age: 0, payload, signature: None };
-        Broadcast::Gossip(gossip).into()
+        rumormill::proto::message::Broadcast::Gossip(gossip).into()
     }
 
     /// The milliseconds after the start at which a node got such an input.

@@ -10,9 +10,10 @@ use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::sorted::SortedMap;
 use rumormill::proto::base::time::Time;
 use rumormill::proto::machine::claims::{StoredClaim, forgotten_claims};
-use rumormill::proto::machine::commands::{KeptLists, SeedChange};
+use rumormill::proto::machine::commands::{KeptLists, SeedChange, SeedWrite};
 use rumormill::proto::membership::change::BootstrapStage;
 use rumormill::proto::membership::registry::{Record, Registry, Status};
+use rumormill::proto::message::claims::LastHolders;
 
 /// The content of a disk and how a change applies to it.
 pub trait Content: Default {
@@ -75,12 +76,19 @@ pub struct SeedState {
     pub registry: Registry,
     pub lists: KeptLists,
     pub claims: SortedMap<Arc<str>, StoredClaim>,
+    pub last_holders: SortedMap<Arc<str>, LastHolders>,
 }
 
 impl Content for SeedState {
-    type Change = SeedChange;
+    type Change = SeedWrite;
 
-    fn keep(&mut self, change: SeedChange) {
+    fn keep(&mut self, write: SeedWrite) {
+        let change = match write {
+            SeedWrite::Base(change) => change,
+            SeedWrite::LastHolders(name, holders) => {
+                return drop(self.last_holders.insert(name, holders));
+            }
+        };
         self.lists.keep(&change);
         match change {
             SeedChange::Standing(standing) => self.standing = standing,
@@ -94,10 +102,12 @@ impl Content for SeedState {
                 self.founders.clear();
                 self.registry = Registry::new();
                 self.claims.clear();
+                self.last_holders.clear();
             }
             SeedChange::Claim(claim) => drop(self.claims.insert(Arc::clone(&claim.name), claim)),
             SeedChange::ForgetClaim { name, floor } => {
                 self.claims.remove(&name);
+                self.last_holders.remove(&name);
                 let floor = forgotten_claims(floor);
                 self.claims.insert(Arc::clone(&floor.name), floor);
             }

@@ -9,7 +9,7 @@ use rumormill::proto::base::time::Time;
 use rumormill::proto::kv::request::StoreChange;
 use rumormill::proto::machine::Conn;
 use rumormill::proto::machine::commands::{
-    PeerCommand, SeedChange, SeedCommand, ToHost, ToPeerMachine, ToSeedMachine,
+    PeerCommand, SeedCommand, SeedWrite, ToHost, ToPeerMachine, ToSeedMachine,
 };
 use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
 use rumormill::proto::machine::interface::{self, StateMachine};
@@ -36,7 +36,7 @@ pub type Effect = interface::Effect<ToHost, Change>;
 /// A change on the disk of any node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
-    Registry(SeedChange),
+    Registry(SeedWrite),
     Store(StoreChange),
 }
 

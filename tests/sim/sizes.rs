@@ -258,8 +258,10 @@ fn unsigned_gossip_is_rolled_out_and_back_without_a_lost_message() {
         for id in &peers {
             load.offer(*id, &Job::Publish(10), 70, Duration::ZERO);
         }
-        load.run_for(SECOND);
+        // A peer that checks signatures again cannot get the unsigned messages before these, and waits for them once.
+        load.run_for(if is_signed { 6 * SECOND } else { SECOND });
         assert_eq!(load.accepted.len(), 420);
+
         for id in &peers {
             assert!(load.accepted.keys().all(|message| load.delivered[id].contains_key(message)));
         }

@@ -63,6 +63,9 @@ bounds! {
     SmallNetwork, 2, "members of a network in which all report a death";
     Referrals, 1, "peers that a full one names";
     RecordsOfFrame, 1, "records in one frame of a seed";
+    Polled, 1, "members that are asked at a time for the writes of a lost holder";
+    WaitingBytes, 1_024, "bytes of the deliveries that wait";
+    Names, 2, "names that a seed remembers";
     Asked, 1, "members that a starting replica asks at a time";
 }
 

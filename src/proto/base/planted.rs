@@ -52,6 +52,8 @@ pub enum ClaimFlaw {
     ReleasesAtLeave,
     /// A lookup reports each vote of any seed.
     ListsCandidates,
+    /// A release names no past.
+    ForgetsPast,
 }
 
 /// A defect in the metadata of the store.
@@ -70,4 +72,22 @@ pub enum StoreFlaw {
     ClaimsUnseen,
     /// The deletes are forgotten when they are too many.
     ForgetsDeletes,
+}
+
+/// A defect in the order of deliveries (docs/design/order.md).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(not(feature = "planted"), allow(dead_code))]
+#[non_exhaustive]
+pub enum OrderFlaw {
+    /// No defect.
+    #[default]
+    None,
+    /// A delivery waits for no writes.
+    IgnoresPast,
+    /// A message waits for no earlier one.
+    IgnoresNumbers,
+    /// After the loss of a name, no member is asked for its writes.
+    SkipsPoll,
+    /// An incomplete delivery has no mark.
+    HidesMark,
 }

@@ -116,6 +116,9 @@ impl Plumtree {
         if let Some(at) = self.missed.note_floor(now, &self.list, offer, wanted.first().copied()) {
             self.timers.set_if_unset(PlumtreeTimer::Missed(*tag), at);
         }
+        if let Some(first) = wanted.first() {
+            self.list.note_offered(now, tag, *first);
+        }
         let all = usize::try_from(offer.bytes).unwrap_or(usize::MAX).min(2 * MAX_PAYLOAD);
         let (count, offered) = (wanted.len(), wanted.len() + declined.len());
         let fetch = Fetch { serial, since: now, count, bytes: all * count / offered.max(1) };

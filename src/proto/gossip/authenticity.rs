@@ -21,6 +21,7 @@ use crate::proto::base::bound::Bound;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::Signing;
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Remote;
 use crate::proto::machine::config::PeerConfig;
 use crate::proto::machine::network::Network;
@@ -241,8 +242,8 @@ const REFUSAL_BURST: Duration = Duration::from_secs(17);
 /// within a fraction of a second. If they are down, they do so once they are back.
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Arrival time, message ID, the link and neighbour it came from, and the message.
-type UnverifiedMessage = (Time, MessageId, Remote, Gossip);
+/// Arrival time, message ID, the link and neighbour it came from, and the message with its past.
+type UnverifiedMessage = (Time, MessageId, Remote, Gossip, VersionVector);
 
 /// Messages whose origin cannot be verified, in order of arrival.
 ///
@@ -270,13 +271,20 @@ impl UnverifiedMessages {
 
     /// Stores a message, unless the same one already waits. A copy with another signature counts as
     /// another message, because this peer cannot check yet which of them is genuine.
-    pub fn push(&mut self, now: Time, id: MessageId, from: Remote, gossip: Gossip) {
-        let is_same = |(_, waiting, _, other): &UnverifiedMessage| {
+    pub fn push(
+        &mut self,
+        now: Time,
+        id: MessageId,
+        from: Remote,
+        gossip: Gossip,
+        past: VersionVector,
+    ) {
+        let is_same = |(_, waiting, _, other, _): &UnverifiedMessage| {
             *waiting == id && other.signature == gossip.signature
         };
         if !self.waiting.iter().any(is_same) {
             self.bytes += gossip.payload.len();
-            self.waiting.push_back((now, id, from, gossip));
+            self.waiting.push_back((now, id, from, gossip, past));
         }
     }
 
@@ -288,7 +296,7 @@ impl UnverifiedMessages {
         while (Bound::Unverified.is_exceeded(self.waiting.len(), MAX_WAITING)
             || self.bytes > MAX_BYTES
             || self.waiting.front().is_some_and(is_over))
-            && let Some((_, id, _, gossip)) = self.waiting.pop_front()
+            && let Some((_, id, _, gossip, _)) = self.waiting.pop_front()
         {
             self.bytes -= gossip.payload.len();
             dropped.push(id);
@@ -327,12 +335,12 @@ impl UnverifiedMessages {
     pub fn take_waiting(
         &mut self,
         now: Time,
-    ) -> impl Iterator<Item = (MessageId, Remote, Gossip)> + use<> {
+    ) -> impl Iterator<Item = (MessageId, Remote, Gossip, VersionVector)> + use<> {
         self.bytes = 0;
         let waiting = std::mem::take(&mut self.waiting).into_iter();
-        waiting.map(move |(at, id, from, gossip)| {
+        waiting.map(move |(at, id, from, gossip, past)| {
             let waited = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
-            (id, from, Gossip { age: gossip.age.saturating_add(waited), ..gossip })
+            (id, from, Gossip { age: gossip.age.saturating_add(waited), ..gossip }, past)
         })
     }
 }
@@ -449,7 +457,13 @@ mod tests {
         let mut early = UnverifiedMessages::default();
         let mut push = |at, number, length| {
             let gossip = gossip(number, length);
-            early.push(at, message_id(&gossip), Remote { conn: 1, addr: gossip.origin }, gossip);
+            early.push(
+                at,
+                message_id(&gossip),
+                Remote { conn: 1, addr: gossip.origin },
+                gossip,
+                VersionVector::new(),
+            );
             early.drop_surplus(at).len()
         };
         let dropped: usize = (0..1_000).map(|number| push(start, number, 1)).sum();
@@ -459,7 +473,7 @@ mod tests {
         assert_eq!(dropped, MAX_WAITING + 5);
         assert_eq!(push(start + ORIGIN_TIMEOUT * 2, 1, 1), 4, "they have waited too long");
         let left: Vec<u64> =
-            early.take_waiting(Time::default()).map(|(_, _, gossip)| gossip.number).collect();
+            early.take_waiting(Time::default()).map(|(_, _, gossip, _)| gossip.number).collect();
         assert_eq!((left, early.is_empty(), early.bytes), (vec![1], true, 0));
     }
 
@@ -499,10 +513,16 @@ mod tests {
         };
         for byte in [1, 2, 1] {
             let gossip = signed(byte);
-            early.push(start, message_id(&gossip), Remote { conn: 1, addr: gossip.origin }, gossip);
+            early.push(
+                start,
+                message_id(&gossip),
+                Remote { conn: 1, addr: gossip.origin },
+                gossip,
+                VersionVector::new(),
+            );
         }
         let waited: Vec<_> =
-            early.take_waiting(Time::default()).map(|(_, _, gossip)| gossip).collect();
+            early.take_waiting(Time::default()).map(|(_, _, gossip, _)| gossip).collect();
         assert_eq!(waited, [signed(1), signed(2)]);
     }
 }

@@ -29,6 +29,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::burst::Burst;
 use crate::proto::message::id::{MessageId, message_id, published};
 use crate::proto::message::signal::Evicted;
@@ -260,6 +261,33 @@ impl MessageList {
         }
     }
 
+    /// Keeps the past of the message at a position.
+    pub(super) fn add_past(&mut self, position: u64, past: &VersionVector) {
+        if !past.is_empty()
+            && let Some((index, number)) =
+                self.entry(position).map(|entry| (entry.origin_index(), entry.number()))
+            && let Some(origin) = self.origins.get_mut(index)
+        {
+            origin.add_past(number, past);
+        }
+    }
+
+    /// Notes the lowest missing number of an offer.
+    pub(super) fn note_offered(&mut self, now: Time, tag: &Tag, number: u64) {
+        if let Some(origin) = self.origins.by_tag(tag).and_then(|index| self.origins.get_mut(index))
+        {
+            origin.offered = (number, now);
+        }
+    }
+
+    /// The lowest number of an origin that is held, and not too old for a comparison.
+    pub(super) fn lowest_compared(&self, index: usize) -> Option<u64> {
+        let mut held =
+            self.positions_in(index, 0, u64::MAX).filter_map(|position| self.entry(position));
+        held.find(|entry| entry.published() >= entry.origin.compared_from)
+            .map(|entry| entry.number())
+    }
+
     /// The numbers of all messages that were ever accepted, by origin.
     pub(super) fn numbers(&self) -> impl Iterator<Item = (Tag, Runs)> {
         self.origins.iter().map(|(_, origin)| (origin.tag, origin.seen.to_wire()))
@@ -428,7 +456,9 @@ impl MessageList {
             if let Ok(at) = origin.held.binary_search_by(order) {
                 origin.held.remove(at);
                 origin.in_order.start = origin.in_order.start.max(number + 1);
-                origin.forget_bursts(if at == 0 { number + 1 } else { 0 });
+                let below = if at == 0 { number + 1 } else { 0 };
+                origin.forget_bursts(below);
+                origin.forget_pasts(below);
             }
         }
         self.origins.count_dropped(origin.into(), cost_of(length));

@@ -22,6 +22,8 @@ pub(crate) mod authenticity;
 mod bursts;
 pub(crate) mod crossing;
 mod custody;
+#[doc(hidden)]
+pub mod delivered;
 mod downlink;
 pub(crate) mod hand_over;
 pub mod index;

@@ -15,6 +15,7 @@ use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::message::burst::{Burst, stamp};
 use crate::proto::message::id::{MessageId, published, tag};
 use crate::proto::message::{Gossip, Tag};
@@ -67,6 +68,9 @@ const DRIFT_DIVISOR: i64 = 5_000;
 /// Time for which a prompt message shows how late the next ones are, and the longest delay that it can
 /// show. A forged age, or an origin's clock that has stood still, does no harm beyond it.
 const TRANSIT_HORIZON: Duration = Duration::from_secs(60);
+
+/// Time for which an offer that was put off still stands. Its sender repeats it sooner.
+const OFFER_MEMORY: Duration = Duration::from_secs(2);
 
 /// Milliseconds of publication that one new group of evicted messages spans.
 const GROUP_MILLIS: u64 = 100;
@@ -142,6 +146,10 @@ pub struct OriginState {
     pub(super) evictions: Evictions,
     /// The checked bursts of the stored messages, by their first numbers.
     bursts: SortedMap<u64, Arc<Burst>>,
+    /// The pasts of the stored messages. Each holds from its number up to the next entry.
+    pasts: SortedMap<u64, VersionVector>,
+    /// The lowest missing number that a neighbour has last offered, and when.
+    pub(super) offered: (u64, Time),
     /// The time at which a peer of an earlier release would have an empty bucket for these messages.
     earlier_paid_until: Time,
 }
@@ -161,6 +169,31 @@ impl OriginState {
     pub(super) fn burst_of(&self, id: &MessageId, gossip: &Gossip) -> Option<&Arc<Burst>> {
         let (_, burst) = self.bursts.range(..=gossip.number).next_back()?;
         (*burst.stamp_of(gossip.number)? == stamp(id, gossip.signature.as_deref())).then_some(burst)
+    }
+
+    /// The past of a message. It is that of an earlier one if the message came over a link without pasts.
+    pub(super) fn past_of(&self, number: u64) -> Option<&VersionVector> {
+        self.pasts.range(..=number).next_back().map(|(_, past)| past)
+    }
+
+    pub(super) fn add_past(&mut self, number: u64, past: &VersionVector) {
+        if self.past_of(number) != Some(past) {
+            self.pasts.insert(number, past.clone());
+        }
+    }
+
+    /// Forgets the pasts that hold only below a number.
+    pub(super) fn forget_pasts(&mut self, below: u64) {
+        while self.pasts.len() > self.held.len() + 1
+            || self.pasts.keys().nth(1).is_some_and(|next| *next <= below)
+        {
+            self.pasts.pop_first();
+        }
+    }
+
+    /// Whether a neighbour has lately offered this missing message.
+    pub(super) fn is_offered(&self, now: Time, number: u64) -> bool {
+        self.offered.0 <= number && now.since(self.offered.1) < OFFER_MEMORY
     }
 
     /// Keeps a checked burst. An honest one has two messages or more, so older ones are not needed.
@@ -495,6 +528,8 @@ impl OriginTable {
             compared_from: Time::default(),
             evictions: Evictions::default(),
             bursts: SortedMap::new(),
+            pasts: SortedMap::new(),
+            offered: (0, Time::default()),
             earlier_paid_until: Time::default(),
         };
         let index = self.insert(origin);

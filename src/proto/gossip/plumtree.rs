@@ -20,6 +20,7 @@
 //! A message crosses a link at most once in each direction, and is delivered to the application
 //! once.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ use rand::rngs::SmallRng;
 use super::authenticity::{Author, KnownMembers, UnverifiedMessages};
 use super::bursts::OpenBurst;
 use super::custody::Custody;
+use super::delivered::{Arrival, Deliveries};
 use super::downlink::{DownlinkRate, Inflow};
 use super::list::{MessageList, Offer, Rejection};
 use super::logged::Logged;
@@ -51,13 +53,14 @@ use crate::proto::base::signature::Signing;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::machine::commands::{Delivery, PeerReply, PublishError, ToHost};
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::machine::commands::PublishError;
 use crate::proto::machine::config::{Overlay, PeerConfig};
-use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::event::Severity;
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::burst::{Burst, MAX_BURST, Stamp, stamp};
-use crate::proto::message::id::{MessageId, message_id};
+use crate::proto::message::id::{MessageId, message_id, tag};
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{Breach, Broadcast, Envelope, Gossip, Message, Tag};
 
@@ -299,6 +302,10 @@ pub struct Plumtree {
     pub(super) creditors: SortedSet<Conn>,
     pub(super) missed: MissedMessages,
     pub(super) handed: Custody,
+    /// The past of this peer's next messages.
+    own_past: VersionVector,
+    pub(super) arrivals: VecDeque<Arrival>,
+    pub(super) deliveries: Deliveries,
     burst: OpenBurst,
     logged: Logged,
     /// The payloads of the present turn.
@@ -306,7 +313,7 @@ pub struct Plumtree {
     pub(super) timers: Timers<PlumtreeTimer>,
     pub(super) counters: Counters,
     /// The time of the last delivery.
-    delivered_at: Time,
+    pub(super) delivered_at: Time,
 }
 
 impl Plumtree {
@@ -328,6 +335,9 @@ impl Plumtree {
             creditors: SortedSet::new(),
             missed: MissedMessages::default(),
             handed: Custody::default(),
+            own_past: VersionVector::new(),
+            arrivals: VecDeque::new(),
+            deliveries: Deliveries::default(),
             burst: OpenBurst::default(),
             logged: Logged::default(),
             sent: Payloads::default(),
@@ -641,6 +651,11 @@ impl Plumtree {
                 && self.links.iter().any(is_unpaced)
     }
 
+    /// Sets the past of the messages that this peer publishes from now on.
+    pub(crate) fn set_own_past(&mut self, past: VersionVector) {
+        self.own_past = past;
+    }
+
     /// Publishes a message of this peer.
     pub(crate) fn publish(
         &mut self,
@@ -659,7 +674,7 @@ impl Plumtree {
             Offer::New(position) => {
                 self.author.record_published(position);
                 self.handed.add_own(position);
-                let id = self.deliver(turn, None, &gossip, position);
+                let id = self.arrived(turn, None, (&gossip, self.own_past.clone()), position);
                 if self.author.is_checking() {
                     let is_large = gossip.payload.len() >= LARGE;
                     let is_full = self.burst.add(turn.now, position, gossip);
@@ -717,28 +732,23 @@ impl Plumtree {
         Ok(())
     }
 
-    /// Logs a new message, and delivers it to the application.
-    fn deliver(
+    /// Notes a new message for its delivery.
+    fn arrived(
         &mut self,
         turn: &mut PeerTurn<'_>,
-        from: Option<Addr>,
-        gossip: &Gossip,
+        from: Option<Remote>,
+        (gossip, past): (&Gossip, VersionVector),
         position: u64,
     ) -> MessageId {
+        self.list.add_past(position, &past);
         let entry = self.list.entry(position);
         let id = entry.map_or_else(|| message_id(gossip), |entry| *entry.id);
+        let tag = entry.map_or_else(|| tag(&gossip.origin, gossip.life), |entry| entry.origin.tag);
         let was_logged = entry.is_some_and(|entry| self.logged.has(&entry));
         turn.over_limit_times(Limit::Messages, None, self.list.take_dropped());
         self.report_unfetched(turn);
-        if std::mem::replace(&mut self.delivered_at, turn.now) != turn.now {
-            turn.reply(ToHost::DeliveriesAt(turn.now));
-        }
-        match from {
-            Some(_) if was_logged => {}
-            Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
-            None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
-        }
-        turn.reply(PeerReply::Deliver(Delivery { id, gossip: gossip.clone(), from }));
+        let (gossip, at) = (gossip.clone(), turn.now);
+        self.arrivals.push_back(Arrival { id, tag, gossip, past, from, position, at, was_logged });
         id
     }
 
@@ -790,7 +800,9 @@ impl Plumtree {
             });
         }
         self.counters.payloads_sent += conns.len() as u64;
-        self.sent.send_gossip(turn, conns, gossip);
+        let entry = self.list.entry(position).filter(|_| !conns.is_empty());
+        let past = entry.and_then(|entry| entry.origin.past_of(gossip.number)).cloned();
+        self.sent.send_gossip(turn, conns, gossip, past.unwrap_or_default());
     }
 
     /// Returns the links over which a new message is pushed at once. For the other links that need
@@ -863,7 +875,7 @@ impl Plumtree {
         &mut self,
         turn: &mut PeerTurn<'_>,
         conn: Conn,
-        gossip: Gossip,
+        (gossip, past): (Gossip, VersionVector),
         census: &impl KnownMembers,
     ) -> Result<(), Breach> {
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
@@ -885,7 +897,7 @@ impl Plumtree {
             self.counters.duplicates += 1;
             return Ok(());
         }
-        self.receive(turn, from, gossip, census)
+        self.receive(turn, from, (gossip, past), census)
     }
 
     /// Processes a message from a neighbour. The link may be gone if the message had to wait for
@@ -894,7 +906,7 @@ impl Plumtree {
         &mut self,
         turn: &mut PeerTurn<'_>,
         Remote { conn, addr: peer }: Remote,
-        mut gossip: Gossip,
+        (mut gossip, past): (Gossip, VersionVector),
         census: &impl KnownMembers,
     ) -> Result<(), Breach> {
         self.list.add_delay(turn.now, &mut gossip);
@@ -934,12 +946,12 @@ impl Plumtree {
                 checked
                     .into_iter()
                     .for_each(|burst| self.list.count_check(turn.now, &gossip, burst));
-                self.deliver(turn, Some(peer), &gossip, position);
+                self.arrived(turn, Some(Remote { conn, addr: peer }), (&gossip, past), position);
                 self.pass_on(turn, Some(conn), gossip, position);
             }
             Offer::Known(_) => self.counters.duplicates += 1,
             Offer::Refused(Rejection::Unknown) => {
-                self.hold_unverified(turn, Remote { conn, addr: peer }, gossip)
+                self.hold_unverified(turn, Remote { conn, addr: peer }, gossip, past)
             }
             Offer::Refused(refusal) => return self.on_refused(turn, conn, &gossip, refusal),
         }
@@ -1020,10 +1032,16 @@ impl Plumtree {
 
     /// Keeps a message until its origin is known. Comparisons count it as held, so that no
     /// neighbour sends it again.
-    fn hold_unverified(&mut self, turn: &mut PeerTurn<'_>, from: Remote, gossip: Gossip) {
+    fn hold_unverified(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        from: Remote,
+        gossip: Gossip,
+        past: VersionVector,
+    ) {
         let id = message_id(&gossip);
         self.list.add_placeholder(id);
-        self.unverified.push(turn.now, id, from, gossip);
+        self.unverified.push(turn.now, id, from, gossip, past);
         self.drop_unverified(turn);
     }
 
@@ -1040,10 +1058,10 @@ impl Plumtree {
         if self.unverified.is_empty() {
             return;
         }
-        for (id, from, gossip) in self.unverified.take_waiting(turn.now) {
+        for (id, from, gossip, past) in self.unverified.take_waiting(turn.now) {
             self.list.remove_placeholder(&id);
             // Ignore a violation here. The next badly signed message will close the link.
-            let _ = self.receive(turn, from, gossip, census);
+            let _ = self.receive(turn, from, (gossip, past), census);
         }
     }
 

@@ -14,10 +14,12 @@ use super::window::{MAX_PIPE, Window};
 use crate::proto::base::bound::Bound;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::Conn;
 use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::order::Ordered;
 use crate::proto::message::signal::{Exchange, Intake, Signal};
-use crate::proto::message::{Broadcast, Envelope, Gossip};
+use crate::proto::message::{Envelope, Gossip};
 
 /// Approximate bytes of a gossip message without its payload and its signature.
 const GOSSIP_BYTES: usize = 40;
@@ -257,9 +259,15 @@ impl Payloads {
         turn.send_many(conns, message);
     }
 
-    pub fn send_gossip(&mut self, turn: &mut PeerTurn<'_>, conns: Vec<Conn>, gossip: Gossip) {
+    pub fn send_gossip(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        conns: Vec<Conn>,
+        gossip: Gossip,
+        past: VersionVector,
+    ) {
         let bytes = GOSSIP_BYTES + gossip.payload.len();
-        self.send(turn, conns, Broadcast::Gossip(gossip), bytes);
+        self.send(turn, conns, Ordered::Gossip(gossip, past), bytes);
     }
 
     /// Ends an offer of writes, whose payloads have been sent.

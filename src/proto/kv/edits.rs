@@ -50,6 +50,7 @@ impl StoreState {
 
     fn write_one(&mut self, now: Time, edit: Edit, seen: Option<&Seen>) -> (Arc<Write>, Seen) {
         let told = self.told(seen, [&*edit.key], []);
+        self.follow_clock(now);
         let write = Arc::new(self.draft(now, edit, &told, 0));
         self.apply(&write);
         let replaced = |dot: &Dot| write.replaces.contains(dot);
@@ -117,6 +118,7 @@ impl StoreState {
         seen: Option<&Seen>,
         told: Told,
     ) -> Option<EditResult> {
+        self.follow_clock(now);
         let (mut drafts, mut edited) = (Vec::new(), Vec::new());
         for edit in edits {
             let (is_new, is_delete) = (self.get(&edit.key).is_empty(), edit.value.is_none());
@@ -193,13 +195,17 @@ impl StoreState {
         // Every replica applies this replica's writes in order anyway.
         past.clock.remove_up_to(&self.me, MAX_COUNT);
         past.floor.remove_up_to(&self.me, MAX_COUNT);
+        // A sibling that is here already is older, whatever the clock of its writer has shown.
+        let sibling = self.get(&key).iter().find(|version| !replaces.contains(&version.dot));
+        let lamport =
+            self.lamport.saturating_add(before).max(sibling.map_or(0, |sibling| sibling.lamport));
         Write {
             dot: Dot { replica: self.me.clone(), count: self.count(&self.me) + 1 + before },
             past,
             own,
             // Other replicas refuse times above `MAX_COUNT`. Hitting the cap only affects the
             // display order of siblings.
-            lamport: self.lamport.saturating_add(1 + before).min(MAX_COUNT),
+            lamport: lamport.saturating_add(1).min(MAX_COUNT),
             at: now,
             key,
             replaces,

@@ -34,7 +34,8 @@ pub use crate::compat::proto::kv_replica::*;
 use crate::proto::base::bound::Bound;
 use crate::proto::base::frames::{frames, with_more};
 use crate::proto::base::limits::Limit;
-use crate::proto::base::replica_name::Replica;
+use crate::proto::base::replica_name::{self, Replica};
+use crate::proto::base::sorted::sort_by_key;
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
@@ -46,6 +47,7 @@ use crate::proto::machine::event::Severity;
 use crate::proto::machine::operator::{Arrival, Holding, OperatorReply};
 use crate::proto::machine::turn::PeerTurn;
 use crate::proto::machine::{Conn, DiskRoom};
+use crate::proto::message::order::MAX_OWN_PAST;
 use crate::proto::message::{Breach, Envelope, Inspection, StoreSync};
 
 mod backlog;
@@ -122,6 +124,9 @@ pub struct Replication {
     announcements: progress::Announcements,
     /// Whether the disk has a name of this replica. That shows a later run that it was synced.
     is_name_kept: bool,
+    revision: u64,
+    /// The last writes of this peer under its earlier names.
+    earlier_runs: VersionVector,
     /// Time of the last request or message.
     now: Time,
     limits: Limits,
@@ -150,6 +155,8 @@ impl Replication {
     pub fn new(store: StoreState, config: StoreConfig) -> Self {
         Self {
             is_name_kept: !store.name().is_empty(),
+            revision: 0,
+            earlier_runs: VersionVector::new(),
             store,
             config,
             durability: DurableQueue::default(),
@@ -253,10 +260,52 @@ impl Replication {
     }
 
     fn rename(&mut self, turn: &mut PeerTurn<'_>, name: Replica) {
+        if name != *self.store.name() {
+            self.earlier_runs = self.last_own_runs(&name);
+        }
         self.store.rename(name.clone());
         if self.is_name_kept {
             self.durability.persist(turn, vec![StoreChange::Named(name)]);
         }
+    }
+
+    /// The last writes under the present name, and under the latest other names with the address of the `next` one.
+    fn last_own_runs(&self, next: &str) -> VersionVector {
+        let address = replica_name::run_of(next).map(|(address, _)| address);
+        let is_own = |name: &Replica| {
+            name == self.store.name()
+                || !replica_name::is_anchor_name(name)
+                    && replica_name::run_of(name).is_some_and(|(at, _)| Some(at) == address)
+        };
+        let mut runs: Vec<_> =
+            self.store.context().iter().filter(|(name, _)| is_own(name)).collect();
+        sort_by_key(&mut runs, |(name, _)| replica_name::run_of(name).map(|(_, started)| started));
+        runs.into_iter()
+            .rev()
+            .take(MAX_OWN_PAST - 1)
+            .map(|(name, count)| (name.clone(), count))
+            .collect()
+    }
+
+    /// Dots that stand for all writes of this peer that it has confirmed.
+    pub(crate) fn own_past(&self) -> VersionVector {
+        let (mut past, me) = (self.earlier_runs.clone(), self.store.name());
+        let unconfirmed = self.durability.unpushed().find(|dot| dot.replica == *me);
+        let count = unconfirmed.map_or_else(|| self.store.count(me), |dot| dot.count - 1);
+        if count > 0 {
+            past.raise(me, count);
+        }
+        past
+    }
+
+    /// Dots that stand for all writes that this replica has confirmed or shown.
+    pub(crate) fn shown(&self) -> &VersionVector {
+        self.store.cover()
+    }
+
+    /// A number that changes whenever the store gets writes.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
     }
 
     /// Writes the name to the disk, now that this replica has the data of the network.
@@ -330,6 +379,15 @@ impl Replication {
         }
     }
 
+    /// Fails if a request would have to wait.
+    pub(crate) fn check_ready(
+        &self,
+        request: &Request,
+        seen: Option<&Seen>,
+    ) -> Result<(), StoreError> {
+        if self.is_ready_for(request, seen) { Ok(()) } else { Err(self.not_ready_error()) }
+    }
+
     /// Why a request cannot be served now.
     fn not_ready_error(&self) -> StoreError {
         if self.is_on_hold { StoreError::Joining } else { StoreError::Behind }
@@ -356,6 +414,7 @@ impl Replication {
         turn: &mut PeerTurn<'_>,
         applied: &[Arc<Write>],
     ) -> SortedSet<Arc<str>> {
+        self.revision += 1;
         self.announce_soon(turn.now, applied);
         let keys = applied.iter().filter(|write| write.has_key()).map(|write| write.key.clone());
         let keys: SortedSet<Arc<str>> = keys.collect();

@@ -93,6 +93,11 @@ pub enum StoreError {
         /// Why it cannot be made.
         error: Box<StoreError>,
     },
+    /// The request was made through a claim that is lost.
+    #[error(
+        "the claim is lost, so another member may hold the name; stop the work, and claim it again"
+    )]
+    ClaimLost,
     /// The batch has more than `MAX_EDITS` writes.
     #[error("at most {MAX_EDITS} writes are done together")]
     TooManyEdits,

@@ -149,13 +149,6 @@ impl Seals {
         self.ended.values().map(Vec::len).sum()
     }
 
-    /// Number of writes that the seals replace, plus the number of the seals. If two seals end the
-    /// same incarnation, it counts twice.
-    pub(super) fn total(&self) -> u64 {
-        let ended = self.ended.values().flatten().map(|ended| ended.count);
-        ended.fold(self.records.len() as u64, u64::saturating_add)
-    }
-
     /// The highest write count of `replica` that any seal covers.
     pub(super) fn count(&self, replica: &str) -> u64 {
         if self.records.is_empty() {

@@ -34,10 +34,9 @@ pub const MAX_KEY: usize = 1_024;
 pub const RESERVED_KEY: &str = "sync";
 /// Maximum number of writes that are kept for replicas that lack them, and their maximum bytes.
 const MAX_LOG: (usize, usize) = (16_384, 16 << 20);
-/// Largest jump in Lamport time that a received write can cause. An honest write is never this far
-/// ahead. Without the cap, a forged write could push the clock to its maximum, and later versions
-/// could not be ordered.
-const MAX_LAMPORT_STEP: u64 = 1 << 16;
+/// Microseconds by which the Lamport time may be ahead of this replica's clock. A later one comes from a wrong clock
+/// or a forged write. If it were followed, the time of later writes would no longer order them.
+const MAX_LAMPORT_AHEAD: u64 = 10_000_000;
 /// Up to this many missing writes are sent from the log, even if a snapshot would be smaller.
 const MIN_SNAPSHOT_WRITES: usize = 512;
 
@@ -136,7 +135,6 @@ impl StoreState {
             sort_versions(&mut versions);
             table.set(&key, versions);
         }
-        let lamport = lamport.min(total(&context, &kept).saturating_add(MAX_LAMPORT_STEP));
         Self {
             me,
             lamport,
@@ -473,7 +471,7 @@ impl StoreState {
         self.advance_summary(write);
         self.advance_heads(write);
         debug_assert!(self.covers(&self.heads), "a head is no write of this replica's context");
-        self.follow_lamport(write.lamport, 0);
+        self.raise_lamport(write.lamport);
         self.log.size += write.size();
         self.log.writes.push_back(write.clone());
         while (Bound::WriteLog.is_exceeded(self.log.writes.len(), MAX_LOG.0)
@@ -579,23 +577,19 @@ impl StoreState {
         self.lamport = self.lamport.saturating_add(1).min(MAX_COUNT);
     }
 
-    /// Advances towards a received Lamport time. The result is capped at the current time plus
-    /// `MAX_LAMPORT_STEP`, or at `writes` if that is higher.
-    fn follow_lamport(&mut self, lamport: u64, writes: u64) {
-        let limit = self.lamport.saturating_add(MAX_LAMPORT_STEP).max(writes);
-        self.lamport = self.lamport.max(lamport.min(limit)).min(MAX_COUNT);
-    }
-
-    /// Advances to the Lamport time of a snapshot, as far as the number of writes seen allows.
+    /// Advances to the Lamport time of a write or a snapshot.
     pub(super) fn raise_lamport(&mut self, lamport: u64) {
-        self.follow_lamport(lamport, total(&self.context, &self.seals));
+        self.lamport = self.lamport.max(lamport).min(MAX_COUNT);
     }
-}
 
-/// Number of writes in `context`, including those whose entries clock compaction removed. No honest
-/// Lamport time exceeds this number, since each write raises the highest time by at most 1.
-fn total(context: &VersionVector, seals: &Seals) -> u64 {
-    context.total().saturating_add(seals.total())
+    /// Moves the Lamport time to the wall clock before a client's write, unless it is a little ahead of that. This
+    /// makes it a hybrid logical clock (Kulkarni and others, 2014).
+    pub(super) fn follow_clock(&mut self, now: Time) {
+        let wall = now.micros();
+        if !(wall..=wall.saturating_add(MAX_LAMPORT_AHEAD)).contains(&self.lamport) {
+            self.lamport = wall.min(MAX_COUNT);
+        }
+    }
 }
 
 /// The result of writes that were made for a client.

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::{Conn, RequestId};
 use crate::proto::base::address::Addr;
-use crate::proto::message::call::{CallKind, Undelivered};
+use crate::proto::base::time::Time;
+use crate::proto::message::call::{Call, CallKind, Undelivered};
 
 /// A command of a peer's program about direct requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -30,9 +31,10 @@ pub enum CallCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CallReply {
     /// A request of this peer's program has its reply, or will get none.
-    Ended { request: RequestId, result: Result<Bytes, CallError> },
+    /// `is_incomplete` is set if earlier writes of the other member have not arrived.
+    Ended { request: RequestId, result: Result<Bytes, CallError>, is_incomplete: bool },
     /// A request of another member. Answer it with [`CallCommand::Reply`].
-    Called { reply_to: ReplyTo, from: Addr, kind: CallKind, payload: Bytes },
+    Called { reply_to: ReplyTo, from: Addr, kind: CallKind, payload: Bytes, is_incomplete: bool },
 }
 
 /// Why a direct request has no reply.
@@ -52,4 +54,15 @@ pub struct ReplyTo {
     pub(crate) number: u64,
     /// Time for which the caller was still going to wait when it sent the request.
     pub(crate) limit: Duration,
+}
+
+/// A request or a reply that has arrived, and that the program has not got yet.
+#[derive(Clone, Debug)]
+pub(crate) struct ReceivedCall {
+    pub from: Addr,
+    pub conn: Conn,
+    pub call: Call,
+    /// Its arrival, and the time for which the caller still waited then.
+    pub at: Time,
+    pub time_left: Duration,
 }

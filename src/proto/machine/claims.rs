@@ -22,6 +22,27 @@ pub struct ClaimRequest {
     pub wait: Duration,
 }
 
+/// How the last holder of a name has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum LastHolder {
+    /// The seeds remember none.
+    #[default]
+    Unknown,
+    /// It has released the name itself.
+    Released,
+    /// It has crashed, was cut off, or has run out of time. So it may have left its work half done.
+    Lost,
+}
+
+/// One grant of a name.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct HeldName {
+    pub name: Arc<str>,
+    pub token: FencingToken,
+}
+
 /// The end of a claim, besides a release and the loss of the seeds.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -49,6 +70,8 @@ pub enum ClaimCommand {
     /// As `Release`. Without a token, take the name from any claim that holds it at this peer. Answered
     /// with [`ClaimReply::Ended`].
     End { request: RequestId, name: Arc<str>, token: Option<FencingToken> },
+    /// Set whether the next holder is told of a release or a loss, however this claim ends.
+    Finish { held: HeldName, is_finished: bool },
     /// End the claim or the watch of this request, whether it is still pending or was granted.
     Cancel { request: RequestId },
     /// Look up the holder of a name, or of all names. Answered with [`ClaimReply::Found`], and with
@@ -64,6 +87,9 @@ pub enum ClaimReply {
     Claimed { request: RequestId, result: Result<FencingToken, ClaimError> },
     /// A claim is valid up to this time now. The first one of a claim comes just before its grant.
     Valid { name: Arc<str>, token: FencingToken, until: Time },
+    /// What a claim has inherited. It comes just before the grant. With `is_incomplete`, this replica may lack writes of
+    /// the last holders.
+    Inherited { held: HeldName, last_holder: LastHolder, is_incomplete: bool },
     /// This peer no longer holds the claim with this token.
     Lost { name: Arc<str>, token: FencingToken },
     /// Whether this peer held the claim that was to be ended.

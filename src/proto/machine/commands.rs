@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::RequestId;
 pub use super::calls::ReplyTo;
 use super::calls::{CallCommand, CallReply};
-use super::claims::{ClaimCommand, ClaimError, ClaimReply, ClaimRequest, StoredClaim};
+use super::claims::{ClaimCommand, ClaimError, ClaimReply, ClaimRequest, HeldName, StoredClaim};
 use super::members::MemberDiff;
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
@@ -22,7 +22,7 @@ use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::membership::tags::TagMap;
 use crate::proto::message::Gossip;
-use crate::proto::message::claims::NamedClaim;
+use crate::proto::message::claims::{LastHolders, NamedClaim};
 use crate::proto::message::id::MessageId;
 use crate::proto::message::seed::AcceptorState;
 
@@ -53,6 +53,13 @@ pub enum ToPeerMachine {
         token: u64,
         values: Vec<KeyValue>,
         adds: bool,
+    },
+    /// As [`PeerCommand::Store`], but only while this name is held, and the writes of its last holders are here.
+    StoreAsHolder {
+        held: HeldName,
+        token: u64,
+        request: Request,
+        seen: Option<Seen>,
     },
     /// Report each change of a member from now on, as [`ToHost::Member`].
     FollowMembers,
@@ -97,6 +104,8 @@ pub enum ToHost {
     Member(Arc<MemberDiff>),
     /// The ages of the next deliveries are those of this time.
     DeliveriesAt(Time),
+    /// The next message is delivered although earlier writes or messages of its publisher are missing.
+    Incomplete(MessageId),
     /// This many replicas have the write of the request on disk, this one included.
     Copied {
         request: RequestId,
@@ -292,6 +301,16 @@ pub enum SeedChange {
     Claim(StoredClaim),
     /// Delete a claim. Store `floor`, the highest fencing token of all deleted claims.
     ForgetClaim { name: Arc<str>, floor: u64 },
+}
+
+/// One change of a seed's durable state. Unlike [`SeedChange`] it may gain variants.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum SeedWrite {
+    /// `ForgetClaim` and `Retire` also delete the last holders.
+    Base(SeedChange),
+    /// Store the last holders of a name. The entry without a name has the pasts of the forgotten names.
+    LastHolders(Arc<str>, LastHolders),
 }
 
 /// Why a payload could not be published.

@@ -271,7 +271,7 @@ pub struct BroadcastConfig {
     pub gather: Duration,
     /// Whether origins sign their messages and peers check the signatures, over encrypted links. By
     /// default they do. Otherwise any member could publish in the name of another. Verification
-    /// costs each peer 25 to 70 µs per message. All peers of a network need the same setting.
+    /// costs each peer 25 to 70 µs per message. A peer that checks nothing still signs while another one checks.
     pub signed: bool,
 }
 
@@ -378,6 +378,9 @@ pub struct PeerConfig {
     /// Longest time for which a peer that stops passes its writes and messages to other members; by
     /// default 25 s. With the leave that follows, that fits the 30 s that Kubernetes allows by default.
     pub drain_timeout: Duration,
+    /// Time without progress after which a message, request, tag or grant is delivered although the writes or messages
+    /// before it are missing. By default 5 s, which allows for a repair. With zero nothing waits.
+    pub delivery_wait: Duration,
     #[cfg(feature = "planted")]
     flaw: Flaw,
 }
@@ -424,6 +427,7 @@ impl PeerConfig {
             store: StoreConfig::default(),
             tags: TagMap::new(),
             drain_timeout: Duration::from_secs(25),
+            delivery_wait: Duration::from_secs(5),
             #[cfg(feature = "planted")]
             flaw: Flaw::None,
         }
@@ -470,6 +474,13 @@ impl PeerConfig {
     #[must_use]
     pub fn drain_timeout(mut self, drain_timeout: Duration) -> Self {
         self.drain_timeout = drain_timeout;
+        self
+    }
+
+    /// Sets `delivery_wait`.
+    #[must_use]
+    pub fn delivery_wait(mut self, delivery_wait: Duration) -> Self {
+        self.delivery_wait = delivery_wait;
         self
     }
 
@@ -522,6 +533,7 @@ impl PeerConfig {
             ("sync_interval", self.sync.sync_interval),
             // These may be zero.
             ("drain_timeout", self.drain_timeout.max(Duration::from_nanos(1))),
+            ("delivery_wait", self.delivery_wait.max(Duration::from_nanos(1))),
             ("gather", self.broadcast.gather.max(Duration::from_nanos(1))),
             ("causal_wait", self.store.causal_wait.max(Duration::from_nanos(1))),
         ])?;

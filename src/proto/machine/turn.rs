@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use super::Conn;
-use super::commands::{MemberEvent, PeerReply, SeedChange, ToHost};
+use super::commands::{MemberEvent, PeerReply, SeedWrite, ToHost};
 use super::event::{Event, Severity};
 use super::interface::Effect;
 use super::operator::OperatorReply;
@@ -27,7 +27,7 @@ pub(crate) struct Turn<'a, R, K> {
 pub(crate) type PeerTurn<'a> = Turn<'a, ToHost, StoreChange>;
 
 /// A turn of a seed. A seed has no replies, because it answers only over its links.
-pub(crate) type SeedTurn<'a> = Turn<'a, Infallible, SeedChange>;
+pub(crate) type SeedTurn<'a> = Turn<'a, Infallible, SeedWrite>;
 
 impl<R, K> Turn<'_, R, K> {
     /// The wall clock. It can jump backwards, so no timer uses it.

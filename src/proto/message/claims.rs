@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::order::is_past;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 
 /// Longest name in bytes.
 pub const MAX_NAME: usize = 255;
@@ -124,6 +126,44 @@ pub struct VoteRequest {
     pub waits: bool,
 }
 
+/// How a holder has given a name up.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Release {
+    pub token: FencingToken,
+    /// The writes that the next holder needs. None if they are unknown, or too many.
+    pub past: Option<VersionVector>,
+    /// Whether the holder has ended the claim itself. Otherwise it has lost the name, perhaps in the middle of its work.
+    pub is_finished: bool,
+}
+
+/// What one seed knows about the last holders of a name.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LastHolders {
+    /// The release with the greatest token.
+    pub release: Option<Release>,
+    /// The greatest token of a vote that has ended with its lease.
+    pub lost: u64,
+    /// The greatest token of a vote that is over, and whose release has not arrived here.
+    pub unknown: u64,
+    /// The pasts of the names that the seed has forgotten, if this may be one of them.
+    pub forgotten: VersionVector,
+    /// Whether the seed is so new that it may have missed a holder.
+    pub is_partial: bool,
+}
+
+impl LastHolders {
+    pub(crate) fn released_token(&self) -> u64 {
+        self.release.as_ref().map_or(0, |release| release.token.0)
+    }
+
+    pub(crate) fn is_sane(&self) -> bool {
+        is_past(&self.forgotten)
+            && self.release.iter().flat_map(|release| &release.past).all(is_past)
+    }
+}
+
 /// A message of a peer to a seed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ToVoter {
@@ -152,6 +192,11 @@ pub enum ToVoter {
     },
     /// A `Request` without a turn. The seed votes only if the name is free and no other peer waits for it.
     Try(VoteRequest),
+    /// A `Release` of a claim that a quorum had confirmed. Since protocol version 13.
+    ReleaseAfter {
+        name: Arc<str>,
+        release: Release,
+    },
 }
 
 impl ToVoter {
@@ -167,6 +212,7 @@ impl ToVoter {
                     && (LEASES.0..=LEASES.1).contains(lease)
                     && (1..u64::MAX - 1).contains(&token.0)
             }
+            Self::ReleaseAfter { release, .. } => release.past.as_ref().is_none_or(is_past),
             Self::List { .. } | Self::Release { .. } => true,
         }
     }
@@ -270,5 +316,12 @@ pub enum ToClaimant {
     NotFree {
         name: Arc<str>,
         token: FencingToken,
+    },
+    /// A `Vote` that grants a candidate a name which others have held. Since protocol version 13.
+    VoteAfter {
+        name: Arc<str>,
+        token: FencingToken,
+        sent: Time,
+        last: Box<LastHolders>,
     },
 }

@@ -20,6 +20,8 @@ pub mod inquiry;
 pub mod lineage;
 #[doc(hidden)]
 pub mod needs;
+#[doc(hidden)]
+pub mod order;
 pub mod peer;
 #[doc(hidden)]
 pub mod progress;
@@ -51,6 +53,7 @@ pub use self::hello::{
 use self::inquiry::Inquiry;
 use self::lineage::Founding;
 use self::needs::NeedyMember;
+use self::order::Ordered;
 pub use self::peer::{Calls, Detection, Members, Parting};
 use self::progress::Progress;
 pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
@@ -120,6 +123,8 @@ pub enum Envelope {
     /// One member for each need that the sender knows of. Sent first on a link, and after each change. Since
     /// protocol version 13.
     Needs(Vec<NeedyMember>),
+    /// Keeps deliveries in order. Since protocol version 13.
+    Ordered(Box<Ordered>),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -188,7 +193,60 @@ into_envelope! {
         Inquiry(Inquiry) Custody(Custody) Progress(Progress) TagSync(TagSync) ListNews(ListNews)
 }
 
+impl From<Ordered> for Envelope {
+    /// A message without a past has the shorter form of earlier protocol versions.
+    fn from(message: Ordered) -> Self {
+        match message {
+            Ordered::Gossip(gossip, past) if past.is_empty() => Broadcast::Gossip(gossip).into(),
+            Ordered::Call(call, past) if past.is_empty() => call.into(),
+            Ordered::Tags(tagged) if tagged.iter().all(|(_, past)| past.is_empty()) => {
+                Tags::Changed(tagged.into_iter().map(|(tagged, _)| tagged).collect()).into()
+            }
+            message => Self::Ordered(Box::new(message)),
+        }
+    }
+}
+
 impl Envelope {
+    /// This message without its pasts, for a protocol version before 13. None if it has none.
+    pub(crate) fn without_pasts(&self) -> Option<Self> {
+        Some(match self {
+            Self::Ordered(message) => match &**message {
+                Ordered::Gossip(gossip, _) => Broadcast::Gossip(gossip.clone()).into(),
+                Ordered::Call(call, _) => call.clone().into(),
+                Ordered::Tags(tagged) => {
+                    Tags::Changed(tagged.iter().map(|(tagged, _)| tagged.clone()).collect()).into()
+                }
+                Ordered::AskStart(_) | Ordered::Start(..) => return None,
+            },
+            Self::ToVoter { list, message: ToVoter::ReleaseAfter { name, release } } => {
+                let message =
+                    ToVoter::Release { name: name.clone(), token: release.token, held: true };
+                Self::ToVoter { list: *list, message }
+            }
+            Self::ToClaimant(ToClaimant::VoteAfter { name, token, sent, .. }) => ToClaimant::Vote {
+                name: name.clone(),
+                token: *token,
+                sent: *sent,
+                vote: claims::ClaimVote::Granted,
+            }
+            .into(),
+            _ => return None,
+        })
+    }
+
+    /// The gossip message in this envelope.
+    pub fn gossip(&self) -> Option<&Gossip> {
+        match self {
+            Self::Base(Message::Broadcast(Broadcast::Gossip(gossip))) => Some(gossip),
+            Self::Ordered(message) => match &**message {
+                Ordered::Gossip(gossip, _) => Some(gossip),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
     /// A message about members, with the foundings if there are any.
     pub(crate) fn members(message: Members, foundings: Vec<Founding>) -> Self {
         if foundings.is_empty() { message.into() } else { Self::Members { message, foundings } }
@@ -233,6 +291,9 @@ impl Envelope {
             Self::Custody(message) => message.goes_ahead(),
             Self::Numbered(message) => message.goes_ahead(),
             Self::Progress(message) => message.goes_ahead(),
+            Self::Ordered(message) => {
+                matches!(**message, Ordered::AskStart(_) | Ordered::Start(..))
+            }
             Self::Call(_)
             | Self::TagSync(_)
             | Self::Burst(_)

@@ -21,12 +21,14 @@ use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::calls::{CallCommand, CallError, CallReply, ReplyTo};
+use crate::proto::machine::calls::{CallCommand, CallError, CallReply, ReceivedCall, ReplyTo};
 use crate::proto::machine::{Conn, OpenResult, Remote, RequestId};
 use crate::proto::message::call::{
     CALL_NUMBERS, Call, CallKind, MAX_REPLY_TIMEOUT, REPLY_TIMEOUT, Undelivered,
 };
+use crate::proto::message::order::Ordered;
 use crate::proto::message::{Breach, Purpose};
 
 /// Maximum number of this peer's requests that wait for a reply from one member. Each may hold 1 MiB
@@ -66,6 +68,8 @@ struct PendingCall {
     /// None if it goes to this peer's own program.
     conn: Option<Conn>,
     deadline: Time,
+    /// Whether its reply has arrived, and waits for its past.
+    is_answered: bool,
 }
 
 /// A connection that this peer has opened.
@@ -100,7 +104,9 @@ impl DirectCalls {
         earliest([self.alarm.next(), self.outbox.alarm.next()])
     }
 
-    pub fn command(&mut self, cx: &mut Context, command: CallCommand) {
+    /// Handles a command of the program, whose writes so far are `past`.
+    pub fn command(&mut self, cx: &mut Context, command: CallCommand, past: VersionVector) {
+        self.outbox.past = past;
         match command {
             CallCommand::Call { request, to, kind, payload, limit } => {
                 self.call(cx, request, to, kind, payload, limit.min(MAX_REPLY_TIMEOUT));
@@ -145,15 +151,22 @@ impl DirectCalls {
         };
         if let Some(why) = refusal {
             let result = Err(CallError::Undelivered(Undelivered::Other(why)));
-            return cx.turn().reply(CallReply::Ended { request, result });
+            return cx.turn().reply(CallReply::Ended { request, result, is_incomplete: false });
         }
         let (number, deadline) = (number_of(request), cx.now() + limit);
         self.alarm.set_earlier(deadline);
         let conn = (to != cx.me()).then(|| self.route(cx, to));
-        self.pending.insert(number, PendingCall { request, to, conn, deadline });
+        self.pending
+            .insert(number, PendingCall { request, to, conn, deadline, is_answered: false });
         self.pending_at.insert(to, at_member + 1);
         let Some(conn) = conn else {
-            return self.deliver(cx, ReplyTo { conn, number, limit }, to, kind, payload);
+            return self.pass_to_program(
+                cx,
+                ReplyTo { conn, number, limit },
+                to,
+                (kind, payload),
+                false,
+            );
         };
         if let Some(opened) = self.opened.get_mut(&conn) {
             opened.until = opened.until.max(deadline).max(cx.now() + REPLY_TIMEOUT);
@@ -206,9 +219,10 @@ impl DirectCalls {
 
     /// Passes the unsent replies to the host, because this peer stops.
     pub fn stop(&mut self, cx: &mut Context) {
-        for (conn, message, _) in std::mem::take(&mut self.outbox).unsent {
+        let mut outbox = std::mem::take(&mut self.outbox);
+        for (conn, message, _) in std::mem::take(&mut outbox.unsent) {
             if matches!(message, Call::Reply { .. }) {
-                cx.turn().send(conn, message);
+                outbox.transmit(cx, conn, message);
             }
         }
     }
@@ -229,48 +243,76 @@ impl DirectCalls {
         }
     }
 
-    /// Handles a message over a connection that a caller has opened.
+    /// Handles a message over a connection that a caller has opened. `deliver` has to follow.
     pub fn request_received(
         &mut self,
         cx: &mut Context,
         Remote { conn, addr: from }: Remote,
         message: Call,
-    ) -> Result<(), Breach> {
-        let Call::Request { number, limit, kind, payload } = within_limit(message)? else {
-            return Err(Breach);
-        };
-        let reply_to = ReplyTo { conn: Some(conn), number, limit: limit.min(MAX_REPLY_TIMEOUT) };
-        let mut since = cx.now() + reply_to.limit;
+    ) -> Result<ReceivedCall, Breach> {
+        let call @ Call::Request { limit, .. } = within_limit(message)? else { return Err(Breach) };
+        let time_left = limit.min(MAX_REPLY_TIMEOUT);
+        let mut since = cx.now() + time_left;
         if let Some(Session::CallsReceived { since: earlier, .. }) = cx.connections.get(conn) {
             since = since.max(earlier);
         }
         cx.connections.insert_short(cx.now(), conn, Session::CallsReceived { from, since });
-        self.deliver(cx, reply_to, from, kind, payload);
-        Ok(())
+        Ok(ReceivedCall { from, conn, call, at: cx.now(), time_left })
     }
 
-    /// Handles a message over a connection that this peer has opened.
+    /// Handles a message over a connection that this peer has opened. `deliver` has to follow, unless no request
+    /// waits for it.
     pub fn reply_received(
         &mut self,
-        cx: &mut Context,
-        conn: Conn,
+        cx: &Context,
+        Remote { conn, addr: from }: Remote,
         message: Call,
-    ) -> Result<(), Breach> {
-        self.complete(cx, Some(conn), within_limit(message)?)
+    ) -> Result<Option<ReceivedCall>, Breach> {
+        let call @ (Call::Reply { number, .. } | Call::Dropped { number }) = within_limit(message)?
+        else {
+            return Err(Breach);
+        };
+        let pending =
+            self.pending.get_mut(&number).filter(|it| it.conn == Some(conn) && !it.is_answered);
+        Ok(pending.map(|pending| {
+            pending.is_answered = true;
+            ReceivedCall {
+                from,
+                conn,
+                call,
+                at: cx.now(),
+                time_left: pending.deadline.since(cx.now()),
+            }
+        }))
     }
 
-    fn deliver(
+    /// Gives the program a request or a reply that has arrived.
+    pub fn deliver(&mut self, cx: &mut Context, received: ReceivedCall, is_incomplete: bool) {
+        let ReceivedCall { from, conn, call, at, time_left } = received;
+        match call {
+            // A caller closes its connection once it has given up.
+            Call::Request { .. } if cx.connections.get(conn).is_none() => {}
+            Call::Request { number, kind, payload, .. } => {
+                let limit = time_left.saturating_sub(cx.now().since(at));
+                let reply_to = ReplyTo { conn: Some(conn), number, limit };
+                self.pass_to_program(cx, reply_to, from, (kind, payload), is_incomplete);
+            }
+            answer => self.complete(cx, Some(conn), answer, is_incomplete),
+        }
+    }
+
+    fn pass_to_program(
         &mut self,
         cx: &mut Context,
         reply_to: ReplyTo,
         from: Addr,
-        kind: CallKind,
-        payload: Bytes,
+        (kind, payload): (CallKind, Bytes),
+        is_incomplete: bool,
     ) {
         if cx.own.is_stopping() {
             self.reply(cx, reply_to, Err(Undelivered::Other("that peer is leaving".to_owned())));
         } else if self.is_serving {
-            cx.turn().reply(CallReply::Called { reply_to, from, kind, payload });
+            cx.turn().reply(CallReply::Called { reply_to, from, kind, payload, is_incomplete });
         } else {
             self.reply(cx, reply_to, Err(Undelivered::NotServed));
         }
@@ -283,7 +325,7 @@ impl DirectCalls {
 
     fn answer(&mut self, cx: &mut Context, to: ReplyTo, answer: Call) {
         match to.conn {
-            None => _ = self.complete(cx, None, answer),
+            None => self.complete(cx, None, answer, false),
             Some(conn) if cx.connections.get(conn).is_some() => {
                 self.send(cx, conn, answer, cx.now() + to.limit)
             }
@@ -297,29 +339,35 @@ impl DirectCalls {
         cx: &mut Context,
         conn: Option<Conn>,
         answer: Call,
-    ) -> Result<(), Breach> {
+        is_incomplete: bool,
+    ) {
         let (number, result) = match answer {
             Call::Reply { number, result } => (number, result.map_err(CallError::Undelivered)),
             Call::Dropped { number } => (
                 number,
                 Err(CallError::Unanswered("the other program has dropped the request".to_owned())),
             ),
-            Call::Request { .. } => return Err(Breach),
+            Call::Request { .. } => return,
         };
         if self.pending.get(&number).is_some_and(|call| call.conn == conn) {
-            self.end(cx, number, result);
+            self.end(cx, number, result, is_incomplete);
         }
-        Ok(())
     }
 
     /// Ends a pending request, and passes its result to the program.
-    fn end(&mut self, cx: &mut Context, id: u64, result: Result<Bytes, CallError>) {
+    fn end(
+        &mut self,
+        cx: &mut Context,
+        id: u64,
+        result: Result<Bytes, CallError>,
+        is_incomplete: bool,
+    ) {
         let Some(PendingCall { request, to, conn, .. }) = self.pending.remove(&id) else { return };
         match self.pending_at.get_mut(&to) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.pending_at.remove(&to)),
         }
-        cx.turn().reply(CallReply::Ended { request, result });
+        cx.turn().reply(CallReply::Ended { request, result, is_incomplete });
         // The connection may be ready to be closed now.
         if conn.and_then(|conn| self.opened.get(&conn)).is_some_and(|it| it.has_abandoned) {
             self.alarm.set_earlier(cx.now() + SOON);
@@ -336,7 +384,7 @@ impl DirectCalls {
             true => CallError::Undelivered(Undelivered::Other(why.to_owned())),
             false => CallError::Unanswered(why.to_owned()),
         };
-        self.end(cx, id, Err(error));
+        self.end(cx, id, Err(error), false);
     }
 
     fn abandon_all(&mut self, cx: &mut Context, why: &str, matches: impl Fn(&PendingCall) -> bool) {
@@ -362,7 +410,7 @@ impl DirectCalls {
     pub fn connection_lost(&mut self, cx: &mut Context, conn: Conn, why: &str) {
         self.opened.remove(&conn);
         self.routes.retain(|_, route| *route != conn);
-        self.abandon_all(cx, why, |call| call.conn == Some(conn));
+        self.abandon_all(cx, why, |call| call.conn == Some(conn) && !call.is_answered);
         self.outbox.forget(conn);
     }
 
@@ -419,6 +467,8 @@ struct CallOutbox {
     bytes: usize,
     /// The time of the latest turn that has sent something, and the bytes sent in it.
     burst: (Time, usize),
+    /// The writes of this peer at the program's last command. They cover the past of each unsent message.
+    past: VersionVector,
 }
 
 impl CallOutbox {
@@ -453,11 +503,18 @@ impl CallOutbox {
             if let Call::Request { limit, .. } = &mut message {
                 *limit = deadline.since(cx.now());
             }
-            return cx.turn().send(conn, message);
+            return self.transmit(cx, conn, message);
         }
         self.alarm.set_earlier(deadline);
         self.bytes += counted_size(&message);
         self.unsent.push_back((conn, message, deadline));
+    }
+
+    fn transmit(&self, cx: &mut Context, conn: Conn, message: Call) {
+        let is_of_program =
+            matches!(message, Call::Request { .. } | Call::Reply { result: Ok(_), .. });
+        let past = if is_of_program { self.past.clone() } else { VersionVector::new() };
+        cx.turn().send(conn, Ordered::Call(message, past));
     }
 
     /// Removes a request. Returns false if it has been sent.

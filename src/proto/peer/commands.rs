@@ -28,6 +28,8 @@ impl PeerMachine {
         self.contact.reset(now);
         self.reachability.reset(now);
         cx.turn().log(Event::PeerListening { incarnation });
+        self.order.start(now);
+        self.tags.set_own_past(cx, self.replica.own_past());
         self.tags.set(cx, Vec::new(), cx.config.tags.clone());
         self.pings.start(cx);
         self.sync_rounds.start(cx);
@@ -49,7 +51,12 @@ impl PeerMachine {
         match command {
             ToPeerMachine::Base(command) => self.base_command(command),
             ToPeerMachine::Claim(command) => self.claims.command(&mut self.cx, command),
-            ToPeerMachine::Call(command) => self.calls.command(&mut self.cx, command),
+            ToPeerMachine::Call(command) => {
+                self.calls.command(&mut self.cx, command, self.replica.own_past())
+            }
+            ToPeerMachine::StoreAsHolder { held, token, request, seen } => {
+                self.store_as_holder(&held, token, request, seen)
+            }
             ToPeerMachine::Leave { posted } => self.begin_stop(posted),
             ToPeerMachine::Restore { token, .. } if !self.cx.config.store.replicates => {
                 self.cx.turn().stored(token, Err(StoreError::NoReplica));
@@ -82,25 +89,14 @@ impl PeerMachine {
 
     fn base_command(&mut self, command: PeerCommand) {
         match command {
-            PeerCommand::Store { token, .. } if !self.cx.config.store.replicates => {
-                self.cx.turn().stored(token, Err(StoreError::NoReplica));
-            }
-            // The hand-over would not cover the write.
-            PeerCommand::Store { token, request, .. }
-                if self.cx.own.is_stopping() && request.writes() =>
-            {
-                self.cx.turn().stored(token, Err(StoreError::Stopped));
-            }
-            PeerCommand::Store { token, request, seen } => {
-                let paths = self.paths();
-                self.replica.on_request(&mut self.cx.turn(), token, request, seen, &paths);
-            }
+            PeerCommand::Store { token, request, seen } => self.store_request(token, request, seen),
             PeerCommand::Publish { token, payload } => {
                 let result = if !self.takes_messages() {
                     Err(PublishError::Leaving)
                 } else if !self.can_keep(self.cx.now(), payload.len()) {
                     Err(PublishError::Busy)
                 } else {
+                    self.gossip.set_own_past(self.replica.own_past());
                     self.gossip.publish(&mut self.cx.turn(), payload)
                 };
                 if let (Ok(_), Some(hand_over)) = (&result, &mut self.hand_over) {
@@ -111,6 +107,7 @@ impl PeerMachine {
             PeerCommand::Follow => self.replica.follow(),
             PeerCommand::Tag(tags) => {
                 let links = self.cx.links();
+                self.tags.set_own_past(&self.cx, self.replica.own_past());
                 self.tags.set(&mut self.cx, links, tags);
             }
             PeerCommand::Operate { token, order } => self.operate(token, order),

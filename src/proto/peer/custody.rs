@@ -6,6 +6,7 @@ use super::context::{Authority, Context};
 use super::data_state::Surroundings;
 use super::hand_over::{HandOver, Holdings, warn_of_loss};
 use super::membership::seedless::Seedless;
+use super::order::DeliveryOrder;
 use crate::proto::base::address::Addr;
 use crate::proto::base::replica_name;
 use crate::proto::base::version_vector::VersionVector;
@@ -246,6 +247,7 @@ impl PeerMachine {
 
     /// Closes all connections, and ends the machine.
     pub(super) fn stop(&mut self) {
+        self.with_order(DeliveryOrder::stop);
         self.calls.stop(&mut self.cx);
         for conn in self.cx.connections.take_all() {
             self.cx.turn().close(conn);

@@ -8,9 +8,11 @@ use crate::proto::base::address::{Addr, Incarnation, MemberId};
 use crate::proto::base::protocol_version::ProtocolVersion;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::machine::claims::HeldName;
 use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::membership::registry::Record;
 use crate::proto::message::claims::ToVoter;
+use crate::proto::message::tags::TaggedMember;
 
 /// A fact that a part reports.
 #[derive(Clone, Debug)]
@@ -128,6 +130,14 @@ pub(super) enum PeerEvent {
     StoreWaitEnded,
     /// This replica has the data of the network.
     Synced,
+
+    // Deliveries.
+    /// Tags have arrived, and have to wait for their past or for the member's earlier tags.
+    TagsArrived(TaggedMember, VersionVector),
+    /// The seeds have given this peer a name. Unless `is_whole`, its last holders may have had writes beyond `past`.
+    NameWon { held: HeldName, past: VersionVector, is_whole: bool },
+    /// The data for which a delivery waits does not arrive by itself.
+    DeliveryStalled,
 }
 
 /// The reply to a neighbour that has sent its records.

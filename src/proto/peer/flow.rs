@@ -9,6 +9,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::base::round_trip::RoundTrip;
 use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::Paths;
 use crate::proto::gossip::uplink::{Lane, NextOffer};
 use crate::proto::kv::message::ReplicaMessage;
@@ -107,7 +108,9 @@ impl PeerMachine {
     ) -> Result<(), Breach> {
         let cx = &mut self.cx;
         match message {
-            Broadcast::Gossip(gossip) => return self.gossip_received(conn, gossip),
+            Broadcast::Gossip(gossip) => {
+                return self.gossip_received(conn, gossip, VersionVector::new());
+            }
             Broadcast::Have(have) => return self.gossip.on_have(&mut cx.turn(), conn, have),
             Broadcast::Want(want) => return self.gossip.on_want(&mut cx.turn(), conn, &want),
             Broadcast::Prune => self.gossip.set_eager(&mut cx.turn(), conn, false),
@@ -120,11 +123,16 @@ impl PeerMachine {
     }
 
     /// Handles a published message.
-    pub(super) fn gossip_received(&mut self, conn: Conn, gossip: Gossip) -> Result<(), Breach> {
+    pub(super) fn gossip_received(
+        &mut self,
+        conn: Conn,
+        gossip: Gossip,
+        past: VersionVector,
+    ) -> Result<(), Breach> {
         let cx = &mut self.cx;
         let (origin, incarnation) = (gossip.origin, gossip.life);
         let (mut turn, census) = cx.census();
-        self.gossip.on_gossip(&mut turn, conn, gossip, &census)?;
+        self.gossip.on_gossip(&mut turn, conn, (gossip, past), &census)?;
         // Record only clocks that are ahead. A clock that seems behind may just be a delayed
         // message. Handshakes detect slow clocks instead.
         let ahead = self.gossip.list().ahead(&origin, incarnation);

@@ -11,6 +11,7 @@ use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::protocol_version::VERSION_12;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::message::ReplicaMessage;
 use crate::proto::machine::commands::ToPeerMachine;
 use crate::proto::machine::event::Severity;
@@ -19,6 +20,7 @@ use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::message::Envelope::Base;
 use crate::proto::message::custody::Custody;
 use crate::proto::message::inquiry::Inquiry;
+use crate::proto::message::order::Ordered;
 use crate::proto::message::seed_lists::ListNews;
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{
@@ -219,6 +221,14 @@ impl PeerMachine {
             Err(failure) => Err(failure.into_error()),
         };
         self.data.dial_ended(&self.cx, dial, &result);
+        if let (Dial::Question { to, .. }, Err(error)) = (dial, &result)
+            && error.shows_absence()
+        {
+            // No process runs there, so it has no writes.
+            self.with_order(|order, cx, from| {
+                order.answered(cx, from, to, Some(&VersionVector::new()))
+            });
+        }
         let is_probe = matches!(
             dial,
             Dial::Probe(_)
@@ -314,7 +324,7 @@ impl PeerMachine {
                 Ok(())
             }
             (Session::Sync { .. }, Base(Message::Broadcast(Broadcast::Gossip(gossip)))) => {
-                self.gossip_received(conn, gossip)
+                self.gossip_received(conn, gossip, VersionVector::new())
             }
             // A guest makes no offers, so it would send messages that are on their way.
             (Session::Sync { .. }, Base(Message::AntiEntropy(AntiEntropy::Digest { .. })))
@@ -337,13 +347,10 @@ impl PeerMachine {
             (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::State(state))) => {
                 self.state_received(to, &state)
             }
-            (Session::CallsSent(_), Envelope::Call(message)) => {
-                self.calls.reply_received(cx, conn, message)
+            (_, Envelope::Call(call)) => {
+                self.ordered_received(conn, session, Ordered::Call(call, VersionVector::new()))
             }
-            (
-                Session::QuestionReceived { from, .. } | Session::CallsReceived { from, .. },
-                Envelope::Call(message),
-            ) => self.calls.request_received(cx, Remote { conn, addr: from }, message),
+            (_, Envelope::Ordered(message)) => self.ordered_received(conn, session, *message),
             (Session::QuestionReceived { .. }, Base(Message::Inspection(message))) => {
                 if message == Inspection::AskWrites {
                     self.send_state(vec![conn]);
@@ -379,6 +386,9 @@ impl PeerMachine {
             Base(Message::Tags(message)) => {
                 let paths = self.gossip.paths(cx.now());
                 return self.tags.received(cx, conn, message, &paths);
+            }
+            Envelope::Ordered(message) => {
+                return self.ordered_received(conn, Session::Neighbour(peer), *message);
             }
             Envelope::TagSync(message) => return self.tags.sync_received(cx, conn, message),
             Envelope::MemberSum(sum) => return self.seedless.sum_received(cx, conn, sum),

@@ -19,13 +19,14 @@
 //! | `member_watch` | the changes of members, for a host that follows them |
 //! | `claims` | the names that this peer holds or waits for |
 //! | `calls` | direct requests between programs |
+//! | `order` | when messages, requests, tags and grants are given to the program |
 //!
 //! Outside this folder, `gossip` spreads messages and `kv` keeps the store. All parts work with the
 //! `context`, which has the `connections`.
 //!
 //! This file runs a turn and its timers. `commands` and `inputs` pass each input to its part, and
 //! `reactions` each event. `flow` shares the room on the links between gossip and the store. `custody`
-//! connects the parts that keep data safe, and `readiness` lists the conditions for being ready.
+//! connects the parts that keep data safe, and `deliveries` those that serve the program in order. `readiness` lists the conditions for being ready.
 
 mod calls;
 mod claims;
@@ -35,6 +36,7 @@ mod context;
 mod copies;
 mod custody;
 mod data_state;
+mod deliveries;
 mod event;
 mod failure_detector;
 mod flow;
@@ -44,6 +46,7 @@ mod inspect;
 mod member_needs;
 mod member_watch;
 mod membership;
+mod order;
 mod overlay;
 mod own_messages;
 mod peer_states;
@@ -79,6 +82,7 @@ use self::membership::lineage::Lineage;
 use self::membership::reachability::Reachability;
 use self::membership::seed_client::SeedClient;
 use self::membership::seedless::{Absence, Seedless};
+use self::order::DeliveryOrder;
 use self::overlay::Overlay;
 use self::overlay::neighbours::Neighbour;
 use self::own_messages::OwnMessages;
@@ -153,6 +157,7 @@ pub struct PeerMachine {
     next_offer: Alarm,
     member_watch: Option<MemberWatch>,
     calls: DirectCalls,
+    order: DeliveryOrder,
 }
 
 /// Methods for embedding programs.
@@ -231,6 +236,14 @@ impl PeerMachine {
         self
     }
 
+    #[cfg(feature = "planted")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_order_flaw(mut self, flaw: crate::proto::base::planted::OrderFlaw) -> Self {
+        self.order.flaw = flaw;
+        self
+    }
+
     /// Creates a peer. `rng_seed` is the only source of its random choices.
     pub fn new(config: PeerConfig, rng_seed: u64) -> Self {
         Self {
@@ -259,6 +272,7 @@ impl PeerMachine {
             next_offer: Alarm::default(),
             member_watch: None,
             calls: DirectCalls::default(),
+            order: DeliveryOrder::default(),
             cx: Context::new(config, SmallRng::seed_from_u64(rng_seed)),
         }
     }
@@ -431,6 +445,7 @@ enum Part {
     Detector,
     SyncRounds,
     Inspector,
+    Order,
     Calls,
     Claims,
     Seedless,
@@ -470,6 +485,7 @@ impl PeerMachine {
         {
             self.step(|peer| peer.wake_up(now.since(due)));
         }
+        self.claims.note_shown(self.replica.shown());
         let is_publishing =
             matches!(input, Input::Command(ToPeerMachine::Base(PeerCommand::Publish { .. })));
         self.step(|peer| peer.input(input));
@@ -482,6 +498,7 @@ impl PeerMachine {
             self.step(|peer| peer.wake(part));
         }
         self.step(Self::tick);
+        self.step(|peer| peer.with_order(DeliveryOrder::check_store));
         self.step(Self::check_data);
         self.step(Self::check_tags);
         self.step(Self::tick_custody);
@@ -520,8 +537,10 @@ impl PeerMachine {
     /// Handles one input or timer, and then delivers the events that follow from it.
     fn step(&mut self, act: impl FnOnce(&mut Self)) {
         act(self);
+        self.order_arrivals();
         while let Some(event) = self.cx.next_event() {
             self.react(event);
+            self.order_arrivals();
         }
     }
 
@@ -537,6 +556,7 @@ impl PeerMachine {
             (self.detector.wake_at(), Part::Detector),
             (self.sync_rounds.wake_at(), Part::SyncRounds),
             (self.inspector.wake_at(), Part::Inspector),
+            (self.order.wake_at(), Part::Order),
             (self.calls.wake_at(), Part::Calls),
             (self.claims.wake_at(), Part::Claims),
             (self.seedless.wake_at(), Part::Seedless),
@@ -568,6 +588,7 @@ impl PeerMachine {
                 self.start_sync_round();
             }
             Part::Inspector => self.inspector.wake(cx),
+            Part::Order => self.with_order(DeliveryOrder::wake),
             Part::Calls => self.calls.wake(cx),
             Part::Claims => self.claims.wake(cx),
             Part::Seedless => self.seedless.wake(cx),
@@ -667,6 +688,7 @@ impl PeerMachine {
         turn.note(Severity::Warn, "was asleep", vec![("for", format!("{}ms", late.as_millis()))]);
         clocks.pause_after_sleep(now);
         self.detector.mark_awake(now);
+        self.order.mark_awake(now);
         self.contact.reset(now);
         self.reachability.reset(now);
         self.overlay.mark_all_heard(cx);

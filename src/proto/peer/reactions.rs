@@ -8,6 +8,7 @@ use super::event::{AwaitedReply, PeerEvent};
 use super::failure_detector::FailureDetector;
 use super::membership::seed_reports::{Changes, MemberChange, Probed};
 use super::membership::seedless::Seedless;
+use super::order::Grant;
 use super::pings::ping;
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::bound::Bound;
@@ -215,7 +216,9 @@ impl PeerMachine {
             // The store.
             PeerEvent::ReplicaChosen(peer) => self.inspector.ask_replica(cx, peer),
             PeerEvent::ReplicaAnswered { peer, answer } => {
-                self.data.answered(cx, self.replica.store(), peer, answer)
+                let writes = answer.as_ref().map(|(writes, _)| writes);
+                self.with_order(|order, cx, from| order.answered(cx, from, peer, writes));
+                self.data.answered(&self.cx, self.replica.store(), peer, answer);
             }
             PeerEvent::StoreWaitEnded => self.replica.release_requests(&mut cx.turn()),
             PeerEvent::Synced => {
@@ -224,6 +227,16 @@ impl PeerMachine {
                     Seedless::announce_synced(cx, self.replica.store());
                 }
             }
+
+            // Deliveries.
+            PeerEvent::TagsArrived(tagged, past) => {
+                self.with_order(|order, cx, from| order.add_tags(cx, from, tagged, past))
+            }
+            PeerEvent::NameWon { held, past, is_whole } => {
+                let grant = Grant { held, silent: Vec::new() };
+                self.with_order(|order, cx, from| order.add_grant(cx, from, grant, past, is_whole));
+            }
+            PeerEvent::DeliveryStalled => _ = self.start_sync_round(),
         }
     }
 

@@ -9,6 +9,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use super::context::Context;
+use super::event::PeerEvent;
 use super::membership::seed_reports::{Changes, MemberChange};
 use super::tag_fetch::TagFetch;
 use crate::proto::base::address::{Addr, Incarnation};
@@ -17,6 +18,7 @@ use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Alarm;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::Paths;
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::PeerReply;
@@ -24,6 +26,7 @@ use crate::proto::membership::registry::{Registry, Status};
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, size_of};
 use crate::proto::message::Breach;
 use crate::proto::message::lineage::fingerprint;
+use crate::proto::message::order::Ordered;
 use crate::proto::message::tags::{TagSync, TaggedMember, Tags};
 
 /// Maximum number of members whose tags are kept: as many as a network may have members.
@@ -45,6 +48,12 @@ const RESTART_RISE: Incarnation = 16;
 #[derive(Debug, Default)]
 pub(super) struct TagTable {
     members: SortedMap<Addr, TaggedMember>,
+    /// The pasts of the entries that have one.
+    pasts: SortedMap<Addr, VersionVector>,
+    /// What the program sees of the members whose latest tags still wait for their past (`order`).
+    shown: SortedMap<Addr, Option<TaggedMember>>,
+    /// Those of them that a starting peer waits for before it knows the members.
+    first_waits: SortedSet<Addr>,
     /// The sum of the hashes of all entries.
     sum: u64,
     /// The member whose tags were sent last after a comparison.
@@ -85,7 +94,7 @@ impl TagTable {
 
     /// Whether this peer has received the tags of all members since its start.
     pub fn is_fetched(&self) -> bool {
-        self.fetch.is_complete()
+        self.fetch.is_complete() && self.first_waits.is_empty()
     }
 
     /// Stops waiting for the tags of other members.
@@ -99,7 +108,9 @@ impl TagTable {
 
     /// The tags of a member's present run.
     pub fn of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
-        let tagged = self.members.get(member).filter(|tagged| !is_outdated(members, tagged));
+        let tagged =
+            self.shown.get(member).map_or_else(|| self.members.get(member), Option::as_ref);
+        let tagged = tagged.filter(|tagged| !is_outdated(members, tagged));
         tagged.map(|tagged| &tagged.tags).filter(|tags| !tags.is_empty())
     }
 
@@ -132,6 +143,28 @@ impl TagTable {
         }
     }
 
+    /// Sets the past of this peer's next tags.
+    pub fn set_own_past(&mut self, cx: &Context, past: VersionVector) {
+        self.set_past(cx.me(), past);
+    }
+
+    fn set_past(&mut self, member: Addr, past: VersionVector) {
+        if past.is_empty() {
+            self.pasts.remove(&member);
+        } else {
+            self.pasts.insert(member, past);
+        }
+    }
+
+    /// The message with these entries.
+    fn message_of(&self, entries: Vec<TaggedMember>) -> Ordered {
+        let with_past = |tagged: TaggedMember| {
+            let past = self.pasts.get(&tagged.member).cloned().unwrap_or_default();
+            (tagged, past)
+        };
+        Ordered::Tags(entries.into_iter().map(with_past).collect())
+    }
+
     /// Sets the tags of this peer, and sends them to its neighbours.
     pub fn set(&mut self, cx: &mut Context, links: Vec<Conn>, tags: TagMap) {
         let known = self.members.get(&cx.me());
@@ -157,7 +190,7 @@ impl TagTable {
         news: Vec<TaggedMember>,
         was_empty: bool,
     ) {
-        cx.turn().send_many(links, Tags::Changed(news));
+        cx.turn().send_many(links, self.message_of(news));
         if was_empty && !std::mem::take(&mut self.is_fetching) {
             self.compare(cx, cx.links());
         }
@@ -220,34 +253,48 @@ impl TagTable {
             }
             Tags::Changed(tagged) if tagged.is_empty() => self.fetch.table_received(cx.now(), conn),
             Tags::Changed(tagged) => {
-                if tagged.iter().any(|tagged| size_of(&tagged.tags) > MAX_TAGS) {
-                    return Err(Breach);
-                }
-                let own =
-                    self.members.get(&cx.me()).map(|own| own.tags.clone()).unwrap_or_default();
-                let (was_empty, is_full) = (self.members.is_empty(), tagged.len() >= PER_MESSAGE);
-                let news: Vec<TaggedMember> =
-                    tagged.into_iter().filter(|tagged| self.learn(cx, tagged)).collect();
-                if is_full && !news.is_empty() {
-                    self.fetch.part_received(cx.now(), conn);
-                }
-                let (links, lazy): (Vec<Conn>, Vec<Conn>) =
-                    (cx.links().into_iter()).filter(|link| *link != conn).partition(|link| {
-                        paths.eager.contains(link) || !cx.connections.speaks(*link, VERSION_12)
-                    });
-                if news.iter().any(|tagged| tagged.member == cx.me() && tagged.tags != own) {
-                    // They are from before this peer's restart.
-                    self.set(cx, cx.links(), own);
-                }
-                if !news.is_empty() {
-                    for link in lazy {
-                        let changes = news.iter().map(|tagged| (tagged.member, tagged.number));
-                        self.unannounced[1].entry(link).or_default().extend(changes);
-                        self.next_announcement.set_if_unset(cx.now() + ANNOUNCE_INTERVAL);
-                    }
-                    self.pass_on(cx, links, news, was_empty);
-                }
+                let tagged = tagged.into_iter().map(|tagged| (tagged, VersionVector::new()));
+                return self.changes_received(cx, conn, tagged.collect(), paths);
             }
+        }
+        Ok(())
+    }
+
+    /// Handles entries of a neighbour, each with its past.
+    pub fn changes_received(
+        &mut self,
+        cx: &mut Context,
+        conn: Conn,
+        tagged: Vec<(TaggedMember, VersionVector)>,
+        paths: &Paths,
+    ) -> Result<(), Breach> {
+        if tagged.iter().any(|(tagged, _)| size_of(&tagged.tags) > MAX_TAGS) {
+            return Err(Breach);
+        }
+        let own = self.members.get(&cx.me()).map(|own| own.tags.clone()).unwrap_or_default();
+        let (was_empty, is_full) = (self.members.is_empty(), tagged.len() >= PER_MESSAGE);
+        let news: Vec<TaggedMember> = tagged
+            .into_iter()
+            .filter_map(|(tagged, past)| self.learn(cx, &tagged, past).then_some(tagged))
+            .collect();
+        if is_full && !news.is_empty() {
+            self.fetch.part_received(cx.now(), conn);
+        }
+        let (links, lazy): (Vec<Conn>, Vec<Conn>) =
+            (cx.links().into_iter()).filter(|link| *link != conn).partition(|link| {
+                paths.eager.contains(link) || !cx.connections.speaks(*link, VERSION_12)
+            });
+        if news.iter().any(|tagged| tagged.member == cx.me() && tagged.tags != own) {
+            // They are from before this peer's restart.
+            self.set(cx, cx.links(), own);
+        }
+        if !news.is_empty() {
+            for link in lazy {
+                let changes = news.iter().map(|tagged| (tagged.member, tagged.number));
+                self.unannounced[1].entry(link).or_default().extend(changes);
+                self.next_announcement.set_if_unset(cx.now() + ANNOUNCE_INTERVAL);
+            }
+            self.pass_on(cx, links, news, was_empty);
         }
         Ok(())
     }
@@ -273,7 +320,7 @@ impl TagTable {
                 let tagged: Vec<_> =
                     members.iter().filter_map(|it| self.members.get(it)).cloned().collect();
                 if !tagged.is_empty() {
-                    cx.turn().send(conn, Tags::Changed(tagged));
+                    cx.turn().send(conn, self.message_of(tagged));
                 }
             }
             TagSync::Parts(theirs) if (1..=MAX_TAGGED).contains(&theirs.len()) => {
@@ -322,13 +369,13 @@ impl TagTable {
         let is_whole = wanted.next().is_none();
         self.last_sent = sent.last().map(|tagged| tagged.member);
         for tagged in frames(sent, PER_MESSAGE, |_| 1) {
-            cx.turn().send(conn, Tags::Changed(tagged));
+            cx.turn().send(conn, self.message_of(tagged));
         }
         is_whole
     }
 
     /// Takes over the tags of a member, if they are later than the known ones.
-    fn learn(&mut self, cx: &mut Context, tagged: &TaggedMember) -> bool {
+    fn learn(&mut self, cx: &mut Context, tagged: &TaggedMember, past: VersionVector) -> bool {
         let known = self.members.get(&tagged.member);
         let is_late = known.is_some_and(|known| known.number >= tagged.number);
         let is_full = known.is_none() && self.members.len() >= MAX_TAGGED;
@@ -340,11 +387,40 @@ impl TagTable {
         if is_late || is_full || is_gone && tagged.member != cx.me() {
             return false;
         }
-        self.insert(tagged.clone());
-        if tagged.member != cx.me() && !is_outdated(&cx.members, tagged) {
-            cx.turn().reply(PeerReply::Tagged(tagged.member, tagged.tags.clone()));
+        let member = tagged.member;
+        if member == cx.me() {
+            self.insert(tagged.clone());
+            return true;
         }
+        if past.is_empty() && !self.shown.contains_key(&member) {
+            report(cx, tagged);
+        } else {
+            self.shown.entry(member).or_insert_with(|| known.cloned());
+            if !self.fetch.is_complete() {
+                self.first_waits.insert(member);
+            }
+            cx.report(PeerEvent::TagsArrived(tagged.clone(), past.clone()));
+        }
+        self.set_past(member, past);
+        self.insert(tagged.clone());
         true
+    }
+
+    /// Shows the program tags that have waited.
+    pub fn show(&mut self, cx: &mut Context, tagged: TaggedMember) {
+        let member = tagged.member;
+        // The member may be gone by now.
+        let Some(shown) = self.shown.get_mut(&member) else { return };
+        report(cx, &tagged);
+        self.first_waits.remove(&member);
+        if self.members.get(&member).is_some_and(|latest| latest.number > tagged.number) {
+            *shown = Some(tagged);
+        } else {
+            self.shown.remove(&member);
+        }
+        if let Some(changed) = &mut self.changed {
+            changed.insert(member);
+        }
     }
 
     /// Takes the tags of the members that these changes remove out of the table.
@@ -369,6 +445,9 @@ impl TagTable {
             self.former.insert(*member, (record.incarnation, tags.clone()));
         }
         self.remove(member);
+        self.pasts.remove(member);
+        self.shown.remove(member);
+        self.first_waits.remove(member);
         if self.former.len() > 2 * cx.members.len() {
             self.former.retain(|member, _| cx.members.get(member).is_some());
         }
@@ -382,6 +461,13 @@ impl TagTable {
         if let Some(tagged) = self.members.remove(member) {
             self.sum = self.sum.wrapping_sub(hash_of(&tagged));
         }
+    }
+}
+
+/// Reports new tags to the program.
+fn report(cx: &mut Context, tagged: &TaggedMember) {
+    if !is_outdated(&cx.members, tagged) {
+        cx.turn().reply(PeerReply::Tagged(tagged.member, tagged.tags.clone()));
     }
 }
 

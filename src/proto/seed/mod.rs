@@ -85,7 +85,7 @@ use crate::proto::base::signature::Signer;
 use crate::proto::base::time::{Time, offset_words};
 use crate::proto::machine::claims::StoredClaim;
 use crate::proto::machine::commands::{
-    AboutSeeds, KeptLists, SeedChange, SeedCommand, ToSeedMachine,
+    AboutSeeds, KeptLists, SeedCommand, SeedWrite, ToSeedMachine,
 };
 use crate::proto::machine::config::SeedConfig;
 use crate::proto::machine::event::{Event, Severity};
@@ -97,6 +97,7 @@ use crate::proto::membership::change::{BootstrapStage, ChangeKind, Decision};
 use crate::proto::membership::registry::{Merge, Record, Status};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::Envelope::{self, Base};
+use crate::proto::message::claims::LastHolders;
 use crate::proto::message::inquiry::Inquiry;
 use crate::proto::message::seed_lists::ListNews;
 
@@ -223,6 +224,17 @@ impl SeedMachine {
     #[must_use]
     pub fn with_claims(mut self, claims: impl IntoIterator<Item = StoredClaim>) -> Self {
         self.parts.claims.recover(claims);
+        self
+    }
+
+    /// Restores the last holders of names from disk. Call this after [`SeedMachine::with_claims`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_last_holders(
+        mut self,
+        holders: impl IntoIterator<Item = (Arc<str>, LastHolders)>,
+    ) -> Self {
+        self.parts.claims.recover_holders(holders);
         self
     }
 
@@ -778,6 +790,7 @@ impl SeedParts {
             PendingWrite::Founders(_)
             | PendingWrite::SetAside(_)
             | PendingWrite::Config(_)
+            | PendingWrite::LastHolders(..)
             | PendingWrite::ForgetClaim { .. } => {}
             PendingWrite::Lists(lists) => self.lists.lists_persisted(cx, lists),
             PendingWrite::Acceptor { to, answer, .. } => self.lists.answer(cx, to, *answer),
@@ -955,7 +968,7 @@ impl SeedMachine {
 impl StateMachine for SeedMachine {
     type Command = ToSeedMachine;
     type Reply = Infallible;
-    type Change = SeedChange;
+    type Change = SeedWrite;
 
     fn handle(
         &mut self,

@@ -8,11 +8,13 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::machine::Conn;
 use crate::proto::machine::claims::StoredClaim;
 use crate::proto::machine::commands::SeedChange;
+use crate::proto::machine::commands::SeedWrite;
 use crate::proto::machine::turn::SeedTurn;
 use crate::proto::membership::change::{BootstrapStage, Decision};
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::Reconfiguration;
+use crate::proto::message::claims::LastHolders;
 use crate::proto::message::claims::ToClaimant;
 use crate::proto::message::seed::AcceptorState;
 
@@ -43,6 +45,8 @@ pub(super) enum PendingWrite {
     Expired { seed: Addr, round: u64 },
     /// This seed's vote on which member holds a claim, and the answers to send afterwards.
     Claim { claim: StoredClaim, answers: Vec<(Conn, ToClaimant)> },
+    /// The last holders of a name. Without a name, the pasts of the forgotten ones.
+    LastHolders(Arc<str>, LastHolders),
     /// Deletes an unheld claim. `floor` is the highest fencing token of all deleted claims.
     ForgetClaim { name: Arc<str>, floor: u64 },
     /// The removal of the record of a member that left or died long ago.
@@ -56,8 +60,11 @@ impl PendingWrite {
         PendingWrite::Record { peer, record, ballot: None, decision: None }
     }
 
-    fn keep(&self) -> Option<SeedChange> {
-        match self {
+    fn keep(&self) -> Option<SeedWrite> {
+        let change = match self {
+            PendingWrite::LastHolders(name, holders) => {
+                return Some(SeedWrite::LastHolders(Arc::clone(name), holders.clone()));
+            }
             PendingWrite::Record { peer, record, .. } => {
                 Some(SeedChange::Record(*peer, record.clone()))
             }
@@ -78,7 +85,8 @@ impl PendingWrite {
                 Some(SeedChange::ForgetClaim { name: Arc::clone(name), floor: *floor })
             }
             PendingWrite::Compared { .. } | PendingWrite::Expired { .. } => None,
-        }
+        };
+        change.map(SeedWrite::Base)
     }
 }
 

@@ -610,7 +610,7 @@ impl Ballot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::machine::commands::SeedChange;
+    use crate::proto::machine::commands::{SeedChange, SeedWrite};
     use crate::proto::machine::interface::Effect;
     use crate::proto::message::{Envelope, Message};
     use crate::proto::seed::tests::fixture::{Fixture, peer, seed};
@@ -655,8 +655,10 @@ mod tests {
 
         /// Number of records that were sent to the disk.
         fn written(&self) -> usize {
-            let is_record = |effect: &&Effect<_, SeedChange>| match effect {
-                Effect::Persist { changes, .. } => matches!(changes[..], [SeedChange::Record(..)]),
+            let is_record = |effect: &&Effect<_, SeedWrite>| match effect {
+                Effect::Persist { changes, .. } => {
+                    matches!(changes[..], [SeedWrite::Base(SeedChange::Record(..))])
+                }
                 _ => false,
             };
             self.fixture.effects.iter().filter(is_record).count()

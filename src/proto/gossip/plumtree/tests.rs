@@ -44,7 +44,12 @@ impl TestPeer {
     }
 
     fn act<T>(&mut self, act: impl FnOnce(&mut Plumtree, &mut PeerTurn<'_>) -> T) -> T {
-        act(&mut self.plumtree, &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.said })
+        let turn = &mut PeerTurn { now: self.now, ahead: 0, effects: &mut self.said };
+        let result = act(&mut self.plumtree, turn);
+        while let Some(arrival) = self.plumtree.next_arrival() {
+            self.plumtree.deliver(turn, arrival, false);
+        }
+        result
     }
 
     fn publish(&mut self, bytes: usize) {
@@ -67,7 +72,12 @@ impl TestPeer {
         let gossip =
             Gossip { origin, life: incarnation, number, offset: 0, age: 0, payload, signature };
         let heard = self.act(|plumtree, turn| {
-            plumtree.on_gossip(turn, FAST, gossip, &|_: &Addr, _: Incarnation| true)
+            plumtree.on_gossip(
+                turn,
+                FAST,
+                (gossip, VersionVector::new()),
+                &|_: &Addr, _: Incarnation| true,
+            )
         });
         assert!(heard.is_ok());
     }
@@ -224,7 +234,11 @@ fn usually_only_one_of_two_neighbours_announces_a_shared_message() {
         for (position, (plumtree, rng)) in peers.iter_mut().enumerate() {
             let mut effects = Vec::new();
             let turn = &mut PeerTurn { now, ahead: 0, effects: &mut effects };
-            assert!(plumtree.on_gossip(turn, 1, gossip.clone(), &|_: &Addr, _| true).is_ok());
+            assert!(
+                plumtree
+                    .on_gossip(turn, 1, (gossip.clone(), VersionVector::new()), &|_: &Addr, _| true)
+                    .is_ok()
+            );
             plumtree.tick(turn, rng);
             said.extend(effects.into_iter().map(|effect| (1 - position, effect)));
         }

@@ -198,6 +198,7 @@ impl Replication {
         changes.push(StoreChange::Seen(self.store.context().clone(), self.store.lamport()));
         self.durability.persist(turn, changes);
         let changed: SortedSet<Arc<str>> = changed.into_iter().collect();
+        self.revision += 1;
         self.notify_follower(turn, (changed, missed));
         self.schedule_expiry();
         self.schedule_compaction(turn);

@@ -10,13 +10,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::inheritance::Inheritance;
 use super::to_seeds::send_to_all;
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet, sort};
 use crate::proto::base::time::Time;
 use crate::proto::machine::time_limits::ROUND_TRIPS;
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LEASES, REPEAT, ToVoter, VoteRequest,
+    ClaimVote, FencingToken, LEASES, LastHolders, REPEAT, ToVoter, VoteRequest,
 };
 use crate::proto::peer::context::Context;
 
@@ -78,6 +79,10 @@ pub(super) struct Lease {
     pub longest: Duration,
     /// Whether the votes are requested without a turn, and no quorum has granted them yet.
     pub is_try: bool,
+    /// What the seeds have sent about the last holders, until the votes are confirmed.
+    pub last_holders: SortedMap<Addr, LastHolders>,
+    /// What follows from that.
+    pub inheritance: Inheritance,
 }
 
 impl Lease {
@@ -97,6 +102,8 @@ impl Lease {
             next: cx.now(),
             longest: Duration::ZERO,
             is_try,
+            last_holders: SortedMap::new(),
+            inheritance: Inheritance::default(),
         }
     }
 
@@ -222,7 +229,11 @@ impl Lease {
                 return false;
             }
             self.valid_until = self.valid_until.max(confirmed);
-            self.was_valid |= now < self.valid_until;
+            if !self.was_valid && now < self.valid_until {
+                self.was_valid = true;
+                let reports = std::mem::take(&mut self.last_holders);
+                self.inheritance = Inheritance::of(cx, &reports, self.granted.len());
+            }
         }
         self.requests.retain(|at, _| *at >= sent);
         (self.unconfirmed, self.round_trip) = (Some((until, now)), now.since(sent));

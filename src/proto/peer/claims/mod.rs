@@ -7,10 +7,12 @@
 //! | `name_claims` | the claims of one name, from the ticket to the release |
 //! | `ticket` | its ticket in the seeds' lines |
 //! | `lease` | the votes for one token, and how long they are valid |
+//! | `inheritance` | the writes that a holder needs from the last one, and leaves to the next |
 //! | `releases` | repeats releases until the seeds have them |
 //! | `lookups` | finds out which member holds a name |
 //! | `to_seeds` | sends a message |
 
+mod inheritance;
 mod lease;
 mod lookups;
 mod name_claims;
@@ -21,6 +23,7 @@ mod to_seeds;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use self::inheritance::Inherited;
 use self::lookups::Lookups;
 use self::name_claims::{Common, NameClaims, reply};
 use super::context::{Authority, Context};
@@ -29,11 +32,17 @@ use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Timers, earliest};
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::kv::request::StoreError;
+use crate::proto::kv::store::StoreState;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
-    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm,
+    ClaimCommand, ClaimError, ClaimReply, ClaimRequest, ClaimTerm, HeldName,
 };
-use crate::proto::message::claims::{FencingToken, LEASES, MAX_NAME, Report, ToClaimant};
+use crate::proto::message::claims::{
+    ClaimVote, FencingToken, LEASES, MAX_NAME, Report, ToClaimant,
+};
+use crate::proto::message::order::MAX_PAST;
 
 /// All claims of this peer.
 #[derive(Debug, Default)]
@@ -69,6 +78,39 @@ impl PeerClaims {
         (held, self.names.values().map(NameClaims::waiting).sum())
     }
 
+    /// Begins a turn, in which a name may be released. `shown` are the writes that the replica has shown.
+    pub fn note_shown(&mut self, shown: &VersionVector) {
+        if !self.names.is_empty() && self.common.shown.as_ref() != Some(shown) {
+            self.common.shown = (shown.len() <= MAX_PAST).then(|| shown.clone());
+        }
+    }
+
+    /// Fails unless a grant is valid, and this replica has the writes of the last holders.
+    pub fn check_holder(
+        &mut self,
+        cx: &mut Context,
+        held: &HeldName,
+        store: &StoreState,
+    ) -> Result<(), StoreError> {
+        self.names
+            .get_mut(&held.name)
+            .ok_or(StoreError::ClaimLost)?
+            .check_holder(cx, held.token, store)
+    }
+
+    /// Handles the end of a wait for the writes of a name's last holders.
+    pub fn wait_ended(
+        &mut self,
+        cx: &mut Context,
+        held: &HeldName,
+        outcome: Inherited,
+        store: &StoreState,
+    ) {
+        self.change(cx, &held.name, |claims, cx, _| {
+            claims.wait_ended(cx, held.token, outcome, store)
+        });
+    }
+
     // Commands.
 
     pub fn command(&mut self, cx: &mut Context, command: ClaimCommand) {
@@ -102,6 +144,9 @@ impl PeerClaims {
                 let was_held = held.is_some() && (token.is_none() || token == held);
                 self.end(cx, &name, token);
                 cx.turn().reply(ClaimReply::Ended { request, was_held });
+            }
+            ClaimCommand::Finish { held, is_finished } => {
+                self.change(cx, &held.name, |claims, _, _| claims.finish(held.token, is_finished));
             }
             ClaimCommand::Cancel { request } => self.cancel(cx, request),
             ClaimCommand::Look { request, name, watches } => self.look(cx, request, name, watches),
@@ -177,6 +222,13 @@ impl PeerClaims {
             ToClaimant::Vote { name, token, sent, vote } => {
                 self.change(cx, &name, |it, cx, common| {
                     it.voted(cx, common, seed, token, sent, vote)
+                });
+            }
+            ToClaimant::VoteAfter { last, .. } if !last.is_sane() => {}
+            ToClaimant::VoteAfter { name, token, sent, last } => {
+                self.change(cx, &name, |it, cx, common| {
+                    it.note_last_holders(seed, token, *last);
+                    it.voted(cx, common, seed, token, sent, ClaimVote::Granted);
                 });
             }
             ToClaimant::NotFree { name, token } => {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use super::inheritance::{Inheritance, Inherited};
 use super::lease::{Lease, Need};
 use super::releases::Releases;
 use super::ticket::OwnTicket;
@@ -20,13 +21,19 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::kv::request::StoreError;
+use crate::proto::kv::store::StoreState;
 use crate::proto::machine::RequestId;
-use crate::proto::machine::claims::{ClaimError, ClaimReply, ClaimRequest, ClaimTerm};
+use crate::proto::machine::claims::{
+    ClaimError, ClaimReply, ClaimRequest, ClaimTerm, HeldName, LastHolder,
+};
 use crate::proto::machine::event::Severity;
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
+    ClaimVote, FencingToken, LastHolders, LineState, MAX_TICKET, REPEAT, Report, Ticket, ToVoter,
 };
 use crate::proto::peer::context::Context;
+use crate::proto::peer::event::PeerEvent;
 use crate::proto::peer::membership::own_state::SeedQuorum;
 
 /// First and greatest time that a candidate keeps its votes without a grant. It doubles with each
@@ -49,6 +56,8 @@ pub(super) struct Common {
     last_ticket: Ticket,
     last_request: u64,
     pub releases: Releases,
+    /// The writes that this peer's replica has shown. None if they take too many dots.
+    pub shown: Option<VersionVector>,
     pub flaw: ClaimFlaw,
 }
 
@@ -57,6 +66,22 @@ impl Common {
     pub fn next_request(&mut self) -> u64 {
         self.last_request += 1;
         self.last_request
+    }
+
+    /// Ends the votes for a token. `is_finished` is what the next holder is told, if the name was held.
+    fn release(&mut self, cx: &mut Context, name: &Arc<str>, lease: &Lease, is_finished: bool) {
+        let mut held = lease
+            .was_valid()
+            .then(|| lease.inheritance.release(cx, lease.token, self.shown.as_ref(), is_finished));
+        if let Some(release) = held.as_mut().filter(|_| self.flaw == ClaimFlaw::ForgetsPast) {
+            release.past = Some(VersionVector::new());
+        }
+        self.releases.release(cx, name, lease, held);
+    }
+
+    /// Ends the votes for a token that no program has got. The next holder inherits what this one would have.
+    fn withdraw(&mut self, cx: &mut Context, name: &Arc<str>, lease: &Lease) {
+        self.release(cx, name, lease, lease.inheritance.last_holder != LastHolder::Lost);
     }
 }
 
@@ -90,6 +115,8 @@ struct Attempt {
     lease: Lease,
     /// Time at which the candidate withdraws.
     ends: Time,
+    /// Whether the name is won, and its grant waits for the writes of the last holders.
+    has_waited: bool,
 }
 
 impl Attempt {
@@ -131,6 +158,10 @@ struct Held {
     renewals: Vec<Renewal>,
     /// Whether the loss was reported. The name stays taken for the time that the holder was promised.
     is_lost: bool,
+    /// Whether the next holder is told of a release, if the holder has chosen that.
+    is_finished: Option<bool>,
+    /// Whether the members are being asked again for the writes of the last holders.
+    is_asking: bool,
 }
 
 impl Held {
@@ -162,7 +193,7 @@ impl Held {
 }
 
 /// The level and the words of an event about a claim.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 struct LogLine(Severity, &'static str);
 
 const LOST: LogLine = LogLine(Severity::Warn, "claim lost");
@@ -270,6 +301,48 @@ impl NameClaims {
         }
     }
 
+    /// Sets what the next holder is told about the claim with this token. The first decision holds.
+    pub fn finish(&mut self, token: FencingToken, is_finished: bool) {
+        if let Some(held) = self.held.as_mut().filter(|held| held.votes.token == token) {
+            held.is_finished.get_or_insert(is_finished);
+        }
+    }
+
+    /// Fails unless the claim with this token holds the name, and this replica has the writes of the last holders.
+    pub fn check_holder(
+        &mut self,
+        cx: &mut Context,
+        token: FencingToken,
+        store: &StoreState,
+    ) -> Result<(), StoreError> {
+        let is_valid = self.held().is_some_and(|(held, until)| held == token && cx.now() < until);
+        let held = self.held.as_mut().filter(|_| is_valid).ok_or(StoreError::ClaimLost)?;
+        let inheritance = &held.votes.inheritance;
+        let has_silent = inheritance.has_silent(cx);
+        if has_silent && !std::mem::replace(&mut held.is_asking, true) {
+            let held = HeldName { name: Arc::clone(&self.name), token };
+            cx.report(PeerEvent::NameWon { held, past: inheritance.past.clone(), is_whole: false });
+        }
+        let lacks_writes = cx.config.store.replicates && !store.covers(&inheritance.past);
+        if has_silent || lacks_writes { Err(StoreError::Behind) } else { Ok(()) }
+    }
+
+    /// Handles the end of a wait for the writes of the last holders.
+    pub fn wait_ended(
+        &mut self,
+        cx: &Context,
+        token: FencingToken,
+        outcome: Inherited,
+        store: &StoreState,
+    ) {
+        if let Some(held) = self.held.as_mut().filter(|held| held.votes.token == token) {
+            held.is_asking = false;
+            held.votes.inheritance.wait_ended(cx, outcome, store);
+        } else if let Some(attempt) = self.attempt.as_mut().filter(|it| it.lease.token == token) {
+            attempt.lease.inheritance.wait_ended(cx, outcome, store);
+        }
+    }
+
     /// Whether this command holds the name or waits for it.
     pub fn has_command(&self, command: RequestId) -> bool {
         self.held.as_ref().is_some_and(|held| held.command == Some(command))
@@ -308,14 +381,19 @@ impl NameClaims {
             Some(held) if held.is_remote && common.flaw != ClaimFlaw::ReleasesAtLeave => {
                 held.report_end(cx, &self.name, LOST);
             }
-            _ => self.end_held(cx, common, what),
+            Some(held) => {
+                held.is_finished.get_or_insert(false);
+                self.end_held(cx, common, what);
+            }
+            None => {}
         }
     }
 
     fn end_held(&mut self, cx: &mut Context, common: &mut Common, what: LogLine) {
         if let Some(mut held) = self.held.take() {
+            let is_finished = held.is_finished.unwrap_or(what == RELEASED && !held.is_lost);
             held.report_end(cx, &self.name, what);
-            common.releases.release(cx, &self.name, &held.votes);
+            common.release(cx, &self.name, &held.votes, is_finished);
             // The seeds' answers so far name this claim.
             self.ticket.ask_anew();
         }
@@ -336,7 +414,7 @@ impl NameClaims {
                 return true;
             };
             if let Some(Attempt { lease, .. }) = own {
-                common.releases.release(cx, &self.name, &lease);
+                common.withdraw(cx, &self.name, &lease);
             }
             reply(cx, waiter.command, Err(error));
             false
@@ -405,6 +483,14 @@ impl NameClaims {
         }
     }
 
+    /// Notes what a seed has sent with its vote.
+    pub fn note_last_holders(&mut self, seed: Addr, token: FencingToken, last: LastHolders) {
+        let is_open = |it: &&mut Attempt| it.lease.token == token && !it.lease.was_valid();
+        if let Some(attempt) = self.attempt.as_mut().filter(is_open) {
+            attempt.lease.last_holders.insert(seed, last);
+        }
+    }
+
     /// Handles a seed that has refused a try.
     pub fn not_free(&mut self, cx: &Context, seed: Addr, token: FencingToken) {
         let is_its_try = |it: &&mut Attempt| it.lease.token == token && it.lease.is_try;
@@ -423,6 +509,7 @@ impl NameClaims {
             let what = if held.ends.is_some_and(|ends| ends <= now) { EXPIRED } else { LOST };
             self.end_held(cx, common, what);
         }
+        self.await_writes(cx);
         self.end_attempt(cx, common);
         self.refuse_overdue(cx, common);
         let tickets = self.take_tickets(cx, common);
@@ -448,6 +535,9 @@ impl NameClaims {
         let now = cx.now();
         let obstacle = match &self.held {
             Some(_) => Some(ClaimError::Held { by: cx.me() }),
+            None if self.attempt.as_ref().is_some_and(|it| it.has_waited) => {
+                Some(ClaimError::Held { by: cx.me() })
+            }
             // The attempt may still succeed.
             None if self.attempt.is_some() => None,
             None => self.ticket.obstacle(cx),
@@ -488,12 +578,35 @@ impl NameClaims {
         None
     }
 
+    /// Keeps a name that is won while its grant waits for the writes of the last holders.
+    fn await_writes(&mut self, cx: &mut Context) {
+        let (Some(attempt), Some(first)) = (&mut self.attempt, self.waiting.front_mut()) else {
+            return;
+        };
+        let Lease { token, inheritance, .. } = &attempt.lease;
+        if !attempt.lease.was_valid() || inheritance.is_incomplete.is_some() {
+            return;
+        }
+        if !std::mem::replace(&mut attempt.has_waited, true) {
+            let held = HeldName { name: Arc::clone(&self.name), token: *token };
+            cx.report(PeerEvent::NameWon {
+                held,
+                past: inheritance.past.clone(),
+                is_whole: inheritance.is_whole,
+            });
+        }
+        attempt.ends = cx.now() + attempt_time(cx, self.failures);
+        first.wait_until = first.wait_until.max(attempt.ends);
+        first.answer_by = first.answer_by.max(attempt.ends);
+    }
+
     /// Grants the first waiter the name, or withdraws its attempt, if it is time for either.
     fn end_attempt(&mut self, cx: &mut Context, common: &mut Common) {
         let now = cx.now();
         let (Some(attempt), Some(first)) = (&self.attempt, self.waiting.front()) else { return };
         let is_hasty = common.flaw == ClaimFlaw::GrantsLate && now < attempt.lease.valid_until();
-        if attempt.lease.covers(now, first.need()) || is_hasty {
+        let has_writes = attempt.lease.inheritance.is_incomplete.is_some();
+        if has_writes && (attempt.lease.covers(now, first.need()) || is_hasty) {
             if let (Some(attempt), Some(first)) = (self.attempt.take(), self.waiting.pop_front()) {
                 self.grant(cx, &first, attempt.lease);
             }
@@ -503,7 +616,7 @@ impl NameClaims {
             // Seeds of earlier releases do not answer a try.
             || attempt.lease.is_try && first.ticket.is_some_and(|it| self.ticket.turn(cx, it).is_some())
         {
-            common.releases.release(cx, &self.name, &attempt.lease);
+            common.withdraw(cx, &self.name, &attempt.lease);
             if self.attempt.take_if(|attempt| attempt.lease.is_try).is_some() {
                 return;
             }
@@ -526,8 +639,17 @@ impl NameClaims {
             ends: (!ttl.is_zero()).then(|| cx.now() + ttl),
             renewals: Vec::new(),
             is_lost: false,
+            is_finished: None,
+            is_asking: false,
         };
         held.report_validity(cx, &self.name);
+        let Inheritance { last_holder, is_incomplete, .. } = held.votes.inheritance;
+        let (name, is_incomplete) = (Arc::clone(&self.name), is_incomplete == Some(true));
+        cx.turn().reply(ClaimReply::Inherited {
+            held: HeldName { name, token },
+            last_holder,
+            is_incomplete,
+        });
         (self.held, self.failures) = (Some(held), 0);
         log(cx, LogLine(Severity::Info, "claim granted"), &self.name, token);
         reply(cx, waiter.command, Ok(token));
@@ -548,9 +670,10 @@ impl NameClaims {
             let token = FencingToken(common.last_token);
             self.first_token.get_or_insert(token);
             let ends = cx.now() + attempt_time(cx, self.failures);
-            self.attempt = Some(Attempt { lease: Lease::new(cx, token, is_try), ends });
+            self.attempt =
+                Some(Attempt { lease: Lease::new(cx, token, is_try), ends, has_waited: false });
         }
-        let Attempt { lease, ends } = self.attempt.as_mut()?;
+        let Attempt { lease, ends, .. } = self.attempt.as_mut()?;
         Some(lease.request(cx, &self.name, first.need(), true).min(*ends))
     }
 

@@ -10,7 +10,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
-use crate::proto::message::claims::{FencingToken, LEASES, MAX_NAMES, REPEAT, ToVoter};
+use crate::proto::message::claims::{FencingToken, LEASES, MAX_NAMES, REPEAT, Release, ToVoter};
 use crate::proto::peer::context::Context;
 
 /// Maximum number of releases that are kept: two for each name that the seeds have room for. Beyond
@@ -21,15 +21,16 @@ const MAX_RELEASES: usize = 2 * MAX_NAMES;
 type Key = (Arc<str>, FencingToken);
 
 #[derive(Debug)]
-struct Release {
-    held: bool,
+struct OpenRelease {
+    /// None if a mere request is withdrawn.
+    held: Option<Release>,
     lease: Duration,
     acknowledged: SortedSet<Addr>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Releases {
-    open: SortedMap<Key, Release>,
+    open: SortedMap<Key, OpenRelease>,
     /// The releases that no quorum has acknowledged.
     unconfirmed: SortedSet<Key>,
     /// The time at which each release is dropped.
@@ -40,11 +41,19 @@ pub(super) struct Releases {
 
 impl Releases {
     /// Ends the votes for a token at all seeds.
-    pub fn release(&mut self, cx: &mut Context, name: &Arc<str>, lease: &Lease) {
-        let (key, held) = ((Arc::clone(name), lease.token), lease.was_valid());
+    pub fn release(
+        &mut self,
+        cx: &mut Context,
+        name: &Arc<str>,
+        lease: &Lease,
+        held: Option<Release>,
+    ) {
+        let key = (Arc::clone(name), lease.token);
         // The release of a held name also ends this peer's earlier claims of it.
-        let earlier =
-            self.open.range((Arc::clone(name), FencingToken(0))..key.clone()).filter(|_| held);
+        let earlier = self
+            .open
+            .range((Arc::clone(name), FencingToken(0))..key.clone())
+            .filter(|_| held.is_some());
         for key in earlier.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.remove(&key);
         }
@@ -59,7 +68,7 @@ impl Releases {
         // Seeds that are down count the lease anew when they start.
         self.expiries.set(key.clone(), cx.now() + lease.longest + LEASES.1);
         self.unconfirmed.insert(key.clone());
-        let release = Release { held, lease: lease.longest, acknowledged: SortedSet::new() };
+        let release = OpenRelease { held, lease: lease.longest, acknowledged: SortedSet::new() };
         self.open.insert(key.clone(), release);
         self.send(cx, &key, None);
     }
@@ -73,11 +82,15 @@ impl Releases {
     /// Sends a release to the seeds that have not acknowledged it, or to `only` one of them.
     fn send(&self, cx: &mut Context, key: &Key, only: Option<Addr>) {
         let (name, token) = key;
-        let Some(Release { held, acknowledged, .. }) = self.open.get(key) else { return };
+        let Some(OpenRelease { held, acknowledged, .. }) = self.open.get(key) else { return };
         for seed in cx.config.network.seeds().to_vec() {
             if !acknowledged.contains(&seed) && only.is_none_or(|only| only == seed) {
-                let (name, token, held) = (Arc::clone(name), *token, *held);
-                send(cx, seed, ToVoter::Release { name, token, held });
+                let name = Arc::clone(name);
+                let message = match held.clone() {
+                    Some(release) => ToVoter::ReleaseAfter { name, release },
+                    None => ToVoter::Release { name, token: *token, held: false },
+                };
+                send(cx, seed, message);
             }
         }
     }

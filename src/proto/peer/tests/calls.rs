@@ -25,7 +25,7 @@ fn reply(stage: &mut Stage, conn: Conn, number: u64) {
 /// The requests that have ended since the last `call`, and whether each got a reply.
 fn ended(stage: &Stage) -> Vec<(u64, bool)> {
     let ended = stage.effects.iter().filter_map(|effect| match effect {
-        Effect::Reply(ToHost::Call(CallReply::Ended { request, result })) => {
+        Effect::Reply(ToHost::Call(CallReply::Ended { request, result, .. })) => {
             Some((request.0, result.is_ok()))
         }
         _ => None,

@@ -135,10 +135,10 @@ fn a_message_forged_for_a_member_is_refused() {
         hear(&mut stage, Gossip { signature: None, ..said(&network, number, 1) });
         if number == 32 {
             // Forged messages with the same number do not keep the genuine one out.
-            hear(&mut stage, said(&network, 7, 1));
+            hear(&mut stage, said(&network, 1, 1));
         }
     }
-    assert_eq!(spread(&stage).0, [7], "only what member 0 has signed");
+    assert_eq!(spread(&stage).0, [1], "only what member 0 has signed");
     assert!(spread(&stage).1 > 0, "and that is passed on");
     let closed =
         stage.effects.iter().any(|e| matches!(e, Effect::Close { conn } if *conn == conns[1]));

@@ -8,8 +8,9 @@
 //! times the vote of one seed does not bind another. So a minority cannot block a name.
 //!
 //! This file handles peers and other seeds, and writes the votes to disk. `name_votes` has the votes
-//! for one name, and `lines` its waiters and watchers.
+//! for one name, and `lines` its waiters and watchers. `last_holders` covers the names that it does not remember.
 
+mod last_holders;
 mod lines;
 mod name_votes;
 
@@ -17,11 +18,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::last_holders::OtherHolders;
 use self::lines::Lines;
 use self::name_votes::{Decision, NameVotes};
 use super::context::SeedContext;
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
+use crate::proto::base::bound::Bound;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::planted::{ClaimFlaw, Flaw};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
@@ -32,8 +35,8 @@ use crate::proto::machine::{Conn, Remote};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::message::Breach;
 use crate::proto::message::claims::{
-    ClaimVote, Claims, FencingToken, LEASES, LineState, MAX_NAME, MAX_NAMES, Report, TableRow,
-    Ticket, ToClaimant, ToVoter, VoteRequest,
+    ClaimVote, Claims, FencingToken, LEASES, LastHolders, LineState, MAX_NAME, MAX_NAMES, Release,
+    Report, TableRow, Ticket, ToClaimant, ToVoter, VoteRequest,
 };
 
 /// Time for which a release is not written while peers wait. The vote for the next one then takes
@@ -69,6 +72,7 @@ pub(super) struct ClaimVotes {
     /// The votes in the last table of each other seed. A table can arrive just before the seed list
     /// under which it has to be adopted.
     foreign: SortedMap<Addr, Vec<ForeignVote>>,
+    other_holders: OtherHolders,
     lines: Lines,
     /// Time before which no waiter gets its turn.
     opens: Time,
@@ -93,8 +97,19 @@ impl ClaimVotes {
         }
     }
 
+    /// Restores the last holders that were on disk, after the votes.
+    pub fn recover_holders(&mut self, holders: impl IntoIterator<Item = (Arc<str>, LastHolders)>) {
+        for (name, holders) in holders {
+            match self.names.get_mut(&name) {
+                Some(votes) => votes.last_holders = holders,
+                None => self.other_holders.add_past(Time::default(), &holders.forgotten),
+            }
+        }
+    }
+
     /// Begins all leases anew.
     pub fn start(&mut self, now: Time) {
+        self.other_holders.restart(now);
         for (name, votes) in &mut self.names {
             votes.restart(now);
             self.greatest = self.greatest.max(votes.last);
@@ -180,7 +195,12 @@ impl ClaimVotes {
                 self.answer(cx, conn, request, decision);
             }
             ToVoter::Release { name, token, held } => {
-                self.release(cx, Remote { conn, addr: peer }, name, token, held)
+                // A peer before protocol version 13 names no past.
+                let release = held.then_some(Release { token, past: None, is_finished: true });
+                self.release(cx, Remote { conn, addr: peer }, name, token, release);
+            }
+            ToVoter::ReleaseAfter { name, release } => {
+                self.release(cx, Remote { conn, addr: peer }, name, release.token, Some(release));
             }
         }
         Ok(())
@@ -242,10 +262,20 @@ impl ClaimVotes {
         &mut self,
         cx: &mut SeedContext<'_>,
         conn: Conn,
-        VoteRequest { name, token, sent, waits, .. }: VoteRequest,
+        VoteRequest { name, token, sent, holds, waits, .. }: VoteRequest,
         decision: Decision,
     ) {
-        let answer = |vote| ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote };
+        let is_granted = matches!(decision, Decision::Write | Decision::Answer(ClaimVote::Granted));
+        let votes = self.names.get(&name).filter(|_| is_granted && !holds);
+        let last = votes.map(|votes| {
+            self.other_holders.complete(cx.turn.now, &name, votes.last_holders.clone())
+        });
+        let answer = |vote| match last.filter(|last| *last != LastHolders::default()) {
+            Some(last) => {
+                ToClaimant::VoteAfter { name: Arc::clone(&name), token, sent, last: Box::new(last) }
+            }
+            None => ToClaimant::Vote { name: Arc::clone(&name), token, sent, vote },
+        };
         match decision {
             Decision::Answer(vote) => {
                 if waits && matches!(vote, ClaimVote::Held { .. }) {
@@ -264,7 +294,7 @@ impl ClaimVotes {
         Remote { conn, addr: peer }: Remote,
         name: Arc<str>,
         token: FencingToken,
-        held: bool,
+        release: Option<Release>,
     ) {
         let answer = ToClaimant::Released { name: Arc::clone(&name), token };
         if !self.names.contains_key(&name) {
@@ -273,7 +303,7 @@ impl ClaimVotes {
         let delay = if self.lines.has_waiters(&name) { WRITE_DELAY } else { Duration::ZERO };
         let delayed = self.delayed.entry(Arc::clone(&name));
         delayed.or_insert((cx.turn.now + delay, Vec::new())).1.push((conn, answer));
-        self.change(cx, &name, |votes| votes.release(peer, token.0, held));
+        self.change(cx, &name, |votes| votes.release(peer, token.0, release));
     }
 
     /// Takes the peer of a closed connection out of all lines. Without one it drops silent peers.
@@ -300,7 +330,8 @@ impl ClaimVotes {
             None => {
                 let least = votes.map_or(self.floor + 1, |votes| votes.least(self.floor));
                 // Making room for the name raises the floor.
-                let is_replacing = votes.is_none() && self.names.len() >= MAX_NAMES;
+                let is_replacing =
+                    votes.is_none() && self.names.len() >= Bound::Names.of(MAX_NAMES);
                 let forgotten = self.free.first().filter(|_| is_replacing);
                 LineState::Turn { least: forgotten.map_or(least, |(last, _)| least.max(last + 1)) }
             }
@@ -380,15 +411,23 @@ impl ClaimVotes {
     /// Forgets the free name with the least token if this one needs its place. Returns false if all
     /// names are held.
     fn make_room(&mut self, cx: &mut SeedContext<'_>, name: &str) -> bool {
-        if self.names.len() < MAX_NAMES || self.names.contains_key(name) {
+        if self.names.contains_key(name) || !Bound::Names.is_reached(self.names.len(), MAX_NAMES) {
             return true;
         }
-        let Some((last, name)) = self.free.pop_first() else { return false };
+        let Some((last, name)) = self.free.pop_first() else { return !self.is_full() };
         self.floor = self.floor.max(last);
-        self.names.remove(&name);
+        let holders = self.names.remove(&name).map(|votes| votes.last_holders).unwrap_or_default();
+        let had_past = self.other_holders.forget(cx.turn.now, &name, last, &holders);
         let answers = self.delayed.remove(&name).map(|(_, answers)| answers).unwrap_or_default();
-        let forget = PendingWrite::ForgetClaim { name, floor: self.floor };
-        self.persist(cx, Some(forget), self.stored_floor(), answers);
+        let mut before = vec![PendingWrite::ForgetClaim { name, floor: self.floor }];
+        if had_past {
+            let forgotten = self.other_holders.forgotten(cx.turn.now);
+            before.push(PendingWrite::LastHolders(
+                "".into(),
+                LastHolders { forgotten, ..LastHolders::default() },
+            ));
+        }
+        self.persist(cx, before, self.stored_floor(), answers);
         true
     }
 
@@ -401,15 +440,19 @@ impl ClaimVotes {
         name: &Arc<str>,
         answer: Option<(Conn, ToClaimant)>,
     ) {
-        let Some(claim) = self.names.get(name).map(|votes| votes.to_stored(name)) else { return };
+        let Some(votes) = self.names.get_mut(name) else { return };
+        let (claim, mut before) = (votes.to_stored(name), Vec::new());
+        if std::mem::take(&mut votes.has_news) {
+            before.push(PendingWrite::LastHolders(Arc::clone(name), votes.last_holders.clone()));
+        }
         let delayed = self.delayed.remove(name).into_iter().flat_map(|(_, answers)| answers);
-        self.persist(cx, None, claim, answer.into_iter().chain(delayed).collect());
+        self.persist(cx, before, claim, answer.into_iter().chain(delayed).collect());
     }
 
     fn persist(
         &mut self,
         cx: &mut SeedContext<'_>,
-        before: Option<PendingWrite>,
+        before: Vec<PendingWrite>,
         claim: StoredClaim,
         answers: Answers,
     ) {
@@ -425,7 +468,7 @@ impl ClaimVotes {
     fn raise_floor(&mut self, cx: &mut SeedContext<'_>, token: u64) {
         if token > self.floor {
             (self.floor, self.greatest) = (token, self.greatest.max(token));
-            self.persist(cx, None, self.stored_floor(), Vec::new());
+            self.persist(cx, Vec::new(), self.stored_floor(), Vec::new());
         }
     }
 
@@ -521,8 +564,9 @@ impl ClaimVotes {
         let in_force = cx.electorate.network().told_number();
         if self.adopted_under != in_force && is_in_quorum(cx) {
             self.adopted_under = in_force;
+            self.other_holders.note_gap(cx.turn.now, self.greatest);
             if self.greatest > 0 {
-                self.persist(cx, None, self.stored_floor(), Vec::new());
+                self.persist(cx, Vec::new(), self.stored_floor(), Vec::new());
             }
         }
         self.adopted_under == in_force && cx.voting.stage == BootstrapStage::Voting

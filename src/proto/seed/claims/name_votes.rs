@@ -9,7 +9,8 @@ use crate::proto::base::time::Time;
 use crate::proto::machine::claims::StoredClaim;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::claims::{
-    ClaimVote, FencingToken, LEASES, NamedClaim, ReportedVote, TableRow, VoteRequest, millis,
+    ClaimVote, FencingToken, LEASES, LastHolders, NamedClaim, Release, ReportedVote, TableRow,
+    VoteRequest, millis,
 };
 
 /// A vote for one holder of a name.
@@ -58,6 +59,9 @@ pub(super) struct NameVotes {
     /// Votes of other seeds that this seed took over when it was new, or when the seed list changed.
     /// While they last, it votes for nobody else.
     adopted: Vec<Vote>,
+    pub last_holders: LastHolders,
+    /// Whether `last_holders` has changed since it was last written.
+    pub has_news: bool,
 }
 
 impl NameVotes {
@@ -72,6 +76,7 @@ impl NameVotes {
             ended: if holder.is_none() { lease.min(token) } else { 0 },
             own: holder.map(|holder| vote((holder, token, lease))),
             adopted,
+            ..Self::default()
         }
     }
 
@@ -109,7 +114,23 @@ impl NameVotes {
     /// Drops the votes that have expired or ended. Returns whether there were any.
     pub fn drop_over(&mut self, now: Time) -> bool {
         let ended = self.ended;
+        let greatest = |is: &dyn Fn(&Vote) -> bool| {
+            self.votes().filter(|vote| is(vote)).map(|vote| vote.token).max()
+        };
+        let (lost, unknown) = (
+            greatest(&|vote| vote.expires <= now && vote.token > ended),
+            greatest(&|vote| vote.token <= ended),
+        );
+        self.note_unreleased(lost, unknown);
         self.drop_votes(|vote| vote.expires <= now || vote.token <= ended)
+    }
+
+    /// Notes the tokens of votes that end without a release: with their lease, or in another way.
+    fn note_unreleased(&mut self, lost: Option<u64>, unknown: Option<u64>) {
+        let holders = &mut self.last_holders;
+        holders.lost = holders.lost.max(lost.unwrap_or(0));
+        holders.unknown = holders.unknown.max(unknown.unwrap_or(0));
+        self.has_news |= lost.or(unknown).is_some();
     }
 
     fn drop_votes(&mut self, is_dropped: impl Fn(&Vote) -> bool) -> bool {
@@ -119,13 +140,17 @@ impl NameVotes {
         self.votes().count() < before
     }
 
-    /// Ends a peer's claim.
-    pub fn release(&mut self, peer: Addr, token: u64, held: bool) {
+    /// Ends a peer's claim. `release` is None if it only withdraws a request.
+    pub fn release(&mut self, peer: Addr, token: u64, release: Option<Release>) {
+        let held = release.is_some();
         let is_holder = self.votes().any(|vote| vote.holder == peer && vote.token <= token);
         // After the vote has expired, a renewal may still be on its way over an older connection.
         let has_expired = self.voted().is_none() && token <= self.last;
         if held && (is_holder || has_expired) {
             (self.ended, self.last) = (self.ended.max(token), self.last.max(token));
+        }
+        if held && self.last_holders.released_token() < token && token <= self.last {
+            (self.last_holders.release, self.has_news) = (release, true);
         }
         // A holder never withdraws. So that would be another process at its address.
         let ended = self.ended;
@@ -183,6 +208,8 @@ impl NameVotes {
             "a new claim has a lower token than an earlier one"
         );
         self.last = self.last.max(token);
+        // The release of the caller's earlier claim has not arrived.
+        self.note_unreleased(None, self.own.map(|own| own.token));
         let vote = Vote::new(peer, token, lease, now + lease);
         self.own =
             Some(Vote { written: Duration::ZERO, is_renewed: holds, conn: Some(conn), ..vote });

@@ -8,7 +8,7 @@ use crate::net::codec;
 use crate::proto::base::protocol_version::HIGHEST;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::machine::commands::{ConfiguredSeeds, SeedChange};
+use crate::proto::machine::commands::{ConfiguredSeeds, SeedChange, SeedWrite};
 use crate::proto::machine::interface::OpenFailure;
 use crate::proto::membership::registry::RETENTION;
 use crate::proto::message::{Council, Greeting};
@@ -203,9 +203,10 @@ impl Cluster {
         }
     }
 
-    fn persist(&mut self, id: usize, batch: u64, changes: Vec<SeedChange>) {
+    fn persist(&mut self, id: usize, batch: u64, changes: Vec<SeedWrite>) {
         let (stage, registry) = &mut self.disks[id];
         for change in changes {
+            let SeedWrite::Base(change) = change else { continue };
             self.lists[id].keep(&change);
             match change {
                 SeedChange::Record(peer, record) => {

@@ -1,6 +1,7 @@
 //! Tests of the registry data that peers are sent: the list, and updates.
 
 use super::*;
+use crate::proto::machine::commands::SeedChange;
 use crate::proto::message::Envelope;
 
 #[test]
@@ -189,7 +190,7 @@ fn repeated_foundings_cause_a_bounded_number_of_registry_copies() {
     }
     let copies = stage.effects.iter().filter(|effect| match effect {
         Effect::Persist { changes, .. } => {
-            changes.iter().any(|change| matches!(change, SeedChange::SetAside(_)))
+            changes.iter().any(|change| matches!(change, SeedWrite::Base(SeedChange::SetAside(_))))
         }
         _ => false,
     });

@@ -112,18 +112,17 @@ fn an_implausible_lamport_time_is_not_adopted() {
     far.lamport = greatest;
     assert!(stage.hear(Message::StoreSync(StoreSync::Write(Arc::new(far)))));
     stage.put("k", value(json!(1)));
-    let lamport = stage.last_write().lamport;
-    assert!(lamport < 1 << 20, "the order of all later versions would be lost: {lamport}");
-    // A store that was damaged earlier, or by its disk, is repaired when it is read again.
+    assert_eq!(stage.last_write().lamport, NOW.micros() + 1);
+    // The same holds if the time comes from the disk, or with a snapshot.
     let store = stage.replica.store();
     let again =
         StoreState::recovered(store.name().clone(), store.context().clone(), greatest, [], []);
-    assert!(again.lamport() < 1 << 20, "{}", again.lamport());
-    // A snapshot's Lamport time is capped by the number of writes in its version vector.
     let mut other = StoreState::new("127.0.0.1:3@7".into());
-    let snapshot = Snapshot { lamport: greatest, ..store.snapshot(&VersionVector::new()) };
-    other.merge(snapshot).unwrap();
-    assert!(other.lamport() < 1 << 20, "{}", other.lamport());
+    other.merge(Snapshot { lamport: greatest, ..store.snapshot(&VersionVector::new()) }).unwrap();
+    for mut store in [again, other] {
+        store.follow_clock(NOW);
+        assert_eq!(store.lamport(), NOW.micros());
+    }
 }
 
 #[test]

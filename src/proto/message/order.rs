@@ -1,0 +1,42 @@
+//! The messages that name their *past*: the writes that a receiver needs before its program gets them
+//! (docs/design/order.md). Since protocol version 13.
+
+use serde::{Deserialize, Serialize};
+
+use super::call::Call;
+use super::gossip::{Gossip, Tag};
+use super::tags::TaggedMember;
+use crate::proto::base::version_vector::VersionVector;
+
+/// Maximum number of entries in the past of a grant.
+pub(crate) const MAX_PAST: usize = 64;
+/// Maximum number of entries in any other past. It has one for each of its sender's last runs.
+pub(crate) const MAX_OWN_PAST: usize = 6;
+
+/// Whether the past of a grant is valid.
+pub(crate) fn is_past(past: &VersionVector) -> bool {
+    past.len() <= MAX_PAST && past.is_sane()
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Ordered {
+    Gossip(Gossip, VersionVector),
+    /// A request or a reply.
+    Call(Call, VersionVector),
+    Tags(Vec<(TaggedMember, VersionVector)>),
+    /// Requests the lowest number of this origin that the receiver can still pass on.
+    AskStart(Tag),
+    /// The answer.
+    Start(Tag, u64),
+}
+
+impl Ordered {
+    pub(crate) fn is_sane(&self) -> bool {
+        let is_valid = |past: &VersionVector| past.len() <= MAX_OWN_PAST && past.is_sane();
+        match self {
+            Self::Gossip(_, past) | Self::Call(_, past) => is_valid(past),
+            Self::Tags(tagged) => tagged.iter().all(|(_, past)| is_valid(past)),
+            Self::AskStart(_) | Self::Start(..) => true,
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! What a holder inherits from the last holders of its name, and leaves to the next one (docs/design/order.md).
+
+use crate::proto::base::address::Addr;
+use crate::proto::base::replica_name::run_of;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::kv::store::StoreState;
+use crate::proto::machine::claims::LastHolder;
+use crate::proto::message::claims::{FencingToken, LastHolders, Release};
+use crate::proto::message::order::MAX_PAST;
+use crate::proto::peer::context::Context;
+
+/// Rise of a member's incarnation up to which it counts as the same run. A start sets the incarnation to the time in
+/// milliseconds, and each refutation adds one.
+const MAX_REFUTATIONS: u64 = 256;
+
+/// How the wait for the writes of the last holders has ended.
+#[derive(Debug)]
+pub(in crate::proto::peer) struct Inherited {
+    /// The writes that were waited for.
+    pub past: VersionVector,
+    pub silent: Vec<Addr>,
+    pub is_incomplete: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Inheritance {
+    pub last_holder: LastHolder,
+    /// The writes that the holder needs.
+    pub past: VersionVector,
+    /// Whether the last holders may have had no further writes. Otherwise the members have to be asked.
+    pub is_whole: bool,
+    /// The members that were asked, and have not answered.
+    pub silent: Vec<Addr>,
+    /// Whether the wait for the writes has ended without them. None while it goes on.
+    pub is_incomplete: Option<bool>,
+}
+
+impl Inheritance {
+    /// Combines what the seeds have sent with their votes. `voters` is the number of all that have voted.
+    pub fn of(cx: &Context, reports: &SortedMap<Addr, LastHolders>, voters: usize) -> Self {
+        let release = reports
+            .values()
+            .filter_map(|report| report.release.as_ref())
+            .max_by_key(|release| release.token);
+        let released = release.map_or(0, |release| release.token.0);
+        let is_lost = reports.values().any(|report| report.lost > released);
+        // A quorum of the last holder has a seed among those that know all.
+        let informed =
+            voters.saturating_sub(reports.values().filter(|report| report.is_partial).count());
+        let is_whole = !is_lost
+            && informed + cx.quorum() > cx.config.network.seeds().len()
+            && reports.values().all(|report| report.unknown <= released)
+            && release.is_none_or(|release| release.past.is_some());
+        let mut past = release.and_then(|release| release.past.clone()).unwrap_or_default();
+        reports.values().for_each(|report| past.merge(&report.forgotten));
+        let last_holder = match release {
+            _ if is_lost => LastHolder::Lost,
+            Some(release) if release.is_finished => LastHolder::Released,
+            Some(_) => LastHolder::Lost,
+            None => LastHolder::Unknown,
+        };
+        // With nothing to wait for, the name is granted in this turn.
+        let is_incomplete = (is_whole && past.is_empty()).then_some(false);
+        Self { last_holder, past, is_whole, silent: Vec::new(), is_incomplete }
+    }
+
+    /// Whether a member that may have writes of the last holder has not answered.
+    pub fn has_silent(&self, cx: &Context) -> bool {
+        self.silent.iter().any(|peer| cx.members.alive(peer).is_some())
+    }
+
+    /// Notes the end of the wait, and keeps the writes that are still missing.
+    pub fn wait_ended(
+        &mut self,
+        cx: &Context,
+        Inherited { mut past, silent, is_incomplete }: Inherited,
+        store: &StoreState,
+    ) {
+        past.retain(|replica, count| store.count(replica) < count);
+        // A peer without a replica asks nobody.
+        self.is_whole |= cx.config.store.replicates;
+        (self.past, self.silent, self.is_incomplete) = (past, silent, Some(is_incomplete));
+    }
+
+    /// The release of this holder, whose replica has shown the writes `shown`. None for `shown` if they are too many.
+    pub fn release(
+        &self,
+        cx: &Context,
+        token: FencingToken,
+        shown: Option<&VersionVector>,
+        is_finished: bool,
+    ) -> Release {
+        let is_whole = self.is_whole && !self.has_silent(cx);
+        let mut past = self.past.clone();
+        // The writes of a run that has ended may be lost for good, and this holder was told.
+        if self.is_incomplete == Some(true) {
+            past.retain(|replica, _| {
+                run_of(replica).is_some_and(|(addr, started)| is_running(cx, addr.into(), started))
+            });
+        }
+        let past = shown.filter(|_| is_whole).map(|shown| {
+            past.merge(shown);
+            past
+        });
+        Release { token, past: past.filter(|past| past.len() <= MAX_PAST), is_finished }
+    }
+}
+
+/// Whether the run of a peer that has started at this time may still be a member.
+fn is_running(cx: &Context, peer: Addr, started: u64) -> bool {
+    cx.members
+        .alive(&peer)
+        .is_some_and(|record| record.incarnation.saturating_sub(started) <= MAX_REFUTATIONS)
+}

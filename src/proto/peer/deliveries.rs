@@ -1,0 +1,141 @@
+//! Connects the order of deliveries with the parts that receive them, and that give them to the program.
+
+use super::PeerMachine;
+use super::claims::Inherited;
+use super::connections::Session;
+use super::context::Context;
+use super::order::{DeliveryOrder, Due, Grant, Item, Sources};
+use crate::proto::base::version_vector::{Seen, VersionVector};
+use crate::proto::kv::request::{Request, StoreError};
+use crate::proto::machine::Conn;
+use crate::proto::machine::Remote;
+use crate::proto::machine::claims::HeldName;
+use crate::proto::message::Breach;
+use crate::proto::message::call::Call;
+use crate::proto::message::order::Ordered;
+
+impl PeerMachine {
+    /// Number of incomplete deliveries of each kind.
+    #[doc(hidden)]
+    pub fn incomplete_deliveries(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        self.order.incomplete()
+    }
+
+    /// Bytes of the deliveries that wait.
+    #[doc(hidden)]
+    pub fn waiting_deliveries(&self) -> usize {
+        self.order.waiting_bytes()
+    }
+
+    /// Changes the order, and makes the deliveries that are due then.
+    pub(super) fn with_order(
+        &mut self,
+        change: impl FnOnce(&mut DeliveryOrder, &mut Context, Sources<'_>),
+    ) {
+        let from = Sources { gossip: &self.gossip, replica: &self.replica, copies: &self.copies };
+        change(&mut self.order, &mut self.cx, from);
+        while let Some(Due { item, past, is_incomplete }) = self.order.next_due() {
+            let cx = &mut self.cx;
+            match item {
+                Item::Message(arrival) => {
+                    self.gossip.deliver(&mut cx.turn(), arrival, is_incomplete)
+                }
+                Item::Call(received) => self.calls.deliver(cx, received, is_incomplete),
+                Item::Tags(tagged) => self.tags.show(cx, tagged),
+                Item::Grant(Grant { held, silent }) => {
+                    let outcome = Inherited { past, silent, is_incomplete };
+                    self.claims.wait_ended(cx, &held, outcome, self.replica.store());
+                }
+            }
+        }
+    }
+
+    /// Passes the messages that have arrived to the order.
+    pub(super) fn order_arrivals(&mut self) {
+        while let Some(arrival) = self.gossip.next_arrival() {
+            self.with_order(|order, cx, from| order.add_message(cx, from, arrival));
+        }
+    }
+
+    /// Handles a request or a reply.
+    pub(super) fn call_received(
+        &mut self,
+        from: Remote,
+        call: Call,
+        past: VersionVector,
+        is_reply: bool,
+    ) -> Result<(), Breach> {
+        let received = match is_reply {
+            true => self.calls.reply_received(&self.cx, from, call)?,
+            false => Some(self.calls.request_received(&mut self.cx, from, call)?),
+        };
+        if let Some(received) = received {
+            self.with_order(|order, cx, sources| order.add_call(cx, sources, received, past));
+        }
+        Ok(())
+    }
+
+    /// Handles a message that keeps deliveries in order.
+    pub(super) fn ordered_received(
+        &mut self,
+        conn: Conn,
+        session: Session,
+        message: Ordered,
+    ) -> Result<(), Breach> {
+        match (session, message) {
+            (_, message) if !message.is_sane() => return Err(Breach),
+            (Session::Neighbour(_) | Session::Sync { .. }, Ordered::Gossip(gossip, past)) => {
+                return self.gossip_received(conn, gossip, past);
+            }
+            (Session::CallsSent(addr), Ordered::Call(call, past)) => {
+                return self.call_received(Remote { conn, addr }, call, past, true);
+            }
+            (
+                Session::QuestionReceived { from, .. } | Session::CallsReceived { from, .. },
+                Ordered::Call(call, past),
+            ) => {
+                return self.call_received(Remote { conn, addr: from }, call, past, false);
+            }
+            (Session::Neighbour(_), Ordered::Tags(tagged)) => {
+                let paths = self.gossip.paths(self.cx.now());
+                return self.tags.changes_received(&mut self.cx, conn, tagged, &paths);
+            }
+            (Session::Neighbour(_), Ordered::AskStart(tag)) => {
+                self.with_order(|order, cx, from| order.start_asked(cx, from, tag, conn));
+            }
+            (Session::Neighbour(_), Ordered::Start(tag, number)) => {
+                self.with_order(|order, cx, from| order.start_received(cx, from, tag, number));
+            }
+            _ => return Err(Breach),
+        }
+        Ok(())
+    }
+
+    /// Serves a request to the store only while a name is held, and this replica has the writes of its last holders.
+    pub(super) fn store_as_holder(
+        &mut self,
+        held: &HeldName,
+        token: u64,
+        request: Request,
+        seen: Option<Seen>,
+    ) {
+        let result = self.claims.check_holder(&mut self.cx, held, self.replica.store());
+        // A request that waited might be served after the loss of the name.
+        match result.and_then(|()| self.replica.check_ready(&request, seen.as_ref())) {
+            Ok(()) => self.store_request(token, request, seen),
+            Err(error) => self.cx.turn().stored(token, Err(error)),
+        }
+    }
+
+    pub(super) fn store_request(&mut self, token: u64, request: Request, seen: Option<Seen>) {
+        if !self.cx.config.store.replicates {
+            self.cx.turn().stored(token, Err(StoreError::NoReplica));
+        } else if self.cx.own.is_stopping() && request.writes() {
+            // The hand-over would not cover the write.
+            self.cx.turn().stored(token, Err(StoreError::Stopped));
+        } else {
+            let paths = self.paths();
+            self.replica.on_request(&mut self.cx.turn(), token, request, seen, &paths);
+        }
+    }
+}

@@ -1,0 +1,486 @@
+//! Holds deliveries back until this peer has what came before them (docs/design/order.md).
+//!
+//! The rule is the same for messages, requests, replies, tags and grants. A delivery waits for its past, and for the
+//! earlier deliveries in its *line*. The wait goes on while it makes progress. Otherwise the delivery is made all the
+//! same, and marked as incomplete.
+
+mod poll;
+mod sequences;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use self::poll::{Findings, Poll};
+use self::sequences::Sequences;
+use super::context::Context;
+use super::copies::Copies;
+use super::event::PeerEvent;
+use crate::proto::base::address::Addr;
+use crate::proto::base::bound::Bound;
+use crate::proto::base::planted::OrderFlaw;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::base::timers::{Alarm, earliest};
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::gossip::delivered::Arrival;
+use crate::proto::gossip::plumtree::Plumtree;
+use crate::proto::kv::replica::Replication;
+use crate::proto::machine::Conn;
+use crate::proto::machine::calls::ReceivedCall;
+use crate::proto::machine::claims::HeldName;
+use crate::proto::message::Tag;
+use crate::proto::message::tags::TaggedMember;
+
+/// Maximum bytes that wait, and the bytes that each delivery counts beyond its payload. The message list has the same
+/// limit, and shares the payloads.
+const MAX_BYTES: (usize, usize) = (64 << 20, 512);
+/// Interval at which the waits are checked for progress.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Time without progress after which the neighbours are asked for the missing data, and the interval of that.
+const REPAIR_AFTER: Duration = Duration::from_secs(1);
+
+/// Something for the program.
+#[derive(Debug)]
+pub(super) enum Item {
+    Message(Arrival),
+    Call(ReceivedCall),
+    Tags(TaggedMember),
+    Grant(Grant),
+}
+
+/// A name that the seeds have given to this peer.
+#[derive(Debug)]
+pub(super) struct Grant {
+    pub held: HeldName,
+    /// The members that may have further writes of the last holder, and have not answered.
+    pub silent: Vec<Addr>,
+}
+
+/// The kinds of deliveries, as the log and the metrics name them.
+pub(crate) const KINDS: [&str; 4] = ["message", "request", "tags", "grant"];
+
+impl Item {
+    /// Its place in [`KINDS`].
+    fn kind(&self) -> usize {
+        match self {
+            Self::Message(_) => 0,
+            Self::Call(_) => 1,
+            Self::Tags(_) => 2,
+            Self::Grant(_) => 3,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        MAX_BYTES.1
+            + match self {
+                Self::Message(arrival) => arrival.gossip.payload.len(),
+                Self::Call(received) => received.call.payload_size(),
+                Self::Tags(_) | Self::Grant(_) => 0,
+            }
+    }
+}
+
+/// A delivery whose wait is over.
+#[derive(Debug)]
+pub(super) struct Due {
+    pub item: Item,
+    pub past: VersionVector,
+    pub is_incomplete: bool,
+}
+
+/// The deliveries that keep their order among each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LineId {
+    Publisher(Tag),
+    Tags(Addr),
+    /// A line for one delivery.
+    Single(u64),
+}
+
+#[derive(Debug)]
+struct Waiting {
+    item: Item,
+    past: VersionVector,
+    since: Time,
+}
+
+#[derive(Debug, Default)]
+struct Line {
+    /// By the number of the message or 0, and then in the order of arrival.
+    waiting: SortedMap<(u64, u64), Waiting>,
+    /// The last sign of progress.
+    progress: Time,
+    /// Number of writes that the first delivery lacked at the last check.
+    missing: Option<u64>,
+}
+
+/// The parts that show what this peer has, and what is on its way.
+#[derive(Clone, Copy)]
+pub(super) struct Sources<'a> {
+    pub gossip: &'a Plumtree,
+    pub replica: &'a Replication,
+    pub copies: &'a Copies,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct DeliveryOrder {
+    lines: SortedMap<LineId, Line>,
+    sequences: Sequences,
+    poll: Poll<(Grant, VersionVector)>,
+    due: VecDeque<Due>,
+    bytes: usize,
+    arrivals: u64,
+    /// The revision of the store at the last turn, and at the last check.
+    revisions: (u64, u64),
+    next_check: Alarm,
+    last_repair: Time,
+    started: Time,
+    /// Number of incomplete deliveries of each kind.
+    incomplete: [u64; KINDS.len()],
+    pub flaw: OrderFlaw,
+}
+
+/// Inputs.
+impl DeliveryOrder {
+    pub fn start(&mut self, now: Time) {
+        self.started = now;
+    }
+
+    /// Takes a message. Only those of other members wait.
+    pub fn add_message(&mut self, cx: &mut Context, from: Sources<'_>, mut arrival: Arrival) {
+        let (name, past) =
+            ((arrival.tag, arrival.gossip.number), std::mem::take(&mut arrival.past));
+        let Some(link) = arrival.from else {
+            return self.due.push_back(Due {
+                item: Item::Message(arrival),
+                past,
+                is_incomplete: false,
+            });
+        };
+        self.sequences.arrived(cx, from.gossip, name, link.conn);
+        self.add(cx, from, (LineId::Publisher(name.0), name.1), Item::Message(arrival), past);
+    }
+
+    pub fn add_call(
+        &mut self,
+        cx: &mut Context,
+        from: Sources<'_>,
+        call: ReceivedCall,
+        past: VersionVector,
+    ) {
+        self.add(cx, from, (LineId::Single(self.arrivals), 0), Item::Call(call), past);
+    }
+
+    pub fn add_tags(
+        &mut self,
+        cx: &mut Context,
+        from: Sources<'_>,
+        tags: TaggedMember,
+        past: VersionVector,
+    ) {
+        self.add(cx, from, (LineId::Tags(tags.member), 0), Item::Tags(tags), past);
+    }
+
+    /// Takes a grant. Unless `past` is `whole`, all members are asked for the rest.
+    pub fn add_grant(
+        &mut self,
+        cx: &mut Context,
+        from: Sources<'_>,
+        grant: Grant,
+        past: VersionVector,
+        whole: bool,
+    ) {
+        if whole || !cx.config.store.replicates || self.flaw == OrderFlaw::SkipsPoll {
+            self.add(cx, from, (LineId::Single(self.arrivals), 0), Item::Grant(grant), past);
+        } else if cx.config.delivery_wait.is_zero() {
+            let silent = cx
+                .members
+                .members()
+                .map(|(peer, _)| *peer)
+                .filter(|peer| *peer != cx.me())
+                .collect();
+            self.add_grant(cx, from, Grant { silent, ..grant }, past, true);
+        } else {
+            self.poll.add(cx.now(), (grant, past));
+            self.advance_poll(cx, from);
+        }
+    }
+
+    /// Handles the answer of a member that was asked for its writes. None if there is none.
+    pub fn answered(
+        &mut self,
+        cx: &mut Context,
+        from: Sources<'_>,
+        peer: Addr,
+        writes: Option<&VersionVector>,
+    ) {
+        self.poll.answered(peer, writes);
+        self.advance_poll(cx, from);
+    }
+
+    fn advance_poll(&mut self, cx: &mut Context, from: Sources<'_>) {
+        while let Some((grants, Findings { writes, silent })) = self.poll.advance(cx) {
+            for (grant, mut past) in grants {
+                past.merge(&writes);
+                self.add_grant(cx, from, Grant { silent: silent.clone(), ..grant }, past, true);
+            }
+        }
+    }
+
+    /// Handles a neighbour's question where the messages of an origin start.
+    pub fn start_asked(&mut self, cx: &mut Context, from: Sources<'_>, tag: Tag, conn: Conn) {
+        self.sequences.asked(cx, from.gossip, tag, conn);
+    }
+
+    /// Handles the answer.
+    pub fn start_received(&mut self, cx: &mut Context, from: Sources<'_>, tag: Tag, number: u64) {
+        let id = LineId::Publisher(tag);
+        if let Some(((first, _), _)) =
+            self.lines.get(&id).and_then(|line| line.waiting.first_key_value())
+        {
+            self.sequences.start(cx, from.gossip, tag, number.min(*first));
+            self.advance(cx, from, id);
+        }
+    }
+
+    fn add(
+        &mut self,
+        cx: &mut Context,
+        from: Sources<'_>,
+        (id, number): (LineId, u64),
+        item: Item,
+        past: VersionVector,
+    ) {
+        self.arrivals += 1;
+        let waiting = Waiting { item, past, since: cx.now() };
+        // This is the usual case, and needs no line.
+        if !self.lines.contains_key(&id) && self.may_deliver(cx, from, id, &waiting) {
+            return self.release(cx, from, waiting);
+        }
+        self.bytes += waiting.item.bytes();
+        let line = self.lines.entry(id).or_default();
+        if line.waiting.last_key_value().is_some_and(|((last, _), _)| number < *last) {
+            line.progress = cx.now();
+        }
+        line.waiting.insert((number, self.arrivals), waiting);
+        self.advance(cx, from, id);
+        while Bound::WaitingBytes.is_exceeded(self.bytes, MAX_BYTES.0) {
+            let first_since =
+                |line: &Line| line.waiting.values().next().map(|waiting| waiting.since);
+            let Some((&oldest, _)) = self.lines.iter().min_by_key(|(_, line)| first_since(line))
+            else {
+                break;
+            };
+            self.release_first(cx, from, oldest);
+            self.advance(cx, from, oldest);
+        }
+        if !self.lines.is_empty() {
+            self.next_check.set_if_unset(cx.now() + CHECK_INTERVAL);
+        }
+    }
+}
+
+/// Outputs.
+impl DeliveryOrder {
+    pub fn next_due(&mut self) -> Option<Due> {
+        self.due.pop_front()
+    }
+
+    /// Bytes of the deliveries that wait.
+    pub fn waiting_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Number of incomplete deliveries of each kind.
+    pub fn incomplete(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        KINDS.into_iter().zip(self.incomplete)
+    }
+}
+
+/// The waits.
+impl DeliveryOrder {
+    pub fn wake_at(&self) -> Option<Time> {
+        earliest([self.next_check.next(), self.poll.wake_at()])
+    }
+
+    /// Ends a turn, in which writes may have arrived.
+    pub fn check_store(&mut self, cx: &mut Context, from: Sources<'_>) {
+        let revision = from.replica.revision();
+        if std::mem::replace(&mut self.revisions.0, revision) != revision {
+            self.advance_all(cx, from);
+        }
+    }
+
+    /// Finds out which waits have made progress, and ends those that have made none for too long.
+    pub fn wake(&mut self, cx: &mut Context, from: Sources<'_>) {
+        self.advance_poll(cx, from);
+        let now = cx.now();
+        if self.next_check.next().is_none_or(|at| now < at) {
+            return;
+        }
+        let revision = from.replica.revision();
+        let is_store_moving = std::mem::replace(&mut self.revisions.1, revision) != revision
+            || now.since(from.replica.last_part()) <= CHECK_INTERVAL;
+        let may_repair = now.since(self.last_repair) >= REPAIR_AFTER;
+        let mut needs_repair = false;
+        for (id, line) in &mut self.lines {
+            let Some(((number, _), first)) = line.waiting.first_key_value() else { continue };
+            let missing = from.replica.store().count_missing(&first.past);
+            let is_message_coming = match id {
+                LineId::Publisher(tag) => self
+                    .sequences
+                    .next(tag)
+                    .is_some_and(|next| next < *number && from.gossip.is_coming(now, *tag, next)),
+                _ => false,
+            };
+            if line.missing.replace(missing).is_some_and(|before| missing < before)
+                || is_message_coming
+                || is_store_moving && is_at_neighbour(from, &first.past)
+            {
+                line.progress = now;
+            }
+            if may_repair && now.since(line.progress.max(first.since)) >= REPAIR_AFTER {
+                needs_repair = true;
+                if let Item::Message(Arrival { tag, from: Some(link), .. }) = &first.item {
+                    self.sequences.ask(cx, *tag, link.conn);
+                }
+            }
+        }
+        if needs_repair {
+            self.last_repair = now;
+            cx.report(PeerEvent::DeliveryStalled);
+        }
+        self.advance_all(cx, from);
+        self.next_check.cancel();
+        if !self.lines.is_empty() {
+            self.next_check.set(now + CHECK_INTERVAL);
+        }
+    }
+
+    /// Lets no wait end because this process was asleep.
+    pub fn mark_awake(&mut self, now: Time) {
+        self.lines.values_mut().for_each(|line| line.progress = now);
+    }
+
+    /// Ends all waits, because this peer stops.
+    pub fn stop(&mut self, cx: &mut Context, from: Sources<'_>) {
+        while let Some(id) = self.lines.keys().next().copied() {
+            self.release_first(cx, from, id);
+        }
+    }
+
+    fn advance_all(&mut self, cx: &mut Context, from: Sources<'_>) {
+        for id in self.lines.keys().copied().collect::<Vec<_>>() {
+            self.advance(cx, from, id);
+        }
+    }
+
+    /// Makes the deliveries of a line whose waits are over.
+    fn advance(&mut self, cx: &mut Context, from: Sources<'_>, id: LineId) {
+        while let Some(line) = self.lines.get(&id)
+            && let Some(first) = line.waiting.values().next()
+            && (self.may_deliver(cx, from, id, first)
+                || cx.now() >= end_of_wait(cx, first, line.progress))
+        {
+            self.release_first(cx, from, id);
+        }
+    }
+
+    fn may_deliver(&self, cx: &Context, from: Sources<'_>, id: LineId, waiting: &Waiting) -> bool {
+        let is_next = match (id, &waiting.item) {
+            (LineId::Publisher(tag), Item::Message(arrival)) => {
+                self.sequences.next(&tag).is_some_and(|next| arrival.gossip.number <= next)
+            }
+            _ => true,
+        };
+        (is_next || self.flaw == OrderFlaw::IgnoresNumbers)
+            && self.has_past(cx, from, &waiting.past)
+    }
+
+    fn has_past(&self, cx: &Context, from: Sources<'_>, past: &VersionVector) -> bool {
+        !cx.config.store.replicates
+            || from.replica.store().covers(past)
+            || self.flaw == OrderFlaw::IgnoresPast
+    }
+
+    fn release_first(&mut self, cx: &mut Context, from: Sources<'_>, id: LineId) {
+        let Some(line) = self.lines.get_mut(&id) else { return };
+        let first = line.waiting.pop_first();
+        line.missing = None;
+        let is_last = line.waiting.is_empty();
+        if let Some((_, waiting)) = first {
+            self.bytes -= waiting.item.bytes();
+            // The deliveries behind it have waited in line for data that has arrived.
+            if self.may_deliver(cx, from, id, &waiting) && waiting.since < cx.now() {
+                self.lines.entry(id).and_modify(|line| line.progress = cx.now());
+            }
+            self.release(cx, from, waiting);
+        }
+        if is_last {
+            self.lines.remove(&id);
+        }
+        debug_assert_eq!(self.bytes == 0, self.lines.is_empty());
+    }
+
+    /// Makes a delivery due, and marks it if something is missing.
+    fn release(
+        &mut self,
+        cx: &mut Context,
+        from: Sources<'_>,
+        Waiting { item, past, .. }: Waiting,
+    ) {
+        let mut lack =
+            (!self.has_past(cx, from, &past)).then_some("earlier writes have not arrived");
+        match &item {
+            Item::Message(Arrival { tag, gossip, at, .. }) => {
+                let is_owed = Duration::from_millis(gossip.age) <= at.since(self.started);
+                let is_next = self.sequences.next(tag) == Some(gossip.number)
+                    || self.flaw == OrderFlaw::IgnoresNumbers;
+                if is_owed && !is_next {
+                    lack = Some("a message of its publisher has not arrived in its turn");
+                }
+                self.sequences.delivered(cx, from.gossip, (*tag, gossip.number));
+            }
+            Item::Grant(Grant { silent, .. }) if !silent.is_empty() => {
+                lack = Some("a member that may have writes of the last holder does not answer");
+            }
+            _ => {}
+        }
+        if let Some(reason) = lack {
+            self.incomplete[item.kind()] += 1;
+            let kind = KINDS[item.kind()];
+            cx.warn_once(
+                "delivered incomplete",
+                vec![("kind", kind.to_owned()), ("reason", reason.to_owned())],
+            );
+        }
+        let is_incomplete = lack.is_some() && self.flaw != OrderFlaw::HidesMark;
+        self.due.push_back(Due { item, past, is_incomplete });
+    }
+}
+
+/// The time at which a wait ends unless it makes further progress.
+fn end_of_wait(cx: &Context, waiting: &Waiting, progress: Time) -> Time {
+    let (mut limit, since) = (cx.config.delivery_wait, waiting.since.max(progress));
+    if !limit.is_zero() {
+        limit +=
+            cx.neighbours.keys().map(|peer| cx.limits.allowance(peer)).max().unwrap_or_default();
+    }
+    match &waiting.item {
+        // The program needs some of the caller's time.
+        Item::Call(ReceivedCall { time_left, .. }) => {
+            (since + limit.min(*time_left / 2)).min(waiting.since + time_left.mul_f64(0.8))
+        }
+        _ => since + limit,
+    }
+}
+
+/// Whether a neighbour has one of the missing writes, so that it only waits for its turn.
+fn is_at_neighbour(from: Sources<'_>, past: &VersionVector) -> bool {
+    let store = from.replica.store();
+    let mut missing = past.iter().filter(|(replica, count)| store.count(replica) < *count);
+    missing.any(|(replica, _)| {
+        let mut contexts = from.copies.holders().filter_map(|peer| from.copies.at(peer));
+        contexts.any(|theirs| theirs.get(replica) > store.count(replica))
+    })
+}

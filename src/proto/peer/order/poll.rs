@@ -1,0 +1,102 @@
+//! Asks all members for their writes, because the past of a name's last holder is unknown.
+//!
+//! One poll runs at a time. So a holder of many names that crashes costs each member only a few questions.
+
+use std::time::Duration;
+
+use crate::proto::base::address::Addr;
+use crate::proto::base::bound::Bound;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::time::Time;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::peer::context::Context;
+use crate::proto::peer::event::PeerEvent;
+
+/// Time in which a member has to answer. The next holder has to have the name within a second after the lease.
+const ANSWER_TIME: Duration = Duration::from_millis(500);
+/// Age up to which a poll serves a further grant. A holder that has lost a name has been silent for longer.
+const FRESH: Duration = Duration::from_millis(250);
+/// Maximum number of open questions. Each takes a connection.
+const MAX_OPEN: usize = 64;
+
+/// What a poll has found.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Findings {
+    pub writes: VersionVector,
+    /// The members that may run, and have not answered.
+    pub silent: Vec<Addr>,
+}
+
+/// A poll for the waiters `W`.
+#[derive(Debug)]
+pub(super) struct Poll<W> {
+    began: Time,
+    unasked: Vec<Addr>,
+    /// The members that were asked, each with the end of its time.
+    open: SortedMap<Addr, Time>,
+    findings: Findings,
+    waiters: Vec<W>,
+    /// The waiters that need a later poll.
+    later: Vec<W>,
+}
+
+impl<W> Default for Poll<W> {
+    fn default() -> Self {
+        let (began, unasked, open, findings, waiters, later) = Default::default();
+        Self { began, unasked, open, findings, waiters, later }
+    }
+}
+
+impl<W> Poll<W> {
+    pub fn wake_at(&self) -> Option<Time> {
+        self.open.values().copied().min()
+    }
+
+    /// Adds a waiter. `advance` has to follow.
+    pub fn add(&mut self, now: Time, waiter: W) {
+        if !self.waiters.is_empty() && now.since(self.began) < FRESH {
+            self.waiters.push(waiter);
+        } else {
+            self.later.push(waiter);
+        }
+    }
+
+    /// Handles the answer of a member. None if there is none.
+    pub fn answered(&mut self, peer: Addr, writes: Option<&VersionVector>) {
+        if self.open.remove(&peer).is_some() {
+            match writes {
+                Some(writes) if self.findings.writes.is_sane() => {
+                    self.findings.writes.merge(writes)
+                }
+                _ => self.findings.silent.push(peer),
+            }
+        }
+    }
+
+    /// Asks further members. Returns the waiters of a poll that has ended, with its findings.
+    pub fn advance(&mut self, cx: &mut Context) -> Option<(Vec<W>, Findings)> {
+        let now = cx.now();
+        if self.waiters.is_empty() {
+            if self.later.is_empty() {
+                return None;
+            }
+            let others =
+                cx.members.members().map(|(peer, _)| *peer).filter(|peer| *peer != cx.me());
+            (self.began, self.unasked) = (now, others.collect());
+            self.waiters = std::mem::take(&mut self.later);
+        }
+        let overdue = self.open.iter().filter(|(_, until)| **until <= now);
+        self.findings.silent.extend(overdue.map(|(peer, _)| *peer));
+        self.open.retain(|_, until| now < *until);
+        while !self.unasked.is_empty()
+            && !Bound::Polled.is_reached(self.open.len(), MAX_OPEN)
+            && let Some(peer) = self.unasked.pop()
+        {
+            self.open.insert(peer, now + ANSWER_TIME + 2 * cx.limits.allowance(&peer));
+            cx.report(PeerEvent::ReplicaChosen(peer));
+        }
+        self.open
+            .is_empty()
+            .then(|| (std::mem::take(&mut self.waiters), std::mem::take(&mut self.findings)))
+    }
+}

@@ -1,0 +1,123 @@
+//! Knows which message of each publisher is the next one to be delivered.
+//!
+//! The first message that arrives from an origin need not be its first one, and the earlier ones may be gone. So this
+//! peer asks its sender where to start. A sender that does not know that yet itself answers once it does.
+
+use crate::proto::base::protocol_version::VERSION_13;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::gossip::plumtree::Plumtree;
+use crate::proto::machine::Conn;
+use crate::proto::message::Tag;
+use crate::proto::message::order::Ordered;
+use crate::proto::peer::context::Context;
+
+/// Number of origins from which those that the list has forgotten are dropped.
+const FEW_ORIGINS: usize = 64;
+
+#[derive(Debug, Default)]
+struct Sequence {
+    /// The number of the next message. None until the start is known.
+    next: Option<u64>,
+    /// Whether a message was delivered.
+    has_begun: bool,
+    /// The links that wait for the start.
+    askers: Vec<Conn>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Sequences {
+    origins: SortedMap<Tag, Sequence>,
+    /// Number of origins after the last removal of forgotten ones.
+    kept: usize,
+}
+
+impl Sequences {
+    /// The number of an origin's next message, if that is known.
+    pub fn next(&self, tag: &Tag) -> Option<u64> {
+        self.origins.get(tag)?.next
+    }
+
+    /// Notes a message that has arrived over a link.
+    pub fn arrived(
+        &mut self,
+        cx: &mut Context,
+        gossip: &Plumtree,
+        (tag, number): (Tag, u64),
+        from: Conn,
+    ) {
+        let sequence = self.origins.get(&tag);
+        if sequence.is_some_and(|sequence| sequence.next.is_some()) {
+            return;
+        }
+        if sequence.is_none() {
+            self.forget_old(gossip);
+            self.origins.insert(tag, Sequence::default());
+        } else if number > 1 {
+            return;
+        }
+        if number == 1 || !self.ask(cx, tag, from) {
+            self.start(cx, gossip, tag, number);
+        }
+    }
+
+    /// Asks a neighbour where to start, unless a message was delivered. Returns false if it cannot answer.
+    pub fn ask(&self, cx: &mut Context, tag: Tag, conn: Conn) -> bool {
+        let can_answer = cx.connections.is_link(conn) && cx.connections.speaks(conn, VERSION_13);
+        let can_wait = !cx.config.delivery_wait.is_zero();
+        if can_answer
+            && can_wait
+            && self.origins.get(&tag).is_some_and(|sequence| !sequence.has_begun)
+        {
+            cx.turn().send(conn, Ordered::AskStart(tag));
+        }
+        can_answer
+    }
+
+    /// Handles a neighbour's question where to start.
+    pub fn asked(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, conn: Conn) {
+        let next = match self.origins.get_mut(&tag) {
+            Some(Sequence { next: None, askers, .. }) => {
+                askers.retain(|asker| *asker != conn && cx.connections.is_link(*asker));
+                return askers.push(conn);
+            }
+            Some(sequence) => sequence.next,
+            None => None,
+        };
+        let lowest = gossip.lowest_compared(&tag).into_iter().chain(next).min();
+        cx.turn().send(conn, Ordered::Start(tag, lowest.unwrap_or(u64::MAX)));
+    }
+
+    /// Sets the first number of an origin, unless a message was delivered.
+    pub fn start(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag, number: u64) {
+        if let Some(sequence) = self.origins.get_mut(&tag).filter(|sequence| !sequence.has_begun) {
+            sequence.next = Some(number);
+            self.answer_askers(cx, gossip, tag);
+        }
+    }
+
+    pub fn delivered(&mut self, cx: &mut Context, gossip: &Plumtree, (tag, number): (Tag, u64)) {
+        let sequence = self.origins.entry(tag).or_default();
+        sequence.next = sequence.next.max(Some(number.saturating_add(1)));
+        sequence.has_begun = true;
+        if !sequence.askers.is_empty() {
+            self.answer_askers(cx, gossip, tag);
+        }
+    }
+
+    fn answer_askers(&mut self, cx: &mut Context, gossip: &Plumtree, tag: Tag) {
+        let askers =
+            self.origins.get_mut(&tag).map(|sequence| std::mem::take(&mut sequence.askers));
+        for conn in askers.into_iter().flatten() {
+            if cx.connections.is_link(conn) {
+                self.asked(cx, gossip, tag, conn);
+            }
+        }
+    }
+
+    fn forget_old(&mut self, gossip: &Plumtree) {
+        if self.origins.len() >= FEW_ORIGINS.max(2 * self.kept) {
+            self.origins.retain(|tag, _| gossip.list().by_tag(tag).is_some());
+            self.kept = self.origins.len();
+        }
+    }
+}
