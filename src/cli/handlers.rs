@@ -123,12 +123,18 @@ async fn on_topic(client: Client, topic: &str, program: &Program) -> Result<(), 
         let details =
             [("TOPIC", "topic"), ("ID", "id"), ("ORIGIN", "origin"), ("PUBLISHED", "published")];
         let details = details.map(|(variable, field)| (variable, text_of(&message, field)));
+        let details = [&details[..], &[incomplete(&message)]].concat();
         if let Err(error) =
             job::run(program, &Event { kind: "message", details: &details }, payload).await
         {
             warn("peer", &error.to_string());
         }
     }
+}
+
+/// The detail that shows whether earlier writes or messages of an event's sender are missing.
+fn incomplete(event: &Value) -> (&'static str, &'static str) {
+    ("INCOMPLETE", if event["incomplete"] == true { "true" } else { "false" })
 }
 
 /// Answers each query with the output of the command.
@@ -157,7 +163,11 @@ async fn answer(client: Client, name: &str, program: &Program) -> Result<(), Exi
             Arc::clone(&refused),
             move |query| async move {
                 let _place = places.acquire().await;
-                let details = [("QUERY", name.as_str()), ("ORIGIN", text_of(&query, "from"))];
+                let details = [
+                    ("QUERY", name.as_str()),
+                    ("ORIGIN", text_of(&query, "from")),
+                    incomplete(&query),
+                ];
                 let job = Job::start(&program, &Event { kind: "query", details: &details }, true)?;
                 job.finish(text_of(&query, "payload").as_bytes(), MAX_PAYLOAD).await
             },

@@ -20,7 +20,7 @@ use super::supervisor::{
 use super::{input_check, job};
 use crate::client::{Client, ClientError, Event, Events, encoded};
 use crate::clock::Clock;
-use crate::config::{CLAIM_TOKEN, LockArgs};
+use crate::config::{CLAIM_INCOMPLETE, CLAIM_LAST_HOLDER, CLAIM_TOKEN, LockArgs};
 use crate::console::Failure;
 use crate::os::{Interrupts, Signal, SignalListener, start_guard};
 use crate::proto::base::time::Time;
@@ -101,22 +101,50 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
         code = guard.cancelled() => return Ok(code),
     };
     let token = grant.token;
-    let release = async |client: &mut Client, limit| {
-        let path = format!("{path}?token={token}");
-        let _ = timeout(limit, client.ask("DELETE", &path, &Value::Null)).await;
+    // A peer of an earlier release knows no last holder, and refuses the parameter.
+    let ask = async |client: &mut Client, method, query: &str, is_finished: bool| {
+        let path = format!("{path}?{query}token={token}");
+        match client.ask(method, &format!("{path}&finished={is_finished}"), &Value::Null).await {
+            Err(error) if error.status() == Some(400) => {
+                client.ask(method, &path, &Value::Null).await
+            }
+            answer => answer,
+        }
     };
-    if is_outdated {
-        release(&mut client, ANSWER).await;
-        let what =
-            "the command was not run, because the handler's state has changed during the wait";
-        return Err(ExitReason::running(format!("{what} for {:?}", args.name)));
+    let obstacle = if is_outdated {
+        Some("the handler's state has changed during the wait for")
+    } else {
+        (args.require_data && grant.is_incomplete)
+            .then_some("the peer may lack what was written by the last holders of")
+    };
+    if let Some(obstacle) = obstacle {
+        // The next holder has to learn what this one was told.
+        let _ = timeout(ANSWER, ask(&mut client, "DELETE", "", grant.last_holder != "lost")).await;
+        return Err(ExitReason::running(format!(
+            "the command was not run, because {obstacle} {:?}",
+            args.name
+        )));
+    }
+    if grant.is_incomplete {
+        warn(
+            "peer",
+            &format!(
+                "the peer may lack what the last holders of {:?} wrote; --require-data runs nothing then",
+                args.name
+            ),
+        );
     }
     guard.parent.pass_on(&socket)?;
     let (linger, ends_leftovers) =
         if args.keep_children { (job::LINGER, false) } else { (LINGER, true) };
     let rules = Rules { grace: GRACE, passes_signals: true, linger, ends_leftovers };
     // A lock inside the command is a part of a run that has begun.
-    let variables = [(CLAIM_TOKEN, token.to_string()), (&input_check::variable(), String::new())];
+    let variables = [
+        (CLAIM_TOKEN, token.to_string()),
+        (CLAIM_LAST_HOLDER, grant.last_holder.clone()),
+        (CLAIM_INCOMPLETE, grant.is_incomplete.to_string()),
+        (&input_check::variable(), String::new()),
+    ];
     let End { code, was_revoked } = guard.run(&args.command, &variables, &rules, &mut grant).await;
     // A time to live keeps the name without this process, but only for as long as a lease.
     let (clock, kept_until) = (grant.clock, grant.since + args.at_least);
@@ -130,13 +158,12 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
     if grant.loss.is_none() && !rest().is_zero() {
         let ttl = rest().clamp(LEASES.0, LEASES.1).as_millis() + 1;
         let ttl = ttl.min(LEASES.1.as_millis());
-        if let Err(error) =
-            client.ask("PUT", &format!("{path}?ttl={ttl}ms&token={token}"), &Value::Null).await
-        {
+        if let Err(error) = ask(&mut client, "PUT", &format!("ttl={ttl}ms&"), true).await {
             warn("peer", &format!("{:?} is not kept for --at-least: {error}", args.name));
         }
     } else if rest().is_zero() {
-        release(&mut client, grant.loss.map_or(ANSWER, |_| LAST_RELEASE)).await;
+        let limit = grant.loss.map_or(ANSWER, |_| LAST_RELEASE);
+        let _ = timeout(limit, ask(&mut client, "DELETE", "", !was_revoked)).await;
     }
     let _ = socket.shutdown(Shutdown::Both);
     match grant.loss.filter(|_| was_revoked) {
@@ -226,6 +253,9 @@ struct Grant {
     lease: Duration,
     /// 0 before the first event.
     token: u64,
+    /// What the first event says about the last holders.
+    last_holder: String,
+    is_incomplete: bool,
     /// Time of the first event.
     since: Time,
     /// The latest time at which the last event can have been sent, and its `held_ms`.
@@ -243,6 +273,8 @@ impl Grant {
             clock,
             lease,
             token: 0,
+            last_holder: String::new(),
+            is_incomplete: false,
             since: never,
             sent: None,
             valid_until: never,
@@ -265,6 +297,8 @@ impl Grant {
         let sent = self.sent.map_or(now, after).min(now);
         if self.sent.replace((sent, held)).is_none() {
             (self.token, self.since) = (token, now);
+            self.last_holder = data["last_holder"].as_str().unwrap_or("unknown").to_owned();
+            self.is_incomplete = data["incomplete"] == true;
         }
         self.valid_until = sent + Duration::from_millis(left);
         if event.kind == "lost" {

@@ -10,10 +10,14 @@ use crate::proto::message::claims::LEASES;
 
 /// The variable in which the command gets the fencing token.
 pub(crate) const CLAIM_TOKEN: &str = "RUMORMILL_CLAIM_TOKEN";
+/// The variables that show how the last holder has ended, and whether writes of the last holders may be missing.
+pub(crate) const CLAIM_LAST_HOLDER: &str = "RUMORMILL_CLAIM_LAST_HOLDER";
+pub(crate) const CLAIM_INCOMPLETE: &str = "RUMORMILL_CLAIM_INCOMPLETE";
 
 const AFTER_HELP: &str = "\
-COMMAND gets the fencing token in RUMORMILL_CLAIM_TOKEN. If the name is lost, COMMAND and its children get
-SIGTERM and then SIGKILL, before another member gets the name.
+COMMAND gets the fencing token in RUMORMILL_CLAIM_TOKEN. RUMORMILL_CLAIM_LAST_HOLDER is released, lost or unknown.
+RUMORMILL_CLAIM_INCOMPLETE is true if the peer may lack what the last holders wrote, and otherwise false.
+If the name is lost, COMMAND and its children get SIGTERM and then SIGKILL, before another member gets the name.
 Exit codes: that of COMMAND; 1 if the name was not granted or was lost, 2 for a mistake;
 that of --conflict-exit-code if another claim holds it.
 
@@ -60,6 +64,10 @@ pub(crate) struct LockArgs {
     /// Let the processes that COMMAND leaves behind go on, such as a server that it has started
     #[arg(long)]
     pub keep_children: bool,
+
+    /// Run nothing, and exit with 1, if the peer may lack what the last holders wrote
+    #[arg(long)]
+    pub require_data: bool,
 
     /// The program and its arguments; no shell reads them
     #[arg(last = true, required = true, value_name = "COMMAND")]
