@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::clients::Clients;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -118,6 +119,7 @@ fn run(number: u64, rule: Rule, flaw: Flaw, in_words: bool) -> Outcome {
         world.trace.hashed();
     }
     world.disks_survive = rng.random_bool(0.6);
+    world.clients = Clients::draw(number);
     let all_at_once = rng.random_bool(0.3);
     let mut starts: Vec<(Time, NodeId)> = Vec::new();
     let peers = rng.random_range(4..=10);
@@ -188,6 +190,7 @@ fn calm(world: &mut World, injector: &mut FaultInjector) -> Option<Duration> {
     }
     world.run_for(Duration::from_secs(3));
     injector.publish_at_all(world);
+    world.stop_clients();
     let (mut healed, mut is_advised): (Option<Time>, _) = (None, false);
     while world.now < since + HEALS_WITHIN {
         world.run_for(Duration::from_millis(500));
@@ -326,7 +329,12 @@ pub fn must_cover(numbers: &Range<u64>, quick: u64, deep: u64) -> bool {
 }
 
 /// Kinds of events that must occur at least once in all runs together.
-const COVERED: [&str; 36] = [
+const COVERED: [&str; 41] = [
+    "reports read",
+    "incomplete deliveries",
+    "grants",
+    "grants after a loss",
+    "incomplete grants",
     "power cuts",
     "old copies restored",
     "registrations",
@@ -366,7 +374,10 @@ const COVERED: [&str; 36] = [
 ];
 
 /// Kinds of events that must also occur, but only in networks with seeds.
-const OF_SEEDS: [&str; 9] = [
+const OF_SEEDS: [&str; 12] = [
+    "grants",
+    "grants after a loss",
+    "incomplete grants",
     "registrations",
     "rejected registrations",
     "deaths",

@@ -21,7 +21,7 @@ use rumormill::proto::machine::{Conn, OpenError};
 use rumormill::proto::membership::change::{BootstrapStage, ChangeKind};
 use rumormill::proto::membership::seed_list::SeedList;
 use rumormill::proto::message::id::{MessageId, message_id};
-use rumormill::proto::message::{Broadcast, Envelope, Gossip, Message};
+use rumormill::proto::message::{Envelope, Gossip};
 
 use super::disk::{Disk, SeedState};
 use super::node::{Change, Effect, Input, Node, NodeId, seed_addr};
@@ -451,7 +451,7 @@ impl Checks {
     /// first was lost, and on links that duplicate or reorder messages: the sender has to assume a
     /// loss there.
     pub fn sent(&mut self, node: &Node, from: Side, message: &Envelope, lost: bool, excused: bool) {
-        let Envelope::Base(Message::Broadcast(Broadcast::Gossip(gossip))) = message else { return };
+        let Some(gossip) = message.gossip() else { return };
         let id = self.identity(gossip);
         let before = self.sent.insert((from, id), lost);
         if before == Some(false) && !excused {
@@ -465,7 +465,7 @@ impl Checks {
 
     /// Called when a message that was sent over a link is lost.
     pub fn lost(&mut self, from: Side, message: &Envelope) {
-        if let Envelope::Base(Message::Broadcast(Broadcast::Gossip(gossip))) = message {
+        if let Some(gossip) = message.gossip() {
             let id = self.identity(gossip);
             self.sent.insert((from, id), true);
         }

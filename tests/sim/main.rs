@@ -26,7 +26,8 @@
 //! - [`operator`] has an operator who replaces seeds, [`forced`] one who forces a new network.
 //! - [`clocks`] has clocks that differ, [`leaving`] peers that stop right after their start,
 //!   [`restarts`] replicas without a disk.
-//! - [`claims`] has peers that want to hold the same name, and [`holders`] checks that only one does.
+//! - [`claims`] has peers that want to hold the same name, and [`programs`] checks that only one does.
+//! - [`clients`] use several features together in a third of the random runs. [`order`] has the cases of their promises.
 //! - [`degree`] measures the shape of large overlays, [`distance`] the latency between peers all over
 //!   the world, [`crowds`] the cost of a crowd that joins and vanishes.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
@@ -41,6 +42,7 @@ mod chaos;
 mod check;
 #[cfg(test)]
 mod claims;
+mod clients;
 #[cfg(test)]
 mod clocks;
 #[cfg(test)]
@@ -78,6 +80,8 @@ pub(crate) mod node;
 mod open;
 #[cfg(test)]
 mod operator;
+#[cfg(test)]
+mod order;
 pub(crate) mod overlay;
 #[cfg(test)]
 mod partial;

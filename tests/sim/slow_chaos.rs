@@ -5,6 +5,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use super::clients::Clients;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -268,8 +269,8 @@ impl Run {
 
     /// The promises that do not hold yet.
     fn unsettled(&self) -> Vec<String> {
-                let violations = unsettled_except(&self.load.world, &self.excused);
-let mut found: Vec<String> = violations.iter().map(ToString::to_string).collect();
+        let violations = unsettled_except(&self.load.world, &self.excused);
+        let mut found: Vec<String> = violations.iter().map(ToString::to_string).collect();
         if self.load.unaccepted() > 0 {
             found.push(format!("blocked: {} requests are not accepted", self.load.unaccepted()));
         }
@@ -283,7 +284,8 @@ let mut found: Vec<String> = violations.iter().map(ToString::to_string).collect(
         let distances = conditions.regions.iter().flat_map(|it| it.one_way.as_flattened());
         let round_trip =
             2 * (distances.copied().fold(self.longest, Duration::max) + conditions.latency.1);
-        let unit = self.offered as f64 / self.lowest_rate + round_trip.as_secs_f64();
+        let of_clients = self.load.world.clients.as_ref().map_or(0, |clients| clients.offered);
+        let unit = (self.offered + of_clients) as f64 / self.lowest_rate + round_trip.as_secs_f64();
         let times = self.load.accepted.keys().filter_map(|message| {
             let arrivals = self.load.delivered.values().filter_map(|of| of.get(message));
             Some(arrivals.clone().max()?.since(*arrivals.min()?))
@@ -310,7 +312,9 @@ let mut found: Vec<String> = violations.iter().map(ToString::to_string).collect(
 fn run(number: u64) -> (Tally, Vec<String>) {
     let mut run = Run::new(number);
     run.limit_links();
+    run.load.world.clients = Clients::draw(number);
     run.stress(number.is_multiple_of(FLOOD_EVERY));
+    run.load.world.stop_clients();
     if !run.settle() {
         run.load.world.tally.one("runs unsettled with their rates");
         run.load.set_all_rates(Rates::UNLIMITED);

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::clients::Clients;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -288,6 +289,7 @@ impl Fleet {
 
     /// Checks the end state, and returns all broken promises.
     fn finish(mut self, name: &str) -> (Tally, Vec<String>) {
+        self.load.world.stop_clients();
         self.settle();
         self.load.run_for(ms(5_000));
         self.read_replies();
@@ -334,6 +336,7 @@ fn run(number: u64) -> (Tally, Vec<String>) {
     let mut fleet = Fleet::new(number, seeds, size, regions, rates);
     fleet.load.world.tally.add("runs in regions", u64::from(number % 3 == 2));
     fleet.load.world.tally.add("runs without seeds", u64::from(seeds == 0));
+    fleet.load.world.clients = Clients::draw(number);
     fleet.work();
     while fleet.load.peers.len() < (GENERATIONS + 1) * size && fleet.broken.is_empty() {
         // An earlier release shows neither that it stops, nor that it lacks data.

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use super::clients::Clients;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rumormill::net::codec::ProtocolVersion;
@@ -34,7 +35,7 @@ use super::trace::{Trace, shortened};
 use super::versions::{old_nodes, old_version};
 use super::watch::Watch;
 use super::wire::{Conditions, Link};
-use rumormill::proto::base::planted::ClaimFlaw;
+use rumormill::proto::base::planted::{ClaimFlaw, OrderFlaw};
 
 /// The start time of every simulation, a day in 2026.
 pub const START: Time = Time::from_millis(1_795_206_851_000);
@@ -125,7 +126,10 @@ pub struct World {
     pub shared: Option<SharedMembers>,
     /// The programs that claim names, if there are any.
     pub programs: Option<Programs>,
+    /// The programs that use several features together, if there are any.
+    pub clients: Option<Box<Clients>>,
     claim_flaw: ClaimFlaw,
+    order_flaw: OrderFlaw,
     effects: Vec<Effect>,
 }
 
@@ -162,7 +166,9 @@ impl World {
             sessions: SortedMap::new(),
             shared: None,
             programs: None,
+            clients: None,
             claim_flaw: ClaimFlaw::None,
+            order_flaw: OrderFlaw::None,
             effects: Vec::new(),
         }
     }
@@ -190,6 +196,7 @@ impl World {
         while let Some((at, action)) = self.queue.pop_until(until) {
             self.now = at;
             self.act(action);
+            self.run_clients();
         }
         self.now = until.max(self.now);
     }
@@ -250,13 +257,16 @@ impl World {
                 let founders = disk.kept.founders.iter().copied();
                 let seed = seed.recovered(disk.kept.standing, founders, kept);
                 let seed = seed.with_claims(disk.kept.claims.values().cloned());
+                let seed = seed.with_last_holders(disk.kept.last_holders.clone());
                 Body::Seed(Box::new(seed.with_lists(disk.kept.lists.clone())))
             }
             Kind::Peer(mut config) => {
                 let has_seeds = network.has_seeds();
                 config.network = network;
                 let store = self.replica_disks.entry(id).or_default().kept.store();
-                let mut peer = PeerMachine::new(config, rng_seed).with_claim_flaw(self.claim_flaw);
+                let mut peer = PeerMachine::new(config, rng_seed)
+                    .with_claim_flaw(self.claim_flaw)
+                    .with_order_flaw(self.order_flaw);
                 if let Some(shared) = &self.shared {
                     peer = peer.sharing(shared);
                 }
@@ -280,11 +290,17 @@ impl World {
 
     /// Plants a defect in all processes, also in those that run.
     pub fn plant(&mut self, flaw: ClaimFlaw) {
-        self.claim_flaw = flaw;
+        self.plant_both(flaw, OrderFlaw::None);
+    }
+
+    pub fn plant_both(&mut self, flaw: ClaimFlaw, of_order: OrderFlaw) {
+        (self.claim_flaw, self.order_flaw) = (flaw, of_order);
         for node in &mut self.nodes {
             node.body = node.body.take().map(|body| match body {
                 Body::Seed(seed) => Body::Seed(Box::new(seed.with_claim_flaw(flaw))),
-                Body::Peer(peer) => Body::Peer(Box::new(peer.with_claim_flaw(flaw))),
+                Body::Peer(peer) => {
+                    Body::Peer(Box::new(peer.with_claim_flaw(flaw).with_order_flaw(of_order)))
+                }
                 script @ Body::Script(_) => script,
             });
         }
@@ -494,6 +510,11 @@ impl World {
                 }
                 _ => {}
             }
+        }
+        if let (Some(clients), Effect::Reply(reply)) = (&mut self.clients, &effect)
+            && clients.hear((id, self.nodes[id].life), reply)
+        {
+            return;
         }
         if let (Some(replies), Effect::Reply(reply)) = (&mut self.replies, &effect) {
             replies.push((self.now, id, reply.clone()));
