@@ -15,7 +15,7 @@ use super::bandwidth::Rates;
 use super::chaos::{for_all, numbers};
 use super::clients::{ALL_USES, Clients, NAMES, Use};
 use super::distance::Regions;
-use super::node::{Kind, NodeId};
+use super::node::{Kind, NodeId, State};
 use super::workload::{Job, Workload, value};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -105,7 +105,13 @@ fn run_with_faults(
             (1.., Some(id)) if rounds % 4 == 0 && load.world.peers_up().len() > 3 => {
                 load.world.crash(id)
             }
-            (0, _) => load.peers.clone().into_iter().for_each(|id| load.world.start(id)),
+            (0, _) => {
+                for id in load.peers.clone() {
+                    if load.world.nodes[id].state == State::Down {
+                        load.world.start(id);
+                    }
+                }
+            }
             _ => {}
         }
     });
@@ -227,9 +233,12 @@ fn writes_that_are_lost_for_good_mark_one_grant() {
     let [writer, second, third] = load.peers[..] else { unreachable!() };
     write_apart(&mut load, "job");
     load.world.crash(writer);
-    load.world.heal();
     load.run_for(30 * SECOND);
+    load.world.heal();
+    load.world.watch.as_mut().unwrap().sent = Some(0);
     let (held, _, is_incomplete) = take(&mut load, second, "job");
+    let sent = load.world.watch.as_ref().and_then(|watch| watch.sent).unwrap();
+    assert!(sent < 50_000, "the renewals during the wait took {sent} bytes");
     release(&mut load, second, held);
     assert_eq!((is_incomplete, take(&mut load, third, "job").2), (true, false));
 }
@@ -283,7 +292,9 @@ fn a_wait_goes_on_while_a_slow_link_brings_the_writes() {
     load.offer(writer, &Job::Publish(10), 1, Duration::ZERO);
     release(&mut load, writer, held);
     let began = load.world.now;
-    assert!(!take(&mut load, reader, "job").2);
+    let (.., is_incomplete) = take(&mut load, reader, "job");
+    load.write_trace("slow-order");
+    assert!(!is_incomplete);
     assert!(load.world.now.since(began) > 15 * SECOND, "the wait was too short to show anything");
     let peer = load.world.nodes[reader].peer().unwrap();
     assert_eq!((peer.replica().store().iter().count(), load.delivered[&reader].len()), (4, 1));

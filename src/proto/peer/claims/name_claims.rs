@@ -120,6 +120,11 @@ struct Attempt {
 }
 
 impl Attempt {
+    /// Whether the name is won, and the wait for the writes of the last holders has not ended.
+    fn awaits_writes(&self) -> bool {
+        self.lease.was_valid() && self.lease.inheritance.is_incomplete.is_none()
+    }
+
     /// Ends the attempt early if seeds have refused it. `failures` is the number of earlier attempts.
     fn count_refusals(&mut self, cx: &Context, failures: u32) {
         let ((granted, refused), quorum) = (self.lease.counts(), cx.quorum());
@@ -340,6 +345,8 @@ impl NameClaims {
             held.votes.inheritance.wait_ended(cx, outcome, store);
         } else if let Some(attempt) = self.attempt.as_mut().filter(|it| it.lease.token == token) {
             attempt.lease.inheritance.wait_ended(cx, outcome, store);
+            // The votes may no longer cover the time to live.
+            attempt.lease.hurry(cx.now());
         }
     }
 
@@ -476,7 +483,7 @@ impl NameClaims {
                 self.give_up(cx, common, LOST);
             }
         } else if let Some(attempt) = self.attempt.as_mut().filter(|it| it.lease.token == token) {
-            if attempt.lease.count(cx, seed, sent, vote) {
+            if attempt.lease.count(cx, seed, sent, vote) && !attempt.awaits_writes() {
                 attempt.lease.hurry(cx.now());
             }
             attempt.count_refusals(cx, self.failures);
@@ -583,10 +590,10 @@ impl NameClaims {
         let (Some(attempt), Some(first)) = (&mut self.attempt, self.waiting.front_mut()) else {
             return;
         };
-        let Lease { token, inheritance, .. } = &attempt.lease;
-        if !attempt.lease.was_valid() || inheritance.is_incomplete.is_some() {
+        if !attempt.awaits_writes() {
             return;
         }
+        let Lease { token, inheritance, .. } = &attempt.lease;
         if !std::mem::replace(&mut attempt.has_waited, true) {
             let held = HeldName { name: Arc::clone(&self.name), token: *token };
             cx.report(PeerEvent::NameWon {
