@@ -216,6 +216,10 @@ impl SnapshotTransfers {
         }
     }
 
+    pub fn is_fetching_any(&self) -> bool {
+        self.fetching.is_some()
+    }
+
     pub fn is_fetching_from(&self, conn: Conn) -> bool {
         self.fetching.as_ref().is_some_and(|fetching| fetching.from == conn)
     }

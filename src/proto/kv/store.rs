@@ -310,7 +310,8 @@ impl StoreState {
 
     /// Applies a write that a replica of another program relays with its own version vector. None
     /// if it was seen before. Such a write has no Lamport time, so the sum of its version vector is
-    /// used instead. That sum grows with causality too, and is the same at every replica.
+    /// used instead. That sum grows with causality too, and is the same at every replica. It is far below
+    /// the clock times of other writes, so a relayed write ranks behind its siblings.
     pub(super) fn apply_relayed(
         &mut self,
         now: Time,
@@ -512,6 +513,11 @@ impl StoreState {
         let is_snapshot_smaller = lacking.len() > 2 * self.keys().len()
             && Bound::SnapshotWrites.is_exceeded(lacking.len(), MIN_SNAPSHOT_WRITES);
         (!is_snapshot_smaller).then_some(lacking)
+    }
+
+    /// Whether this replica lacks a write that both contexts have.
+    pub(crate) fn lacks_common(&self, one: &VersionVector, other: &VersionVector) -> bool {
+        one.iter().any(|(replica, count)| self.count(replica) < count.min(other.get(replica)))
     }
 
     /// Number of writes in a context that this replica lacks.

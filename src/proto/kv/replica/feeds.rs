@@ -430,6 +430,14 @@ impl Replication {
         self.feeds.links.entry(conn).and_modify(|feed| feed.is_stopping = true);
     }
 
+    /// Whether a transfer under way may bring one of these writes.
+    pub(crate) fn is_fetching(&self, writes: &VersionVector) -> bool {
+        let mut sources = self.feeds.sources.values();
+        self.transfers.is_fetching_any()
+            || self.jobs.is_merging()
+            || sources.any(|source| self.store.lacks_common(writes, &source.offered))
+    }
+
     /// Notes that a part of a message has arrived over a link.
     pub(crate) fn arriving(&mut self, now: Time, conn: Conn) {
         if let Some(source) = self.feeds.sources.get_mut(&conn) {

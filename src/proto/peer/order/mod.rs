@@ -434,9 +434,11 @@ impl DeliveryOrder {
         match &item {
             Item::Message(Arrival { tag, gossip, at, .. }) => {
                 let is_owed = Duration::from_millis(gossip.age) <= at.since(self.started);
-                let is_next = self.sequences.next(tag) == Some(gossip.number)
-                    || self.flaw == OrderFlaw::IgnoresNumbers;
-                if is_owed && !is_next {
+                let is_in_turn = match self.sequences.next(tag) {
+                    Some(next) if gossip.number < next => false,
+                    next => next == Some(gossip.number) || !is_owed,
+                };
+                if !is_in_turn && self.flaw != OrderFlaw::IgnoresNumbers {
                     lack = Some("a message of its publisher has not arrived in its turn");
                 }
                 self.sequences.delivered(cx, from.gossip, (*tag, gossip.number));
@@ -475,12 +477,10 @@ fn end_of_wait(cx: &Context, waiting: &Waiting, progress: Time) -> Time {
     }
 }
 
-/// Whether a neighbour has one of the missing writes, so that it only waits for its turn.
+/// Whether a neighbour has one of the missing writes, so that it is on its way or waits for its turn.
 fn is_at_neighbour(from: Sources<'_>, past: &VersionVector) -> bool {
-    let store = from.replica.store();
-    let mut missing = past.iter().filter(|(replica, count)| store.count(replica) < *count);
-    missing.any(|(replica, _)| {
-        let mut contexts = from.copies.holders().filter_map(|peer| from.copies.at(peer));
-        contexts.any(|theirs| theirs.get(replica) > store.count(replica))
-    })
+    // A neighbour's report may be on the link behind the writes themselves.
+    let mut reports = from.copies.holders().filter_map(|peer| from.copies.at(peer));
+    from.replica.is_fetching(past)
+        || reports.any(|theirs| from.replica.store().lacks_common(past, theirs))
 }
