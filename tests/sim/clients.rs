@@ -85,7 +85,7 @@ struct Job {
 enum Awaited {
     Job(Job),
     /// A read that has to find its key, for this reason.
-    Report(Arc<str>, String),
+    Report(ProcessId, Arc<str>, String),
 }
 
 /// A report that the next holder of a name has to find.
@@ -131,16 +131,16 @@ pub struct Clients {
     inherited: (LastHolder, bool),
     valid_until: Time,
     is_next_incomplete: bool,
-    /// The start of each process as far as it was seen, and the number of its incomplete tags.
-    processes: SortedMap<ProcessId, (Time, u64)>,
+    /// The start of each process as far as it was seen.
+    processes: SortedMap<ProcessId, Time>,
+    /// The number of incomplete tags at each process, and when it last rose.
+    incomplete_tags: SortedMap<ProcessId, (u64, Time)>,
     /// The greatest number that each process has delivered of each publisher's run.
     greatest: SortedMap<(ProcessId, Addr, Incarnation), u64>,
 }
 
 impl Clients {
     pub fn new(number: u64) -> Self {
-        let (offered, next_job, inbox, awaited, locks, inherited) = Default::default();
-        let (valid_until, is_next_incomplete, processes, greatest) = Default::default();
         Self {
             rng: SmallRng::seed_from_u64(number ^ 0x6f72_6465),
             uses: ALL_USES.into(),
@@ -149,16 +149,17 @@ impl Clients {
             pause: Duration::from_millis(500),
             jobs_left: 100,
             tokens: FIRST_TOKEN,
-            offered,
-            next_job,
-            inbox,
-            awaited,
-            locks,
-            inherited,
-            valid_until,
-            is_next_incomplete,
-            processes,
-            greatest,
+            offered: 0,
+            next_job: Time::default(),
+            inbox: VecDeque::new(),
+            awaited: SortedMap::new(),
+            locks: SortedMap::new(),
+            inherited: (LastHolder::Unknown, false),
+            valid_until: Time::default(),
+            is_next_incomplete: false,
+            processes: SortedMap::new(),
+            incomplete_tags: SortedMap::new(),
+            greatest: SortedMap::new(),
         }
     }
 
@@ -245,13 +246,14 @@ impl World {
     fn start_job(&mut self) {
         let (now, peers) = (self.now, self.peers_up());
         let mut awaited = std::mem::take(&mut self.clients().awaited);
-        awaited
-            .retain(|_, awaited| !matches!(awaited, Awaited::Job(job) if !self.runs(job.process)));
+        awaited.retain(|_, awaited| match awaited {
+            Awaited::Job(Job { process, .. }) | Awaited::Report(process, ..) => self.runs(*process),
+        });
         self.clients().awaited = awaited;
         for id in &peers {
             let process = (*id, self.nodes[*id].life);
             if !self.clients().processes.contains_key(&process) {
-                self.clients().processes.insert(process, (now, 0));
+                self.clients().processes.insert(process, now);
                 self.command(*id, CallCommand::Serve);
             }
         }
@@ -382,10 +384,13 @@ impl World {
                     .into_iter()
                     .flat_map(|peer| peer.incomplete_deliveries());
                 let marks = marks.filter(|(kind, _)| *kind == "tags").map(|(_, count)| count).sum();
+                let now = self.now;
+                let (known, rose) = self.clients().incomplete_tags.entry(process).or_default();
+                if *known < marks {
+                    (*known, *rose) = (marks, now);
+                }
+                let is_incomplete = marks > 0 && *rose == now;
                 if let Some(report) = tags.get(TAG) {
-                    let (_, told) = self.clients().processes.entry(process).or_default();
-                    let is_incomplete = *told < marks;
-                    *told += u64::from(is_incomplete);
                     self.expect(process, report.as_bytes(), is_incomplete, "a tag");
                 }
             }
@@ -432,7 +437,7 @@ impl World {
     }
 
     fn stored(&mut self, process: ProcessId, token: u64, reply: &Reply) {
-        if let Some(Awaited::Report(key, why)) = self.clients().awaited.get(&token) {
+        if let Some(Awaited::Report(_, key, why)) = self.clients().awaited.get(&token) {
             let words = format!("does not find {key} after {why}");
             self.clients().awaited.remove(&token);
             self.tally.one("reports read");
@@ -507,7 +512,8 @@ impl World {
         if is_incomplete {
             return self.tally.one("incomplete deliveries");
         }
-        let token = self.clients().token(Awaited::Report(key.as_ref().into(), why.to_owned()));
+        let token =
+            self.clients().token(Awaited::Report(process, key.as_ref().into(), why.to_owned()));
         self.command(
             process.0,
             PeerCommand::Store { token, request: Request::Get(key.into()), seen: None },
@@ -519,7 +525,7 @@ impl World {
             self.checks.as_ref().and_then(|checks| checks.published.get(id)).map(|it| it.at);
         let clients = self.clients();
         let is_incomplete = std::mem::take(&mut clients.is_next_incomplete);
-        let started = clients.processes.get(&process).map(|(at, _)| *at);
+        let started = clients.processes.get(&process).copied();
         let greatest = clients.greatest.entry((process, gossip.origin, gossip.life)).or_default();
         let before = std::mem::replace(greatest, gossip.number.max(*greatest));
         // A process is not owed the messages from before its start.

@@ -1,7 +1,6 @@
 //! What a holder inherits from the last holders of its name, and leaves to the next one (docs/design/order.md).
 
 use crate::proto::base::address::Addr;
-use crate::proto::base::replica_name::run_of;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::store::StoreState;
@@ -9,10 +8,6 @@ use crate::proto::machine::claims::LastHolder;
 use crate::proto::message::claims::{FencingToken, LastHolders, Release};
 use crate::proto::message::order::MAX_PAST;
 use crate::proto::peer::context::Context;
-
-/// Rise of a member's incarnation up to which it counts as the same run. A start sets the incarnation to the time in
-/// milliseconds, and each refutation adds one.
-const MAX_REFUTATIONS: u64 = 256;
 
 /// How the wait for the writes of the last holders has ended.
 #[derive(Debug)]
@@ -91,25 +86,14 @@ impl Inheritance {
         shown: Option<&VersionVector>,
         is_finished: bool,
     ) -> Release {
-        let is_whole = self.is_whole && !self.has_silent(cx);
+        // Writes that were waited for in vain may be lost for good. So the next holder asks the members what they have.
+        let has_given_up = self.is_incomplete == Some(true) && !cx.config.delivery_wait.is_zero();
+        let is_whole = self.is_whole && !self.has_silent(cx) && !has_given_up;
         let mut past = self.past.clone();
-        // The writes of a run that has ended may be lost for good, and this holder was told.
-        if self.is_incomplete == Some(true) {
-            past.retain(|replica, _| {
-                run_of(replica).is_some_and(|(addr, started)| is_running(cx, addr.into(), started))
-            });
-        }
         let past = shown.filter(|_| is_whole).map(|shown| {
             past.merge(shown);
             past
         });
         Release { token, past: past.filter(|past| past.len() <= MAX_PAST), is_finished }
     }
-}
-
-/// Whether the run of a peer that has started at this time may still be a member.
-fn is_running(cx: &Context, peer: Addr, started: u64) -> bool {
-    cx.members
-        .alive(&peer)
-        .is_some_and(|record| record.incarnation.saturating_sub(started) <= MAX_REFUTATIONS)
 }
