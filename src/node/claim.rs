@@ -140,7 +140,8 @@ impl Claim {
 
     /// The store, for the holder of this name. Its requests fail with [`StoreError::Behind`](crate::StoreError::Behind)
     /// while writes of the last holders may be missing, and with [`StoreError::ClaimLost`](crate::StoreError::ClaimLost)
-    /// once the claim is lost or dropped. So a read is never stale, and no write follows the next holder's grant.
+    /// once the claim is lost or dropped. So a read finds each write of the last holders that a member still has, and no
+    /// write follows the next holder's grant.
     ///
     /// ```
     #[doc = include_str!("../example_setup.txt")]

@@ -35,7 +35,7 @@ const LISTS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("lists");
 /// The seed's votes on claims, as JSON, keyed by the claimed name. Files of earlier releases do not
 /// have this table.
 const CLAIMS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("claims");
-/// The last holders of each name in `CLAIMS`, as JSON. Releases before 0.1.3 ignore this table.
+/// The last holders of each name in `CLAIMS`, as JSON. Releases up to 0.1.2 ignore this table.
 const LAST_HOLDERS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("last holders");
 /// Key of the Paxos acceptor state in `LISTS`.
 const VOW: u64 = 0;

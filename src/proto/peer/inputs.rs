@@ -224,10 +224,11 @@ impl PeerMachine {
         if let (Dial::Question { to, .. }, Err(error)) = (dial, &result)
             && error.shows_absence()
         {
-            // No process runs there, so it has no writes.
-            self.with_order(|order, cx, from| {
-                order.answered(cx, from, to, Some(&VersionVector::new()))
-            });
+            // Where no process runs, there are no writes. A member that is leaving may not have handed its own over.
+            let is_leaving =
+                matches!(error, OpenError::Refused(refusal) if refusal.reason == Refused::Leaving);
+            let writes = (!is_leaving).then(VersionVector::new);
+            self.with_order(|order, cx, from| order.answered(cx, from, to, writes.as_ref()));
         }
         let is_probe = matches!(
             dial,

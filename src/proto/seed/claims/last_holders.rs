@@ -47,7 +47,13 @@ impl OtherHolders {
             self.unreleased.clear();
             self.note_gap(now, token);
         }
-        past.inspect(|past| self.add_past(now, past)).is_some_and(|past| !past.is_empty())
+        let Some(past) = past.filter(|past| !past.is_empty()) else { return false };
+        self.add_past(now, past);
+        let excess = self.forgotten.len().saturating_sub(MAX_PAST);
+        if self.forgotten.drain(..excess).any(|(_, until)| now < until) {
+            self.note_gap(now, token);
+        }
+        true
     }
 
     pub fn add_past(&mut self, now: Time, writes: &VersionVector) {
@@ -58,7 +64,6 @@ impl OtherHolders {
             }
             self.forgotten.push_back((Dot { replica: replica.clone(), count }, now + SPREADING));
         }
-        self.forgotten.drain(..self.forgotten.len().saturating_sub(MAX_PAST));
     }
 
     /// Begins the time of the forgotten pasts anew, at a start.
@@ -71,7 +76,7 @@ impl OtherHolders {
         kept.map(|(dot, _)| (dot.replica.clone(), dot.count)).collect()
     }
 
-    /// Notes that this seed may lack the releases up to a token: it has adopted votes, or forgotten too many names.
+    /// Notes that this seed may lack the releases up to a token: it has adopted votes, or forgotten too many names or writers.
     pub fn note_gap(&mut self, now: Time, greatest_token: u64) {
         if greatest_token > 0 {
             self.gap = (self.gap.0.max(greatest_token), now + SPREADING);
