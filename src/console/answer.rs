@@ -136,7 +136,8 @@ async fn answer(client: &mut Client, command: &Command) -> Result<Option<Output>
         Command::Claim(name) => {
             let path = format!("/claims/{}", encoded(name));
             let claim = client.ask("PUT", &path, &Value::Null).await?;
-            Output::said(format!("claimed token={}", claim["token"]), claim)
+            let mark = if claim["incomplete"] == true { " incomplete=true" } else { "" };
+            Output::said(format!("claimed token={}{mark}", claim["token"]), claim)
         }
         Command::Release(name) => {
             let path = format!("/claims/{}", encoded(name));
@@ -199,6 +200,7 @@ fn messages(mut held: Value) -> Output {
     let messages = held["messages"].take();
     let mut fields = vec!["received", "origin", "message"];
     fields.extend(used(&messages, "topic"));
+    fields.extend(used(&messages, "incomplete"));
     let text = table(all(&messages), &fields);
     Output::data(messages, text)
 }
