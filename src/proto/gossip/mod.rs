@@ -24,6 +24,7 @@ pub(crate) mod crossing;
 mod custody;
 #[doc(hidden)]
 pub mod delivered;
+mod delivering;
 mod downlink;
 pub(crate) mod hand_over;
 pub mod index;

@@ -1,0 +1,62 @@
+//! Gives messages to the program.
+//!
+//! The peer decides when a message is delivered (`peer::order`). Gossip only reports its arrival, and forwards it at once.
+
+use super::delivered::{Arrival, Deliveries};
+use super::plumtree::Plumtree;
+use crate::proto::base::time::Time;
+use crate::proto::machine::commands::{Delivery, PeerReply, ToHost};
+use crate::proto::machine::event::Event;
+use crate::proto::machine::turn::PeerTurn;
+use crate::proto::message::Tag;
+
+impl Plumtree {
+    /// The order in which the messages were delivered.
+    #[doc(hidden)]
+    pub fn deliveries(&self) -> &Deliveries {
+        &self.deliveries
+    }
+
+    /// The next message that has arrived.
+    pub(crate) fn next_arrival(&mut self) -> Option<Arrival> {
+        self.arrivals.pop_front()
+    }
+
+    /// Logs a message, and gives it to the program.
+    pub(crate) fn deliver(
+        &mut self,
+        turn: &mut PeerTurn<'_>,
+        arrival: Arrival,
+        is_incomplete: bool,
+    ) {
+        let Arrival { id, mut gossip, from, position, at, was_logged, .. } = arrival;
+        let waited = u64::try_from(turn.now.since(at).as_millis()).unwrap_or(u64::MAX);
+        gossip.age = gossip.age.saturating_add(waited);
+        self.deliveries.add(&self.list, position, is_incomplete);
+        if std::mem::replace(&mut self.delivered_at, turn.now) != turn.now {
+            turn.reply(ToHost::DeliveriesAt(turn.now));
+        }
+        if is_incomplete {
+            turn.reply(ToHost::Incomplete(id));
+        }
+        let from = from.map(|from| from.addr);
+        match from {
+            Some(_) if was_logged => {}
+            Some(from) => turn.log(Event::GossipReceived { message: gossip.payload.clone(), from }),
+            None => turn.log(Event::GossipSent { message: gossip.payload.clone() }),
+        }
+        turn.reply(PeerReply::Deliver(Delivery { id, gossip, from }));
+    }
+
+    /// Whether a neighbour has a missing message for this peer, and transfers are moving.
+    pub(crate) fn is_coming(&self, now: Time, tag: Tag, number: u64) -> bool {
+        let origin = self.list.by_tag(&tag).and_then(|index| self.list.origin(index));
+        let is_offered = origin.is_some_and(|origin| origin.is_offered(now, number));
+        (is_offered || self.source_of(now, (tag, number)).is_some()) && self.is_receiving(now)
+    }
+
+    /// The lowest number of an origin that a new neighbour gets from this peer.
+    pub(crate) fn lowest_compared(&self, tag: &Tag) -> Option<u64> {
+        self.list.lowest_compared(self.list.by_tag(tag)?)
+    }
+}
