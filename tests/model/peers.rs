@@ -217,12 +217,10 @@ impl World {
 
     /// Handles a message of a seed to a peer. Returns false if that is only an update.
     pub fn hear_answer(&mut self, scenario: &Scenario, message: Envelope) -> bool {
-        if let Envelope::ToClaimant(ToClaimant::Vote {
-            token,
-            sent,
-            vote: ClaimVote::Granted,
-            ..
-        }) = message
+        if let Envelope::ToClaimant(
+            ToClaimant::Vote { token, sent, vote: ClaimVote::Granted, .. }
+            | ToClaimant::VoteAfter { token, sent, .. },
+        ) = message
         {
             self.granted(token.0, sent.micros());
         }

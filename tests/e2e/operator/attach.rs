@@ -82,7 +82,8 @@ fn each_command_has_text_and_json_output() {
     }
     assert_eq!(told("get colour"), "\"blue\"\n");
     let shown = told("get colour --versions");
-    assert!(shown.contains("value    \"blue\"\n") && shown.contains("lamport  1\n"), "{shown}");
+    let lamport = format!("lamport  {}\n", versions[0]["lamport"]);
+    assert!(shown.contains("value    \"blue\"\n") && shown.contains(&lamport), "{shown}");
     let there = format!("getpeer {other} colour");
     until("the other one has it", || {
         let got = sandbox.attach(&format!("--attach {peer} {there} --json"));

@@ -268,7 +268,7 @@ fn replicas_find_each_other_by_name_after_address_changes() {
     let view = format!("a.test:{port},b.test:{port}");
     let _a = hosts.replica(1, &view);
     let (one, other, third) = (hosts.at(1), hosts.at(2), hosts.at(3));
-    until("it answers", || ask(one, "PUT /kvs/k", r#"{"value": 7}"#));
+    until("it takes a write", || ask(one, "PUT /kvs/k", r#"{"value": 7}"#)?.get("result").cloned());
     let sees = |at: SocketAddr, wanted: &[SocketAddr]| {
         let view = ask(at, "GET /view", "")?;
         let mut view: Vec<SocketAddr> = serde_json::from_value(view["view"].clone()).ok()?;

@@ -45,7 +45,8 @@ fn each_command_gets_one_answer() {
     // printf '{"colour":"green"}' | sha256sum
     let cid = "76f2be6330097b02f5560d70e669ca34a30b1c0d6a37ebd08daefecee19c068d";
     assert_eq!(version["cid"], cid);
-    assert_eq!(version["lamport"], 3, "{version}");
+    let written: u64 = version["ts"].as_str().unwrap().replace('.', "").parse().unwrap();
+    assert!(version["lamport"].as_u64().unwrap() >= written, "{version}");
     let me = version["node_id"].as_str().unwrap().to_owned();
     assert_eq!(version["vc"][&me], 2, "{version}");
     assert!(version["ts"].as_str().unwrap().contains('.'));
