@@ -20,6 +20,14 @@ fn ip(args: &str) -> bool {
     done.is_ok_and(|status| status.success())
 }
 
+/// A function that moves its thread into the namespace with this name.
+fn entry(name: String) -> impl Fn() + Send + Sync + 'static {
+    move || {
+        let space = File::open(format!("/run/netns/{name}")).unwrap();
+        setns(space, CloneFlags::CLONE_NEWNET).unwrap();
+    }
+}
+
 /// Some hosts, and the namespace of their clients.
 pub struct Namespaces {
     hosts: Vec<String>,
@@ -86,11 +94,12 @@ impl Namespaces {
 
     /// A function that moves its thread into the clients' namespace.
     pub fn entry(&self) -> impl Fn() + Send + 'static {
-        let hub = self.hub.clone();
-        move || {
-            let space = File::open(format!("/run/netns/{hub}")).unwrap();
-            setns(space, CloneFlags::CLONE_NEWNET).unwrap();
-        }
+        entry(self.hub.clone())
+    }
+
+    /// A function that moves its thread to a host.
+    pub fn entry_to(&self, place: usize) -> impl Fn() + Send + Sync + 'static {
+        entry(self.hosts[place].clone())
     }
 
     /// Limits the uplink and the downlink of a host.

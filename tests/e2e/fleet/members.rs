@@ -124,18 +124,8 @@ impl Member {
         });
     }
 
-    /// Opens a stream. HTTP/1.0 keeps its body free of chunks.
     pub fn follow(&self, path: &str, last: Option<&str>) -> Stream {
-        let mut socket = TcpStream::connect(self.addr).unwrap();
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let last_id = last.unwrap_or_default().to_owned();
-        let last = last.map(|id| format!("Last-Event-ID: {id}\r\n")).unwrap_or_default();
-        write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n{last}\r\n").unwrap();
-        let mut stream = Stream { reader: BufReader::new(socket), last_id };
-        let status = stream.line();
-        assert!(status.contains(" 200 "), "{status}");
-        while !stream.line().is_empty() {}
-        stream
+        Stream::open(self.addr, path, last)
     }
 }
 
@@ -145,6 +135,20 @@ pub struct Stream {
 }
 
 impl Stream {
+    /// Opens a stream. HTTP/1.0 keeps its body free of chunks.
+    pub fn open(peer: SocketAddr, path: &str, last: Option<&str>) -> Self {
+        let mut socket = TcpStream::connect(peer).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let last_id = last.unwrap_or_default().to_owned();
+        let last = last.map(|id| format!("Last-Event-ID: {id}\r\n")).unwrap_or_default();
+        write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n{last}\r\n").unwrap();
+        let mut stream = Self { reader: BufReader::new(socket), last_id };
+        let status = stream.line();
+        assert!(status.contains(" 200 "), "{status}");
+        while !stream.line().is_empty() {}
+        stream
+    }
+
     fn line(&mut self) -> String {
         let mut line = String::new();
         assert!(self.reader.read_line(&mut line).unwrap() > 0, "the stream has ended");

@@ -4,7 +4,7 @@ mod commands;
 mod followers;
 mod handlers;
 mod long_requests;
-mod members;
+pub mod members;
 mod queries;
 mod recipes;
 mod states;
