@@ -12,6 +12,7 @@ mod http;
 mod maelstrom;
 mod network;
 mod operator;
+mod order;
 mod skipping;
 mod store;
 #[path = "../support/mod.rs"]
