@@ -14,13 +14,14 @@ use crate::client::Client;
 use crate::seeds::Seeds;
 use crate::{etcd, show};
 
-const TIME: Duration = Duration::from_secs(5);
+/// Time for which the rivals take the name.
+pub const TIME: Duration = Duration::from_secs(5);
 
 /// A peer process, and its HTTP address.
-struct PeerProcess(Child, SocketAddr);
+pub struct PeerProcess(Child, pub SocketAddr);
 
 impl PeerProcess {
-    fn start(seeds: &Seeds) -> Self {
+    pub fn start(seeds: &Seeds) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_peer"))
             .args(["127.0.0.1", "0", "config.txt", "--http", "127.0.0.1:0", "--gossip-count", "0"])
             .current_dir(seeds.folder())
@@ -42,35 +43,59 @@ impl Drop for PeerProcess {
     }
 }
 
-async fn ask(client: &mut Client, method: &str, path: &str, body: &str) -> Value {
+pub async fn ask(client: &mut Client, method: &str, path: &str, body: &str) -> Value {
     let (status, body) = client.ask(method, path, body).await;
     assert_eq!(status, 200, "{path}: {}", String::from_utf8_lossy(&body));
     serde_json::from_slice(&body).unwrap()
 }
 
+/// A client's connection, with the lock `job` of rumormill or of etcd.
+pub struct Lock {
+    pub client: Client,
+    /// The body of etcd's request for the lock, which names the client's lease. None at rumormill.
+    etcd_request: Option<String>,
+}
+
+impl Lock {
+    pub async fn connect(server: SocketAddr, is_etcd: bool) -> Self {
+        let (mut client, mut etcd_request) = (Client::connect(server).await, None);
+        if is_etcd {
+            let lease = ask(&mut client, "POST", "/v3/lease/grant", r#"{"TTL":60}"#).await;
+            etcd_request = Some(json!({ "name": "am9i", "lease": lease["ID"] }).to_string());
+        }
+        Self { client, etcd_request }
+    }
+
+    pub fn is_etcd(&self) -> bool {
+        self.etcd_request.is_some()
+    }
+
+    /// Waits for the lock, and returns the grant.
+    pub async fn take(&mut self) -> Value {
+        match &self.etcd_request {
+            Some(request) => ask(&mut self.client, "POST", "/v3/lock/lock", request).await,
+            None => ask(&mut self.client, "PUT", "/claims/job?wait=30s", "").await,
+        }
+    }
+
+    pub async fn release(&mut self, grant: &Value) {
+        if self.is_etcd() {
+            let body = json!({ "key": grant["key"] }).to_string();
+            ask(&mut self.client, "POST", "/v3/lock/unlock", &body).await;
+        } else {
+            let path = format!("/claims/job?token={}", grant["token"]);
+            ask(&mut self.client, "DELETE", &path, "").await;
+        }
+    }
+}
+
 /// Takes the name again and again. Returns the number of grants between `start` and its end.
 async fn rival(server: SocketAddr, is_etcd: bool, start: Instant) -> u32 {
-    let (client, mut grants) = (&mut Client::connect(server).await, 0);
-    let lease = match is_etcd {
-        true => ask(client, "POST", "/v3/lease/grant", r#"{"TTL":60}"#).await["ID"].take(),
-        false => Value::Null,
-    };
-    let lock = json!({ "name": "am9i", "lease": lease }).to_string();
+    let (mut lock, mut grants) = (Lock::connect(server, is_etcd).await, 0);
     while Instant::now() < start + TIME {
-        let grant = match is_etcd {
-            true => ask(client, "POST", "/v3/lock/lock", &lock).await,
-            false => ask(client, "PUT", "/claims/job?wait=30s", "").await,
-        };
+        let grant = lock.take().await;
         grants += u32::from((start..start + TIME).contains(&Instant::now()));
-        match is_etcd {
-            true => {
-                ask(client, "POST", "/v3/lock/unlock", &json!({ "key": grant["key"] }).to_string())
-                    .await
-            }
-            false => {
-                ask(client, "DELETE", &format!("/claims/job?token={}", grant["token"]), "").await
-            }
-        };
+        lock.release(&grant).await;
     }
     grants
 }

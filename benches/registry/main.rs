@@ -7,6 +7,7 @@
 //!   seeds use.
 //! - `-- claims [ROUNDS]` measures how soon a name is held, beside registrations.
 //! - `-- handovers [TIMES]` measures rivals that take one name in a loop, beside etcd's lock.
+//! - `-- counter [TIMES]` measures a counter under a lock, beside the same at etcd.
 //! - `-- encrypted [TIMES]` compares a thousand peers over encrypted links with plain ones.
 //!
 //! If `etcd` (3.4, Debian's `etcd-server`) is installed, its puts are measured on the same disk in
@@ -22,6 +23,7 @@ mod claims;
 #[allow(dead_code)] // benches/store uses the rest
 #[path = "../store/client.rs"]
 mod client;
+mod counter;
 mod etcd;
 mod handovers;
 mod large;
@@ -74,13 +76,17 @@ fn main() {
         let times = args.get(1).and_then(|arg| arg.parse().ok()).unwrap_or(5);
         return handovers::figures(&Runtime::new().unwrap(), times);
     }
+    if args.first().is_some_and(|arg| arg == "counter") {
+        let times = args.get(1).and_then(|arg| arg.parse().ok()).unwrap_or(5);
+        return counter::figures(&Runtime::new().unwrap(), times);
+    }
     let rounds: usize = match args.first().map(|arg| arg.parse()) {
         None => 1_000,
         Some(Ok(rounds)) => rounds,
         // `cargo test --benches` and name filters end up here. There is nothing to do.
         Some(Err(_)) => {
             return println!(
-                "usage: cargo bench --bench registry [-- ROUNDS | claims [ROUNDS] | handovers [TIMES] | crowd [TIMES] | encrypted [TIMES]]"
+                "usage: cargo bench --bench registry [-- ROUNDS | claims [ROUNDS] | handovers [TIMES] | counter [TIMES] | crowd [TIMES] | encrypted [TIMES]]"
             );
         }
     };
