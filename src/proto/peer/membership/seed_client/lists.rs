@@ -129,6 +129,14 @@ impl SeedLists {
         };
         let lists = self.sent.get(&seed).map_or(&[][..], Vec::as_slice);
         let checked = cx.config.network.check(lists, &backing);
+        // If CONFIG has the newest seeds, a part of the history would only lead to seeds that may be gone.
+        let has_these_seeds = |list: &SeedList| list.seeds == cx.config.network.seeds();
+        if cx.config.network.is_assumed()
+            && lists.last().is_some_and(has_these_seeds)
+            && !checked.lists.last().is_some_and(has_these_seeds)
+        {
+            return;
+        }
         let network = cx.config.network_mut();
         let (before, aside) = (network.seeds().to_vec(), network.latest_lists().pop());
         checked.identities.into_iter().for_each(|(seed, identity)| network.meet(seed, identity));
