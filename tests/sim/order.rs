@@ -224,6 +224,9 @@ fn a_holder_is_told_of_a_cut_store_also_after_an_idle_holder_and_a_restart_of_th
     assert!(is_incomplete);
     load.world.heal();
     load.run_for(20 * SECOND);
+    // This request makes the peer ask the silent members again.
+    assert_eq!(as_holder(&mut load, third, &held, read()), Err(StoreError::Behind));
+    load.run_for(SECOND);
     assert_eq!(as_holder(&mut load, third, &held, read()), Ok(1));
 }
 

@@ -32,7 +32,12 @@ impl PeerMachine {
         &mut self,
         change: impl FnOnce(&mut DeliveryOrder, &mut Context, Sources<'_>),
     ) {
-        let from = Sources { gossip: &self.gossip, replica: &self.replica, copies: &self.copies };
+        let from = Sources {
+            gossip: &self.gossip,
+            replica: &self.replica,
+            copies: &self.copies,
+            has_member_list: self.knows_members() || self.has_member_list(),
+        };
         change(&mut self.order, &mut self.cx, from);
         while let Some(Due { item, past, is_incomplete }) = self.order.next_due() {
             let cx = &mut self.cx;

@@ -498,7 +498,7 @@ impl PeerMachine {
             self.step(|peer| peer.wake(part));
         }
         self.step(Self::tick);
-        self.step(|peer| peer.with_order(DeliveryOrder::check_store));
+        self.step(|peer| peer.with_order(DeliveryOrder::end_turn));
         self.step(Self::check_data);
         self.step(Self::check_tags);
         self.step(Self::tick_custody);

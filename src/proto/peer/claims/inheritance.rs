@@ -62,7 +62,7 @@ impl Inheritance {
 
     /// Whether a member that may have writes of the last holder has not answered.
     pub fn has_silent(&self, cx: &Context) -> bool {
-        self.silent.iter().any(|peer| cx.members.alive(peer).is_some())
+        self.silent.iter().any(|peer| *peer == cx.me() || cx.members.alive(peer).is_some())
     }
 
     /// Notes the end of the wait, and keeps the writes that are still missing.

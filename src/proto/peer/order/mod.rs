@@ -120,6 +120,7 @@ pub(super) struct Sources<'a> {
     pub gossip: &'a Plumtree,
     pub replica: &'a Replication,
     pub copies: &'a Copies,
+    pub has_member_list: bool,
 }
 
 #[derive(Debug, Default)]
@@ -198,6 +199,7 @@ impl DeliveryOrder {
                 .members()
                 .map(|(peer, _)| *peer)
                 .filter(|peer| *peer != cx.me())
+                .chain((!from.has_member_list).then(|| cx.me()))
                 .collect();
             self.add_grant(cx, from, Grant { silent, ..grant }, past, true);
         } else {
@@ -219,7 +221,9 @@ impl DeliveryOrder {
     }
 
     fn advance_poll(&mut self, cx: &mut Context, from: Sources<'_>) {
-        while let Some((grants, Findings { writes, silent })) = self.poll.advance(cx) {
+        while let Some((grants, Findings { writes, silent })) =
+            self.poll.advance(cx, from.has_member_list)
+        {
             for (grant, mut past) in grants {
                 past.merge(&writes);
                 self.add_grant(cx, from, Grant { silent: silent.clone(), ..grant }, past, true);
@@ -303,8 +307,9 @@ impl DeliveryOrder {
         earliest([self.next_check.next(), self.poll.wake_at()])
     }
 
-    /// Ends a turn, in which writes may have arrived.
-    pub fn check_store(&mut self, cx: &mut Context, from: Sources<'_>) {
+    /// Ends a turn, in which writes or the list of members may have arrived.
+    pub fn end_turn(&mut self, cx: &mut Context, from: Sources<'_>) {
+        self.advance_poll(cx, from);
         let revision = from.replica.revision();
         if std::mem::replace(&mut self.revisions.0, revision) != revision {
             self.advance_all(cx, from);

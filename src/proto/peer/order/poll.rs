@@ -23,7 +23,7 @@ const MAX_OPEN: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings {
     pub writes: VersionVector,
-    /// The members that may run, and have not answered.
+    /// The members that may run, and have not answered. This peer stands for those that it does not know yet.
     pub silent: Vec<Addr>,
 }
 
@@ -38,18 +38,20 @@ pub(super) struct Poll<W> {
     waiters: Vec<W>,
     /// The waiters that need a later poll.
     later: Vec<W>,
+    /// The end of their wait for the list of members.
+    list_awaited: Option<Time>,
 }
 
 impl<W> Default for Poll<W> {
     fn default() -> Self {
         let (began, unasked, open, findings, waiters, later) = Default::default();
-        Self { began, unasked, open, findings, waiters, later }
+        Self { began, unasked, open, findings, waiters, later, list_awaited: None }
     }
 }
 
 impl<W> Poll<W> {
     pub fn wake_at(&self) -> Option<Time> {
-        self.open.values().copied().min()
+        self.open.values().copied().chain(self.list_awaited).min()
     }
 
     /// Adds a waiter. `advance` has to follow.
@@ -74,12 +76,23 @@ impl<W> Poll<W> {
     }
 
     /// Asks further members. Returns the waiters of a poll that has ended, with its findings.
-    pub fn advance(&mut self, cx: &mut Context) -> Option<(Vec<W>, Findings)> {
+    pub fn advance(
+        &mut self,
+        cx: &mut Context,
+        has_member_list: bool,
+    ) -> Option<(Vec<W>, Findings)> {
         let now = cx.now();
         if self.waiters.is_empty() {
             if self.later.is_empty() {
                 return None;
             }
+            if !has_member_list {
+                if now < *self.list_awaited.get_or_insert(now + cx.config.delivery_wait) {
+                    return None;
+                }
+                self.findings.silent.push(cx.me());
+            }
+            self.list_awaited = None;
             let others =
                 cx.members.members().map(|(peer, _)| *peer).filter(|peer| *peer != cx.me());
             (self.began, self.unasked) = (now, others.collect());

@@ -46,7 +46,11 @@ impl Sequences {
         from: Conn,
     ) {
         let sequence = self.origins.get(&tag);
-        if sequence.is_some_and(|sequence| sequence.next.is_some()) {
+        if let Some(next) = sequence.and_then(|sequence| sequence.next) {
+            // Another neighbour may have earlier messages than the one that was asked.
+            if number < next {
+                self.start(cx, gossip, tag, number);
+            }
             return;
         }
         if sequence.is_none() {
