@@ -352,6 +352,13 @@ fn a_publisher_keeps_what_a_new_link_had_no_room_for() {
     assert_eq!(run(1_608).1, Vec::<String>::new());
 }
 
+/// In this run a notice of evictions reaches further back than a report that was already made.
+#[test]
+fn a_slow_peer_reports_each_message_that_it_has_missed() {
+    let _bounds = bounds::draw_except(1_164, &RATE_BOUNDS);
+    assert_eq!(run(1_164).1, Vec::<String>::new());
+}
+
 #[test]
 fn networks_with_limited_links_lose_no_accepted_message() {
     let numbers = numbers(QUICK_RUNS, DEEP_RUNS);

@@ -39,14 +39,15 @@ struct Dropped {
     below: u64,
     /// The lowest number that was offered and needed since the last check.
     offered: u64,
-    has_reported: bool,
+    /// The number at which the first report began.
+    reported_from: Option<u64>,
     /// The last notice of evictions, and when it arrived.
     notice: Option<(Evicted, Time)>,
 }
 
 impl Dropped {
     fn new(from: u64, below: u64) -> Self {
-        Self { from, below, offered: u64::MAX, has_reported: false, notice: None }
+        Self { from, below, offered: u64::MAX, reported_from: None, notice: None }
     }
 
     /// The lowest evicted number that may have been published at `since` or later.
@@ -165,19 +166,27 @@ impl MissedMessages {
             }
             return (expected < u64::MAX).then(|| turn.now + GRACE);
         };
-        if let Some(first) = self.since.and_then(|since| dropped.first_since(since))
-            && !dropped.has_reported
-        {
-            dropped.from = dropped.from.min(first);
+        let count_gaps = |from: u64, end: u64| match origin {
+            Some(origin) => {
+                origin.seen.gaps(from, end - from).map(|(first, last)| last - first + 1).sum()
+            }
+            None => end - from,
+        };
+        let mut count = 0;
+        match (self.since.and_then(|since| dropped.first_since(since)), dropped.reported_from) {
+            (Some(first), None) => dropped.from = dropped.from.min(first),
+            // A later notice may reach further back than the first report.
+            (Some(first), Some(reported)) if first < reported && reported <= expected => {
+                count = count_gaps(first, reported);
+                dropped.reported_from = Some(first);
+            }
+            _ => {}
         }
         let end = dropped.below.min(expected).max(dropped.from);
-        let count = origin.map_or(end - dropped.from, |origin| {
-            let gaps = origin.seen.gaps(dropped.from, end - dropped.from);
-            gaps.map(|(first, last)| last - first + 1).sum()
-        });
-        dropped.from = end;
+        count += count_gaps(dropped.from, end);
+        let from = std::mem::replace(&mut dropped.from, end);
         if count > 0 {
-            dropped.has_reported = true;
+            dropped.reported_from.get_or_insert(from);
             self.count = self.count.saturating_add(count);
             warn(
                 turn,
