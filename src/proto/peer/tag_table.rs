@@ -132,7 +132,7 @@ impl TagTable {
     /// Checks whether a starting peer has the tags of all members. Call it once they are known.
     pub fn check_fetch(&mut self, cx: &mut Context) {
         let unfinished = self.fetch.check(cx, self.sum);
-        self.compare(cx, unfinished);
+        self.send_sum(cx, unfinished);
     }
 
     /// Sends this peer's tags again if its incarnation has risen.
@@ -205,7 +205,13 @@ impl TagTable {
 
     /// Sends the sum of this table over these links. Without any tags in the network it sends nothing.
     pub fn compare(&mut self, cx: &mut Context, links: Vec<Conn>) {
-        if !self.members.is_empty() && !links.is_empty() {
+        if !self.members.is_empty() {
+            self.send_sum(cx, links);
+        }
+    }
+
+    fn send_sum(&mut self, cx: &mut Context, links: Vec<Conn>) {
+        if !links.is_empty() {
             links.iter().for_each(|conn| self.fetch.sum_sent(*conn));
             cx.turn().send_many(links, Tags::Sum(self.sum));
         }
@@ -232,6 +238,10 @@ impl TagTable {
             self.compare(cx, vec![conn]);
         }
         match message {
+            // This table has become empty since its sum was sent, and the neighbour waits for its end.
+            Tags::Sum(0) if self.members.is_empty() => {
+                cx.turn().send(conn, Tags::Changed(Vec::new()))
+            }
             Tags::Sum(sum) if sum == self.sum => {}
             // A peer without tags starts no comparison, so it has to answer with its sum.
             Tags::Sum(_) if self.members.is_empty() => {
