@@ -247,6 +247,18 @@ fn writes_that_are_lost_for_good_mark_one_grant() {
 }
 
 #[test]
+fn a_peer_that_has_just_started_asks_the_members_once_it_knows_them() {
+    let mut load = network(0, 3, None);
+    let second = load.peers[1];
+    write_apart(&mut load, "job");
+    let (held, ..) = take(&mut load, second, "job");
+    release(&mut load, second, held);
+    load.run_for(SECOND);
+    let newcomer = load.add_peer();
+    assert!(take(&mut load, newcomer, "job").2, "the writer is cut off, and cannot have answered");
+}
+
+#[test]
 fn the_seeds_need_bounded_room_for_any_number_of_names_and_keep_their_pasts() {
     let mut load = network(0, 3, None);
     (load.world.checks, load.world.conditions.disk) = (None, Default::default());

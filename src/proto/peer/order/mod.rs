@@ -22,6 +22,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::base::version_vector::VersionVector;
+use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
 use crate::proto::kv::replica::Replication;
@@ -158,7 +159,11 @@ impl DeliveryOrder {
                 is_incomplete: false,
             });
         };
-        self.sequences.arrived(cx, from.gossip, name, link.conn);
+        // All messages of a run that began after this peer's start are owed to it, unless they are too old to be kept.
+        let since_start = u64::try_from(arrival.gossip.offset).unwrap_or(u64::MAX);
+        let run_age = Duration::from_millis(arrival.gossip.age.saturating_add(since_start));
+        let is_later_run = run_age <= arrival.at.since(self.started).min(MAX_AGE);
+        self.sequences.arrived(cx, from.gossip, name, link.conn, is_later_run);
         self.add(cx, from, (LineId::Publisher(name.0), name.1), Item::Message(arrival), past);
     }
 

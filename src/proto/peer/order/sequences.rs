@@ -37,13 +37,14 @@ impl Sequences {
         self.origins.get(tag)?.next
     }
 
-    /// Notes a message that has arrived over a link.
+    /// Notes a message that has arrived over a link. `is_later_run` is whether its origin has started after this peer.
     pub fn arrived(
         &mut self,
         cx: &mut Context,
         gossip: &Plumtree,
         (tag, number): (Tag, u64),
         from: Conn,
+        is_later_run: bool,
     ) {
         let sequence = self.origins.get(&tag);
         if let Some(next) = sequence.and_then(|sequence| sequence.next) {
@@ -59,7 +60,9 @@ impl Sequences {
         } else if number > 1 {
             return;
         }
-        if number == 1 || !self.ask(cx, tag, from) {
+        if number == 1 || is_later_run {
+            self.start(cx, gossip, tag, 1);
+        } else if !self.ask(cx, tag, from) {
             self.start(cx, gossip, tag, number);
         }
     }
