@@ -23,7 +23,7 @@ use rumormill::proto::message::custody::{Custody, PeerState, ReplicaState};
 use rumormill::proto::message::inquiry::{Inquiry, Sighting};
 use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
 use rumormill::proto::message::needs::{Need, NeedyMember};
-use rumormill::proto::message::order::Ordered;
+use rumormill::proto::message::order::{Cargo, Notice, Ordered};
 use rumormill::proto::message::progress::{AnchorChain, Progress};
 use rumormill::proto::message::seed_lists::{Intent, ListNews};
 use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
@@ -116,6 +116,7 @@ kinds! {
     "Ordered::Tags" Envelope::Ordered(it) if matches!(**it, Ordered::Tags(_)),
     "Ordered::AskStart" Envelope::Ordered(it) if matches!(**it, Ordered::AskStart(_)),
     "Ordered::Start" Envelope::Ordered(it) if matches!(**it, Ordered::Start(..)),
+    "Ordered::Moving" Envelope::Ordered(it) if matches!(**it, Ordered::Moving(_)),
     "ToVoter::ReleaseAfter" Envelope::ToVoter { message: ToVoter::ReleaseAfter { .. }, .. },
     "ToClaimant::VoteAfter" Envelope::ToClaimant(ToClaimant::VoteAfter { .. }),
 }
@@ -193,6 +194,7 @@ fn of_version_13() -> Vec<Envelope> {
         ),
         Ordered::AskStart([7; 8]).into(),
         Ordered::Start([7; 8], 3).into(),
+        Ordered::Moving(vec![Notice { cargo: Cargo::Message([7; 8], 3), hops: 1 }]).into(),
     ]
 }
 

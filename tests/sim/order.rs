@@ -317,6 +317,29 @@ fn a_wait_goes_on_while_a_slow_link_brings_the_writes() {
 }
 
 #[test]
+fn a_wait_goes_on_while_large_values_and_messages_move_towards_a_far_peer() {
+    for_all(numbers(4, 20), |number| {
+        let mut load = network(number / 2, 9, None);
+        let (writer, reader) = (load.peers[8], load.peers[7]);
+        load.set_all_rates(Rates::mbit(1.5));
+        let (held, ..) = take(&mut load, writer, "job");
+        let large =
+            if number % 2 == 0 { Job::Write(value(900_000)) } else { Job::Publish(900_000) };
+        load.offer(writer, &large, 2, Duration::ZERO);
+        load.offer(writer, &Job::Publish(10), 1, Duration::ZERO);
+        load.run_until(120 * SECOND, |load| load.unaccepted() == 0).unwrap();
+        release(&mut load, writer, held);
+        assert!(!take(&mut load, reader, "job").2, "number {number}");
+        load.run_until(300 * SECOND, |load| load.undelivered(&load.peers) == 0).unwrap();
+        load.write_trace(&format!("far-order-{number}"));
+        for id in &load.peers {
+            let peer = load.world.nodes[*id].peer().unwrap();
+            assert!(peer.incomplete_deliveries().all(|(_, count)| count == 0), "number {number}");
+        }
+    });
+}
+
+#[test]
 fn a_peer_without_a_replica_or_a_delivery_wait_waits_for_no_writes() {
     for has_replica in [false, true] {
         let mut load = network(0, 3, None);

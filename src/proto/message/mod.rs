@@ -217,7 +217,7 @@ impl Envelope {
                 Ordered::Tags(tagged) => {
                     Tags::Changed(tagged.iter().map(|(tagged, _)| tagged.clone()).collect()).into()
                 }
-                Ordered::AskStart(_) | Ordered::Start(..) => return None,
+                Ordered::AskStart(_) | Ordered::Start(..) | Ordered::Moving(_) => return None,
             },
             Self::ToVoter { list, message: ToVoter::ReleaseAfter { name, release } } => {
                 let message =
@@ -292,7 +292,7 @@ impl Envelope {
             Self::Numbered(message) => message.goes_ahead(),
             Self::Progress(message) => message.goes_ahead(),
             Self::Ordered(message) => {
-                matches!(**message, Ordered::AskStart(_) | Ordered::Start(..))
+                matches!(**message, Ordered::AskStart(_) | Ordered::Start(..) | Ordered::Moving(_))
             }
             Self::Call(_)
             | Self::TagSync(_)

@@ -111,6 +111,9 @@ impl PeerMachine {
             (Session::Neighbour(_), Ordered::Start(tag, number)) => {
                 self.with_order(|order, cx, from| order.start_received(cx, from, tag, number));
             }
+            (Session::Neighbour(_), Ordered::Moving(notices)) => {
+                self.with_order(|order, cx, from| order.notices_received(cx, from, notices));
+            }
             _ => return Err(Breach),
         }
         Ok(())

@@ -18,6 +18,7 @@ use super::{
     StoreSync, Time, VersionVector, Write, expiry,
 };
 use crate::proto::base::sorted::{SortedMap, SortedSet};
+use crate::proto::base::version_vector::Dot;
 use crate::proto::gossip::crossing::STREAM_BYTES;
 use crate::proto::gossip::uplink::{LARGE, Lane, Uplink};
 use crate::proto::kv::durability::DeferredAction;
@@ -436,6 +437,23 @@ impl Replication {
         self.transfers.is_fetching_any()
             || self.jobs.is_merging()
             || sources.any(|source| self.store.lacks_common(writes, &source.offered))
+    }
+
+    /// The next missing writes of the transfers that have lasted for `time`, and have made progress within that time.
+    pub(crate) fn slow_fetches(&self, now: Time, time: Duration) -> Vec<Dot> {
+        let mut dots = Vec::new();
+        for source in self.feeds.sources.values() {
+            if now.since(source.since) < time || now.since(source.progress) >= time {
+                continue;
+            }
+            for (replica, offered) in source.offered.iter() {
+                let count = self.store.count(replica) + 1;
+                if count <= offered {
+                    dots.push(Dot { replica: replica.clone(), count });
+                }
+            }
+        }
+        dots
     }
 
     /// Notes that a part of a message has arrived over a link.

@@ -4,12 +4,14 @@
 //! earlier deliveries in its *line*. The wait goes on while it makes progress. Otherwise the delivery is made all the
 //! same, and marked as incomplete.
 
+mod notices;
 mod poll;
 mod sequences;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use self::notices::Notices;
 use self::poll::{Findings, Poll};
 use self::sequences::Sequences;
 use super::context::Context;
@@ -21,7 +23,7 @@ use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Dot, VersionVector};
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
@@ -30,6 +32,7 @@ use crate::proto::machine::Conn;
 use crate::proto::machine::calls::ReceivedCall;
 use crate::proto::machine::claims::HeldName;
 use crate::proto::message::Tag;
+use crate::proto::message::order::{Cargo, Notice};
 use crate::proto::message::tags::TaggedMember;
 
 /// Maximum bytes that wait, and the bytes that each delivery counts beyond its payload. The message list has the same
@@ -39,6 +42,9 @@ const MAX_BYTES: (usize, usize) = (64 << 20, 512);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without progress after which the neighbours are asked for the missing data, and the interval of that.
 const REPAIR_AFTER: Duration = Duration::from_secs(1);
+
+/// Time from which a transfer is slow, so that the peers nearby are told of it.
+const SLOW: Duration = Duration::from_millis(500);
 
 /// Something for the program.
 #[derive(Debug)]
@@ -128,6 +134,9 @@ pub(super) struct Sources<'a> {
 pub(super) struct DeliveryOrder {
     lines: SortedMap<LineId, Line>,
     sequences: Sequences,
+    notices: Notices,
+    /// When the replica was last checked for slow transfers.
+    last_look: Time,
     poll: Poll<(Grant, VersionVector)>,
     due: VecDeque<Due>,
     bytes: usize,
@@ -252,6 +261,19 @@ impl DeliveryOrder {
         }
     }
 
+    /// Handles a neighbour's notices of slow transfers.
+    pub fn notices_received(&mut self, cx: &mut Context, from: Sources<'_>, notices: Vec<Notice>) {
+        for notice in notices {
+            let is_lacking = match &notice.cargo {
+                Cargo::Write(dot) => from.replica.store().count(&dot.replica) < dot.count,
+                Cargo::Message(tag, number) => {
+                    self.sequences.next(tag).is_none_or(|next| next <= *number)
+                }
+            };
+            self.notices.received(cx.now(), notice, is_lacking);
+        }
+    }
+
     fn add(
         &mut self,
         cx: &mut Context,
@@ -309,12 +331,20 @@ impl DeliveryOrder {
 /// The waits.
 impl DeliveryOrder {
     pub fn wake_at(&self) -> Option<Time> {
-        earliest([self.next_check.next(), self.poll.wake_at()])
+        earliest([self.next_check.next(), self.poll.wake_at(), self.notices.wake_at()])
     }
 
     /// Ends a turn, in which writes or the list of members may have arrived.
     pub fn end_turn(&mut self, cx: &mut Context, from: Sources<'_>) {
         self.advance_poll(cx, from);
+        let now = cx.now();
+        if now.since(self.last_look) >= CHECK_INTERVAL {
+            self.last_look = now;
+            for dot in from.replica.slow_fetches(now, SLOW) {
+                self.notices.add_own(now, Cargo::Write(dot));
+            }
+        }
+        self.notices.send(cx);
         let revision = from.replica.revision();
         if std::mem::replace(&mut self.revisions.0, revision) != revision {
             self.advance_all(cx, from);
@@ -324,6 +354,7 @@ impl DeliveryOrder {
     /// Finds out which waits have made progress, and ends those that have made none for too long.
     pub fn wake(&mut self, cx: &mut Context, from: Sources<'_>) {
         self.advance_poll(cx, from);
+        self.notices.send(cx);
         let now = cx.now();
         if self.next_check.next().is_none_or(|at| now < at) {
             return;
@@ -336,19 +367,36 @@ impl DeliveryOrder {
         for (id, line) in &mut self.lines {
             let Some(((number, _), first)) = line.waiting.first_key_value() else { continue };
             let missing = from.replica.store().count_missing(&first.past);
-            let is_message_coming = match id {
-                LineId::Publisher(tag) => self
-                    .sequences
-                    .next(tag)
-                    .is_some_and(|next| next < *number && from.gossip.is_coming(now, *tag, next)),
-                _ => false,
+            let earlier = match id {
+                LineId::Publisher(tag) => {
+                    self.sequences.next(tag).map(|next| (*tag, next..*number))
+                }
+                _ => None,
             };
+            if let Some((tag, numbers)) = &earlier
+                && !numbers.is_empty()
+                && from.gossip.is_coming(now, *tag, numbers.start)
+            {
+                line.progress = now;
+                if now.since(first.since) >= SLOW {
+                    self.notices.add_own(now, Cargo::Message(*tag, numbers.start));
+                }
+            }
             if line.missing.replace(missing).is_some_and(|before| missing < before)
-                || is_message_coming
                 || is_store_moving && is_at_neighbour(from, &first.past)
             {
                 line.progress = now;
             }
+            let is_awaited = |cargo: &Cargo| match cargo {
+                Cargo::Write(Dot { replica, count }) => {
+                    let needed = first.past.get(replica);
+                    *count <= needed && from.replica.store().count(replica) < needed
+                }
+                Cargo::Message(of, number) => earlier
+                    .as_ref()
+                    .is_some_and(|(tag, numbers)| tag == of && numbers.contains(number)),
+            };
+            line.progress = line.progress.max(self.notices.last_of(is_awaited).unwrap_or_default());
             if may_repair && now.since(line.progress.max(first.since)) >= REPAIR_AFTER {
                 needs_repair = true;
                 if let Item::Message(Arrival { tag, from: Some(link), .. }) = &first.item {
@@ -441,9 +489,10 @@ impl DeliveryOrder {
     ) {
         let mut lack =
             (!self.has_past(cx, from, &past)).then_some("earlier writes have not arrived");
+        let mut is_owed = true;
         match &item {
             Item::Message(Arrival { tag, gossip, at, .. }) => {
-                let is_owed = Duration::from_millis(gossip.age) <= at.since(self.started);
+                is_owed = Duration::from_millis(gossip.age) <= at.since(self.started);
                 let is_in_turn = match self.sequences.next(tag) {
                     Some(next) if gossip.number < next => false,
                     next => next == Some(gossip.number) || !is_owed,
@@ -458,8 +507,8 @@ impl DeliveryOrder {
             }
             _ => {}
         }
-        if let Some(reason) = lack {
-            self.incomplete[item.kind()] += 1;
+        self.incomplete[item.kind()] += u64::from(lack.is_some());
+        if let Some(reason) = lack.filter(|_| is_owed) {
             let kind = KINDS[item.kind()];
             cx.warn_once(
                 "delivered incomplete",
