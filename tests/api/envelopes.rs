@@ -202,7 +202,7 @@ fn of_version_13() -> Vec<Envelope> {
 fn with_pasts() -> Vec<(Envelope, Envelope)> {
     let (name, token, sent) = (|| Arc::from("job"), FencingToken(8), Time::from_micros(300));
     let reply = || Call::Reply { number: 3, result: Ok("ho".into()) };
-    let release = Release { token, past: Some(clock()), is_finished: true };
+    let release = Release { token, past: clock(), is_whole: true, is_finished: true };
     let last = LastHolders {
         release: Some(release.clone()),
         lost: 3,

@@ -131,8 +131,10 @@ pub struct VoteRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Release {
     pub token: FencingToken,
-    /// The writes that the next holder needs. None if they are unknown, or too many.
-    pub past: Option<VersionVector>,
+    /// The writes that the next holder needs.
+    pub past: VersionVector,
+    /// Whether those are all. Otherwise the next holder also asks the members for theirs.
+    pub is_whole: bool,
     /// Whether the holder has ended the claim itself. Otherwise it has lost the name, perhaps in the middle of its work.
     pub is_finished: bool,
 }
@@ -159,8 +161,7 @@ impl LastHolders {
     }
 
     pub(crate) fn is_sane(&self) -> bool {
-        is_past(&self.forgotten)
-            && self.release.iter().flat_map(|release| &release.past).all(is_past)
+        is_past(&self.forgotten) && self.release.iter().all(|release| is_past(&release.past))
     }
 }
 
@@ -212,7 +213,7 @@ impl ToVoter {
                     && (LEASES.0..=LEASES.1).contains(lease)
                     && (1..u64::MAX - 1).contains(&token.0)
             }
-            Self::ReleaseAfter { release, .. } => release.past.as_ref().is_none_or(is_past),
+            Self::ReleaseAfter { release, .. } => is_past(&release.past),
             Self::List { .. } | Self::Release { .. } => true,
         }
     }

@@ -46,8 +46,8 @@ impl Inheritance {
         let is_whole = !is_lost
             && informed + cx.quorum() > cx.config.network.seeds().len()
             && reports.values().all(|report| report.unknown <= released)
-            && release.is_none_or(|release| release.past.is_some());
-        let mut past = release.and_then(|release| release.past.clone()).unwrap_or_default();
+            && release.is_none_or(|release| release.is_whole);
+        let mut past = release.map(|release| release.past.clone()).unwrap_or_default();
         reports.values().for_each(|report| past.merge(&report.forgotten));
         let last_holder = match release {
             _ if is_lost => LastHolder::Lost,
@@ -88,12 +88,14 @@ impl Inheritance {
     ) -> Release {
         // Writes that were waited for in vain may be lost for good. So the next holder asks the members what they have.
         let has_given_up = self.is_incomplete == Some(true) && !cx.config.delivery_wait.is_zero();
-        let is_whole = self.is_whole && !self.has_silent(cx) && !has_given_up;
-        let mut past = self.past.clone();
-        let past = shown.filter(|_| is_whole).map(|shown| {
+        let mut past = if has_given_up { VersionVector::new() } else { self.past.clone() };
+        if let Some(shown) = shown {
             past.merge(shown);
-            past
-        });
-        Release { token, past: past.filter(|past| past.len() <= MAX_PAST), is_finished }
+        }
+        if past.len() > MAX_PAST {
+            return Release { token, past: VersionVector::new(), is_whole: false, is_finished };
+        }
+        let is_whole = self.is_whole && shown.is_some() && !has_given_up && !self.has_silent(cx);
+        Release { token, past, is_whole, is_finished }
     }
 }

@@ -74,7 +74,7 @@ impl Common {
             .was_valid()
             .then(|| lease.inheritance.release(cx, lease.token, self.shown.as_ref(), is_finished));
         if let Some(release) = held.as_mut().filter(|_| self.flaw == ClaimFlaw::ForgetsPast) {
-            release.past = Some(VersionVector::new());
+            (release.past, release.is_whole) = (VersionVector::new(), true);
         }
         self.releases.release(cx, name, lease, held);
     }

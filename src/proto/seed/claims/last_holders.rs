@@ -17,7 +17,7 @@ const SPREADING: Duration = Duration::from_secs(600);
 pub(super) struct OtherHolders {
     /// The pasts of the forgotten names, oldest first. Each replica's last write is kept until the time beside it.
     forgotten: VecDeque<(Dot, Time)>,
-    /// The forgotten names whose last holder has left no past, each with its token and until when that matters.
+    /// The forgotten names whose last holder has left no whole past, each with its token and until when that matters.
     unreleased: SortedMap<Arc<str>, (u64, Time)>,
     /// The token up to which this seed may lack releases, and until when that matters.
     gap: (u64, Time),
@@ -32,12 +32,12 @@ impl OtherHolders {
         token: u64,
         holders: &LastHolders,
     ) -> bool {
-        let past = holders.release.as_ref().and_then(|release| release.past.as_ref());
+        let release = holders.release.as_ref();
         if holders.lost.max(holders.unknown) > holders.released_token()
-            || holders.release.is_some() && past.is_none()
+            || release.is_some_and(|release| !release.is_whole)
         {
             self.unreleased.insert(Arc::clone(name), (token, now + SPREADING));
-        } else if past.is_some() {
+        } else if release.is_some() {
             self.unreleased.remove(name);
         }
         if self.unreleased.len() > MAX_NAMES {
@@ -47,7 +47,10 @@ impl OtherHolders {
             self.unreleased.clear();
             self.note_gap(now, token);
         }
-        let Some(past) = past.filter(|past| !past.is_empty()) else { return false };
+        let Some(past) = release.map(|release| &release.past).filter(|past| !past.is_empty())
+        else {
+            return false;
+        };
         self.add_past(now, past);
         let excess = self.forgotten.len().saturating_sub(MAX_PAST);
         if self.forgotten.drain(..excess).any(|(_, until)| now < until) {

@@ -30,6 +30,7 @@ use crate::proto::base::planted::{ClaimFlaw, Flaw};
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::Timers;
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::claims::StoredClaim;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::membership::change::BootstrapStage;
@@ -196,7 +197,12 @@ impl ClaimVotes {
             }
             ToVoter::Release { name, token, held } => {
                 // A peer before protocol version 13 names no past.
-                let release = held.then_some(Release { token, past: None, is_finished: true });
+                let release = held.then_some(Release {
+                    token,
+                    past: VersionVector::new(),
+                    is_whole: false,
+                    is_finished: true,
+                });
                 self.release(cx, Remote { conn, addr: peer }, name, token, release);
             }
             ToVoter::ReleaseAfter { name, release } => {
