@@ -163,9 +163,12 @@ impl Clients {
         }
     }
 
-    /// Clients for a third of the numbers of a random run.
+    /// Clients for a third of the numbers of a random run. Most have few and short reports, which take a fraction of the time.
     pub fn draw(number: u64) -> Option<Box<Self>> {
         let mut clients = Self::new(number);
+        if !number.is_multiple_of(12) {
+            (clients.sizes, clients.jobs_left) = (vec![10, 10, 10, 1_000, 10_000], 60);
+        }
         clients.rng.random_ratio(1, 3).then(|| Box::new(clients))
     }
 

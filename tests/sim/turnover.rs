@@ -392,13 +392,6 @@ fn a_leave_is_repeated_if_the_probes_of_the_seeds_lose_packets() {
     assert_eq!(run(602).1, [""; 0]);
 }
 
-/// In this run the only member with tags dies while a newcomer compares them.
-#[test]
-fn a_newcomer_stops_waiting_for_tags_that_are_gone() {
-    let _bounds = bounds::draw(1_382);
-    assert_eq!(run(1_382).1, [""; 0]);
-}
-
 /// Runs a scenario with a fleet of five, with seeds and without. Their numbers have no earlier release.
 fn with_and_without_seeds(rates: Rates, scenario: impl Fn(&mut Fleet) + Sync) {
     for_all(0..2, |kind| {

@@ -655,6 +655,16 @@ fn a_peer_without_tags_requests_them_only_once() {
 }
 
 #[test]
+fn a_peer_whose_table_of_tags_has_become_empty_ends_the_wait_of_a_neighbour() {
+    let mut stage = Stage::with(3, |config| config);
+    let conn = stage.link(0);
+    stage.hear(conn, Message::Tags(Tags::Sum(0)));
+    let is_end =
+        |sent: &Message| matches!(sent, Message::Tags(Tags::Changed(tagged)) if tagged.is_empty());
+    assert_eq!(stage.sent(is_end), 1);
+}
+
+#[test]
 fn a_peer_withdraws_the_tags_that_it_had_before_its_restart() {
     let mut stage = Stage::with(3, |config| config);
     let (conn, member) = (stage.link(0), stage.peer.cx.me());
