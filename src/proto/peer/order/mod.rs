@@ -9,6 +9,7 @@ mod poll;
 mod sequences;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use self::notices::Notices;
@@ -23,7 +24,7 @@ use crate::proto::base::planted::OrderFlaw;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
-use crate::proto::base::version_vector::{Dot, VersionVector};
+use crate::proto::base::version_vector::VersionVector;
 use crate::proto::gossip::MAX_AGE;
 use crate::proto::gossip::delivered::Arrival;
 use crate::proto::gossip::plumtree::Plumtree;
@@ -119,6 +120,53 @@ struct Line {
     progress: Time,
     /// Number of writes that the first delivery lacked at the last check.
     missing: Option<u64>,
+}
+
+impl Line {
+    /// Notes the progress of the writes that the first delivery waits for.
+    fn check_writes(
+        &mut self,
+        now: Time,
+        from: Sources<'_>,
+        notices: &Notices,
+        is_store_moving: bool,
+    ) {
+        let Some(Waiting { past, .. }) = self.waiting.values().next() else { return };
+        let store = from.replica.store();
+        let missing = store.count_missing(past);
+        if self.missing.replace(missing).is_some_and(|before| missing < before)
+            || is_store_moving && is_at_neighbour(from, past)
+        {
+            self.progress = now;
+        }
+        let is_awaited = |cargo: &Cargo| match cargo {
+            Cargo::Write(dot) => {
+                let needed = past.get(&dot.replica);
+                dot.count <= needed && store.count(&dot.replica) < needed
+            }
+            Cargo::Message(..) => false,
+        };
+        self.progress = self.progress.max(notices.last_of(is_awaited).unwrap_or_default());
+    }
+
+    /// Notes the progress of the earlier messages that the first delivery waits for.
+    fn check_messages(
+        &mut self,
+        now: Time,
+        from: Sources<'_>,
+        notices: &mut Notices,
+        tag: Tag,
+        numbers: Range<u64>,
+    ) {
+        if !numbers.is_empty() && from.gossip.is_coming(now, tag, numbers.start) {
+            self.progress = now;
+            if self.waiting.values().next().is_some_and(|first| now.since(first.since) >= SLOW) {
+                notices.add_own(now, Cargo::Message(tag, numbers.start));
+            }
+        }
+        let is_awaited = |cargo: &Cargo| matches!(cargo, Cargo::Message(of, number) if *of == tag && numbers.contains(number));
+        self.progress = self.progress.max(notices.last_of(is_awaited).unwrap_or_default());
+    }
 }
 
 /// The parts that show what this peer has, and what is on its way.
@@ -365,38 +413,17 @@ impl DeliveryOrder {
         let may_repair = now.since(self.last_repair) >= REPAIR_AFTER;
         let mut needs_repair = false;
         for (id, line) in &mut self.lines {
-            let Some(((number, _), first)) = line.waiting.first_key_value() else { continue };
-            let missing = from.replica.store().count_missing(&first.past);
-            let earlier = match id {
-                LineId::Publisher(tag) => {
+            let earlier = match (id, line.waiting.keys().next()) {
+                (LineId::Publisher(tag), Some((number, _))) => {
                     self.sequences.next(tag).map(|next| (*tag, next..*number))
                 }
                 _ => None,
             };
-            if let Some((tag, numbers)) = &earlier
-                && !numbers.is_empty()
-                && from.gossip.is_coming(now, *tag, numbers.start)
-            {
-                line.progress = now;
-                if now.since(first.since) >= SLOW {
-                    self.notices.add_own(now, Cargo::Message(*tag, numbers.start));
-                }
+            line.check_writes(now, from, &self.notices, is_store_moving);
+            if let Some((tag, numbers)) = earlier {
+                line.check_messages(now, from, &mut self.notices, tag, numbers);
             }
-            if line.missing.replace(missing).is_some_and(|before| missing < before)
-                || is_store_moving && is_at_neighbour(from, &first.past)
-            {
-                line.progress = now;
-            }
-            let is_awaited = |cargo: &Cargo| match cargo {
-                Cargo::Write(Dot { replica, count }) => {
-                    let needed = first.past.get(replica);
-                    *count <= needed && from.replica.store().count(replica) < needed
-                }
-                Cargo::Message(of, number) => earlier
-                    .as_ref()
-                    .is_some_and(|(tag, numbers)| tag == of && numbers.contains(number)),
-            };
-            line.progress = line.progress.max(self.notices.last_of(is_awaited).unwrap_or_default());
+            let Some(first) = line.waiting.values().next() else { continue };
             if may_repair && now.since(line.progress.max(first.since)) >= REPAIR_AFTER {
                 needs_repair = true;
                 if let Item::Message(Arrival { tag, from: Some(link), .. }) = &first.item {
