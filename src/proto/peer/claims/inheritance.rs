@@ -11,7 +11,7 @@ use crate::proto::peer::context::Context;
 
 /// How the wait for the writes of the last holders has ended.
 #[derive(Debug)]
-pub(in crate::proto::peer) struct Inherited {
+pub(crate) struct Inherited {
     /// The writes that were waited for.
     pub past: VersionVector,
     pub silent: Vec<Addr>,
