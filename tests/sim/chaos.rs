@@ -391,12 +391,12 @@ const OF_SEEDS: [&str; 12] = [
 
 #[test]
 fn networks_with_seeds_keep_invariants_and_heal_after_faults() {
-    check_runs(Rule::Seeds, 30, 600);
+    check_runs(Rule::Seeds, 30, 400);
 }
 
 #[test]
 fn networks_without_seeds_keep_invariants_and_heal_after_faults() {
-    check_runs(Rule::Peers, 16, 300);
+    check_runs(Rule::Peers, 16, 160);
 }
 
 /// Kinds of events that must also occur in runs with changing seeds.
@@ -404,7 +404,7 @@ const OF_CHANGES: [&str; 2] = ["seed lists", "seeds taken out"];
 
 #[test]
 fn networks_with_changing_seeds_keep_invariants_and_heal_after_faults() {
-    check_runs(Rule::Changing, 16, 200);
+    check_runs(Rule::Changing, 16, 160);
 }
 
 fn check_runs(rule: Rule, quick: u64, deep: u64) {

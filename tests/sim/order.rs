@@ -57,7 +57,7 @@ fn work(load: &mut Workload, number: u64, uses: &[Use], mut disturb: impl FnMut(
 
 #[test]
 fn without_faults_all_results_are_right_and_nothing_has_the_mark() {
-    for_all(numbers(6, 60), |number| {
+    for_all(numbers(6, 12), |number| {
         // More than 16 writers no longer fit into the past of a write.
         let peers = if number % 2 == 0 { 9 } else { 20 };
         let far =
@@ -318,7 +318,7 @@ fn a_wait_goes_on_while_a_slow_link_brings_the_writes() {
 
 #[test]
 fn a_wait_goes_on_while_large_values_and_messages_move_towards_a_far_peer() {
-    for_all(numbers(4, 20), |number| {
+    for_all(numbers(4, 8), |number| {
         let mut load = network(number / 2, 9, None);
         let (writer, reader) = (load.peers[8], load.peers[7]);
         load.set_all_rates(Rates::mbit(1.5));

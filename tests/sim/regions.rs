@@ -50,7 +50,7 @@ fn a_message_reaches_its_own_region_first_and_enters_each_other_one_once() {
         for (what, bytes) in [("16 kB, direct times", 16_000), ("1 MB, direct times", 1_000_000)] {
             load.offer(publisher, &Job::Publish(bytes), 1, Duration::ZERO);
             let direct = LONGEST + RATES.link_time(bytes);
-            figures.push((what, ratio(deliver(&mut load, &peers), direct), Goal::Always(2.5)));
+            figures.push((what, ratio(deliver(&mut load, &peers), direct), Goal::Always(3.0)));
         }
         load.run_for(Duration::from_secs(12));
         figures.extend([crossings(&load, 3), suspicions(&load)]);

@@ -119,7 +119,10 @@ fn live(number: u64, lives: u64, seal_from: usize, checked: bool) -> usize {
         assert!(found.is_empty(), "number {number}: {found:#?}");
         for id in &ids {
             assert_eq!(checks.stores.judge(store(&world, *id)), None, "number {number}");
-            assert_eq!(store(&world, *id).snapshot(&nothing), first.snapshot(&nothing));
+            // The Lamport time of a replica also follows its own clock.
+            let mut snapshots = [store(&world, *id), first].map(|store| store.snapshot(&nothing));
+            snapshots.iter_mut().for_each(|snapshot| snapshot.lamport = 0);
+            assert_eq!(snapshots[0], snapshots[1]);
         }
     }
     println!(

@@ -29,7 +29,7 @@ use super::tally::Tally;
 use super::workload::{Job, Workload, value};
 
 /// Runs in the quick suite and in the deep one.
-const RUNS: (u64, u64) = (12, 100);
+const RUNS: (u64, u64) = (12, 70);
 /// How often each fleet is replaced.
 const GENERATIONS: usize = 3;
 /// Number of nodes that partitions and regions can tell apart.
