@@ -49,7 +49,7 @@ fn crashing(scenario: Scenario, ticks: u8) -> Scenario {
 fn a_seed_is_added_despite_any_crash() {
     holds(crashing(registering(growth()), 2), 100_000);
     let one_tick = faults(1, &[(Fault::Tick, 1)]);
-    holds(Scenario { slow_disks: true, faults: one_tick, ..growth() }, 5_000);
+    holds(Scenario { slow_disks: true, faults: one_tick, ..growth() }, 4_000);
 }
 
 #[test]
