@@ -268,8 +268,8 @@ impl DirectCalls {
         Remote { conn, addr: from }: Remote,
         message: Call,
     ) -> Result<Option<ReceivedCall>, Breach> {
-        let call @ (Call::Reply { number, .. } | Call::Dropped { number }) = within_limit(message)?
-        else {
+        let call = within_limit(message)?;
+        let (Call::Reply { number, .. } | Call::Dropped { number }) = call else {
             return Err(Breach);
         };
         let pending =
