@@ -287,12 +287,14 @@ impl HandOver {
     /// The writes and messages that may be at no member that stays: those that the hand-over has waited for. If no
     /// such member has answered, this peer goes by what it knew before.
     fn report(&self, cx: &Context, own: &Holdings<'_>) -> LeaveReport {
-        if self.left.is_some() {
+        let staying: Vec<Conn> = own.states.staying(cx).iter().map(|link| link.conn).collect();
+        // A member that has answered may have begun its own stop since.
+        let may_one_stay = !staying.is_empty() || self.may_find_member(cx);
+        if self.left.is_some() && may_one_stay {
             return self.left(own);
         }
-        let staying: Vec<Conn> = own.states.staying(cx).iter().map(|link| link.conn).collect();
         let mut elsewhere = own.copies.anywhere();
-        let messages = if !staying.is_empty() || self.may_find_member(cx) {
+        let messages = if may_one_stay {
             own.gossip.count_only_here(&staying)
         } else {
             // The whole network stops. No member could read a message, and the writes are on the disks.
