@@ -88,6 +88,13 @@ fn a_stop_counts_the_messages_that_its_only_neighbour_cannot_check() {
     start(&mut network, publisher, &["--drain-timeout", "2s"]);
     start(&mut network, neighbour, &[]);
     network.wait_for_overlay(&[publisher, neighbour]);
+    // The publisher only links to a member again, and the link may be up before the seeds' news.
+    until("the publisher knows its neighbour", || {
+        ask_json(publisher, "GET /members", "").1["members"]
+            .to_string()
+            .contains(&neighbour.to_string())
+            .then_some(())
+    });
     for seed in network.seeds() {
         network.kill(seed);
     }
