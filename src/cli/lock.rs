@@ -253,7 +253,7 @@ struct Grant {
     lease: Duration,
     /// 0 before the first event.
     token: u64,
-    /// What the first event says about the last holders.
+    /// The field `last_holder` of the first event.
     last_holder: String,
     is_incomplete: bool,
     /// Time of the first event.

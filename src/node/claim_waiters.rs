@@ -33,7 +33,7 @@ impl Validity {
     }
 }
 
-/// What a grant says about the last holders of its name.
+/// The last holder of a granted name, and the mark of the grant.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Inherited {
     pub last_holder: LastHolder,

@@ -41,7 +41,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// The names under which programs count, the most wanted one first.
 pub const NAMES: [&str; 3] = ["counter", "second", "third"];
 
-/// What a program does with its report.
+/// The use that a program makes of its report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
     /// It writes the report under a lock, and adds one to a counter.
@@ -80,7 +80,7 @@ struct Job {
     count: u64,
 }
 
-/// What the answer to a token is needed for.
+/// The job or read that waits for the answer to a token.
 #[derive(Debug)]
 enum Awaited {
     Job(Job),
@@ -127,7 +127,7 @@ pub struct Clients {
     inbox: VecDeque<(ProcessId, ToHost)>,
     awaited: SortedMap<u64, Awaited>,
     locks: SortedMap<Arc<str>, Name>,
-    /// What a grant has inherited, and until when it is valid. Both come just before the grant.
+    /// The last holder and the mark of the next grant. The peer reports them and `valid_until` just before it.
     inherited: (LastHolder, bool),
     valid_until: Time,
     is_next_incomplete: bool,

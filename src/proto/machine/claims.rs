@@ -87,7 +87,7 @@ pub enum ClaimReply {
     Claimed { request: RequestId, result: Result<FencingToken, ClaimError> },
     /// A claim is valid up to this time now. The first one of a claim comes just before its grant.
     Valid { name: Arc<str>, token: FencingToken, until: Time },
-    /// What a claim has inherited. It comes just before the grant. With `is_incomplete`, this replica may lack writes of
+    /// The last holder of a name. The peer reports it just before the grant. With `is_incomplete`, this replica may lack writes of
     /// the last holders.
     Inherited { held: HeldName, last_holder: LastHolder, is_incomplete: bool },
     /// This peer no longer holds the claim with this token.

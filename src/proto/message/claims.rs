@@ -139,7 +139,7 @@ pub struct Release {
     pub is_finished: bool,
 }
 
-/// What one seed knows about the last holders of a name.
+/// One seed's record of the last holders of a name.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LastHolders {

@@ -50,7 +50,7 @@ pub(super) struct TagTable {
     members: SortedMap<Addr, TaggedMember>,
     /// The pasts of the entries that have one.
     pasts: SortedMap<Addr, VersionVector>,
-    /// What the program sees of the members whose latest tags still wait for their past (`order`).
+    /// The earlier tags of a member. The program sees them while the latest ones wait for their past (`order`).
     shown: SortedMap<Addr, Option<TaggedMember>>,
     /// Those of them that a starting peer waits for before it knows the members.
     first_waits: SortedSet<Addr>,

@@ -1,4 +1,4 @@
-//! What a holder learns if the last holder has crashed, or if that holder's writes cannot be had.
+//! A grant tells its holder of a last holder that has crashed, and of writes that cannot be had.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a holder inherits from the last holders of its name, and leaves to the next one (docs/design/order.md).
+//! Passes the past of a name from one holder to the next (docs/design/order.md).
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;

@@ -79,9 +79,9 @@ pub(super) struct Lease {
     pub longest: Duration,
     /// Whether the votes are requested without a turn, and no quorum has granted them yet.
     pub is_try: bool,
-    /// What the seeds have sent about the last holders, until the votes are confirmed.
+    /// The seeds' reports of the last holders. They are kept until the votes are confirmed.
     pub last_holders: SortedMap<Addr, LastHolders>,
-    /// What follows from that.
+    /// The sum of those reports.
     pub inheritance: Inheritance,
 }
 

@@ -19,7 +19,7 @@ const FRESH: Duration = Duration::from_millis(250);
 /// Maximum number of open questions. Each takes a connection.
 const MAX_OPEN: usize = 64;
 
-/// What a poll has found.
+/// The result of a poll.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings {
     pub writes: VersionVector,

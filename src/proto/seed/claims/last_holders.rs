@@ -1,4 +1,4 @@
-//! What a seed knows about earlier holders beyond the names that it remembers (docs/design/order.md).
+//! Keeps the pasts of the names that a seed has forgotten or may have missed (docs/design/order.md).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
