@@ -282,14 +282,23 @@ struct Removal {
     waiting: SortedSet<Addr>,
 }
 
+/// The stage of a walk that has skipped a record. Its end confirms nothing, however often it arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum IncompleteWalk {
+    /// Further records may follow.
+    UnderWay,
+    /// The last frame has arrived, so the next walk begins afresh.
+    Ended,
+}
+
 /// The comparisons with other seeds, and the removals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct RegistrySync {
     tree: IgnoredInEq<HashTree>,
     /// The latest record count and root hash of each seed, including this one.
     held: IgnoredInEq<SortedMap<Addr, Held>>,
-    /// The seeds that have sent a record without verified votes since their last comparison ended.
-    unproven: SortedSet<Addr>,
+    /// The seeds whose last walk has skipped a record, because its votes could not be verified.
+    incomplete: SortedMap<Addr, IncompleteWalk>,
     removal: Option<Removal>,
     last_round: u64,
     remove_at: Option<Time>,
@@ -362,6 +371,7 @@ impl RegistrySync {
             cx.connections.compared(&seed, stage);
         } else if cx.electorate.me() < seed {
             if cx.connections.begin_walk(cx.turn.now, &seed) {
+                self.walk_begun(&seed);
                 let branches = self.tree.branches(cx.registry);
                 cx.send(&seed, Council::Branches(branches));
             }
@@ -370,6 +380,13 @@ impl RegistrySync {
             cx.send(&seed, comparison);
         }
         cx.events.push(SeedEvent::SeedCompared);
+    }
+
+    /// Forgets that an earlier walk was incomplete, unless its records are still arriving.
+    fn walk_begun(&mut self, seed: &Addr) {
+        if self.incomplete.get(seed) == Some(&IncompleteWalk::Ended) {
+            self.incomplete.remove(seed);
+        }
     }
 
     /// Handles step 1 of a walk.
@@ -384,6 +401,7 @@ impl RegistrySync {
         branches: &[Fingerprint],
     ) -> Result<(), Breach> {
         cx.connections.mark_walked_by(seed);
+        self.walk_begun(seed);
         let leaves = self.tree.compare_branches(cx.registry, branches)?;
         cx.send(seed, Council::Leaves(leaves));
         Ok(())
@@ -435,11 +453,15 @@ impl RegistrySync {
         // The comparison is incomplete if records were skipped for lack of verified votes. The next
         // comparison resends those records.
         if !is_all {
-            self.unproven.insert(seed);
+            self.incomplete.insert(seed, IncompleteWalk::UnderWay);
         }
-        let compared = done.filter(|_| !self.unproven.remove(&seed));
         let mut writes: Vec<PendingWrite> = records.into_iter().map(PendingWrite::record).collect();
-        writes.extend(compared.map(|stage| PendingWrite::Compared { seed, stage }));
+        if let Some(stage) = done {
+            match self.incomplete.get_mut(&seed) {
+                Some(walk) => *walk = IncompleteWalk::Ended,
+                None => writes.push(PendingWrite::Compared { seed, stage }),
+            }
+        }
         if !writes.is_empty() {
             // Records of earlier frames may still wait for the disk. Batches become durable in
             // order, so `Compared` takes effect after all of them.
@@ -667,7 +689,7 @@ fn proven(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::membership::registry::RETENTION;
+    use crate::proto::membership::registry::{Facts, RETENTION};
     use crate::proto::seed::tests::fixture::{Fixture, peer, seed};
     use proptest::prelude::*;
 
@@ -729,6 +751,24 @@ mod tests {
         assert_eq!(tree.find(&one, &wanted), [(peer(8), record(1))]);
         assert!(theirs.compare_branches(&other, &[]).is_err());
         assert!(tree.compare_leaves(&one, &vec![(FAN, Vec::new())], 1_000).is_err());
+    }
+
+    #[test]
+    fn a_walk_that_has_skipped_a_record_never_counts_as_a_comparison() {
+        let (mut fixture, mut sync) = (Fixture::new(3), RegistrySync::default());
+        let cx = &mut fixture.context(Time::from_millis(1));
+        let (done, wanted) = (Some(BootstrapStage::Voting), Vec::new());
+        let compared = PendingWrite::Compared { seed: seed(1), stage: BootstrapStage::Voting };
+        // The votes of a list that this seed lacks cannot be verified.
+        let unproven = Facts { list: 9, ..Facts::clone(&record(1)) }.into();
+        sync.records_received(cx, seed(1), vec![(peer(1), unproven)], &wanted, None);
+        for _ in 0..2 {
+            sync.records_received(cx, seed(1), Vec::new(), &wanted, done);
+        }
+        assert_eq!(cx.writes.persisted(1), []);
+        sync.branches_received(cx, &seed(1), &[EMPTY; FAN as usize]).unwrap();
+        sync.records_received(cx, seed(1), Vec::new(), &wanted, done);
+        assert_eq!(cx.writes.persisted(1), [compared]);
     }
 
     #[test]
