@@ -14,7 +14,7 @@ use rumormill::proto::machine::commands::ToHost;
 use rumormill::proto::message::Envelope;
 use rumormill::proto::message::claims::{FencingToken, ToVoter, VoteRequest};
 
-use super::node::{Effect, Node, NodeId};
+use super::node::{Effect, Input, Node, NodeId};
 use super::world::World;
 
 /// Time by which a waiter has to begin earlier than another one to be served first. It needs two round
@@ -149,6 +149,17 @@ impl Programs {
             if let Some(program) = self.holder(id, node.life, name, token) {
                 self.renew(now, program, token, node.world_time(until));
             }
+        }
+    }
+
+    /// Notes an input of a seed. A seed counts a lease from the arrival of its renewal, and a cut link may
+    /// deliver one long after the holder has crashed.
+    pub fn before_input(&mut self, now: Time, input: &Input) {
+        if let Input::Received { message: Envelope::ToVoter { message, .. }, .. } = input
+            && let ToVoter::Request(VoteRequest { name, holds: true, .. }) = message
+        {
+            let name = self.names.entry(Arc::clone(name)).or_default();
+            name.taken_until = name.taken_until.max(now);
         }
     }
 

@@ -474,6 +474,9 @@ impl World {
         if let Some(checks) = &mut self.checks {
             checks.before(now, id, node, &input);
         }
+        if let Some(programs) = &mut self.programs {
+            programs.before_input(now, &input);
+        }
         let clock = node.clock(now);
         let Some(body) = &mut node.body else { return };
         let mut effects = std::mem::take(&mut self.effects);
