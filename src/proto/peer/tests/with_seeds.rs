@@ -557,6 +557,22 @@ fn a_config_that_names_only_seeds_that_have_accepted_makes_a_member_at_once() {
 }
 
 #[test]
+fn a_reloaded_config_raises_a_warning_only_if_the_seeds_do_not_adopt_it() {
+    let mut voted = Voted::new();
+    let list = SeedList { number: 1, ..voted.stage.peer.network().list().clone() };
+    for conn in voted.seed_conns.values() {
+        voted.stage.hear(*conn, ToPeer::SeedLists(vec![list.clone()]));
+    }
+    let read = ConfiguredSeeds { seeds: (0..4).map(seed).collect(), written: 1 };
+    voted.stage.give(Input::Command(PeerCommand::Configure(read).into()));
+    let is_warning = |event: &Event| event.words() == "CONFIG is behind";
+    voted.stage.pass(Duration::from_secs(9));
+    assert_eq!(voted.stage.events(is_warning), 0);
+    voted.stage.pass(Duration::from_secs(2));
+    assert_eq!(voted.stage.events(is_warning), 1);
+}
+
+#[test]
 fn a_peer_without_seeds_and_neighbours_is_not_ready_and_asks_for_a_new_config() {
     let mut voted = Voted::new();
     assert!(voted.stage.peer.is_ready());

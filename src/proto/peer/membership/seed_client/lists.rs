@@ -30,6 +30,10 @@ const TEACHING_TIME: Duration = Duration::from_secs(10);
 /// Time for which a peer that no seeds serve tries those of its list, or those of its CONFIG.
 const TRIAL_TIME: Duration = Duration::from_secs(5);
 
+/// Time in which the seeds may adopt a CONFIG that this peer has just read again. Operators send SIGHUP to all
+/// processes at once, so a difference is no reason for a warning before then.
+const ADOPTION_TIME: Duration = Duration::from_secs(10);
+
 #[derive(Debug, Default)]
 pub struct SeedLists {
     /// The lists that each seed has sent last over its present connection.
@@ -42,6 +46,8 @@ pub struct SeedLists {
     trial_ends: Time,
     /// Time since which a quorum of seeds contradicts this peer's list.
     contradicted_since: Option<Time>,
+    /// The end of the [`ADOPTION_TIME`], while it lasts.
+    adoption_ends: Option<Time>,
     pub(super) alarm: Alarm,
     /// Checks the signatures of seed lists. None over plain links.
     signing: Signing,
@@ -58,7 +64,7 @@ impl SeedLists {
         if !network.is_assumed() {
             self.tries_config = network.seeds() != network.configured();
             self.trial_ends = cx.now() + TRIAL_TIME;
-            compare_config(cx);
+            self.log_list(cx);
         }
     }
 
@@ -150,7 +156,7 @@ impl SeedLists {
             network.forget_lists_aside();
             self.tries_config = false;
         }
-        compare_config(cx);
+        self.log_list(cx);
         // Each newcomer gets the list in force. Usually that has the same seeds as its CONFIG, and
         // nothing changes.
         if before != cx.config.network.seeds() {
@@ -194,12 +200,16 @@ impl SeedLists {
         }
         let network = &cx.config.network;
         (self.tries_config, self.trial_ends) = (network.seeds() != network.configured(), cx.now());
-        compare_config(cx);
+        self.adoption_ends = Some(cx.now() + ADOPTION_TIME);
+        self.log_list(cx);
     }
 
     /// Decides whether this peer stays with its list.
     pub(super) fn reconsider(&mut self, cx: &mut Context, connections: &SeedConnections) {
         self.yield_to_quorum(cx, connections);
+        if self.adoption_ends.take_if(|end| *end <= cx.now()).is_some() {
+            warn_if_config_is_behind(cx);
+        }
         let (now, network) = (cx.now(), &cx.config.network);
         let is_request = network.course(None).is_request();
         let is_served = connections.connected() >= cx.quorum()
@@ -222,8 +232,20 @@ impl SeedLists {
         }
         let trial = (self.tries_config && !is_served).then_some(self.trial_ends);
         self.alarm.cancel();
-        if let Some(at) = earliest([trial, self.contradicted_since.map(|it| it + TEACHING_TIME)]) {
+        let teaching_ends = self.contradicted_since.map(|since| since + TEACHING_TIME);
+        if let Some(at) = earliest([trial, teaching_ends, self.adoption_ends]) {
             self.alarm.set(at);
+        }
+    }
+
+    /// Logs the list in force, and a warning if CONFIG has another one that the seeds are not about to adopt.
+    fn log_list(&self, cx: &mut Context) {
+        let is_first = cx.config.network.list().number == 1;
+        let severity = if is_first { Severity::Debug } else { Severity::Info };
+        let keys = keys_of_list(cx);
+        cx.turn().note(severity, "seed list in force", keys);
+        if self.adoption_ends.is_none() {
+            warn_if_config_is_behind(cx);
         }
     }
 
@@ -255,20 +277,16 @@ pub(super) fn teach(cx: &mut Context, connections: &mut SeedConnections, seed: A
     }
 }
 
-/// Logs the list in force. Logs a warning if CONFIG has another one.
-fn compare_config(cx: &mut Context) {
+fn keys_of_list(cx: &Context) -> Vec<(&'static str, String)> {
     let network = &cx.config.network;
-    let in_force = Addr::join(network.seeds());
-    let mut keys = vec![("number", network.list().number.to_string()), ("in-force", in_force)];
-    let is_first = network.list().number == 1;
-    let severity = if is_first { Severity::Debug } else { Severity::Info };
-    let is_behind = network.seeds() != network.configured();
-    cx.turn().note(severity, "seed list in force", keys.clone());
-    if is_behind {
-        keys.push((
-            "advice",
-            format!("unless the seeds are about to adopt this CONFIG: {BEHIND_ADVICE}"),
-        ));
+    vec![("number", network.list().number.to_string()), ("in-force", Addr::join(network.seeds()))]
+}
+
+fn warn_if_config_is_behind(cx: &mut Context) {
+    if cx.config.network.seeds() != cx.config.network.configured() {
+        let mut keys = keys_of_list(cx);
+        let advice = format!("unless the seeds are about to adopt this CONFIG: {BEHIND_ADVICE}");
+        keys.push(("advice", advice));
         cx.turn().note(Severity::Warn, "CONFIG is behind", keys);
     }
 }
