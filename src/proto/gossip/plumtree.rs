@@ -780,7 +780,8 @@ impl Plumtree {
         position: u64,
         gossip: Gossip,
     ) {
-        if let Some(entry) = self.list.entry(position).filter(|_| !conns.is_empty())
+        if !conns.is_empty()
+            && let Some(entry) = self.list.entry(position)
             && let Some(burst) = entry.origin.burst_of(entry.id, &gossip)
         {
             let mut is_signed = None;
@@ -799,8 +800,11 @@ impl Plumtree {
                 }),
             });
         }
+        if conns.is_empty() {
+            return;
+        }
         self.counters.payloads_sent += conns.len() as u64;
-        let entry = self.list.entry(position).filter(|_| !conns.is_empty());
+        let entry = self.list.entry(position);
         let past = entry.and_then(|entry| entry.origin.past_of(gossip.number)).cloned();
         self.sent.send_gossip(turn, conns, gossip, past.unwrap_or_default());
     }
@@ -819,9 +823,12 @@ impl Plumtree {
         let position = announcement.position;
         let (mut push, links) = (Vec::new(), self.links.len());
         let mut announced = false;
-        let is_said = self.is_full_mesh && from.is_some();
+        // In a full mesh the origin reaches all others itself.
+        if self.is_full_mesh && from.is_some() {
+            return push;
+        }
         let origin = self.list.origin(announcement.origin);
-        for (conn, link) in self.links.iter_mut().filter(|_| !is_said) {
+        for (conn, link) in &mut self.links {
             if Some(*conn) == from || link.known.get(position) || link.guest {
                 continue;
             }
@@ -999,9 +1006,13 @@ impl Plumtree {
             ];
             turn.note(Severity::Debug, "gossip refused", keys);
         }
-        let Some(link) = self.links.get_mut(&conn).filter(|_| is_forged) else { return Ok(()) };
-        link.forged += 1;
-        if link.forged > MAX_FORGED { Err(Breach) } else { Ok(()) }
+        if is_forged && let Some(link) = self.links.get_mut(&conn) {
+            link.forged += 1;
+            if link.forged > MAX_FORGED {
+                return Err(Breach);
+            }
+        }
+        Ok(())
     }
 
     /// Records a message that may be genuine, and that this peer will never be able to check. Comparisons then count

@@ -73,7 +73,9 @@ impl Common {
         let mut held = lease
             .was_valid()
             .then(|| lease.inheritance.release(cx, lease.token, self.shown.as_ref(), is_finished));
-        if let Some(release) = held.as_mut().filter(|_| self.flaw == ClaimFlaw::ForgetsPast) {
+        if self.flaw == ClaimFlaw::ForgetsPast
+            && let Some(release) = &mut held
+        {
             (release.past, release.is_whole) = (VersionVector::new(), true);
         }
         self.releases.release(cx, name, lease, held);
@@ -289,7 +291,7 @@ impl NameClaims {
     ) -> bool {
         let now = cx.now();
         let is_valid = self.held().is_some_and(|held| held.0 == token && now < held.1);
-        let Some(held) = self.held.as_mut().filter(|_| is_valid) else { return false };
+        let (true, Some(held)) = (is_valid, &mut self.held) else { return false };
         held.renewals.push(Renewal {
             command,
             ttl: ttl + DELIVERY,
@@ -321,7 +323,9 @@ impl NameClaims {
         store: &StoreState,
     ) -> Result<(), StoreError> {
         let is_valid = self.held().is_some_and(|(held, until)| held == token && cx.now() < until);
-        let held = self.held.as_mut().filter(|_| is_valid).ok_or(StoreError::ClaimLost)?;
+        let (true, Some(held)) = (is_valid, &mut self.held) else {
+            return Err(StoreError::ClaimLost);
+        };
         let inheritance = &held.votes.inheritance;
         let has_silent = inheritance.has_silent(cx);
         if has_silent && !std::mem::replace(&mut held.is_asking, true) {
@@ -664,7 +668,10 @@ impl NameClaims {
 
     /// Begins an attempt if it is this peer's turn, and sends the requests of the attempt.
     fn request_votes(&mut self, cx: &mut Context, common: &mut Common) -> Option<Time> {
-        let first = self.waiting.front().filter(|_| self.held.is_none())?;
+        if self.held.is_some() {
+            return None;
+        }
+        let first = self.waiting.front()?;
         let is_try =
             std::mem::take(&mut self.is_new) && cx.own.seed_quorum() != SeedQuorum::Missing;
         if self.attempt.is_none() {

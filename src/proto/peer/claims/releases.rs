@@ -50,12 +50,11 @@ impl Releases {
     ) {
         let key = (Arc::clone(name), lease.token);
         // The release of a held name also ends this peer's earlier claims of it.
-        let earlier = self
-            .open
-            .range((Arc::clone(name), FencingToken(0))..key.clone())
-            .filter(|_| held.is_some());
-        for key in earlier.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.remove(&key);
+        if held.is_some() {
+            let earlier = self.open.range((Arc::clone(name), FencingToken(0))..key.clone());
+            for key in earlier.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+                self.remove(&key);
+            }
         }
         if self.open.len() >= MAX_RELEASES
             && let Some((_, first)) = self.expiries.due(Time::from_micros(u64::MAX))
@@ -122,7 +121,9 @@ impl Releases {
             self.remove(&key);
         }
         // One release is enough to open a connection, or to find that one is dead.
-        if let Some(key) = self.unconfirmed.first().filter(|_| self.next <= cx.now()) {
+        if self.next <= cx.now()
+            && let Some(key) = self.unconfirmed.first()
+        {
             self.next = cx.now() + REPEAT;
             self.send(cx, key, None);
         }

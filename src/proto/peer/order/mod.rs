@@ -535,7 +535,7 @@ impl DeliveryOrder {
             _ => {}
         }
         self.incomplete[item.kind()] += u64::from(lack.is_some());
-        if let Some(reason) = lack.filter(|_| is_owed) {
+        if is_owed && let Some(reason) = lack {
             let kind = KINDS[item.kind()];
             cx.warn_once(
                 "delivered incomplete",

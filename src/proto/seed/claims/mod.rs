@@ -272,7 +272,7 @@ impl ClaimVotes {
         decision: Decision,
     ) {
         let is_granted = matches!(decision, Decision::Write | Decision::Answer(ClaimVote::Granted));
-        let votes = self.names.get(&name).filter(|_| is_granted && !holds);
+        let votes = if is_granted && !holds { self.names.get(&name) } else { None };
         let last = votes.map(|votes| {
             self.other_holders.complete(cx.turn.now, &name, votes.last_holders.clone())
         });
@@ -338,7 +338,7 @@ impl ClaimVotes {
                 // Making room for the name raises the floor.
                 let is_replacing =
                     votes.is_none() && self.names.len() >= Bound::Names.of(MAX_NAMES);
-                let forgotten = self.free.first().filter(|_| is_replacing);
+                let forgotten = if is_replacing { self.free.first() } else { None };
                 LineState::Turn { least: forgotten.map_or(least, |(last, _)| least.max(last + 1)) }
             }
         }
