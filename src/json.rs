@@ -134,8 +134,12 @@ pub(crate) fn lifetime(value: &value::Value) -> impl Iterator<Item = (String, Va
 ///
 /// If the value cannot be stored or the time to live is invalid.
 pub fn parse_value(json: &Value, ttl: Option<&Value>) -> Result<value::Value, String> {
+    with_ttl(value::Value::new(json).map_err(|error| error.to_string())?, ttl)
+}
+
+/// Gives a value the time to live in a field, if there is one.
+pub(crate) fn with_ttl(value: value::Value, ttl: Option<&Value>) -> Result<value::Value, String> {
     const HOW: &str = "ttl has to be a time to live with its unit, such as \"30s\" or \"12h\"";
-    let value = value::Value::new(json).map_err(|error| error.to_string())?;
     let Some(ttl) = ttl.filter(|ttl| !ttl.is_null()) else { return Ok(value) };
     let ttl = ttl.as_str().and_then(|text| parse_duration(text).ok());
     match ttl.ok_or(HOW)? {
@@ -147,8 +151,14 @@ pub fn parse_value(json: &Value, ttl: Option<&Value>) -> Result<value::Value, St
 
 /// Formats a version with its metadata (docs/reference/console.md).
 pub fn version(version: &Version) -> Value {
+    let mut shown = about_version(version);
+    shown["value"] = version.value.json();
+    shown
+}
+
+/// Formats a version without its value.
+pub(crate) fn about_version(version: &Version) -> Value {
     let mut shown = json!({
-        "value": version.value.json(),
         "vc": clock(&version.clock()),
         "lamport": version.lamport,
         "node_id": version.dot.replica,
@@ -184,7 +194,13 @@ pub enum NotExactly {
 /// If the text is not JSON, or would lose something.
 pub fn exactly(text: &[u8]) -> Result<Value, NotExactly> {
     let Literal(value) = serde_json::from_slice(text).map_err(NotExactly::NotJson)?;
-    // The text is valid JSON, so outside strings a digit or `-` always starts a number.
+    check_numbers(text)?;
+    Ok(value)
+}
+
+/// Checks that each number of a valid JSON text survives parsing.
+pub(crate) fn check_numbers(text: &[u8]) -> Result<(), NotExactly> {
+    // Outside strings a digit or `-` always starts a number.
     let mut rest = text;
     while let Some((first, after)) = rest.split_first() {
         match first {
@@ -194,13 +210,15 @@ pub fn exactly(text: &[u8]) -> Result<Value, NotExactly> {
                     |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
                 let end = rest.iter().position(|byte| !is_part(byte)).unwrap_or(rest.len());
                 let (number, after) = rest.split_at(end);
-                check_number(&String::from_utf8_lossy(number))?;
+                // Up to 18 digits fit an integer, and a short fraction cannot underflow.
+let is_short = number.len() <= 18 && !number.iter().any(|byte| matches!(byte, b'e' | b'E'));
+if !is_short { check_number(&String::from_utf8_lossy(number))?; }
                 rest = after;
             }
             _ => rest = after,
         }
     }
-    Ok(value)
+    Ok(())
 }
 
 /// Splits a valid JSON array into the texts of its items, without building a tree. For an object,

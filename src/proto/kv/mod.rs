@@ -33,6 +33,7 @@ pub mod message;
 #[doc(hidden)]
 pub mod metadata;
 mod neighbour_limits;
+mod normal_form;
 #[doc(hidden)]
 pub mod numbered;
 pub mod replica;

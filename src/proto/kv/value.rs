@@ -5,6 +5,7 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use super::normal_form::{Form, RAW, Rewritten, rewrite};
 use crate::proto::base::hex::Hex;
 use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::time::Time;
@@ -18,9 +19,6 @@ use sha2::{Digest, Sha256};
 pub const MAX_DEPTH: usize = 64;
 /// Longest value as text, in bytes. It has to fit an HTTP body and a frame.
 pub const MAX_VALUE: usize = 1 << 20;
-/// A magic key in serde_json: `{RAW: "[1]"}` is parsed as `[1]` if this key comes first. A
-/// dependency turns this on (serde_json's feature `raw_value`).
-const RAW: &str = "$serde_json::private::RawValue";
 
 /// SHA-256 over a value's canonical JSON (RFC 8785).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -48,6 +46,8 @@ pub struct Value {
     cid: Cid,
     /// None if the value never expires.
     lifetime: Option<Box<Lifetime>>,
+    /// Whether this process has made the value from JSON, so that it needs no check.
+    is_checked: IgnoredInEq<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -93,7 +93,7 @@ fn as_string<S: Serializer>(text: &Bytes, serializer: S) -> Result<S::Ok, S::Err
 
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { text, cid, lifetime } = self;
+        let Self { text, cid, lifetime, .. } = self;
         if serializer.is_human_readable() {
             let (ttl, deadline) = (lifetime.as_ref().map(|it| it.ttl), self.deadline());
             ValueOnDisk { text: text.clone(), cid: *cid, ttl, deadline }.serialize(serializer)
@@ -108,7 +108,8 @@ impl<'de> Deserialize<'de> for Value {
         if from.is_human_readable() {
             let ValueOnDisk { text, cid, ttl, deadline } = Deserialize::deserialize(from)?;
             let end = IgnoredInEq(deadline.map_or(End::Unknown, End::At));
-            Ok(Self { text, cid, lifetime: ttl.map(|ttl| Box::new(Lifetime { ttl, end })) })
+            let lifetime = ttl.map(|ttl| Box::new(Lifetime { ttl, end }));
+Ok(Self { lifetime, ..Self::from_parts(text, cid) })
         } else {
             let (text, cid) = Deserialize::deserialize(from)?;
             Ok(Self::from_parts(text, cid))
@@ -143,39 +144,53 @@ impl Value {
         if depth(json) > MAX_DEPTH {
             return Err(ValueError::TooDeep);
         }
-        let cid = cid(json)?;
-        let text = serde_json::to_vec(json).map_err(|e| ValueError::NotJson(e.to_string()))?;
+                Self::from_text(&serde_json::to_vec(json).map_err(not_json)?)
+    }
+
+    /// Like [`Value::new`], for JSON text. It also refuses an object that has a name twice.
+    pub(crate) fn from_text(text: &[u8]) -> Result<Self, ValueError> {
+        let Rewritten { text, depth, forms_differ, begins_with_raw, .. } =
+            rewrite(text, Form::Stored).map_err(not_json)?;
+        if depth > MAX_DEPTH {
+            return Err(ValueError::TooDeep);
+        }
         if text.len() > MAX_VALUE {
             return Err(ValueError::TooLong);
         }
-        // Only this name changes what is read back, and a second tree may take a hundred times the
-        // bytes of the text.
-        let has_raw = str::from_utf8(&text).is_ok_and(|text| text.contains(RAW));
-        if has_raw && read(&text).ok().as_ref() != Some(json) {
+        if begins_with_raw {
             let what = format!("an object has the reserved name {RAW:?}; use another name");
             return Err(ValueError::NotJson(what));
         }
+        let cid = if forms_differ { cid_of(&canonical(&text)?.text) } else { cid_of(&text) };
         // The text is long-lived, so drop the vector's spare capacity.
-        Ok(Self::from_parts(text.into_boxed_slice().into(), cid))
+        let text = text.into_boxed_slice().into();
+        Ok(Self { text, cid, lifetime: None, is_checked: IgnoredInEq(true) })
     }
 
-    /// Checks that a received value matches its `cid`.
+/// Checks that a received value matches its `cid`.
     ///
     /// # Errors
     ///
     /// The value is too long or too deep, or the `cid` does not match it.
     pub fn check(&self) -> Result<(), ValueError> {
+                if *self.is_checked {
+            return Ok(());
+        }
         if self.text.len() > MAX_VALUE {
             return Err(ValueError::TooLong);
         }
-        let json = read(&self.text)?;
-        if depth(&json) > MAX_DEPTH {
+        let canonical = match canonical(&self.text) {
+            Ok(canonical) if !canonical.has_raw => canonical,
+            // Readers take the last of two equal names, and interpret `RAW`. Their result is hashed.
+            _ => canonical_of(&read(&self.text)?)?,
+        };
+        if canonical.depth > MAX_DEPTH {
             return Err(ValueError::TooDeep);
         }
-        if cid(&json)? == self.cid { Ok(()) } else { Err(ValueError::WrongCid) }
+        if cid_of(&canonical.text) == self.cid { Ok(()) } else { Err(ValueError::WrongCid) }
     }
 
-    /// Replaces a value that other replicas refuse with one that they accept. Up to store format 3,
+/// Replaces a value that other replicas refuse with one that they accept. Up to store format 3,
     /// a client could write an object with the key [`RAW`]. Such a write blocked all later ones of
     /// its replica. The replacement is the JSON that clients of that replica were shown. If that is
     /// not valid JSON, it is the text itself.
@@ -206,7 +221,7 @@ impl Value {
 
     /// A value that was stored or received. [`Value::check`] checks whether it is valid.
     pub fn from_parts(text: Bytes, cid: Cid) -> Self {
-        Self { text, cid, lifetime: None }
+        Self { text, cid, lifetime: None, is_checked: IgnoredInEq(false) }
     }
 
     /// Sets the time to live. It begins when the value is written. Each replica counts it by its own
@@ -276,13 +291,27 @@ impl Value {
 
 /// Reads the text of a value, as every replica does.
 fn read(text: &[u8]) -> Result<serde_json::Value, ValueError> {
-    serde_json::from_slice(text).map_err(|error| ValueError::NotJson(error.to_string()))
+        serde_json::from_slice(text).map_err(not_json)
+}
+
+fn not_json(error: serde_json::Error) -> ValueError {
+    ValueError::NotJson(error.to_string())
+}
+
+fn canonical(text: &[u8]) -> Result<Rewritten, ValueError> {
+    rewrite(text, Form::Canonical).map_err(not_json)
+}
+
+fn canonical_of(json: &serde_json::Value) -> Result<Rewritten, ValueError> {
+    canonical(&serde_json::to_vec(json).map_err(not_json)?)
+}
+
+fn cid_of(canonical: &[u8]) -> Cid {
+    Cid(Sha256::digest(canonical).into())
 }
 
 fn cid(json: &serde_json::Value) -> Result<Cid, ValueError> {
-    let canonical = serde_json_canonicalizer::to_vec(json)
-        .map_err(|error| ValueError::NotJson(error.to_string()))?;
-    Ok(Cid(Sha256::digest(&canonical).into()))
+    Ok(cid_of(&canonical_of(json)?.text))
 }
 
 fn depth(json: &serde_json::Value) -> usize {
