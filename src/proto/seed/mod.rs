@@ -290,7 +290,8 @@ impl SeedParts {
         if cx.electorate.has_forced() {
             note_forced(cx);
         }
-        if cx.writes.is_outdated() {
+        let is_outdated = cx.writes.is_outdated();
+        if is_outdated {
             let copy = PendingWrite::SetAside(cx.turn.wall().millis());
             cx.persist(vec![copy, PendingWrite::Retire { stop: false }]);
         }
@@ -307,7 +308,8 @@ impl SeedParts {
             self.bootstrap.start(cx);
             self.bootstrap.follow_list(cx);
         }
-        if self.lists.awaits_list(cx.electorate) {
+        // An outdated registry shows that a network exists, which may have added this seed while it was down.
+        if self.lists.awaits_list(cx.electorate) || is_outdated {
             self.bootstrap.wait_for_holder(now);
         }
         self.advance(cx);

@@ -27,7 +27,7 @@ pub(super) struct Cluster {
     /// Marks of the founding on each disk.
     founders: Vec<Vec<u64>>,
     /// Seed lists on each disk.
-    lists: Vec<KeptLists>,
+    pub(super) lists: Vec<KeptLists>,
     /// Copies that were set aside: the seed, and the number of records in its copy.
     aside: Vec<(usize, usize)>,
     pub(super) events: Vec<(usize, Event)>,

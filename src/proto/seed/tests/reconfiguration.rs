@@ -96,6 +96,20 @@ fn a_removed_seed_founds_no_network_with_one_that_has_lost_its_disk() {
 }
 
 #[test]
+fn a_seed_that_crashes_before_it_learns_of_its_addition_founds_no_second_network() {
+    let mut cluster = three(false);
+    cluster.start_with(3, network(&[0, 1, 2, 3]), 1);
+    cluster.pass(SECOND);
+    (0..4).for_each(|id| cluster.kill(id));
+    cluster.lists[3].lists.truncate(1);
+    cluster.lists[3].vow = Default::default();
+    // With a further new seed it is a quorum of the next CONFIG.
+    (3..5).for_each(|id| cluster.start_with(id, network(&[2, 3, 4]), 2));
+    cluster.pass(20 * SECOND);
+    assert!(!cluster.seed(3).is_voting() && !cluster.seed(4).is_voting());
+}
+
+#[test]
 fn a_removed_seed_with_encrypted_links_stops_at_every_restart() {
     let mut cluster = three(true);
     (0..2).for_each(|id| cluster.configure(id, &[0, 1], 5));
