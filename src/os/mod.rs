@@ -23,13 +23,14 @@ pub use system::access::{
     access_advice, create_private, exposes_given, exposes_made, give_to_owner_of, mode_of,
 };
 pub use system::files::{
-    allocate, file_name, is_deleted, is_same_file, move_command, space_of, sync_dir, write_all_at,
+    allocate, file_name, is_deleted, is_on_volume_of, is_same_file, move_command, space_of,
+    sync_dir, write_all_at,
 };
 pub use system::net::{
     LOCAL_REFUSAL_TIME, allow_rebinding, delay_acks, interface_addresses, ipv6_addresses,
-    is_host_down, is_lookup_temporary,
+    is_host_down, is_lookup_temporary, limit_retransmission, limit_unsent,
 };
-pub use system::runtime::{allow_files, enable_colours, file_of, stopwatch};
+pub use system::runtime::{allow_files, enable_colours, file_limit, file_of, stopwatch};
 #[cfg(feature = "programs")]
 pub use {
     signal::Signal,

@@ -23,6 +23,12 @@ pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
 
+/// Whether a file takes its space from the volume of a directory. False if one of them is missing.
+pub fn is_on_volume_of(file: &Path, dir: &Path) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    device(file).is_some_and(|device_of_file| device(dir) == Some(device_of_file))
+}
+
 /// The name of a file for a text that may contain an IPv6 address.
 pub fn file_name(text: &str) -> String {
     text.to_owned()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 
 /// Time after which a pending connect to this machine counts as refused. None if the system reports
 /// a refusal at once.
@@ -25,6 +25,24 @@ pub fn delay_acks(socket: &TcpSocket) {
     // A failure is ignored: the option only saves packets.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(socket).set_tcp_quickack(false);
+}
+
+/// Ends a connection whose other side has acknowledged nothing for this time. Linux would retransmit for 15 minutes,
+/// and only it has that option.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub fn limit_retransmission(stream: &TcpStream, time: Duration) {
+    // After a failure the system's own limit applies.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(time));
+}
+
+/// Bounds the bytes that wait in the system for the other side to read. Linux would take megabytes for each
+/// connection, and then drop the packets of all. Other systems have small buffers.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub fn limit_unsent(stream: &TcpStream, bytes: u32) {
+    // After a failure the system's own limit applies.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes);
 }
 
 /// Whether a connect has failed with EHOSTDOWN, which has no `ErrorKind`.

@@ -33,6 +33,12 @@ pub fn allow_files() {
     }
 }
 
+/// The number of descriptors that this process may open.
+pub fn file_limit() -> usize {
+    let limit = getrlimit(Resource::RLIMIT_NOFILE).ok().and_then(|(soft, _)| soft.try_into().ok());
+    limit.unwrap_or(usize::MAX)
+}
+
 /// Returns the highest limit above `soft` that `set` has accepted.
 fn raise(soft: rlim_t, hard: rlim_t, set: impl Fn(rlim_t) -> bool) -> Option<rlim_t> {
     let limits = [hard].into_iter().chain(LOWER_LIMITS);

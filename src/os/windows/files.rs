@@ -54,3 +54,11 @@ pub fn move_command(from: &Path, to: &Path) -> String {
     };
     format!("move {} {}", word(from), word(to))
 }
+
+/// Compares the drives or shares.
+pub fn is_on_volume_of(file: &Path, dir: &Path) -> bool {
+    match (file.canonicalize(), dir.canonicalize()) {
+        (Ok(file), Ok(dir)) => file.components().next() == dir.components().next(),
+        _ => false,
+    }
+}

@@ -4,7 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 
 /// Error codes of Winsock.
 const WSAEHOSTDOWN: i32 = 10_064;
@@ -38,3 +38,8 @@ pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
     let all = if_addrs::get_if_addrs()?.into_iter();
     Ok(all.filter(|it| it.is_oper_up() && !it.is_loopback()).map(|it| it.ip()).collect())
 }
+
+/// Windows gives up after five retransmissions, which take some seconds.
+pub fn limit_retransmission(_: &TcpStream, _: Duration) {}
+
+pub fn limit_unsent(_: &TcpStream, _: u32) {}

@@ -13,6 +13,10 @@ pub fn stopwatch() -> Option<Duration> {
 /// Sockets have no such limit.
 pub fn allow_files() {}
 
+pub fn file_limit() -> usize {
+    usize::MAX
+}
+
 pub fn file_of(stream: &impl AsHandle) -> io::Result<File> {
     stream.as_handle().try_clone_to_owned().map(File::from)
 }
