@@ -121,6 +121,10 @@ impl DurableQueue {
         self.unwritten.1 > MAX_UNWRITTEN
     }
 
+    pub fn unwritten_bytes(&self) -> usize {
+        self.unwritten.1
+    }
+
     /// Number of the last batch that was given to the disk.
     pub fn last_batch(&self) -> u64 {
         self.batches_used

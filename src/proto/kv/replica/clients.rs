@@ -42,6 +42,7 @@ impl Replication {
             "a client is served by a replica that lacks its past"
         );
         self.now = turn.now;
+        self.expire_before(turn, &request);
         let reply = match request {
             Request::Get(key) => match self.versions_and_seen(&key, seen) {
                 (versions, seen) if versions.is_empty() => Err(StoreError::NotFound(seen)),

@@ -8,11 +8,17 @@
 //! For the values of each writer, the replicas have a fixed order. A replica waits as long as it
 //! receives such deletes from one that comes before it. So one replica makes nearly all deletes,
 //! however many values expire at once.
+//!
+//! Writers cannot outrun the deletes: a request that writes values with a time to live first deletes several times as
+//! many that are due. And a read first deletes the values of its key that are due.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{PeerTurn, Replica, ReplicaTimer, Replication, STEP_PAUSE, Seen, Time, Write};
+use super::{
+    Dot, PeerTurn, Replica, ReplicaTimer, Replication, Request, STEP_PAUSE, Seen, Time, Version,
+    Write,
+};
 use crate::proto::base::cow_map::Cursor;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::clock_compaction::spread_of;
@@ -24,6 +30,12 @@ const GRACE: Duration = Duration::from_millis(500);
 const SPREAD: Duration = Duration::from_secs(2);
 /// Maximum number of expired keys deleted in one turn, because a turn blocks all other work.
 const MAX_TOGETHER: usize = 500;
+/// Maximum bytes that may wait for the disk when a further step of deletes begins. Clients' writes wait behind them.
+const MAX_UNWRITTEN_DELETES: usize = 1 << 20;
+/// Time by which the deletes may be late before writers have to help.
+const LAG: Duration = Duration::from_millis(100);
+/// Number of due values that a writer deletes for each value with a time to live that it writes.
+const DELETES_PER_WRITE: usize = 4;
 /// Retry interval for expiry while this replica cannot write.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 /// Age from which a write is sent with the time that its value has left. A younger one is sent with
@@ -39,8 +51,7 @@ pub(super) struct Expiries {
     serving_since: Time,
     /// Earliest time of the next deletes.
     next_step: Time,
-    /// The batch with the last deletes. The next ones wait for it, so that no queue builds up in
-    /// front of the clients' writes.
+    /// The batch with the last deletes. While the disk is busy, the next ones wait for it.
     batch: u64,
 }
 
@@ -128,9 +139,14 @@ impl Replication {
     fn next_expiry_of(&self, writer: &Replica) -> Option<Time> {
         let (&(deadline, _), _) = self.store.table.deadlines().get(writer)?.at(Cursor::default())?;
         let elsewhere = self.expiries.deleted_elsewhere.get(writer).copied().unwrap_or_default();
+        Some(self.due_at(deadline.max(elsewhere), writer))
+    }
+
+    /// The time at which this replica may delete a writer's value with this deadline.
+    fn due_at(&self, deadline: Time, writer: &str) -> Time {
         // A snapshot under way may bring the deletes.
-        let from = deadline.max(self.expiries.serving_since).max(self.last_part).max(elsewhere);
-        Some(from + delay(self.store.name(), writer))
+        deadline.max(self.expiries.serving_since).max(self.last_part)
+            + delay(self.store.name(), writer)
     }
 
     /// The time of this replica's next delete, and the writer of that value.
@@ -167,18 +183,86 @@ impl Replication {
     pub(super) fn delete_expired(&mut self, turn: &mut PeerTurn<'_>) {
         let can_write = self.may_write_unasked();
         self.expiries.next_step = turn.now + if can_write { STEP_PAUSE } else { TRY_AGAIN };
-        if can_write && self.durability.is_durable(self.expiries.batch) {
-            let mut writes = Vec::new();
-            while self.add_deletes(turn, &mut writes) {}
-            self.push_own(turn, writes);
+        let has_room = self.durability.unwritten_bytes() < MAX_UNWRITTEN_DELETES
+            || self.durability.is_durable(self.expiries.batch);
+        if can_write && has_room && !self.is_disk_stalled() {
+            self.delete_due(turn, MAX_TOGETHER);
             self.expiries.batch = self.durability.last_batch();
         }
         self.schedule_expiry();
     }
 
+    /// Does the deletes that a request has to wait for.
+    pub(super) fn expire_before(&mut self, turn: &mut PeerTurn<'_>, request: &Request) {
+        if self.store.table.deadlines().is_empty() || !self.may_write_unasked() {
+            return;
+        }
+        let expires = |edit: &Edit| edit.value.as_ref().is_some_and(|value| value.ttl().is_some());
+        let expiring = match request {
+            Request::Get(key) => return self.delete_due_of(turn, key),
+            Request::Edit(edit, _) => usize::from(expires(edit)),
+            Request::All(edits) => edits.iter().filter(|edit| expires(edit)).count(),
+            Request::AllIf(edits) => edits.iter().filter(|(edit, _)| expires(edit)).count(),
+            Request::List(_) | Request::Relayed(..) => 0,
+        };
+        // Deletes in small batches would cost more, so the timer does them while it keeps up.
+        if expiring > 0 && self.next_expiry().is_some_and(|(at, _)| at + LAG < turn.now) {
+            self.delete_due(turn, DELETES_PER_WRITE * expiring);
+        }
+    }
+
+    /// Deletes up to `most` values that are due, in the order of their deadlines.
+    fn delete_due(&mut self, turn: &mut PeerTurn<'_>, most: usize) {
+        let mut writes = Vec::new();
+        while self.add_deletes(turn, &mut writes, most) {}
+        self.push_own(turn, writes);
+    }
+
+    /// Deletes the values of one key that are due, even if other replicas are at work on earlier ones.
+    fn delete_due_of(&mut self, turn: &mut PeerTurn<'_>, key: &Arc<str>) {
+        let is_due = |version: &&Version| {
+            let deadline = version.value.deadline();
+            deadline.is_some_and(|deadline| self.due_at(deadline, &version.dot.replica) <= turn.now)
+        };
+        let due: Vec<Dot> =
+            self.store.get(key).iter().filter(is_due).map(|version| version.dot.clone()).collect();
+        let writes =
+            due.iter().flat_map(|dot| self.delete_version(turn, key.clone(), dot)).collect();
+        self.push_own(turn, writes);
+    }
+
+    /// Deletes one version as a client would that has seen only this one, so its siblings survive.
+    fn delete_version(&mut self, turn: &PeerTurn<'_>, key: Arc<str>, dot: &Dot) -> Vec<Arc<Write>> {
+        let Some(expired) = self.store.get(&key).iter().find(|version| version.dot == *dot) else {
+            return Vec::new();
+        };
+        let mut seen = Seen::default();
+        expired.add_to_seen(&mut seen);
+        let edit = Edit { key, value: None };
+        let edited = self.store.edit_within(usize::MAX, turn.wall(), vec![edit], Some(&seen));
+        edited.map(|edited| edited.writes).unwrap_or_default()
+    }
+
+    /// The time since the deadline of the oldest expired value that this replica still has.
+    #[cfg(feature = "http")]
+    pub(crate) fn expiry_lag(&self, now: Time) -> Duration {
+        let first = self
+            .store
+            .table
+            .deadlines()
+            .values()
+            .filter_map(|deadlines| deadlines.at(Cursor::default()));
+        first.map(|((deadline, _), _)| now.since(*deadline)).max().unwrap_or_default()
+    }
+
     /// Deletes the next expired values of one writer, if they are due here. Returns whether it has
     /// added to `writes`.
-    fn add_deletes(&mut self, turn: &PeerTurn<'_>, writes: &mut Vec<Arc<Write>>) -> bool {
+    fn add_deletes(
+        &mut self,
+        turn: &PeerTurn<'_>,
+        writes: &mut Vec<Arc<Write>>,
+        most: usize,
+    ) -> bool {
         let Some((_, writer)) = self.next_expiry().filter(|(at, _)| *at <= turn.now) else {
             return false;
         };
@@ -186,20 +270,13 @@ impl Replication {
         let deadlines =
             self.store.table.deadlines().get(writer).into_iter().flat_map(|it| it.iter());
         let due = deadlines.take_while(|((deadline, _), _)| *deadline + delay <= turn.now);
-        let due =
-            due.take(MAX_TOGETHER - writes.len()).map(|((_, count), key)| (*count, key.clone()));
+        let due = due
+            .take(most.saturating_sub(writes.len()))
+            .map(|((_, count), key)| (*count, key.clone()));
         let (due, writer): (Vec<_>, _) = (due.collect(), writer.clone());
         let before = writes.len();
         for (count, key) in due {
-            // Act as a client that has seen only the expired version, so its siblings survive.
-            let mut seen = Seen::default();
-            let mut versions = self.store.get(&key).iter();
-            let expired = versions.find(|it| it.dot.count == count && it.dot.replica == writer);
-            let Some(expired) = expired else { continue };
-            expired.add_to_seen(&mut seen);
-            let edit = Edit { key, value: None };
-            let edited = self.store.edit_within(usize::MAX, turn.wall(), vec![edit], Some(&seen));
-            writes.extend(edited.into_iter().flat_map(|edited| edited.writes));
+            writes.extend(self.delete_version(turn, key, &Dot { replica: writer.clone(), count }));
         }
         writes.len() > before
     }

@@ -137,3 +137,39 @@ fn a_sibling_keeps_its_deadline_when_another_one_expires() {
     stage.pass(TTL);
     assert!(!stage.has("session"));
 }
+
+/// Writes a batch of new keys that expire after a second.
+fn write_batch(stage: &mut TestReplica, batch: usize) {
+    let value = Some(value(json!(1)).with_ttl(Duration::from_secs(1)));
+    let edits =
+        (0..1_000).map(|key| Edit { key: format!("{batch}/{key}").into(), value: value.clone() });
+    let turn = &mut PeerTurn { now: stage.now, ahead: 0, effects: &mut stage.effects };
+    stage.replica.on_request(turn, 1, Request::All(edits.collect()), None, &TestReplica::paths());
+}
+
+#[test]
+fn writers_cannot_outrun_the_deletes() {
+    let mut stage = TestReplica::new();
+    // In each turn of 200 ms, two clients write four times as many values as one step deletes.
+    for turn in 0..15 {
+        (0..2).for_each(|client| write_batch(&mut stage, 2 * turn + client));
+        stage.pass(Duration::from_millis(200));
+        stage.persisted();
+        stage.effects.clear();
+        let lag = stage.replica.expiry_lag(stage.now);
+        assert!(lag <= Duration::from_millis(400), "{lag:?} in turn {turn}");
+    }
+}
+
+#[test]
+fn a_read_shows_no_expired_value_while_earlier_ones_wait_for_their_deletes() {
+    let mut stage = TestReplica::new();
+    write_batch(&mut stage, 0);
+    stage.put("token", value(json!("on")).with_ttl(Duration::from_secs(2)));
+    stage.pass(Duration::from_secs(2));
+    assert!(stage.has("token"), "one step deletes only half of the batch");
+    let turn = &mut PeerTurn { now: stage.now, ahead: 0, effects: &mut stage.effects };
+    stage.replica.on_request(turn, 2, Request::Get("token".into()), None, &TestReplica::paths());
+    stage.persisted();
+    assert!(matches!(stage.last_reply(), Some(Err(StoreError::NotFound(_)))));
+}
