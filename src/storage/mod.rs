@@ -578,7 +578,8 @@ mod tests {
 
     #[test]
     fn released_formats_are_upgraded_and_others_are_left_alone() {
-        for (format, released) in [(&registry::FORMAT, &[1, 4][..]), (&replica::FORMAT, &[2, 3, 4])]
+        for (format, released) in
+            [(&registry::FORMAT, &[1, 4][..]), (&replica::FORMAT, &[2, 3, 4, 5])]
         {
             for version in 0..=format.version + 1 {
                 let dir = tempfile::tempdir().unwrap();

@@ -9,15 +9,16 @@
 
 mod database;
 mod pending;
+mod siblings;
 mod writer;
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 pub(super) use self::database::FORMAT;
 use self::database::{Meta, WITHOUT_EPOCH};
 use self::pending::Pending;
-use self::writer::{ReplicaWriter, is_sparse};
+use self::writer::ReplicaWriter;
 use super::journal::Journal;
 use super::volume::Volume;
 use super::{
@@ -85,10 +86,8 @@ impl OpenReplica {
         let read = database.get().and_then(|it| database::read_all(it, &pending, &meta.timeline));
         let damaged = |what| StorageError::Damaged { file: file.clone(), what };
         let (store, content) = read.map_err(wrong)?.map_err(damaged)?;
-        let is_sparse = is_sparse(content, fs::metadata(&file).map_or(0, |file| file.len()));
         let (files, journal) = ((database, file.clone()), (journal, pending));
-        let writer =
-            ReplicaWriter::new(files, journal, (meta.timeline, Volume::of(dir)), is_sparse);
+        let writer = ReplicaWriter::new(files, journal, (meta.timeline, Volume::of(dir)), content);
         let mut writer = writer.map_err(|error| wrong(error.into()))?;
         writer.prepare(meta.format >= Some(WITHOUT_EPOCH)).map_err(wrong)?;
         Ok(Self { writer, store, warning })

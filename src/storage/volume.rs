@@ -84,12 +84,13 @@ impl Volume {
         self.spare() < self.margin() + NEARLY_FULL
     }
 
-    /// The room for further changes, if those in the journal still need `promised` bytes.
-    pub fn room(&self, promised: u64) -> DiskRoom {
+    /// The room for further changes, if those in the journal still need `promised` bytes. The database and the journal take `used` bytes.
+    pub fn room(&self, promised: u64, used: u64) -> DiskRoom {
         let spare = self.spare().saturating_sub(promised);
         DiskRoom {
             for_clients: spare.saturating_sub(self.margin()) / EXPANSION,
             for_replicas: spare / EXPANSION,
+            used: used + self.reserved,
         }
     }
 

@@ -226,6 +226,12 @@ impl Replication {
         self.durability.room = Some(room);
     }
 
+    /// The bytes that this replica takes on its disk.
+    #[cfg(feature = "http")]
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.durability.room.map_or(0, |room| room.used)
+    }
+
     pub(crate) fn is_disk_stalled(&self) -> bool {
         self.durability.is_stalled()
     }

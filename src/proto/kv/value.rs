@@ -109,7 +109,7 @@ impl<'de> Deserialize<'de> for Value {
             let ValueOnDisk { text, cid, ttl, deadline } = Deserialize::deserialize(from)?;
             let end = IgnoredInEq(deadline.map_or(End::Unknown, End::At));
             let lifetime = ttl.map(|ttl| Box::new(Lifetime { ttl, end }));
-Ok(Self { lifetime, ..Self::from_parts(text, cid) })
+            Ok(Self { lifetime, ..Self::from_parts(text, cid) })
         } else {
             let (text, cid) = Deserialize::deserialize(from)?;
             Ok(Self::from_parts(text, cid))
@@ -144,7 +144,7 @@ impl Value {
         if depth(json) > MAX_DEPTH {
             return Err(ValueError::TooDeep);
         }
-                Self::from_text(&serde_json::to_vec(json).map_err(not_json)?)
+        Self::from_text(&serde_json::to_vec(json).map_err(not_json)?)
     }
 
     /// Like [`Value::new`], for JSON text. It also refuses an object that has a name twice.
@@ -167,13 +167,13 @@ impl Value {
         Ok(Self { text, cid, lifetime: None, is_checked: IgnoredInEq(true) })
     }
 
-/// Checks that a received value matches its `cid`.
+    /// Checks that a received value matches its `cid`.
     ///
     /// # Errors
     ///
     /// The value is too long or too deep, or the `cid` does not match it.
     pub fn check(&self) -> Result<(), ValueError> {
-                if *self.is_checked {
+        if *self.is_checked {
             return Ok(());
         }
         if self.text.len() > MAX_VALUE {
@@ -190,7 +190,7 @@ impl Value {
         if cid_of(&canonical.text) == self.cid { Ok(()) } else { Err(ValueError::WrongCid) }
     }
 
-/// Replaces a value that other replicas refuse with one that they accept. Up to store format 3,
+    /// Replaces a value that other replicas refuse with one that they accept. Up to store format 3,
     /// a client could write an object with the key [`RAW`]. Such a write blocked all later ones of
     /// its replica. The replacement is the JSON that clients of that replica were shown. If that is
     /// not valid JSON, it is the text itself.
@@ -211,8 +211,20 @@ impl Value {
         read(&self.text).unwrap_or_default()
     }
 
+    /// Whether the text is known to have no white space outside of strings.
+    #[cfg(feature = "http")]
+    pub(crate) fn is_normal(&self) -> bool {
+        *self.is_checked
+    }
+
     pub fn text(&self) -> &Bytes {
         &self.text
+    }
+
+    /// Replaces the text, for a disk that stores it apart from the rest.
+    #[cfg(feature = "durable")]
+    pub(crate) fn set_text(&mut self, text: Bytes) {
+        (self.text, *self.is_checked) = (text, false);
     }
 
     pub fn cid(&self) -> Cid {
@@ -291,7 +303,7 @@ impl Value {
 
 /// Reads the text of a value, as every replica does.
 fn read(text: &[u8]) -> Result<serde_json::Value, ValueError> {
-        serde_json::from_slice(text).map_err(not_json)
+    serde_json::from_slice(text).map_err(not_json)
 }
 
 fn not_json(error: serde_json::Error) -> ValueError {

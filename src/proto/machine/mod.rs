@@ -53,10 +53,13 @@ pub struct DiskRoom {
     pub(crate) for_clients: u64,
     /// For writes that other replicas have accepted. It is larger, because those cannot be refused.
     pub(crate) for_replicas: u64,
+    /// The bytes that the files of the replica take.
+    pub(crate) used: u64,
 }
 
 impl DiskRoom {
-    pub(crate) const UNLIMITED: Self = Self { for_clients: u64::MAX, for_replicas: u64::MAX };
+    pub(crate) const UNLIMITED: Self =
+        Self { for_clients: u64::MAX, for_replicas: u64::MAX, used: 0 };
 }
 
 /// Why a connection could not be opened.

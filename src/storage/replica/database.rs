@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use redb::{
     Database, Durability, Key, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable,
-    ReadableTableMetadata, TableDefinition, TableError, WriteTransaction,
+    ReadableTableMetadata, Table, TableDefinition, TableError, WriteTransaction,
 };
 
 use super::pending::{Head, Pending};
+use super::siblings::{self, SIBLINGS};
 use crate::clock::Clock;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::VersionVector;
@@ -37,11 +38,12 @@ const OFFSET_KEY: &str = "timeline offset";
 const TIME_KEY: &str = "timeline now";
 const BEGIN_KEY: &str = "timeline begin";
 
-/// Format of the file. Version 2 had no seals, version 3 no journal, and version 4 no epoch.
+/// Format of the file. Version 2 had no seals, version 3 no journal, version 4 no epoch, and version 5 no
+/// table of siblings.
 pub(in crate::storage) const FORMAT: FileFormat = FileFormat {
     name: "store.redb",
-    version: 5,
-    older: &[2, 3, WITHOUT_EPOCH],
+    version: 6,
+    older: &[2, 3, WITHOUT_EPOCH, 5],
     make_tables: |transaction| {
         transaction.open_table(VERSIONS)?;
         transaction.open_table(CONTEXT)?;
@@ -51,7 +53,7 @@ pub(in crate::storage) const FORMAT: FileFormat = FileFormat {
     },
 };
 /// The format with a journal but no epoch. A replica that has stopped cleanly has it too, because
-/// its journal is empty. So the previous release can take over.
+/// its journal is empty, and its siblings have their texts. So the previous release can take over.
 pub(super) const WITHOUT_EPOCH: u64 = 4;
 
 /// The clock of the deadlines on disk. It counts the time that passes while the peer runs, whatever
@@ -124,14 +126,10 @@ pub(super) fn read_meta(database: &Database) -> Result<Meta, redb::Error> {
     let begin = number(BEGIN_KEY)?.map_or(now, Time::from_micros);
     Ok(Meta {
         format,
-        epoch: number(EPOCH_KEY)?.filter(|_| format == Some(FORMAT.version)),
+        epoch: if format > Some(WITHOUT_EPOCH) { number(EPOCH_KEY)? } else { None },
         known: number(JOURNAL_KEY)?.unwrap_or(0),
         timeline: Timeline { clock, offset, begin },
     })
-}
-
-pub(super) fn key_count(database: &Database) -> Result<u64, redb::Error> {
-    Ok(table(&database.begin_read()?, VERSIONS)?.map(|it| it.len()).transpose()?.unwrap_or(0))
 }
 
 /// Reads the replica with the changes of its journal, and the size in bytes of its stored versions.
@@ -168,16 +166,34 @@ pub(super) fn read_all(
     seals.extend(head.seals.iter().cloned());
     // The keys go straight into the store, because a list of all of them would double its memory.
     let versions = table(&transaction, VERSIONS)?;
+    let texts = table(&transaction, SIBLINGS)?;
     let (mut content, mut failure) = (0_u64, Ok(Ok(())));
+    // The versions that are stored, and those of the journal, may have their texts apart.
+    let load_texts = |key: &str, versions: &mut Vec<Version>| match &texts {
+        Some(texts) => siblings::load_texts(texts, key, versions),
+        None => Ok(true),
+    };
+    let mut later = Vec::new();
+    for (key, versions) in keys.written() {
+        let mut versions = versions.clone();
+        // A text is missing only if the end of the journal is lost, which had a delete of its key.
+        load_texts(key, &mut versions)?;
+        later.push((key.clone(), versions));
+    }
     let stored = versions.as_ref().map(ReadableTable::iter).transpose()?.into_iter().flatten();
     let stored = stored.map_while(|entry| {
         let (key, kept) = entry.map_err(|error| failure = Err(error)).ok()?;
         let unreadable = |_| failure = Ok(Err(format!("unreadable versions of {:?}", key.value())));
-        let of = serde_json::from_slice::<Vec<Version>>(kept.value()).map_err(unreadable).ok()?;
-        content += (key.value().len() + kept.value().len()) as u64;
+        let mut of =
+            serde_json::from_slice::<Vec<Version>>(kept.value()).map_err(unreadable).ok()?;
+        let inline = text_bytes(&of);
+        if !load_texts(key.value(), &mut of).map_err(|error| failure = Err(error)).ok()? {
+            failure = Ok(Err(format!("a sibling of {:?} has no text", key.value())));
+            return None;
+        }
+        content += (key.value().len() + kept.value().len() + text_bytes(&of) - inline) as u64;
         Some((Arc::<str>::from(key.value()), of))
     });
-    let later = keys.written().map(|(key, versions)| (key.clone(), versions.clone()));
     let now = timeline.clock.now();
     let all = stored.filter(|(key, _)| !keys.has(key)).chain(later).map(|(key, mut versions)| {
         timeline.load(&mut versions, now);
@@ -191,6 +207,10 @@ pub(super) fn read_all(
     Ok(failure?.map(|()| (store, content)))
 }
 
+fn text_bytes(versions: &[Version]) -> usize {
+    versions.iter().map(|version| version.value.text().len()).sum()
+}
+
 /// How a commit ends.
 pub(super) enum Ending<'a> {
     /// A crash undoes it.
@@ -201,24 +221,45 @@ pub(super) enum Ending<'a> {
     Checkpoint { head: &'a Head, last: u64, timeline: &'a Timeline },
 }
 
-/// Writes the versions of some keys in one commit.
+/// Replaces the versions of a key. Returns the bytes by which the table has grown.
+fn write_versions(
+    table: &mut Table<'_, &'static str, &'static [u8]>,
+    key: &str,
+    versions: &[Version],
+) -> Result<i64, redb::Error> {
+    let size = |bytes: &[u8]| (key.len() + bytes.len()) as i64;
+    if versions.is_empty() {
+        return Ok(table.remove(key)?.map_or(0, |before| -size(before.value())));
+    }
+    // Versions hold strings, numbers and bytes only, so writing them as JSON cannot fail.
+    let bytes = serde_json::to_vec(versions).map_err(std::io::Error::other)?;
+    let before = table.insert(key, bytes.as_slice())?.map_or(0, |before| size(before.value()));
+    Ok(size(&bytes) - before)
+}
+
+/// Writes the versions of some keys in one commit. Returns the bytes by which the stored versions have grown.
 pub(super) fn commit(
     database: &Database,
     keys: &[(Arc<str>, Vec<Version>)],
     ending: &Ending<'_>,
-) -> Result<(), redb::Error> {
+) -> Result<i64, redb::Error> {
     let mut transaction = database.begin_write()?;
+    let format = transaction.open_table(META)?.get(VERSION_KEY)?.map(|format| format.value());
     let mut table = transaction.open_table(VERSIONS)?;
+    let mut texts =
+        (format == Some(FORMAT.version)).then(|| transaction.open_table(SIBLINGS)).transpose()?;
+    let mut growth = 0;
     for (key, versions) in keys {
-        if versions.is_empty() {
-            table.remove(&**key)?;
+        if let Some(texts) = &mut texts
+            && (versions.len() > 1 || !texts.is_empty()?)
+        {
+            let (shortened, of_texts) = siblings::store_texts(texts, key, versions)?;
+            growth += of_texts + write_versions(&mut table, key, &shortened)?;
         } else {
-            // Versions hold strings, numbers and bytes only, so writing them as JSON cannot fail.
-            let bytes = serde_json::to_vec(versions).map_err(std::io::Error::other)?;
-            table.insert(&**key, bytes.as_slice())?;
+            growth += write_versions(&mut table, key, versions)?;
         }
     }
-    drop(table);
+    drop((table, texts));
     match ending {
         Ending::Volatile => transaction.set_durability(Durability::None)?,
         Ending::Durable => {}
@@ -234,7 +275,8 @@ pub(super) fn commit(
             meta.insert(BEGIN_KEY, timeline.begin.micros())?;
         }
     }
-    Ok(transaction.commit()?)
+    transaction.commit()?;
+    Ok(growth)
 }
 
 fn write_head(transaction: &WriteTransaction, head: &Head) -> Result<(), redb::Error> {
@@ -260,10 +302,34 @@ fn write_head(transaction: &WriteTransaction, head: &Head) -> Result<(), redb::E
     Ok(())
 }
 
+/// Gives all siblings their texts back, and removes the table of those.
+fn join_texts(transaction: &WriteTransaction) -> Result<(), redb::Error> {
+    let (mut table, texts) = (transaction.open_table(VERSIONS)?, transaction.open_table(SIBLINGS)?);
+    let mut last_key = String::new();
+    for entry in texts.iter()? {
+        let (place, _) = entry?;
+        let (key, ..) = place.value();
+        if key == last_key {
+            continue;
+        }
+        key.clone_into(&mut last_key);
+        let stored = table.get(key)?.map(|stored| serde_json::from_slice(stored.value()));
+        let mut versions: Vec<Version> =
+            stored.transpose().map_err(std::io::Error::other)?.unwrap_or_default();
+        siblings::load_texts(&texts, key, &mut versions)?;
+        write_versions(&mut table, key, &versions)?;
+    }
+    transaction.delete_table(texts)?;
+    Ok(())
+}
+
 /// Stores the epoch of the journal, and the format that follows from it.
 pub(super) fn commit_epoch(database: &Database, epoch: Option<u64>) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     (FORMAT.make_tables)(&transaction)?;
+    if epoch.is_none() {
+        join_texts(&transaction)?;
+    }
     let mut meta = transaction.open_table(META)?;
     meta.insert(VERSION_KEY, if epoch.is_some() { FORMAT.version } else { WITHOUT_EPOCH })?;
     meta.insert(EPOCH_KEY, epoch.unwrap_or(0))?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::siblings::{self, StoredTexts};
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
@@ -95,6 +96,16 @@ impl Entry {
         ends_snapshot.then_some(Self::Adopt).into_iter().chain(entries).collect()
     }
 
+    /// Leaves out the texts that are stored already.
+    pub fn shorten(&mut self, stored: &mut StoredTexts) {
+        match self {
+            Self::Key(KeyEntry { key, versions, .. }) => stored.shorten(key, versions),
+            // The snapshot may replace any key, and a later change of that key makes its piece needless.
+            Self::Adopt => *stored = StoredTexts::default(),
+            _ => {}
+        }
+    }
+
     /// Number of keys that it changes at once.
     pub fn keys(&self) -> usize {
         usize::from(matches!(self, Self::Key(_)))
@@ -151,7 +162,8 @@ impl Keys {
     }
 
     fn set(&mut self, entry: (Arc<str>, Vec<Version>)) {
-        let (key, versions) = entry;
+        let (key, mut versions) = entry;
+        siblings::take_texts(&mut versions, self.written.get(&key).map_or(&[], Vec::as_slice));
         let before = if versions.is_empty() {
             self.deleted.insert(key.clone());
             self.written.remove(&key)

@@ -1,11 +1,12 @@
 //! Tests of a replica's files.
 
+use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
 use crate::proto::base::time::Time;
-use crate::proto::base::version_vector::VersionVector;
+use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::value::Value;
 use crate::proto::kv::write::Write;
 use serde_json::json;
@@ -283,7 +284,7 @@ fn a_clean_stop_leaves_the_format_of_the_previous_release() {
     let dir = tempfile::tempdir().unwrap();
     let mut running = Running::start(dir.path());
     running.put("k", one());
-    assert_eq!(format_of(crashed(dir.path()).path()), Some(5));
+    assert_eq!(format_of(crashed(dir.path()).path()), Some(6));
     drop(running);
     assert_eq!(format_of(dir.path()), Some(4));
     assert_eq!(fs::read(dir.path().join(JOURNAL)).unwrap(), b"");
@@ -295,6 +296,54 @@ fn a_clean_stop_leaves_the_format_of_the_previous_release() {
         open.warning
     );
     assert_eq!(open.store().keys().len(), 1);
+}
+
+#[test]
+fn siblings_have_their_texts_after_each_crash_and_in_the_format_of_a_clean_stop() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = Running::start(dir.path());
+    let whole = |store: &StoreState| store.snapshot(&VersionVector::new());
+    for number in 0..60 {
+        // Some values are too short to be stored apart, and the long ones fill the journal several times.
+        let value =
+            Value::new(&json!([number, "x".repeat([100_000, 600, 9][number % 3])])).unwrap();
+        // Most writes add a sibling. Some replace all, and some the oldest one.
+        let (key, mut seen) = (["a", "b"][number % 2], Seen::default());
+        if let Some(oldest) = running.store.get(key).last()
+            && number % 7 == 0
+        {
+            seen.extra.push(oldest.dot.clone());
+        }
+        let (write, _) = running.store.put(NOW, key, value, (number != 41).then_some(&seen));
+        running.write(applied(&running.store, write));
+        if number % 4 == 0 {
+            let copy = crashed(dir.path());
+            let again = OpenReplica::open(copy.path()).unwrap();
+            assert!(whole(again.store()) == whole(&running.store), "after write {number}");
+        }
+    }
+    let Running { store, writer, .. } = running;
+    assert!(writer.finish() && store.get("a").len() > 20);
+    assert_eq!(format_of(dir.path()), Some(4));
+    let (database, _) = open(dir.path(), FILE).unwrap();
+    let table = redb::ReadableDatabase::begin_read(&database).unwrap();
+    let table = table.open_table(redb::TableDefinition::<&str, &[u8]>::new("versions")).unwrap();
+    let stored = redb::ReadableTable::get(&table, "a").unwrap().unwrap();
+    assert!(stored.value() == serde_json::to_vec(store.get("a")).unwrap());
+}
+
+#[test]
+fn a_file_shrinks_when_few_long_values_are_replaced_among_many_short_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut running = Running::start(dir.path());
+    let long = Value::new(&json!("x".repeat(1_000_000))).unwrap();
+    (0..200).for_each(|key| running.put(&format!("short {key}"), one()));
+    for value in [long, one()] {
+        (0..30).for_each(|key| running.put(&format!("long {key}"), value.clone()));
+    }
+    assert!(running.writer.finish());
+    let length = fs::metadata(dir.path().join(FILE)).unwrap().len();
+    assert!(length < 8 << 20, "{length} bytes");
 }
 
 /// A database of an earlier format with the key `stored`, whose value has a time to live.

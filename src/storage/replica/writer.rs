@@ -20,6 +20,7 @@ use redb::Database;
 
 use super::database::{self, Ending, Timeline};
 use super::pending::{Entry, Pending};
+use super::siblings::StoredTexts;
 use crate::proto::kv::request::StoreChange;
 use crate::proto::machine::{Batch, DiskRoom};
 use crate::storage::journal::Journal;
@@ -56,7 +57,7 @@ const SPARSE: u64 = 4;
 const MAX_MOVED_WHILE_RUNNING: u64 = 64 << 20;
 
 /// Whether a file of `length` bytes with `content` bytes of live data is worth compacting.
-pub(super) fn is_sparse(content: u64, length: u64) -> bool {
+fn is_sparse(content: u64, length: u64) -> bool {
     length.saturating_sub(content) >= MIN_FREED && content.saturating_mul(SPARSE) <= length
 }
 
@@ -113,8 +114,12 @@ pub(super) struct ReplicaWriter {
     is_unused: bool,
     /// Entries that precede the next record.
     preface: Vec<Entry>,
+    stored_texts: StoredTexts,
     /// Number of keys deleted since the last compaction was considered.
     deleted: u64,
+    /// Approximate bytes of the versions in the database, and their peak since the last compaction was considered.
+    content: u64,
+    peak_content: u64,
     next_compaction: Option<Compact>,
     /// The usable bytes of the volume when the last compaction had no room.
     failed_compaction: Option<u64>,
@@ -127,7 +132,7 @@ impl ReplicaWriter {
         (database, file): (OpenDatabase, PathBuf),
         (journal, mut pending): (Journal, Pending),
         (timeline, volume): (Timeline, Volume),
-        is_sparse: bool,
+        content: u64,
     ) -> io::Result<Self> {
         // The last run may have ended in the middle of a snapshot.
         let preface =
@@ -135,7 +140,8 @@ impl ReplicaWriter {
         pending.abandon_snapshot();
         let next_compaction = match volume.is_nearly_full() {
             true => Some(Compact::Always),
-            false => is_sparse.then_some(Compact::IfSparse(u64::MAX)),
+            false => is_sparse(content, fs::metadata(&file)?.len())
+                .then_some(Compact::IfSparse(u64::MAX)),
         };
         Ok(Self {
             database,
@@ -151,7 +157,10 @@ impl ReplicaWriter {
             has_own_epoch: false,
             is_unused: false,
             preface,
+            stored_texts: StoredTexts::default(),
             deleted: 0,
+            content,
+            peak_content: content,
             next_compaction,
             failed_compaction: None,
             ahead: 0,
@@ -163,7 +172,18 @@ impl ReplicaWriter {
     }
 
     pub fn room(&self) -> DiskRoom {
-        self.volume.room(if self.stuck.is_some() { u64::MAX } else { self.pending.bytes() })
+        let promised = if self.stuck.is_some() { u64::MAX } else { self.pending.bytes() };
+        self.volume.room(promised, self.file_length() + self.journal.length())
+    }
+
+    fn file_length(&self) -> u64 {
+        self.handle.metadata().map_or(0, |file| file.len())
+    }
+
+    /// Notes by how many bytes a commit has changed the database's content.
+    fn content_changed(&mut self, growth: i64) {
+        self.content = self.content.saturating_add_signed(growth);
+        self.peak_content = self.peak_content.max(self.content);
     }
 
     /// Applies the journal of the last run and begins a new epoch. On a full volume both may have to
@@ -253,6 +273,12 @@ impl ReplicaWriter {
         if entries.is_empty() {
             return Ok(0);
         }
+        // Before its own epoch, the database may have a format without a table of siblings.
+        if self.has_own_epoch {
+            for entry in &mut entries {
+                entry.shorten(&mut self.stored_texts);
+            }
+        }
         let record = bincode::serde::encode_to_vec(&entries, bincode::config::standard());
         let record = record.map_err(io::Error::other)?;
         let mut appended = self.journal.append(&record).map_err(redb::Error::Io);
@@ -339,7 +365,9 @@ impl ReplicaWriter {
                 let deleted = std::iter::from_fn(|| self.pending.keys.pop_deleted());
                 let deleted: Vec<_> = deleted.take(MAX_DELETES_WHEN_FULL).collect();
                 if !deleted.is_empty() {
-                    database::commit(self.database.get()?, &deleted, &Ending::Durable)?;
+                    let growth =
+                        database::commit(self.database.get()?, &deleted, &Ending::Durable)?;
+                    self.content_changed(growth);
                     self.deleted += deleted.len() as u64;
                 }
             }
@@ -362,7 +390,8 @@ impl ReplicaWriter {
         // The pieces of a snapshot are only in the journal, so it cannot be rewound before their end.
         if !self.pending.keys.is_empty() || self.pending.has_pieces() {
             if !keys.is_empty() {
-                database::commit(database, &keys, &Ending::Volatile)?;
+                let growth = database::commit(database, &keys, &Ending::Volatile)?;
+                self.content_changed(growth);
                 let slices = self.slices.get_or_insert(0);
                 *slices += 1;
                 if slices.is_multiple_of(SYNC_EVERY) {
@@ -373,17 +402,18 @@ impl ReplicaWriter {
         }
         let (head, last, timeline) = (&self.pending.head, self.journal.last(), &self.timeline);
         self.ahead = timeline.ahead();
-        database::commit(database, &keys, &Ending::Checkpoint { head, last, timeline })?;
+        let growth =
+            database::commit(database, &keys, &Ending::Checkpoint { head, last, timeline })?;
+        self.content_changed(growth);
         (self.pending, self.slices, self.stuck) = (Pending::default(), None, None);
         self.journal.rewind();
-        // Measuring free space takes time proportional to the key count, so do it only after many
-        // deletes.
-        if self.deleted > 0 && self.deleted / SPARSE >= database::key_count(database)? {
-            self.next_compaction =
-                self.next_compaction.or(Some(match self.volume.is_nearly_full() {
-                    true => Compact::Always,
-                    false => Compact::IfSparse(MAX_MOVED_WHILE_RUNNING),
-                }));
+        // Measuring the free pages takes time proportional to the content, so an eighth of it has to be gone.
+        if self.content < self.peak_content - self.peak_content / 8 {
+            if self.volume.is_nearly_full() {
+                self.next_compaction = Some(Compact::Always);
+            } else if is_sparse(self.content, self.file_length()) {
+                self.next_compaction.get_or_insert(Compact::IfSparse(MAX_MOVED_WHILE_RUNNING));
+            }
         }
         if !self.has_own_epoch {
             self.change_epoch(Some(SysRng.try_next_u64().map_err(io::Error::other)?))?;
@@ -424,7 +454,7 @@ impl ReplicaWriter {
     /// Lends the database to a thread that compacts it, if that is due.
     fn start_compaction(&mut self) -> Result<(), redb::Error> {
         let Some(when) = self.next_compaction.take() else { return Ok(()) };
-        (self.deleted, self.failed_compaction) = (0, None);
+        (self.deleted, self.peak_content, self.failed_compaction) = (0, self.content, None);
         self.make_room();
         let (mut database, file) = (OpenDatabase(self.database.0.take()), self.file.clone());
         let work = move || {

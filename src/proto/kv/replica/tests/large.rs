@@ -198,7 +198,7 @@ fn a_snapshot_with_few_of_many_keys_is_served_in_steps() {
 fn a_full_disk_refuses_values_and_snapshots_but_not_deletes() {
     let mut mesh = Mesh::of(vec![filled("127.0.0.1:0@7"), StoreState::new("".into())]);
     mesh.request(1, Request::put("own", value(json!(1))));
-    mesh.replicas[1].set_disk_room(DiskRoom { for_clients: 0, for_replicas: 0 });
+    mesh.replicas[1].set_disk_room(DiskRoom { for_clients: 0, for_replicas: 0, used: 0 });
     mesh.request(1, Request::put("refused", value(json!(1))));
     mesh.request(1, Request::delete("own"));
     mesh.turn(1, |it, turn, _| it.begin_sync(turn, 0));
