@@ -2,7 +2,7 @@
 //! processes append, and on the console.
 //!
 //! Each record is one line, written in one `write`, however many processes write. Neither a full
-//! disk nor a stuck reader of the console stops the node.
+//! or frozen disk nor a stuck reader of the console stops the node.
 //!
 //! A node passes its lines to a [`Sink`]. `seed` and `peer` install their own. By default, lines go
 //! to the logger that the embedding program has installed for the `log` crate, under [`TARGET`].
@@ -19,6 +19,8 @@ use crate::proto::message::Role;
 mod console;
 #[cfg(feature = "programs")]
 mod file;
+#[cfg(feature = "programs")]
+mod file_queue;
 #[cfg(feature = "programs")]
 mod line_format;
 #[cfg(feature = "programs")]
@@ -41,6 +43,11 @@ pub trait Sink: fmt::Debug + Send + Sync {
     /// finish before this returns, because other processes may see the events' effects right
     /// afterwards.
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]);
+
+    /// The number of lines that this sink could not write, for the metrics.
+    fn dropped_lines(&self) -> u64 {
+        0
+    }
 }
 
 /// Passes lines to the logger that the process has installed, if there is one.

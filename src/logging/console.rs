@@ -2,7 +2,7 @@
 //!
 //! A separate thread writes from a bounded queue, because a write to a pipe with a stuck reader
 //! never returns. Each write batches lines up to `CONSOLE_LINE_LIMIT` bytes. If the reader is too
-//! slow, lines are dropped from the console. The file has all of them. The thread ends when the
+//! slow, lines are dropped from the console. The thread ends when the
 //! reader has closed the pipe.
 
 use std::io::{self, IsTerminal, Write};

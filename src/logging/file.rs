@@ -41,6 +41,10 @@ impl LogFile {
         Ok(Self { path, open: Mutex::new(OpenFile { to, failed: false, torn: false }) })
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub(super) fn reopen(&self) -> Result<(), LogError> {
         let to = append(&self.path)?;
         *self.lock() = OpenFile { to, failed: false, torn: false };
@@ -154,8 +158,9 @@ impl<W: LineWriter> LogFile<W> {
     }
 
     /// Writes lines. The first failure is reported on stderr; further ones only after the file is
-    /// reopened. The node continues without its log.
-    pub(super) fn write(&self, lines: &str) {
+    /// reopened. The node continues without its log. Returns the number of lines that are lost.
+    pub(super) fn write(&self, lines: &str) -> usize {
+        let mut lost = 0;
         let mut open = self.lock();
         let mut lines = lines.as_bytes();
         if !lines.is_empty() {
@@ -184,15 +189,18 @@ impl<W: LineWriter> LogFile<W> {
                         open.torn = false;
                     }
                     if rest.is_empty() {
-                        return;
+                        break;
                     }
                     // Skip the rest of a partial line, because another process may have appended
                     // since. If nothing was written, skip the first line. Then retry the remaining
                     // lines.
-                    lines = if done.is_empty() || !whole { after_a_line(rest) } else { rest };
+                    let skips = done.is_empty() || !whole;
+                    lines = if skips { after_a_line(rest) } else { rest };
+                    lost += usize::from(skips);
                     io::Error::from(io::ErrorKind::StorageFull)
                 }
                 Err(error) => {
+                    lost += lines.iter().filter(|byte| **byte == b'\n').count();
                     lines = &[];
                     error
                 }
@@ -206,6 +214,7 @@ impl<W: LineWriter> LogFile<W> {
                 );
             }
         }
+        lost
     }
 }
 
@@ -375,7 +384,7 @@ mod tests {
             (&["12\n34\n", "5\n"], &["12\n", "34\n", "5\n"]),
         ] {
             let file = file(Writes(Vec::new(), Some(3)));
-            lines.iter().for_each(|lines| file.write(lines));
+            lines.iter().for_each(|lines| _ = file.write(lines));
             assert_eq!(file.lock().to.0, expected);
         }
     }

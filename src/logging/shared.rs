@@ -3,17 +3,18 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use chrono::{DateTime, Utc};
 
 use super::console::ConsoleOutput;
 use super::file::{LogFile, PAGE};
+use super::file_queue::FileQueue;
 use super::{AT, Sink, TARGET};
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::Time;
-use crate::proto::machine::event::Event;
+use crate::proto::machine::event::{Event, Severity};
 use crate::proto::message::Role;
 
 /// Maximum length in bytes of a line in the file, newline included. Local file systems append far
@@ -77,13 +78,24 @@ impl LogHandle {
     ///
     /// [`LogError::Open`]. The log then stays in the old file.
     pub fn reopen(&self) -> Result<(), LogError> {
-        self.sinks.file.reopen()
+        self.sinks.file.file.reopen()
     }
 
-    /// Waits up to `timeout` for the console queue to drain. Returns false on timeout. The file is
-    /// written synchronously and needs no flush.
+    /// Waits up to `timeout` for the console, and as long for the file. Returns false on timeout. Lines wait for
+    /// the file only while its volume is slow.
     pub fn flush(&self, timeout: Duration) -> bool {
-        self.sinks.console.flush(timeout)
+        let has_written = self.sinks.file.flush(timeout);
+        self.sinks.console.flush(timeout) && has_written
+    }
+
+    /// Waits up to `timeout` for the file alone.
+    pub(crate) fn flush_file(&self, timeout: Duration) {
+        self.sinks.file.flush(timeout);
+    }
+
+    /// Drops lines before the log takes the last room of the data in this directory.
+    pub(crate) fn give_way_to(&self, data_dir: PathBuf) {
+        self.sinks.file.give_way_to(data_dir);
     }
 }
 
@@ -93,7 +105,14 @@ impl Sink for LogHandle {
         for event in events {
             super::record(&*self.logger, role, me, at, event);
         }
+        if let Some(warning) = self.sinks.warning_of_drops() {
+            super::record(&*self.logger, role, me, at, &warning);
+        }
         self.sinks.write();
+    }
+
+    fn dropped_lines(&self) -> u64 {
+        self.sinks.file.dropped()
     }
 }
 
@@ -119,7 +138,7 @@ impl log::Log for DirectLogger {
 ///
 /// If the file cannot be opened, the console cannot be used, or the process has a logger already.
 pub fn init(options: LogOptions) -> Result<LogHandle, LogError> {
-    let file = Arc::new(LogFile::open(options.file)?);
+    let file = FileQueue::start(LogFile::open(options.file)?).map_err(LogError::Console)?;
     let console = ConsoleOutput::on(options.screen).map_err(LogError::Console)?;
     let sinks = Arc::new(Sinks::new(file, console));
     let to = Arc::clone(&sinks);
@@ -156,12 +175,15 @@ fn dispatch(
 /// more likely to be torn than single ones.
 const TOGETHER: usize = PAGE as usize;
 
+/// Shortest time between two warnings about dropped lines.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
 /// The file and console outputs, with the buffered lines of the current turn. Lines are written in
 /// batches, and no line is split across writes. One `write` per line took a tenth of the seeds'
 /// time per registration.
 #[derive(Debug)]
 pub(super) struct Sinks {
-    pub file: Arc<LogFile>,
+    pub file: Arc<FileQueue>,
     pub console: Arc<ConsoleOutput>,
     waiting: Mutex<PendingLines>,
 }
@@ -170,10 +192,12 @@ pub(super) struct Sinks {
 struct PendingLines {
     file: String,
     console: String,
+    /// The number of dropped lines at the last warning about them, and its time.
+    warned: Option<(u64, Instant)>,
 }
 
 impl Sinks {
-    pub fn new(file: Arc<LogFile>, console: Arc<ConsoleOutput>) -> Self {
+    pub fn new(file: Arc<FileQueue>, console: Arc<ConsoleOutput>) -> Self {
         Self { file, console, waiting: Mutex::default() }
     }
 
@@ -185,24 +209,39 @@ impl Sinks {
     pub fn take(&self, record: &str) {
         let mut waiting = self.waiting();
         let before = waiting.file.len();
-        self.file.line(record, &mut waiting.file);
+        self.file.file.line(record, &mut waiting.file);
         if waiting.file.len() > TOGETHER && before > 0 {
             let line = waiting.file.split_off(before);
-            self.write_out(&mut waiting);
-            waiting.file.push_str(&line);
+            self.file.add(std::mem::replace(&mut waiting.file, line));
         }
         self.console.line(record, &mut waiting.console);
     }
 
-    /// Writes the waiting lines.
-    pub fn write(&self) {
-        self.write_out(&mut self.waiting());
+    /// The warning about lines that were dropped since the last one, if it is due.
+    fn warning_of_drops(&self) -> Option<Event> {
+        let (dropped, mut waiting) = (self.file.dropped(), self.waiting());
+        let before = match waiting.warned {
+            Some((_, at)) if at.elapsed() < WARN_EVERY => return None,
+            Some((before, _)) => before,
+            None => 0,
+        };
+        // A queue that is behind would drop the warning too.
+        if dropped == before || !self.file.flush(Duration::ZERO) {
+            return None;
+        }
+        waiting.warned = Some((dropped, Instant::now()));
+        let reason = "the volume of --log-file is frozen, slow or nearly full";
+        let keys = vec![("count", (dropped - before).to_string()), ("reason", reason.to_owned())];
+        Some(Event::Note { severity: Severity::Warn, what: "log lines dropped", keys })
     }
 
-    fn write_out(&self, waiting: &mut PendingLines) {
+    /// Writes the waiting lines.
+    pub fn write(&self) {
+        let mut waiting = self.waiting();
         if !waiting.file.is_empty() {
-            self.file.write(&waiting.file);
-            waiting.file.clear();
+            self.file.add(std::mem::take(&mut waiting.file));
+            // A script that has seen a line on the console finds it in the file.
+            self.file.wait();
             self.console.write(&waiting.console);
             waiting.console.clear();
         }
@@ -254,7 +293,7 @@ mod tests {
     }
 
     fn sinks_to(path: PathBuf) -> Sinks {
-        let file = Arc::new(LogFile::open(path).unwrap());
+        let file = FileQueue::start(LogFile::open(path).unwrap()).unwrap();
         Sinks::new(file, ConsoleOutput::start(io::sink(), false).unwrap())
     }
 
@@ -262,7 +301,10 @@ mod tests {
     fn lines_are_written_on_flush_or_when_they_fill_a_page() {
         let dir = tempfile::tempdir().unwrap();
         let sinks = sinks_to(dir.path().join("log"));
-        let read = || std::fs::read_to_string(dir.path().join("log")).unwrap();
+        let read = || {
+            assert!(sinks.file.flush(Duration::from_secs(60)));
+            std::fs::read_to_string(dir.path().join("log")).unwrap()
+        };
         sinks.take("one");
         sinks.take("two");
         assert_eq!(read(), "");

@@ -118,6 +118,11 @@ impl NodeLog {
         self.log.dropped.all()
     }
 
+    #[cfg(feature = "http")]
+    pub fn dropped_lines(&self) -> u64 {
+        self.log.sink.dropped_lines()
+    }
+
     /// Writes a note immediately.
     pub fn note(&self, severity: Severity, what: &'static str, keys: Vec<(&'static str, String)>) {
         self.write_one(Event::Note { severity, what, keys });
