@@ -4,6 +4,9 @@
 //! fix a clock before its timestamps mislead people. Handshakes and pings carry the sender's clock.
 //! For gossip, the origin's clock is the message's publication time plus its age.
 //!
+//! A late message looks like one of a slow clock. But delays vary, and skew does not. So a small difference that
+//! a delay could explain counts only once a second measurement agrees.
+//!
 //! Skew is logged at most once an hour per process. Memory is bounded, however many senders report
 //! a wrong time.
 
@@ -25,17 +28,30 @@ const UNSURE_AFTER_SLEEP: Duration = Duration::from_secs(5);
 /// Time by which a ping may be older than the last right time of its sender. That time may have come
 /// over another connection, while the ping waited for a slow or cut link.
 const OVERTAKEN: Duration = Duration::from_secs(120);
+/// Greatest difference in milliseconds between two measurements that agree.
+const AGREEMENT: u64 = 500;
+/// Time for which a measurement of a process without a connection counts in the metric.
+const CURRENT: Duration = Duration::from_secs(300);
 /// Smallest ping number that is read as a timestamp: a day in 2001, in Unix microseconds.
 const MIN_CLOCK_PING: u64 = 1_000_000_000_000_000;
 /// Maximum number of processes whose skew is tracked. A new entry evicts the least recently logged
 /// one, provided that entry is older than [`REPEAT_AFTER`].
 const MAX_ORIGINS: usize = 1_024;
 
+#[derive(Clone, Copy, Debug)]
+struct Offset {
+    /// Milliseconds by which the clock is ahead. 0 if it is right again.
+    ahead: i64,
+    measured: Time,
+    logged: Time,
+}
+
 /// The measured clock skew of other processes.
 #[derive(Clone, Debug, Default)]
 pub struct Clocks {
-    /// By how much each clock is ahead, in milliseconds, and when that was last logged.
-    offsets: SortedMap<Addr, (i64, Time)>,
+    offsets: SortedMap<Addr, Offset>,
+    /// The last measurement of each clock that seemed a little behind in a handshake.
+    suspected: SortedMap<Addr, i64>,
     /// Processes whose clocks were within `TOLERANCE` in a handshake or ping, and when.
     agreed: SortedMap<Addr, Time>,
     /// Nothing is measured before this time, because this process slept.
@@ -48,9 +64,21 @@ impl Clocks {
         if clock > 0 {
             let (theirs, ours) = (i128::from(clock), i128::from(turn.wall().millis()));
             let ahead = i64::try_from(theirs - ours).unwrap_or(i64::MAX);
-            if Duration::from_millis(ahead.unsigned_abs()) >= TOLERANCE {
+            let difference = Duration::from_millis(ahead.unsigned_abs());
+            if ahead < 0
+                && (TOLERANCE..OVERTAKEN).contains(&difference)
+                && !self.confirms(&peer, ahead)
+            {
+                if self.suspected.len() >= MAX_ORIGINS {
+                    self.suspected.pop_first();
+                }
+                self.suspected.insert(peer, ahead);
+                return;
+            }
+            if difference >= TOLERANCE {
                 self.agreed.remove(&peer);
             } else {
+                self.suspected.remove(&peer);
                 if self.agreed.len() >= MAX_ORIGINS {
                     self.agreed.retain(|_, at| turn.now.since(*at) < REPEAT_AFTER);
                 }
@@ -62,6 +90,10 @@ impl Clocks {
         }
     }
 
+    fn confirms(&self, peer: &Addr, ahead: i64) -> bool {
+        self.suspected.get(peer).is_some_and(|before| before.abs_diff(ahead) <= AGREEMENT)
+    }
+
     /// Measures skew from a ping. This crate uses the time in microseconds as the ping number.
     /// Numbers too small to be a timestamp are ignored.
     pub(crate) fn observe_ping<R, K>(
@@ -70,18 +102,20 @@ impl Clocks {
         peer: Addr,
         number: u64,
     ) {
-        // A ping that is late looks like one of a slow clock. A handshake cannot be that late.
+        // Pings in a long queue may all be late by the same time, so they only confirm a handshake.
         let behind = turn.wall().since(Time::from_micros(number));
         let unchecked = self.agreed.get(&peer).map_or(Duration::ZERO, |at| turn.now.since(*at));
         let may_be_late = (TOLERANCE..unchecked + OVERTAKEN).contains(&behind);
-        if number >= MIN_CLOCK_PING && !may_be_late {
+        let ahead = i64::try_from(behind.as_millis()).map_or(i64::MIN, |behind| -behind);
+        if number >= MIN_CLOCK_PING && (!may_be_late || self.confirms(&peer, ahead)) {
             self.observe(turn, peer, number / 1_000);
         }
     }
 
     /// Records the skew that a gossip message suggests, in milliseconds. Ignored if a recent
     /// handshake or ping showed no skew. Message times derive from the origin's clock at startup,
-    /// and that clock may have been corrected since.
+    /// and that clock may have been corrected since. A small skew is ignored too, because the age of a message that
+    /// was delayed on several links is only an estimate.
     pub(crate) fn observe_message<R, K>(
         &mut self,
         turn: &mut Turn<'_, R, K>,
@@ -89,7 +123,9 @@ impl Clocks {
         ahead: i64,
     ) {
         let agreed = self.agreed.get(&origin);
-        if agreed.is_none_or(|at| turn.now.since(*at) >= REPEAT_AFTER) {
+        let is_doubtful =
+            (TOLERANCE..OVERTAKEN).contains(&Duration::from_millis(ahead.unsigned_abs()));
+        if !is_doubtful && agreed.is_none_or(|at| turn.now.since(*at) >= REPEAT_AFTER) {
             self.record(turn, origin, ahead);
         }
     }
@@ -100,20 +136,20 @@ impl Clocks {
             return;
         }
         let is_right = Duration::from_millis(ahead.unsigned_abs()) < TOLERANCE;
-        if let Some((offset, told)) = self.offsets.get_mut(&peer)
-            && (is_right || turn.now.since(*told) < REPEAT_AFTER)
+        if let Some(offset) = self.offsets.get_mut(&peer)
+            && (is_right || turn.now.since(offset.logged) < REPEAT_AFTER)
         {
             // Keep the entry even if the skew is gone. Otherwise a flapping clock would bypass the
             // limit of one line an hour.
-            *offset = if is_right { 0 } else { ahead };
+            (offset.ahead, offset.measured) = (if is_right { 0 } else { ahead }, turn.now);
             return;
         }
         if is_right {
             return;
         }
         if self.offsets.len() >= MAX_ORIGINS && !self.offsets.contains_key(&peer) {
-            let oldest = self.offsets.iter().min_by_key(|(_, (_, told))| *told);
-            let Some((oldest, told)) = oldest.map(|(peer, (_, told))| (*peer, *told)) else {
+            let oldest = self.offsets.iter().min_by_key(|(_, offset)| offset.logged);
+            let Some((oldest, told)) = oldest.map(|(peer, offset)| (*peer, offset.logged)) else {
                 return;
             };
             if turn.now.since(told) < REPEAT_AFTER {
@@ -122,7 +158,7 @@ impl Clocks {
             }
             self.offsets.remove(&oldest);
         }
-        self.offsets.insert(peer, (ahead, turn.now));
+        self.offsets.insert(peer, Offset { ahead, measured: turn.now, logged: turn.now });
         turn.log(Event::ClockSkew { peer, ahead });
     }
 
@@ -134,7 +170,10 @@ impl Clocks {
     /// Adjusts the recorded skews after the local clock jumped by `by` milliseconds (negative means
     /// backwards).
     pub(crate) fn own_clock_set(&mut self, by: i64) {
-        for (offset, _) in self.offsets.values_mut().filter(|(offset, _)| *offset != 0) {
+        self.suspected.clear();
+        for Offset { ahead: offset, .. } in
+            self.offsets.values_mut().filter(|offset| offset.ahead != 0)
+        {
             *offset = offset.saturating_sub(by);
             if Duration::from_millis(offset.unsigned_abs()) < TOLERANCE {
                 *offset = 0;
@@ -144,8 +183,25 @@ impl Clocks {
 
     /// The largest skew in either direction, in milliseconds (positive means ahead). 0 if none.
     pub fn worst(&self) -> i64 {
-        let offsets = self.offsets.values().map(|(offset, _)| *offset);
+        let offsets = self.offsets.values().map(|offset| offset.ahead);
         offsets.max_by_key(|offset| offset.unsigned_abs()).unwrap_or(0)
+    }
+
+    /// The largest skew that still exists. The skew of a process ends with its membership. Without a connection, over
+    /// which a corrected clock would be reported, it also ends a while after its last measurement.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub(crate) fn present(
+        &self,
+        now: Time,
+        is_member: impl Fn(&Addr) -> bool,
+        is_connected: impl Fn(&Addr) -> bool,
+    ) -> Duration {
+        let present = self.offsets.iter().filter(|(process, offset)| {
+            is_member(process) && (is_connected(process) || now.since(offset.measured) < CURRENT)
+        });
+        Duration::from_millis(
+            present.map(|(_, offset)| offset.ahead.unsigned_abs()).max().unwrap_or(0),
+        )
     }
 }
 
@@ -204,6 +260,28 @@ mod tests {
         assert_eq!(clocks.worst(), 0);
         clocks.observe(&mut Turn { now, ahead: 599_000_000, effects: &mut lines }, peer, theirs);
         assert_eq!((clocks.worst(), lines.len()), (0, 1));
+    }
+
+    #[test]
+    fn a_late_handshake_is_no_skew_and_a_slow_clock_is_one_while_its_process_is_a_member() {
+        let peer: Addr = ([127, 0, 0, 1], 6000).into();
+        let now = Time::from_millis(1_800_000_000_000);
+        let mut clocks = Clocks::default();
+        let mut lines: Vec<crate::proto::machine::interface::Effect<(), ()>> = Vec::new();
+        let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
+        for delay in [15_000, 12_600, 0, 12_600] {
+            clocks.observe(turn, peer, now.millis() - delay);
+        }
+        clocks.observe_ping(turn, peer, (now.millis() - 25_000) * 1_000);
+        assert_eq!(clocks.worst(), 0);
+        clocks.observe(turn, peer, now.millis() - 59_000);
+        clocks.observe_ping(turn, peer, (now.millis() - 59_020) * 1_000);
+        assert_eq!((clocks.worst(), lines.len()), (-59_020, 1));
+        let seconds = |after, is_member, is_connected| {
+            clocks.present(now + after, |_| is_member, |_| is_connected).as_secs()
+        };
+        assert_eq!([seconds(Duration::ZERO, true, false), seconds(CURRENT, true, true)], [59, 59]);
+        assert_eq!([seconds(Duration::ZERO, false, false), seconds(CURRENT, true, false)], [0, 0]);
     }
 
     #[test]
