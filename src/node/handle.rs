@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 #[cfg(feature = "durable")]
 use super::host::DiskWriter;
 use super::host::Host;
-use super::inbox::{Hosted, Inbound};
+use super::inbox::{Hosted, Inbound, Inboxes};
 use super::kept_notes::KeepNotes;
 use super::listener::Port;
 use super::log::NodeLog;
@@ -90,7 +90,9 @@ pub enum StartError {
 /// The type behind [`PeerHandle`](crate::PeerHandle) and [`SeedHandle`](crate::SeedHandle).
 pub struct Handle<M: Hosted> {
     address: Addr,
+    /// The one of `inboxes` that this handle uses.
     pub(super) inbox: mpsc::Sender<Inbound<M>>,
+    inboxes: Arc<Inboxes<M>>,
     /// The bytes that are left of `MAX_POSTED`.
     pub(super) post_room: Arc<Semaphore>,
     log: NodeLog,
@@ -103,6 +105,7 @@ impl<M: Hosted> Clone for Handle<M> {
         Self {
             address: self.address,
             inbox,
+            inboxes: Arc::clone(&self.inboxes),
             post_room,
             log: self.log.clone(),
             security: self.security.clone(),
@@ -134,6 +137,18 @@ impl<M: Hosted> Handle<M> {
         &self.log
     }
 
+    /// A handle whose requests wait for the network's work, and for those of other handles.
+    #[cfg(feature = "http")]
+    pub(crate) fn for_bulk_work(&self) -> Self {
+        Self { inbox: self.inboxes.bulk.clone(), ..self.clone() }
+    }
+
+    /// A handle whose requests do not wait for bulk work, as those of a new node's handle.
+    #[cfg(feature = "http")]
+    pub(crate) fn for_urgent_work(&self) -> Self {
+        Self { inbox: self.inboxes.urgent.clone(), ..self.clone() }
+    }
+
     /// Runs a read-only closure on the state machine, between two of its inputs.
     ///
     /// # Errors
@@ -148,7 +163,7 @@ impl<M: Hosted> Handle<M> {
     }
 
     /// Like [`Handle::look`]. The closure also gets the machine's time.
-    pub(super) fn look_now<T: Send + 'static>(
+    pub(crate) fn look_now<T: Send + 'static>(
         &self,
         look: impl FnOnce(&M, Time) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, Stopped>> {
@@ -285,9 +300,10 @@ impl<M: Hosted> Node<M> {
         port.security = port.security.take().map(Security::for_machine);
         let log = NodeLog::new(port.log.clone(), M::ROLE, address);
         let security = port.security.clone();
-        let (host, inbox) = Host::start(machine, port, address, log.clone(), network, notes);
+        let (host, inboxes) = Host::start(machine, port, address, log.clone(), network, notes);
         let post_room = Arc::new(Semaphore::new(MAX_POSTED as usize));
-        (host, Handle { address, inbox, post_room, log, security })
+        let (inbox, inboxes) = (inboxes.urgent.clone(), Arc::new(inboxes));
+        (host, Handle { address, inbox, inboxes, post_room, log, security })
     }
 
     /// Like [`Node::run`], but each change is written to disk before the machine is notified that

@@ -22,7 +22,7 @@ use tokio::time::{sleep_until, timeout};
 
 use super::connection::{Connection, Flushed};
 use super::connection_limits::ConnectionSlots;
-use super::inbox::{Hosted, Inbound, LookFn};
+use super::inbox::{Hosted, Inbound, Inboxes, LookFn};
 use super::kept_notes::{KeepNotes, NotesKeeper};
 use super::listener::{self, Port};
 use super::log::{HostLog, NodeLog};
@@ -50,6 +50,8 @@ use crate::task::{self, Task, Tasks};
 const INBOX: usize = 1_024;
 /// Maximum number of batches that one turn handles before the queues are flushed.
 const MAX_TURN_BATCHES: usize = 64;
+/// Time after which a turn takes no further bulk work. The network's inputs wait this long, and for one more request.
+const BULK_TIME: Duration = Duration::from_millis(2);
 /// How early the timer may fire before it is worth rescheduling. An answered request often leaves
 /// the timer set for a timeout that no longer applies. One spurious wake-up is cheaper than
 /// rescheduling for each message.
@@ -114,6 +116,7 @@ pub(super) struct Host<M: Hosted> {
     ahead: i64,
     log: HostLog,
     inbox: mpsc::Receiver<Inbound<M>>,
+    bulk_inbox: mpsc::Receiver<Inbound<M>>,
     listener: AbortHandle,
     /// The task that owns the port, for the one who waits until the port is free.
     pub listener_task: Option<Task<()>>,
@@ -143,7 +146,7 @@ pub(super) struct Host<M: Hosted> {
 
 impl<M: Hosted> Host<M> {
     /// Starts to listen, and prepares the machine. It runs once [`Host::run`] is awaited. Returns the
-    /// host and the channel to its inbox.
+    /// host and the channels to its inboxes.
     pub fn start(
         machine: M,
         port: Port,
@@ -151,8 +154,9 @@ impl<M: Hosted> Host<M> {
         log: NodeLog,
         network: Network,
         notes: Option<KeepNotes>,
-    ) -> (Self, mpsc::Sender<Inbound<M>>) {
+    ) -> (Self, Inboxes<M>) {
         let (sender, inbox) = mpsc::channel(INBOX);
+        let (bulk, bulk_inbox) = mpsc::channel(INBOX);
         let (security, most) = (port.security.clone(), port.most.in_all);
         let listener = task::spawn(listener::run(port, me, network, sender.clone()));
         let host = Self {
@@ -162,6 +166,7 @@ impl<M: Hosted> Host<M> {
             ahead: 0,
             log: HostLog::new(log),
             inbox,
+            bulk_inbox,
             listener: listener.abort_handle(),
             listener_task: Some(listener),
             _key_changes: security.as_ref().map(|it| key_changes::follow(it, sender.clone())),
@@ -178,7 +183,7 @@ impl<M: Hosted> Host<M> {
             ended: None,
             last_look: None,
         };
-        (host, sender)
+        (host, Inboxes { urgent: sender, bulk })
     }
 
     /// Runs the machine until it has stopped.
@@ -209,12 +214,13 @@ impl<M: Hosted> Host<M> {
                 alarm = at;
                 sleep.as_mut().reset(self.clock.instant(at).into());
             }
-            // Both branches are cancel safe: the messages stay in the inbox, and the timer stays
+            // All branches are cancel safe: the messages stay in their inbox, and the timer stays
             // set.
             tokio::select! {
                 biased;
                 _ = self.inbox.recv_many(&mut batch, MAX_TURN_BATCHES) => {}
                 () = &mut sleep, if wake.is_some() => {}
+                Some(request) = self.bulk_inbox.recv() => batch.push(request),
             }
             if was_busy || has_several_inputs(&batch) {
                 self.gather(&mut batch).await;
@@ -222,9 +228,13 @@ impl<M: Hosted> Host<M> {
             was_busy = has_several_inputs(&batch);
             now = self.clock.now();
             self.follow_clock(now);
-            self.turn(now, &mut batch);
+            let has_more_work = self.turn(now, &mut batch);
             self.flush(now);
             self.conns.forget_farewells();
+            if has_more_work {
+                // The readers of the connections may need this thread.
+                tokio::task::yield_now().await;
+            }
         }
         self.end().await
     }
@@ -259,6 +269,8 @@ impl<M: Hosted> Host<M> {
 
     async fn end(mut self) -> Result<(), String> {
         self.listener.abort();
+        self.bulk_inbox.close();
+        while self.bulk_inbox.try_recv().is_ok() {}
         self.conns.close_all(&mut self.log);
         self.log.flush();
         // A disk that has stalled would hold up the stop for good. The journal has all confirmed changes.
@@ -308,20 +320,36 @@ impl<M: Hosted> Host<M> {
     }
 
     /// Handles a batch of inputs, then flushes the log. So log lines are written before the send
-    /// queues are flushed or any other effect becomes visible.
-    fn turn(&mut self, now: Time, batch: &mut Vec<Inbound<M>>) {
+    /// queues are flushed or any other effect becomes visible. Returns whether bulk work may be left.
+    fn turn(&mut self, now: Time, batch: &mut Vec<Inbound<M>>) -> bool {
         let room = self.writer.as_ref().map_or(DiskRoom::UNLIMITED, |it| it.room());
         self.handle(now, Input::DiskRoom(room));
         for inbound in batch.drain(..) {
             self.on_inbound(now, inbound);
             self.handle_deferred(now);
         }
+        let has_more_work = self.handle_bulk(now);
         self.handle_deferred(now);
         self.watch_disk(now);
         if self.machine.wake_at().is_some_and(|at| at <= now) {
             self.handle(now, Input::Tick);
         }
         self.log.flush();
+        has_more_work
+    }
+
+    /// Handles bulk work for a moment. Returns whether some may be left.
+    fn handle_bulk(&mut self, now: Time) -> bool {
+        let mut end = None;
+        while let Ok(request) = self.bulk_inbox.try_recv() {
+            let end = *end.get_or_insert_with(|| Instant::now() + BULK_TIME);
+            self.on_inbound(now, request);
+            self.handle_deferred(now);
+            if Instant::now() >= end {
+                return true;
+            }
+        }
+        false
     }
 
     /// Reports a disk that has not confirmed a batch in time.

@@ -1,7 +1,7 @@
 //! The inbox of a host: the inputs from its connections, from its disk, and from the handles in
 //! this process. [`Hosted`] is the trait of a machine that takes them.
 
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::connection_limits::ConnectionSlots;
 use super::log::HostLog;
@@ -14,6 +14,15 @@ use crate::proto::machine::commands::AboutSeeds;
 use crate::proto::machine::interface::{OpenFailure, StateMachine};
 use crate::proto::machine::network::Network;
 use crate::proto::message::{Envelope, Greeting, Role, Welcome};
+
+/// The two ways to a host.
+pub struct Inboxes<M: Hosted> {
+    /// For the network, the disk, claims, and the program that has the node in its process.
+    pub urgent: mpsc::Sender<Inbound<M>>,
+    /// For the requests of HTTP clients, which may be thousands. They get only a moment of each turn.
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    pub bulk: mpsc::Sender<Inbound<M>>,
+}
 
 /// An input for the host of a machine.
 pub enum Inbound<M: Hosted> {
