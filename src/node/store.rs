@@ -28,6 +28,9 @@ const MAX_CHANGES: (usize, usize) = (16_384, 16 << 20);
 /// it does not hold up the peer.
 const MAX_LISTED: usize = 1_000;
 
+/// Longest time for which the machine waits for copies without a sign that the caller still does.
+const COPIES_ROUND: Duration = Duration::from_secs(10);
+
 /// The store at one peer. Cheap to clone.
 ///
 /// Each operation takes a `Seen`, the writes that the client has observed, and returns an updated
@@ -143,19 +146,38 @@ impl Store {
         if writes.is_empty() {
             return reply;
         }
-        let ask = move |waiting: &mut PeerWaiters, answer| {
-            let request = waiting.next_request();
-            waiting.copied.insert(request, answer);
-            Some(ToPeerMachine::AwaitCopies { request, writes, copies, within })
-        };
         let start = Instant::now();
-        match self.peer.ask(ask).await.unwrap_or(1) {
+        match self.count_copies(writes, copies, within).await {
             confirmed if confirmed >= copies => reply,
             copies => {
                 // A stop of the peer ends the wait early.
                 let waited =
                     Duration::from_millis(start.elapsed().as_millis() as u64 + 1).min(within);
                 Err(StoreError::FewCopies { copies, waited, seen: seen.clone() })
+            }
+        }
+    }
+
+    /// Waits until `copies` replicas have these writes, and returns their number. The machine waits in rounds, so
+    /// that it soon forgets a caller that has given up.
+    async fn count_copies(
+        &self,
+        writes: VersionVector,
+        copies: usize,
+        mut left: Duration,
+    ) -> usize {
+        loop {
+            let (writes, within, began) = (writes.clone(), left.min(COPIES_ROUND), Instant::now());
+            let ask = move |waiting: &mut PeerWaiters, answer| {
+                let request = waiting.next_request();
+                waiting.copied.insert(request, answer);
+                Some(ToPeerMachine::AwaitCopies { request, writes, copies, within })
+            };
+            let confirmed = self.peer.ask(ask).await.unwrap_or(1);
+            left -= within;
+            // A peer that stops ends the round early.
+            if confirmed >= copies || left.is_zero() || began.elapsed() < within / 2 {
+                return confirmed;
             }
         }
     }
