@@ -90,14 +90,19 @@ impl Rewriter {
     }
 
     /// Prints a number that the two forms may spell differently.
-    fn print_inexact<E: Error>(&mut self, number: &impl serde::Serialize, double: f64) -> Result<(), E> {
+    fn print_inexact<E: Error>(
+        &mut self,
+        number: &impl serde::Serialize,
+        double: f64,
+    ) -> Result<(), E> {
         let (start, mut buffer) = (self.output.text.len(), ryu_js::Buffer::new());
         let canonical = buffer.format_finite(double).as_bytes();
         match self.form {
             Form::Stored => self.print(number)?,
             Form::Canonical => self.output.text.extend_from_slice(canonical),
         }
-        self.output.forms_differ |= self.form == Form::Canonical || self.output.text[start..] != *canonical;
+        self.output.forms_differ |=
+            self.form == Form::Canonical || self.output.text[start..] != *canonical;
         Ok(())
     }
 
@@ -172,11 +177,19 @@ impl<'de> Visitor<'de> for &mut Rewriter {
     }
 
     fn visit_i64<E: Error>(self, value: i64) -> Result<(), E> {
-        if value.unsigned_abs() <= EXACT_INTEGERS { self.print(&value) } else { self.print_inexact(&value, value as f64) }
+        if value.unsigned_abs() <= EXACT_INTEGERS {
+            self.print(&value)
+        } else {
+            self.print_inexact(&value, value as f64)
+        }
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<(), E> {
-        if value <= EXACT_INTEGERS { self.print(&value) } else { self.print_inexact(&value, value as f64) }
+        if value <= EXACT_INTEGERS {
+            self.print(&value)
+        } else {
+            self.print_inexact(&value, value as f64)
+        }
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<(), E> {
@@ -262,7 +275,10 @@ mod tests {
 
     /// JSON text with unsorted names and white space.
     fn any_text() -> impl Strategy<Value = String> {
-        let text = || "[ab,\"\\\\/\u{0}\n\u{7f}ü\u{ff61}😀]{0,3}".prop_map(|text| Value::from(text).to_string());
+        let text = || {
+            "[ab,\"\\\\/\u{0}\n\u{7f}ü\u{ff61}😀]{0,3}"
+                .prop_map(|text| Value::from(text).to_string())
+        };
         let scalar = prop_oneof![
             "null|true|-0|1\\.0|1e21|0\\.0000001|9007199254740993|\"\\\\u00fc\"",
             any::<i64>().prop_map(|number| number.to_string()),
@@ -271,11 +287,13 @@ mod tests {
             text(),
         ];
         scalar.prop_recursive(4, 40, 5, move |item| {
-            let object = proptest::collection::hash_map(text(), item.clone(), 0..5).prop_map(|members| {
-                let members = members.iter().map(|(name, value)| format!("{name} :{value}"));
-                format!("{{{}}}", members.collect::<Vec<_>>().join(",\n"))
-            });
-            let list = proptest::collection::vec(item, 0..5).prop_map(|items| format!("[ {}]", items.join(",")));
+            let object =
+                proptest::collection::hash_map(text(), item.clone(), 0..5).prop_map(|members| {
+                    let members = members.iter().map(|(name, value)| format!("{name} :{value}"));
+                    format!("{{{}}}", members.collect::<Vec<_>>().join(",\n"))
+                });
+            let list = proptest::collection::vec(item, 0..5)
+                .prop_map(|items| format!("[ {}]", items.join(",")));
             prop_oneof![object, list]
         })
     }

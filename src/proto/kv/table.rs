@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::write::{Version, size_of};
 use crate::proto::base::cow_map::{CowMap, Cursor};
+use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::replica_name::{Fingerprint, Replica, fingerprint};
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
@@ -39,6 +40,10 @@ pub(super) struct Table {
     undated: usize,
     /// Bytes of the keys and their versions.
     bytes: usize,
+    /// Number of versions.
+    version_count: usize,
+    /// Bytes of all versions that were replaced while a copy of the table had them too.
+    replaced_while_shared: IgnoredInEq<u64>,
 }
 
 impl Table {
@@ -62,6 +67,17 @@ impl Table {
         self.bytes
     }
 
+    /// Number of versions beyond the first of each key.
+    #[cfg(feature = "http")]
+    pub fn siblings(&self) -> usize {
+        self.version_count - self.versions.len()
+    }
+
+    #[cfg(feature = "http")]
+    pub fn replaced_while_shared(&self) -> u64 {
+        *self.replaced_while_shared
+    }
+
     pub fn get(&self, key: &str) -> &[Version] {
         self.versions.get(key).map_or(&[], |versions| versions)
     }
@@ -82,11 +98,17 @@ impl Table {
             None => self.versions.remove(key),
         };
         if let Some(before) = before {
-            self.bytes -= size_of(key, &before);
+            let bytes = size_of(key, &before);
+            self.bytes -= bytes;
+            self.version_count -= before.len();
+            if Arc::strong_count(&before) > 1 {
+                *self.replaced_while_shared += bytes as u64;
+            }
             before.iter().for_each(|version| self.unindex(version));
         }
         if let Some(versions) = versions {
             self.bytes += size_of(key, &versions);
+            self.version_count += versions.len();
             versions.iter().for_each(|version| self.index(key, version));
         }
     }

@@ -33,6 +33,12 @@ impl View {
         self.store.keys().len()
     }
 
+    /// The value of [`StoreState::replaced_while_shared`] when this view was taken.
+    #[cfg(feature = "http")]
+    pub fn replaced_before(&self) -> u64 {
+        self.store.replaced_while_shared()
+    }
+
     /// Lists keys in order, one at a time.
     pub fn entries(&self, listing: &Listing) -> impl Iterator<Item = Entry> + use<> {
         let (table, now, values) = (self.store.table.clone(), self.now, listing.values);
@@ -64,5 +70,18 @@ impl View {
     pub fn covered_by(mut self, later: &Seen) -> Self {
         Arc::make_mut(&mut self.store).heads = later.bound();
         self
+    }
+}
+
+#[cfg(feature = "http")]
+impl StoreState {
+    /// Bytes of all values so far that were replaced or deleted while a view had them.
+    pub(crate) fn replaced_while_shared(&self) -> u64 {
+        self.table.replaced_while_shared()
+    }
+
+    /// Number of values beyond the first of each key.
+    pub(crate) fn siblings(&self) -> usize {
+        self.table.siblings()
     }
 }

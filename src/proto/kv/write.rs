@@ -88,7 +88,7 @@ pub(super) fn key_size(key: &str) -> usize {
 }
 
 /// Bytes of a key with these versions.
-pub(super) fn size_of(key: &str, versions: &[Version]) -> usize {
+pub(crate) fn size_of(key: &str, versions: &[Version]) -> usize {
     key_size(key) + versions.iter().map(Version::size).sum::<usize>()
 }
 
