@@ -20,6 +20,7 @@ use self::exit_reason::{ExitReason, finish, parse, parse_node, told, warn, watch
 use self::own_seed::Memory;
 use self::signals::{SignalRequest, Signals};
 use self::startup::{Starting, Startup, bind};
+use self::threads::Threads;
 use crate::client::Client;
 use crate::config::advertise::Advertise;
 use crate::config::fleet_args::{AttachSyntax, ConsoleArgs, FleetArgs};
@@ -59,15 +60,16 @@ mod startup;
 mod state_handlers;
 mod supervisor;
 mod terminal;
+mod threads;
 
 /// Number of threads that run the node. While one runs the machine, the other serves the sockets.
 const WORKERS: usize = 2;
 
-/// Stack size of each thread in bytes. It is small, because one host often runs dozens of nodes.
-const STACK: usize = 512 * 1024;
-
 /// Timeout for flushing the console log at exit, in case its reader is stuck.
 const FLUSH_LIMIT: Duration = Duration::from_millis(200);
+
+/// Timeout for the last lines of the log file, in case its volume is frozen.
+const FILE_FLUSH_LIMIT: Duration = Duration::from_secs(2);
 
 /// How long `peer --attach` retries a failed request. Zero, because a user is waiting.
 const ATTACH_RETRY_TIME: Duration = Duration::ZERO;
@@ -604,23 +606,17 @@ where
 {
     os::allow_files();
     let log = logging::init(common.log_options(screen))?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(WORKERS)
-        .max_blocking_threads(WORKERS)
-        .thread_stack_size(STACK)
-        .enable_all()
-        .build()
-        .map_err(|error| {
-            ExitReason::running(format!(
-                "cannot start threads: {error}; free some memory or processes"
-            ))
-        })?;
-    let ended = runtime.block_on(async {
+    if !common.ephemeral {
+        log.give_way_to(common.data_dir.clone());
+    }
+    let threads = Threads::start("node", WORKERS)?;
+    let ended = threads.handle().block_on(async {
         // Signal handlers come first, so that no signal kills the node while it joins.
         node(Signals::install()?, log.clone()).await
     });
-    runtime.shutdown_background();
+    drop(threads);
     if !matches!(ended, Err(ExitReason::SecondSignal)) {
+        log.flush_file(FILE_FLUSH_LIMIT);
         log.flush(FLUSH_LIMIT);
     }
     ended

@@ -138,7 +138,7 @@ pub fn parse_value(json: &Value, ttl: Option<&Value>) -> Result<value::Value, St
 }
 
 /// Gives a value the time to live in a field, if there is one.
-pub(crate) fn with_ttl(value: value::Value, ttl: Option<&Value>) -> Result<value::Value, String> {
+fn with_ttl(value: value::Value, ttl: Option<&Value>) -> Result<value::Value, String> {
     const HOW: &str = "ttl has to be a time to live with its unit, such as \"30s\" or \"12h\"";
     let Some(ttl) = ttl.filter(|ttl| !ttl.is_null()) else { return Ok(value) };
     let ttl = ttl.as_str().and_then(|text| parse_duration(text).ok());
@@ -199,7 +199,7 @@ pub fn exactly(text: &[u8]) -> Result<Value, NotExactly> {
 }
 
 /// Checks that each number of a valid JSON text survives parsing.
-pub(crate) fn check_numbers(text: &[u8]) -> Result<(), NotExactly> {
+fn check_numbers(text: &[u8]) -> Result<(), NotExactly> {
     // Outside strings a digit or `-` always starts a number.
     let mut rest = text;
     while let Some((first, after)) = rest.split_first() {
@@ -211,8 +211,11 @@ pub(crate) fn check_numbers(text: &[u8]) -> Result<(), NotExactly> {
                 let end = rest.iter().position(|byte| !is_part(byte)).unwrap_or(rest.len());
                 let (number, after) = rest.split_at(end);
                 // Up to 18 digits fit an integer, and a short fraction cannot underflow.
-let is_short = number.len() <= 18 && !number.iter().any(|byte| matches!(byte, b'e' | b'E'));
-if !is_short { check_number(&String::from_utf8_lossy(number))?; }
+                let is_short =
+                    number.len() <= 18 && !number.iter().any(|byte| matches!(byte, b'e' | b'E'));
+                if !is_short {
+                    check_number(&String::from_utf8_lossy(number))?;
+                }
                 rest = after;
             }
             _ => rest = after,
@@ -242,6 +245,35 @@ pub(crate) fn items(json: &[u8]) -> impl Iterator<Item = &[u8]> {
         }
         Some(whole.trim_ascii()).filter(|last| !last.is_empty())
     })
+}
+
+/// Takes a field out of valid JSON. Returns its text, and the JSON with null in its place.
+#[cfg(feature = "http")]
+pub(crate) fn take_field<'a>(
+    json: &'a [u8],
+    name: &str,
+) -> (Option<&'a [u8]>, std::borrow::Cow<'a, [u8]>) {
+    let mut items = items(json);
+    while json.trim_ascii().starts_with(b"{")
+        && let (Some(field), Some(text)) = (items.next(), items.next())
+    {
+        if serde_json::from_slice::<String>(field).is_ok_and(|field| field == name) {
+            let start = text.as_ptr().addr() - json.as_ptr().addr();
+            return (
+                Some(text),
+                [&json[..start], b"null", &json[start + text.len()..]].concat().into(),
+            );
+        }
+    }
+    (None, json.into())
+}
+
+/// Makes a value of valid JSON text, as [`exactly`] and [`parse_value`] would together.
+#[cfg(feature = "http")]
+pub(crate) fn value_of_text(text: &[u8], ttl: Option<&Value>) -> Result<value::Value, String> {
+    let value = value::Value::from_text(text).map_err(|error| error.to_string())?;
+    check_numbers(text).map_err(|error| format!("the value {error}"))?;
+    with_ttl(value, ttl)
 }
 
 /// A lower bound on the bytes that valid JSON has as a stored value. It counts no content of strings

@@ -14,15 +14,19 @@ use tokio::sync::{oneshot, watch};
 
 use super::exit_reason::ExitReason;
 use super::service_status::{self, Readiness};
+use super::threads::Threads;
 use crate::client::Client;
 use crate::config::Common;
-use crate::http::{self, Gate, Source, Stages};
+use crate::http::{self, Gate, Lanes, Source, Stages};
 use crate::logging::LogHandle;
 use crate::node::{self, EventLog, Handle, Hosted, Log, NodeLog, Port};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
 use crate::proto::message::Role;
 use crate::task::{self, Task, Tasks};
+
+/// Number of threads that serve HTTP clients. More would only wait for the one that runs the machine.
+const BULK_THREADS: usize = 2;
 
 /// The facts about a node that follow from its arguments.
 pub(super) struct Starting {
@@ -81,7 +85,7 @@ impl Startup {
         port.log = sinks.clone();
         let (http, source) = source.unzip();
         let stages = Stages::new(gate, seeds);
-        let api = Api::start(source, &stages);
+        let api = Api::start(source, &stages)?;
         let log = NodeLog::new(sinks.clone(), role, me);
         let (who, status) = ((role, me), watch::Sender::default());
         let mut startup = Self { log, sinks, who, http, stages, api, status, tasks, spare: None };
@@ -166,24 +170,27 @@ impl Startup {
 }
 
 /// The HTTP API of a node, if there is one.
-pub(super) struct Api(Option<(oneshot::Sender<()>, Task<()>)>);
+pub(super) struct Api(Option<(oneshot::Sender<()>, Task<()>, [Threads; 2])>);
 
 impl Api {
-    fn start(source: Option<Source>, stages: &Stages) -> Self {
-        let Some(source) = source else { return Self(None) };
+    fn start(source: Option<Source>, stages: &Stages) -> Result<Self, ExitReason> {
+        let Some(source) = source else { return Ok(Self(None)) };
+        let (urgent, bulk) =
+            (Threads::start("http-urgent", 1)?, Threads::start("http", BULK_THREADS)?);
+        let lanes = Lanes { urgent: urgent.handle().clone(), bulk: bulk.handle().clone() };
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = async {
             let _ = stopped.await;
         };
-        Self(Some((stop, task::spawn(http::serve_stages(source, stages.current(), stopped)))))
+        let serve = http::serve_stages(source, stages.current(), lanes, stopped);
+        Ok(Self(Some((stop, task::spawn_on(urgent.handle(), serve), [urgent, bulk]))))
     }
 
     /// Stops the API, and then the node, so that open requests are still answered.
     pub async fn before<T>(self, node: impl Future<Output = T>) -> T {
-        if let Some((stop, task)) = self.0 {
-            let _ = stop.send(());
-            let _ = task.await;
-        }
+        let Some((stop, task, _threads)) = self.0 else { return node.await };
+        let _ = stop.send(());
+        let _ = task.await;
         node.await
     }
 }

@@ -1,38 +1,30 @@
-//! JSON responses, errors as `{"error": "..."}`, and the checks that run before each route handler.
-//!
-//! A request with an undocumented body, parameter or field gets an error and changes nothing
-//! (docs/reference/http.md).
+//! JSON responses, errors as `{"error": "..."}`, and the parameters of a request.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, BodyDataStream, Bytes};
+use axum::body::Body;
 use axum::extract::rejection::PathRejection;
-use axum::extract::{MatchedPath, NestedPath, Path, Query, Request, State};
+use axum::extract::{NestedPath, Path, Query, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use bytes::BytesMut;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
-use tokio_stream::StreamExt;
 
+use super::budget::{BUDGET, Charge, Overload};
 use super::openapi;
-use crate::json;
+use super::text::Text;
 use crate::node::{Handle, Hosted, Stopped};
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::kv::condition::ETag;
+use crate::proto::kv::write::Version;
 use crate::proto::message::Role;
 use crate::proto::peer::Readiness;
 
-/// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
-pub const MAX_BODY: usize = 1 << 20;
-/// Byte and time limits for draining an oversized body before the error is sent.
-const MAX_DRAINED: usize = 32 << 20;
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time that a client has to send the body of its request.
-const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which new work waits for the budget, before its client gets 503. Clients that do not read are
+/// disconnected well within it.
+const BUDGET_WAIT: Duration = Duration::from_secs(5);
 
 /// Callback that counts a request or connection rejected because of a limit.
 pub type OverLimit = Arc<dyn Fn(Limit) + Send + Sync>;
@@ -45,10 +37,15 @@ pub fn over_limits_of<M: Hosted>(node: &Handle<M>) -> OverLimit {
 
 /// Builds a JSON response. A 503 gets `Retry-After: 1`, because the condition is temporary.
 pub fn json_of(status: StatusCode, body: &Value) -> Response {
-    // Writing a JSON value to memory cannot fail.
-    let mut text = serde_json::to_vec(body).unwrap_or_default();
+    let mut text = Text::with_capacity(128);
+    text.json(body);
+    text_of(status, text)
+}
+
+/// Like [`json_of`], for JSON that is text already.
+pub fn text_of(status: StatusCode, mut text: Text) -> Response {
     // End with a newline, so that the shell prompt after `curl` starts on its own line.
-    text.push(b'\n');
+    text.push("\n");
     let kind = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
     let again = (status == StatusCode::SERVICE_UNAVAILABLE).then_some([(header::RETRY_AFTER, "1")]);
     (status, kind, again, Body::from(text)).into_response()
@@ -94,20 +91,34 @@ pub struct ApiError {
     status: StatusCode,
     /// The field `error`, and any further ones.
     body: Map<String, Value>,
-    /// The ETag of the versions in the body, if it shows any.
-    tag: Option<ETag>,
+    /// The versions of a key that the answer shows after those fields.
+    versions: Vec<Version>,
+    /// Whether the load of other clients is the cause.
+    is_overload: bool,
 }
 
 impl ApiError {
     pub fn new(status: StatusCode, what: impl Into<String>) -> Self {
         let error = Value::String(what.into());
-        Self { status, body: [("error".to_owned(), error)].into_iter().collect(), tag: None }
+        let body = [("error".to_owned(), error)].into_iter().collect();
+        Self { status, body, versions: Vec::new(), is_overload: false }
     }
 
     /// Adds a field, unless the body has one with this name.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.body.entry(name).or_insert(value.into());
+        self
+    }
+
+    /// Adds advice to the text of a 400.
+    #[must_use]
+    pub fn advising(mut self, advice: &str) -> Self {
+        if self.status == StatusCode::BAD_REQUEST
+            && let Some(Value::String(what)) = self.body.get_mut("error")
+        {
+            what.push_str(advice);
+        }
         self
     }
 
@@ -119,12 +130,34 @@ impl ApiError {
         self.body.get(name)
     }
 
-    /// Adds the ETag of the versions in the body.
+    /// Adds the values of a key, and their ETag.
     #[must_use]
-    pub fn tagged(mut self, tag: ETag) -> Self {
-        self.tag = Some(tag);
-        self
+    pub fn showing(self, versions: Vec<Version>) -> Self {
+        Self { versions, ..self }
     }
+
+    /// Counts the error as a refusal because of the load.
+    #[must_use]
+    pub fn because_of(self, overload: Overload) -> Self {
+        BUDGET.count_refusal(overload);
+        Self { is_overload: true, ..self }
+    }
+}
+
+/// Whether a request was refused because of the load.
+pub fn is_overloaded(response: &Response) -> bool {
+    response.extensions().get::<ApiError>().is_some_and(|error| error.is_overload)
+}
+
+/// The error for a request that finds no room in the budget.
+pub fn out_of_memory() -> ApiError {
+    let what = "other clients take all the memory that this process has for them; try again, or ask another peer";
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what).because_of(Overload::Memory)
+}
+
+/// Charges the bytes of new work. It waits a while if the budget is short.
+pub async fn reserve(bytes: usize) -> Result<Charge, ApiError> {
+    timeout(BUDGET_WAIT, BUDGET.reserve(bytes)).await.map_err(|_| out_of_memory())
 }
 
 impl From<Stopped> for ApiError {
@@ -135,9 +168,17 @@ impl From<Stopped> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let mut response = json_of(self.status, &Value::Object(self.body.clone()));
-        if let Some(tag) = self.tag {
-            response.headers_mut().insert(header::ETAG, etag(tag));
+        let mut text = Text::default();
+        text.push("{").members(&Value::Object(self.body.clone()));
+        if !self.versions.is_empty() {
+            // `siblings` is there even for a single value, because the client must review all
+            // values to resolve the conflict.
+            text.key_values(&self.versions, true);
+        }
+        text.push("}");
+        let mut response = text_of(self.status, text);
+        if !self.versions.is_empty() {
+            response.headers_mut().insert(header::ETAG, etag(ETag::of(&self.versions)));
         }
         // The error is attached, so that an outer layer can add a field to it.
         response.extensions_mut().insert(self);
@@ -171,86 +212,6 @@ pub const IMPORT: &str = "/kvs/import";
 /// Whether the request imports a backup, and so is exempt from `MAX_BODY`.
 pub fn is_import(request: &Request) -> bool {
     request.uri().path() == IMPORT && request.method() == Method::POST
-}
-
-fn too_long() -> ApiError {
-    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
-}
-
-/// Buffers the whole request body as [`split_body`] does, except for imports.
-pub async fn with_whole_body(
-    over_limit: &OverLimit,
-    request: Request,
-) -> Result<Request, ApiError> {
-    // The routes may be nested below any path. If this is a key after all, its route applies the limits.
-    if request.uri().path().ends_with(IMPORT) && request.method() == Method::POST {
-        return Ok(request);
-    }
-    let split = split_body(request).await;
-    if split.as_ref().is_err_and(|failure| failure.status == StatusCode::PAYLOAD_TOO_LARGE) {
-        over_limit(Limit::Body);
-    }
-    Ok(split?.0)
-}
-
-/// Returns the request and a copy of its body.
-///
-/// # Errors
-///
-/// If the body is too long, ends too early or arrives too slowly.
-pub async fn split_body(request: Request) -> Result<(Request, Bytes), ApiError> {
-    let (parts, body) = request.into_parts();
-    let declared = parts.headers.get(header::CONTENT_LENGTH);
-    let declared = declared.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-    if declared.is_some_and(|length| length > (MAX_BODY + MAX_DRAINED) as u64) {
-        return Err(too_long());
-    }
-    let mut body = body.into_data_stream();
-    let read = async {
-        let mut bytes = BytesMut::new();
-        while let Some(part) = body.next().await {
-            bytes.extend_from_slice(&part?);
-            if bytes.len() > MAX_BODY {
-                break;
-            }
-        }
-        Ok::<_, axum::Error>(bytes.freeze())
-    };
-    match timeout(BODY_TIMEOUT, read).await {
-        Ok(Ok(bytes)) if bytes.len() <= MAX_BODY => {
-            Ok((Request::from_parts(parts, Body::from(bytes.clone())), bytes))
-        }
-        Ok(Ok(_)) => {
-            discard(&mut body).await;
-            Err(too_long())
-        }
-        Ok(Err(_)) => Err(bad("the body ends too early")),
-        Err(_) => Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not come")),
-    }
-}
-
-/// Discards the rest of a body, up to a limit. Many clients read the answer only after they have sent
-/// the whole body.
-pub async fn discard(body: &mut BodyDataStream) {
-    let read = async {
-        let mut left = MAX_DRAINED;
-        while let Some(Ok(part)) = body.next().await
-            && let Some(less) = left.checked_sub(part.len())
-        {
-            left = less;
-        }
-    };
-    let _ = timeout(DRAIN_TIMEOUT, read).await;
-}
-
-/// Refuses parameters and bodies that a path does not take. An unknown name is most likely
-/// misspelt. If it were ignored, the request would do something other than what the client
-/// intended.
-pub async fn as_documented(request: Request, next: Next) -> Response {
-    match without_unknown(request).await {
-        Ok(request) => next.run(request).await,
-        Err(failure) => failure.into_response(),
-    }
 }
 
 /// Whether a path belongs to a single key.
@@ -329,26 +290,6 @@ pub async fn describe(role: Role, request: Request) -> Served {
     Ok(ok(&document))
 }
 
-async fn without_unknown(request: Request) -> Result<Request, ApiError> {
-    let route = request.extensions().get::<MatchedPath>();
-    let route = route.and_then(|route| route.as_str().strip_prefix(prefix_of(&request)));
-    let takes = route.and_then(|route| openapi::takes(request.method(), route));
-    // The export and the import share the route of keys, and have parameters of their own.
-    let own = openapi::takes(request.method(), request.uri().path());
-    let parameters = parameters_of(request.uri())?;
-    let is_known = |name: &String| takes.iter().chain(&own).any(|it| it.query.contains(name));
-    if let Some(name) = parameters.keys().find(|name| !is_known(name)) {
-        return Err(bad(format!("unknown query parameter {name:?}")));
-    }
-    // The handler checks the fields of the body.
-    if takes.is_some_and(|takes| takes.body) || is_import(&request) {
-        return Ok(request);
-    }
-    let (request, body) = split_body(request).await?;
-    body_of(&body, &[])?;
-    Ok(request)
-}
-
 /// Returns the parameters in a path.
 ///
 /// # Errors
@@ -356,27 +297,4 @@ async fn without_unknown(request: Request) -> Result<Request, ApiError> {
 /// 400 if the decoded text is not UTF-8.
 pub fn path_of<T>(path: Result<Path<T>, PathRejection>) -> Result<T, ApiError> {
     path.map(|Path(parts)| parts).map_err(|_| bad("the path is not UTF-8"))
-}
-
-/// Removes the byte order mark that some editors and programs add.
-pub fn without_mark(text: &[u8]) -> &[u8] {
-    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
-}
-
-/// Parses a body as JSON. An empty body is null.
-///
-/// # Errors
-///
-/// 400 if it is not JSON, if `json::exactly` rejects it, or if a field is not in `known`.
-pub fn body_of(bytes: &Bytes, known: &[&str]) -> Result<Value, ApiError> {
-    let text = without_mark(bytes);
-    if text.is_empty() {
-        return Ok(Value::Null);
-    }
-    let body = json::exactly(text).map_err(|error| bad(format!("the body {error}")))?;
-    let mut names = body.as_object().into_iter().flatten().map(|(name, _)| name);
-    match names.find(|name| !known.contains(&name.as_str())) {
-        Some(name) => Err(bad(format!("unknown field {name:?}"))),
-        None => Ok(body),
-    }
 }

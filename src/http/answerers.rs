@@ -5,14 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::body::Bytes;
 use axum::http::StatusCode;
-use axum::response::sse::Event;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::answer::{ApiError, Served, bad, ok, without_mark};
-use super::client_reader::{ClientReader, closed};
-use super::event_stream::{Followers, SLOW};
+use super::answer::{ApiError, Served, bad, ok};
+use super::client_socket::{ClientSocket, closed};
+use super::long_requests::LongRequests;
+use super::request_body::without_mark;
+use super::sse::Event;
 use crate::json::marked;
 use crate::node::{PeerHandle, Request, Requests, Stopped, random_seed};
 use crate::proto::base::sorted::SortedMap;
@@ -104,17 +105,16 @@ impl Answerers {
     pub async fn serve(
         &self,
         peer: &PeerHandle,
-        followers: &Followers,
+        long_requests: &LongRequests,
         query: String,
-        reader: Option<ClientReader>,
+        reader: Option<ClientSocket>,
     ) -> Served {
         let start = async || {
             task::spawn(self.clone().dispatch(peer.queries().await?));
             Ok::<_, Stopped>(())
         };
         self.dispatcher.get_or_try_init(start).await?;
-        followers.stream(|client| {
-            let _ = client.try_send(Ok(Event::default().event("serving").data("{}")));
+        long_requests.stream(|client| {
             let mut programs = self.lock();
             programs.last_number += 1;
             let number = programs.last_number;
@@ -124,8 +124,9 @@ impl Answerers {
             async move {
                 let _registration = registration;
                 let send = async {
+                    client.send(Event::default().event("serving").data(&json!({}))).await?;
                     while let Some((data, _room)) = queued.recv().await {
-                        client.send_timeout(Ok(Event::default().data(data)), SLOW).await?;
+                        client.send(Event::default().text(data.into())).await?;
                     }
                     Ok(())
                 };

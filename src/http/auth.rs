@@ -17,9 +17,10 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
 use super::accept;
-use super::answer::{ApiError, MAX_BODY};
+use super::answer::ApiError;
 use super::cors::{Origins, is_preflight, preflight};
 use super::cross_site::{check_kind, check_name, check_site};
+use super::request_body::MAX_BODY;
 
 /// Idle timeout while draining the body of a refused request. Draining also stops after
 /// [`MAX_BODY`] bytes or [`DISCARDING`]. Closing with unread bytes would reset the connection, and

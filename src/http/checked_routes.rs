@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -16,14 +16,23 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
-use super::answer::{OverLimit, no_such_path, with_whole_body, wrong_method};
+use super::answer::{ApiError, OverLimit, no_such_path, out_of_memory, wrong_method};
 use super::auth::{Gate, guarded};
+use super::budget::{BUDGET, MAX_CLIENT_BYTES, Overload};
 use super::openapi;
+use super::request_body::{discard, with_whole_body};
 use super::routing::fallback;
 use crate::task;
 
 /// Size in bytes of the buffer for connections within this process.
 const PIPE: usize = 64 << 10;
+
+/// Length in bytes from which an answer is refused while the budget is exhausted.
+const LONG_ANSWER: u64 = 16 << 10;
+
+/// Marks a request that exceeds the limit on requests under way.
+#[derive(Clone, Copy, Debug)]
+pub struct TooManyRequests;
 
 /// The routes, and the checks that every request passes first. These are calls and not layers of axum,
 /// because each layer copies all inner ones for each request.
@@ -50,11 +59,30 @@ impl CheckedRoutes {
     }
 
     async fn route(&self, request: Request) -> Response {
-        let uri = request.uri().clone();
+        if request.extensions().get::<TooManyRequests>().is_some() {
+            discard(&mut request.into_body().into_data_stream()).await;
+            let what = "too many requests are under way; try again, or ask another peer";
+            return ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what)
+                .because_of(Overload::Requests)
+                .into_response();
+        }
+        let (uri, only_reads) = (request.uri().clone(), request.method().is_safe());
         let mut response = match with_whole_body(&self.over_limit, request).await {
-            Ok(request) => self.routes.call(request).await.into_response(),
+            Ok((request, _charge)) => self.routes.call(request).await.into_response(),
             Err(failure) => failure.into_response(),
         };
+        // The length of an answer is known only now. It is refused if other clients have exhausted the budget, unless
+        // its request has taken effect.
+        let length = response.body().size_hint().lower();
+        let of_others = (BUDGET.used() as u64).saturating_sub(length);
+        let is_repeatable = only_reads || response.status().is_client_error();
+        if length >= LONG_ANSWER
+            && of_others >= MAX_CLIENT_BYTES as u64
+            && is_repeatable
+            && uri.path() != "/metrics"
+        {
+            return out_of_memory().into_response();
+        }
         // The router knows too little, because several documented paths share one route.
         if response.status() == StatusCode::METHOD_NOT_ALLOWED
             && let Some(Ok(methods)) = openapi::allowed(uri.path()).map(HeaderValue::try_from)

@@ -8,17 +8,17 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
-use axum::response::sse::Event;
 use axum::{Extension, Router};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::answer::{
-    ApiError, Served, as_documented, bad, flag_of, ok, parameters_of, path_of, time_of,
-};
-use super::client_reader::{ClientReader, closed};
-use super::event_stream::{EventSender, Followers, SLOW, open_stream};
+use super::answer::{ApiError, Served, bad, flag_of, ok, parameters_of, path_of, time_of};
+use super::client_socket::{ClientSocket, closed};
+use super::lanes::Lane;
+use super::long_requests::LongRequests;
+use super::request_body::as_documented;
 use super::routing::{delete, get, put};
+use super::sse::{Event, EventSender, open_stream};
 use crate::json::marked;
 use crate::node::{Claim, PeerHandle};
 use crate::proto::base::sorted::SortedMap;
@@ -39,13 +39,19 @@ const WAITING_CHANGES: usize = 4_096;
 type Name = Result<Path<String>, PathRejection>;
 type Parameters = SortedMap<String, String>;
 
-/// Returns the routes of claims.
-pub fn routes(followers: Followers) -> Router<PeerHandle> {
-    let claim = {
-        let followers = followers.clone();
-        move |State(peer), client, uri, name| claim(peer, followers, client, uri, name)
+/// Returns the routes of claims. Those that wait or last are counted in `long_claims`.
+pub fn routes(long_requests: LongRequests, long_claims: LongRequests) -> Router<PeerHandle> {
+    let claim = move |State(peer): State<PeerHandle>, client, uri, name| {
+        claim(peer.for_urgent_work(), long_claims, client, uri, name)
     };
-    let holder = move |State(peer), uri, name| holder(peer, followers, uri, name);
+    let holder = move |State(peer): State<PeerHandle>, lane: Option<Extension<Lane>>, uri, name| {
+        let peer = if lane.is_some_and(|lane| *lane == Lane::Urgent) {
+            peer.for_urgent_work()
+        } else {
+            peer
+        };
+        holder(peer, long_requests, uri, name)
+    };
     Router::new()
         .route("/claims", get(claims))
         .route("/claims/{*name}", get(holder).merge(put(claim)).merge(delete(release)))
@@ -115,7 +121,7 @@ fn holder_json(claim: Option<&NamedClaim>) -> Value {
 }
 
 /// Answers with the holder of a name, or with a stream of its holders.
-async fn holder(peer: PeerHandle, followers: Followers, uri: Uri, name: Name) -> Served {
+async fn holder(peer: PeerHandle, long_requests: LongRequests, uri: Uri, name: Name) -> Served {
     let name: Arc<str> = path_of(name)?.into();
     if !flag_of(&mut parameters_of(&uri)?, "watch")? {
         let free = || ApiError::new(StatusCode::NOT_FOUND, "no member holds that name");
@@ -123,23 +129,23 @@ async fn holder(peer: PeerHandle, followers: Followers, uri: Uri, name: Name) ->
     }
     let mut watch = peer.watch_holder(name, WAITING_CHANGES).await?;
     let mut found = Ok(watch.found.recv().await.ok_or(ClaimError::Leaving)??);
-    followers.stream(|client| async move {
+    long_requests.stream(|client| async move {
         // The whole watch moves into the task, because dropping it ends the lookup.
         let watch = &mut watch;
         loop {
             let event = match found {
-                Ok(claims) => Event::default().data(holder_json(claims.first()).to_string()),
+                Ok(claims) => Event::default().data(&holder_json(claims.first())),
                 Err(error) => named("unknown", &json!({ "error": ClaimError::to_string(&error) })),
             };
-            client.send_timeout(Ok(event), SLOW).await?;
+            client.send(event).await?;
             let Some(next) = watch.found.recv().await else { return Ok(()) };
             found = next;
         }
     })
 }
 
-fn named(kind: &str, data: &Value) -> Event {
-    Event::default().event(kind).data(data.to_string())
+fn named(kind: &'static str, data: &Value) -> Event {
+    Event::default().event(kind).data(data)
 }
 
 // Taking a name.
@@ -147,8 +153,8 @@ fn named(kind: &str, data: &Value) -> Event {
 /// Claims a name on behalf of the client, or renews its time to live.
 async fn claim(
     peer: PeerHandle,
-    followers: Followers,
-    client: Option<Extension<ClientReader>>,
+    long_claims: LongRequests,
+    client: Option<Extension<ClientSocket>>,
     uri: Uri,
     name: Name,
 ) -> Served {
@@ -179,7 +185,7 @@ async fn claim(
     set_finished(&peer, &name, None, parameters).await?;
     let (wait, lease) = (wait.unwrap_or_default(), lease.unwrap_or(usual_lease));
     let slot =
-        (term == ClaimTerm::Client || !wait.is_zero()).then(|| followers.enter()).transpose()?;
+        (term == ClaimTerm::Client || !wait.is_zero()).then(|| long_claims.enter()).transpose()?;
     let client = client.map(|Extension(client)| client);
     let hung_up = async {
         if wait.is_zero() {
@@ -198,12 +204,17 @@ async fn claim(
         claim.keep();
         return Ok(ok(&grant));
     }
+    if let Some(client) = &client {
+        client.give_up_after(lease);
+    }
     let (events, answer) = open_stream();
     task::spawn(async move {
-        let promised = hold(&claim, events, client).await;
+        let promised = hold(&claim, events, client.as_ref()).await;
         drop(slot);
-        // A proxy closes its connections too, while the client behind it is still at work.
-        if hold_until.as_deref() == Some("lease") {
+        // A client that is cut off may still be at work. So may one behind a proxy that closes its connections.
+        if client.is_some_and(|client| client.has_vanished())
+            || hold_until.as_deref() == Some("lease")
+        {
             sleep_until(promised).await;
             // The client has not released the name.
             let _ = peer.finish(claim.name().into(), claim.token(), false).await;
@@ -217,7 +228,7 @@ async fn claim(
 /// If the claim or the stream ends in another way, the client may still be at work. So the name is
 /// released only when the client closes the connection, or the time that it was promised is over.
 /// Returns the end of that time.
-async fn hold(claim: &Claim, events: EventSender, client: Option<ClientReader>) -> Instant {
+async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>) -> Instant {
     let mut promised = Instant::now();
     let (token, mut validity) = (claim.token(), claim.validity());
     let clock = validity.borrow().clock();
@@ -234,7 +245,7 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<ClientReader>) 
                 if kind == "granted" { grant_json(claim) } else { json!({ "token": token }) };
             (data["left_ms"], data["held_ms"]) = (json!(left.as_millis()), json!(held.as_millis()));
             // A client that does not read misses renewals, but is sent the loss.
-            let _ = timeout(left.max(HALF_CLOSED), events.send(Ok(named(kind, &data)))).await;
+            let _ = timeout(left.max(HALF_CLOSED), events.send_urgent(named(kind, &data))).await;
             if kind == "lost" {
                 break;
             }
@@ -247,7 +258,7 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<ClientReader>) 
         sleep(left).await;
     };
     tokio::select! {
-        () = closed(client.as_ref()) => {}
+        () = closed(client) => {}
         () = follow => {}
     }
     promised
@@ -256,7 +267,7 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<ClientReader>) 
 /// Releases a name that this peer holds. With `token` it releases only that grant.
 async fn release(State(peer): State<PeerHandle>, uri: Uri, name: Name) -> Served {
     let (name, parameters) = (Arc::from(path_of(name)?), &mut parameters_of(&uri)?);
-    let token = token_of(parameters)?;
+    let (peer, token) = (peer.for_urgent_work(), token_of(parameters)?);
     set_finished(&peer, &name, token, parameters).await?;
     if !peer.release(Arc::clone(&name), token).await? {
         return Err(match token {

@@ -1,49 +1,149 @@
-//! Lets a handler notice that its client has closed the connection.
+//! The socket of a client. It lets a handler notice that its client has closed the connection, or has vanished.
 
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use tokio::io::{AsyncRead, ReadBuf};
-use tokio::net::tcp::OwnedReadHalf;
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 
-/// The reading side of a client's connection. Handlers share it with hyper, which lets them run on
-/// after the client has closed its side.
+use crate::os;
+
+/// Time after which a connection is closed whose client reads nothing of its answer. The answer may
+/// contain the whole store.
+pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum bytes of an answer that wait in the system. The rest waits in this process, where it is shared and charged.
+const MAX_UNSENT: u32 = 128 << 10;
+
+/// A client's connection. Handlers share it with hyper, which lets them run on after the client has closed its side.
 #[derive(Clone, Debug)]
-pub struct ClientReader(Arc<Mutex<OwnedReadHalf>>);
+pub struct ClientSocket(Arc<Mutex<Socket>>);
 
-impl ClientReader {
-    pub fn new(read: OwnedReadHalf) -> Self {
-        Self(Arc::new(Mutex::new(read)))
+#[derive(Debug)]
+struct Socket {
+    stream: TcpStream,
+    /// The system reports an error only once, to the reader or the writer. So it is noted for both.
+    has_vanished: bool,
+    /// Time after which the system gives up data that the client does not acknowledge. Zero for its default.
+    patience: Duration,
+}
+
+impl ClientSocket {
+    pub fn new(stream: TcpStream) -> Self {
+        let _ = stream.set_nodelay(true);
+        os::limit_unsent(&stream, MAX_UNSENT);
+        Self(Arc::new(Mutex::new(Socket { stream, has_vanished: false, patience: Duration::ZERO })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, OwnedReadHalf> {
+    fn lock(&self) -> MutexGuard<'_, Socket> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until the client has closed its side. It never ends if another request follows.
+    fn poll<T>(
+        &self,
+        operation: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let mut socket = self.lock();
+        let result = operation(Pin::new(&mut socket.stream));
+        if let Poll::Ready(Err(error)) = &result {
+            let is_closed = matches!(
+                error.kind(),
+                ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted | ErrorKind::BrokenPipe
+            );
+            socket.has_vanished |= !is_closed;
+        }
+        result
+    }
+
+    /// Waits until the client has closed its side or has vanished. It never ends if another request follows.
     pub async fn closed(&self) {
-        let next = poll_fn(|cx| self.lock().poll_peek(cx, &mut ReadBuf::new(&mut [0])));
+        let next =
+            poll_fn(|cx| self.poll(|stream| stream.poll_peek(cx, &mut ReadBuf::new(&mut [0]))));
         if let Ok(1..) = next.await {
             std::future::pending().await
         }
     }
+
+    /// Whether the connection has ended without a word of the client, which may still be at work.
+    pub fn has_vanished(&self) -> bool {
+        self.lock().has_vanished
+    }
+
+    fn poll_send(
+        &self,
+        write: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        let written = self.poll(write);
+        // The system's limit would also end the stream of a client that is there but pauses, in the middle of an event.
+        if written.is_pending() && !self.lock().patience.is_zero() {
+            self.give_up_after(UNREAD_TIMEOUT);
+        }
+        written
+    }
+
+    /// Ends the connection once the client has acknowledged nothing for this time. Of several times, the
+    /// longest counts.
+    pub fn give_up_after(&self, time: Duration) {
+        let mut socket = self.lock();
+        if time > socket.patience {
+            socket.patience = time;
+            os::limit_retransmission(&socket.stream, time);
+        }
+    }
+
+    /// Shows the client that nothing follows. A handler may keep the socket open for longer.
+    pub fn end_sending(&self) {
+        let _ = SockRef::from(&self.lock().stream).shutdown(Shutdown::Write);
+    }
 }
 
-impl AsyncRead for ClientReader {
+impl AsyncRead for ClientSocket {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.lock()).poll_read(cx, buffer)
+        self.poll(|stream| stream.poll_read(cx, buffer))
+    }
+}
+
+impl AsyncWrite for ClientSocket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_send(|stream| stream.poll_write(cx, bytes))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_send(|stream| stream.poll_write_vectored(cx, pieces))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll(|stream| stream.poll_shutdown(cx))
     }
 }
 
 /// Waits until the client has closed its connection. A client in this process has none.
-pub async fn closed(client: Option<&ClientReader>) {
+pub async fn closed(client: Option<&ClientSocket>) {
     match client {
         Some(client) => client.closed().await,
         None => std::future::pending().await,

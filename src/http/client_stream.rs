@@ -1,6 +1,7 @@
 //! The bytes of one client's connection: their time limits, and a JSON body for hyper's own errors.
 
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -9,6 +10,15 @@ use bytes::{Buf, Bytes};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
+
+use super::budget::{BUDGET, Charge, Overload};
+
+/// Maximum bytes of one read. After a read of 8 KiB, hyper would enlarge the buffer of the connection for good.
+const MAX_READ: usize = (8 << 10) - 1;
+/// Bytes that a head takes if it is longer than one read: its buffers, and the copies of its headers.
+const LONG_HEAD_BYTES: usize = 256 << 10;
+/// Time for which a client may read nothing of its answer while other clients wait for memory.
+const UNREAD_WHEN_SHORT: Duration = Duration::from_secs(2);
 
 /// How much of a request's head has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,9 +46,13 @@ pub struct ClientStream<S> {
     head: RequestHead,
     head_timeout: Duration,
     deadline: Pin<Box<Sleep>>,
-    /// Time in which the client has to read some of its answer, and when that time ends.
+    /// Bytes of the present head, and the charge of a connection that has had a long one.
+    head_bytes: usize,
+    long_head: Option<Charge>,
+    /// Time in which the client has to read some of its answer.
     unread_timeout: Duration,
-    unread: Option<Pin<Box<Sleep>>>,
+    /// The time since which the client has read nothing, and the timer of the next check.
+    unread: Option<(Instant, Pin<Box<Sleep>>)>,
     /// The rest of an answer that replaces one of hyper's.
     answer: Bytes,
 }
@@ -50,16 +64,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
     pub fn new(stream: S, head_timeout: Duration, unread_timeout: Duration) -> Self {
         let deadline = Box::pin(sleep(head_timeout));
         let (answer, head) = (Bytes::new(), RequestHead::Coming(0));
-        Self { stream, head, head_timeout, deadline, unread_timeout, unread: None, answer }
+        let (head_bytes, long_head, unread) = (0, None, None);
+        Self {
+            stream,
+            head,
+            head_timeout,
+            deadline,
+            head_bytes,
+            long_head,
+            unread_timeout,
+            unread,
+            answer,
+        }
     }
 
     fn record_read(&mut self, bytes: &[u8]) {
         if self.head == RequestHead::Idle && !bytes.is_empty() {
             let deadline = Instant::now() + self.head_timeout;
             self.deadline.as_mut().reset(deadline);
-            self.head = RequestHead::Coming(0);
+            (self.head, self.head_bytes) = (RequestHead::Coming(0), 0);
         }
         let RequestHead::Coming(mut line) = self.head else { return };
+        self.head_bytes += bytes.len();
         for byte in bytes {
             match byte {
                 b'\r' => {}
@@ -74,6 +100,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         self.head = RequestHead::Coming(line);
     }
 
+    /// Charges a long head before more of it is read.
+    fn charge_head(&mut self) -> io::Result<()> {
+        let is_long = matches!(self.head, RequestHead::Coming(_)) && self.head_bytes >= MAX_READ;
+        if is_long && self.long_head.is_none() {
+            if BUDGET.is_short() {
+                BUDGET.count_refusal(Overload::Memory);
+                return Err(io::ErrorKind::OutOfMemory.into());
+            }
+            self.long_head = Some(BUDGET.charge(LONG_HEAD_BYTES));
+        }
+        Ok(())
+    }
+
     /// Measures how long the client has read nothing, and disconnects it when the limit is reached.
     fn limit_unread<T>(
         &mut self,
@@ -84,10 +123,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
             self.unread = None;
             return done;
         }
-        let timeout = self.unread_timeout;
-        let unread = self.unread.get_or_insert_with(|| Box::pin(sleep(timeout)));
-        ready!(unread.as_mut().poll(cx));
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+        let interval = self.unread_timeout.min(UNREAD_WHEN_SHORT);
+        let (since, check) =
+            self.unread.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(interval))));
+        loop {
+            ready!(check.as_mut().poll(cx));
+            if since.elapsed() >= self.unread_timeout {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            if BUDGET.is_short() {
+                BUDGET.count_refusal(Overload::Stalled);
+                return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+            }
+            check.as_mut().reset(Instant::now() + interval / 2);
+        }
     }
 
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -105,13 +154,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         if self.head == RequestHead::Read && !bytes.starts_with(b"HTTP/1.1 100") {
             self.head = RequestHead::Idle;
         }
-        self.answer = with_body(bytes).unwrap_or_default();
+        let is_in_first_line = self.head == RequestHead::Coming(self.head_bytes);
+        self.answer = with_body(bytes, is_in_first_line).unwrap_or_default();
         !self.answer.is_empty()
     }
 }
 
-/// Adds a body to an error without one, which is an answer of hyper's own.
-fn with_body(bytes: &[u8]) -> Option<Bytes> {
+/// Adds a body to an error without one, which is an answer of hyper's own. `is_in_first_line` is set if the request has
+/// not got beyond its path.
+fn with_body(bytes: &[u8], is_in_first_line: bool) -> Option<Bytes> {
     const EMPTY: &str = "content-length: 0\r\n";
     if !bytes.starts_with(b"HTTP/1.1 4") || !bytes.ends_with(b"\r\n\r\n") {
         return None;
@@ -120,6 +171,10 @@ fn with_body(bytes: &[u8]) -> Option<Bytes> {
     if !head.contains(EMPTY) || head.contains("content-type:") {
         return None;
     }
+    let head = match is_in_first_line {
+        true => head.replacen("431 Request Header Fields Too Large", "414 URI Too Long", 1),
+        false => head.to_owned(),
+    };
     let what = match head.get(9..12)? {
         "414" => "the path is too long",
         "431" => "the headers are too many or too long",
@@ -136,11 +191,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        self.charge_head()?;
+        // The bytes are copied, because zeroing hyper's buffer would make all its pages resident.
+        let mut bytes = [MaybeUninit::uninit(); MAX_READ];
+        let mut part = ReadBuf::uninit(&mut bytes[..buffer.remaining().min(MAX_READ)]);
+        let read = Pin::new(&mut self.stream).poll_read(cx, &mut part);
         match read {
             Poll::Ready(Ok(())) => {
-                self.record_read(buffer.filled().get(before..).unwrap_or_default())
+                self.record_read(part.filled());
+                buffer.put_slice(part.filled());
             }
             Poll::Pending if matches!(self.head, RequestHead::Coming(_)) => {
                 ready!(self.deadline.as_mut().poll(cx));
@@ -233,9 +292,9 @@ mod tests {
         client.write_all(&bytes).await.unwrap();
         for _ in 0..3 {
             assert!(tokio::time::timeout(TIMEOUT, client.write_all(&bytes)).await.is_err());
-            let deadline = client.unread.as_ref().map(|unread| unread.deadline());
-            assert!(deadline > last, "each read gives the client its whole time again");
-            last = deadline;
+            let since = client.unread.as_ref().map(|(since, _)| *since);
+            assert!(since > last, "each read gives the client its whole time again");
+            last = since;
             near.read_exact(&mut bytes).await.unwrap();
             client.write_all(&bytes).await.unwrap();
         }

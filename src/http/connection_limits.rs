@@ -1,98 +1,152 @@
-//! Bounds the number of HTTP connections, and chooses the idle one that has to close.
+//! Bounds the numbers of HTTP connections and of requests under way.
+//!
+//! Each limit on requests is lower than the next wider one, and all are lower than the limit on connections. So some
+//! connections are always idle, and a new client can replace one. Only its request shows whether it is a lock or a
+//! probe of health, which are always served.
 
+use std::collections::HashMap;
 use std::net::IpAddr;
-use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 
-use axum::body::{Body, Bytes, HttpBody};
-use hyper::body::{Frame, SizeHint};
 use tokio_util::sync::CancellationToken;
 
-use crate::proto::base::sorted::SortedMap;
+use super::budget::{BUDGET, Charge};
+use super::lanes::Lane;
+use crate::os;
 
 /// Maximum number of connections. Each takes a descriptor and some memory, and clients keep them
 /// open for later requests.
-const MAX_CONNECTIONS: usize = 1_024;
-/// Maximum number of connections from one address: half of all.
-const MAX_PER_ADDRESS: usize = MAX_CONNECTIONS / 2;
-/// Connections reserved for this machine, beyond all others. An operator needs a browser and a few
+const MAX_CONNECTIONS: usize = 8_192;
+/// Maximum number of requests under way in the bulk lane, including streams.
+const MAX_REQUESTS: usize = 6_656;
+/// Maximum number of those from one address, so that other addresses have room too.
+const MAX_PER_ADDRESS: usize = 6_144;
+/// Requests reserved for this machine, beyond all others. An operator needs a browser and a few
 /// scripts.
 const RESERVED: usize = 64;
+/// Bytes that a connection takes without its request and answer: the used parts of its buffers, and its tasks.
+const CONNECTION_BYTES: usize = 16 << 10;
 
-/// The open connections of clients, and their limits.
-///
-/// One address cannot take all connections. When none is left, a new client replaces the one that
-/// has been idle for longest. Some connections are reserved for this machine, so the operator
-/// always gets one.
-#[derive(Clone, Debug, Default)]
-pub struct ConnectionLimits(Arc<Mutex<OpenConnections>>);
+/// Lowers a limit of the HTTP API if this process may open too few files. A quarter of the descriptors stays
+/// free for the node, which would otherwise be voted dead.
+pub fn within_file_limit(limit: usize) -> usize {
+    let connections = (os::file_limit() / 4 * 3).min(MAX_CONNECTIONS);
+    limit * connections / MAX_CONNECTIONS
+}
+
+/// The open connections of clients. When none is left, a new client replaces the one that has been idle for longest.
+#[derive(Debug)]
+pub struct ConnectionLimits {
+    most_connections: usize,
+    most_requests: usize,
+    most_per_address: usize,
+    most_from_loopback: usize,
+    open: Mutex<OpenConnections>,
+    requests: AtomicUsize,
+    /// Number of events so far. It serves as the clock of `idle_since`.
+    now: AtomicU64,
+}
 
 #[derive(Debug, Default)]
 struct OpenConnections {
-    /// By number, in the order in which they were opened.
-    open: SortedMap<u64, ClientConnection>,
-    /// Number of events so far. It serves as the clock of `idle`.
-    now: u64,
+    by_number: HashMap<u64, Arc<ClientConnection>>,
+    /// The numbers of connections and of requests of each address.
+    by_address: HashMap<IpAddr, (usize, Arc<AtomicUsize>)>,
 }
 
 #[derive(Debug)]
 struct ClientConnection {
     ip: IpAddr,
-    /// Number of requests under way on this connection.
-    requests: usize,
-    /// The time since which no request is under way.
-    idle: u64,
+    requests_of_address: Arc<AtomicUsize>,
+    /// The time since which no request is under way, or `BUSY`.
+    idle_since: AtomicU64,
     leave: CancellationToken,
 }
 
-impl OpenConnections {
-    fn tick(&mut self) -> u64 {
-        self.now += 1;
-        self.now
-    }
+const BUSY: u64 = u64::MAX;
 
+impl OpenConnections {
     /// Closes the connection that has been idle for longest, of those that `of` selects. Returns
     /// false if all have requests under way.
     fn evict(&mut self, of: impl Fn(&ClientConnection) -> bool) -> bool {
-        let idle = self.open.iter().filter(|(_, client)| client.requests == 0 && of(client));
-        let Some((_, number)) = idle.map(|(number, client)| (client.idle, *number)).min() else {
-            return false;
-        };
-        if let Some(client) = self.open.remove(&number) {
-            client.leave.cancel();
+        let selected = self.by_number.iter().filter(|(_, client)| of(client));
+        let longest = selected
+            .map(|(number, client)| (client.idle_since.load(Ordering::Relaxed), *number))
+            .min();
+        match longest {
+            None | Some((BUSY, _)) => false,
+            Some((_, number)) => {
+                self.remove(number);
+                true
+            }
         }
-        true
+    }
+
+    fn remove(&mut self, number: u64) {
+        let Some(client) = self.by_number.remove(&number) else { return };
+        client.leave.cancel();
+        if let Some((connections, _)) = self.by_address.get_mut(&client.ip) {
+            *connections -= 1;
+            if *connections == 0 {
+                self.by_address.remove(&client.ip);
+            }
+        }
     }
 }
 
 impl ConnectionLimits {
+    pub fn new() -> Arc<Self> {
+        Self::scaled(within_file_limit)
+    }
+
+    fn scaled(scale: fn(usize) -> usize) -> Arc<Self> {
+        Arc::new(Self {
+            most_connections: scale(MAX_CONNECTIONS),
+            most_requests: scale(MAX_REQUESTS),
+            most_per_address: scale(MAX_PER_ADDRESS),
+            most_from_loopback: scale(MAX_REQUESTS + RESERVED),
+            open: Mutex::default(),
+            requests: AtomicUsize::new(0),
+            now: AtomicU64::new(0),
+        })
+    }
+
     fn lock(&self) -> MutexGuard<'_, OpenConnections> {
         // No thread can panic in the middle of a change while it has the lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn tick(&self) -> u64 {
+        self.now.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns a slot for a connection from an address. `None` if all slots belong to active
     /// clients.
-    pub fn enter(&self, ip: IpAddr) -> Option<ConnectionSlot> {
+    pub fn enter(self: &Arc<Self>, ip: IpAddr) -> Option<Arc<ConnectionSlot>> {
         let ip = ip.to_canonical();
-        let mut state = self.lock();
-        let same = |client: &ClientConnection| client.ip == ip;
-        if state.open.values().filter(|client| same(client)).count() >= MAX_PER_ADDRESS
-            && !state.evict(same)
-        {
-            return None;
+        let mut open = self.lock();
+        if open.by_number.len() >= self.most_connections {
+            // An address with most of the connections replaces its own first.
+            let own = open.by_address.get(&ip).map_or(0, |(connections, _)| *connections);
+            let has_replaced_own =
+                own > self.most_connections / 2 && open.evict(|client| client.ip == ip);
+            if !has_replaced_own && !open.evict(|_| true) {
+                return None;
+            }
         }
-        let most = MAX_CONNECTIONS + if ip.is_loopback() { RESERVED } else { 0 };
-        if state.open.len() >= MAX_CONNECTIONS && !state.evict(|_| true) && state.open.len() >= most
-        {
-            return None;
-        }
-        let (number, leave) = (state.tick(), CancellationToken::new());
-        let client = ClientConnection { ip, requests: 0, idle: number, leave: leave.clone() };
-        state.open.insert(number, client);
-        drop(state);
-        Some(ConnectionSlot(Arc::new(SlotGuard { limits: self.clone(), number, leave })))
+        let (connections, requests) = open.by_address.entry(ip).or_default();
+        *connections += 1;
+        let number = self.tick();
+        let client = Arc::new(ClientConnection {
+            ip,
+            requests_of_address: Arc::clone(requests),
+            idle_since: AtomicU64::new(number),
+            leave: CancellationToken::new(),
+        });
+        open.by_number.insert(number, Arc::clone(&client));
+        let (limits, _memory) = (Arc::clone(self), BUDGET.charge(CONNECTION_BYTES));
+        Some(Arc::new(ConnectionSlot { limits, number, client, _memory }))
     }
 
     /// Closes the connection that has been idle for longest, when the system is out of descriptors.
@@ -101,85 +155,58 @@ impl ConnectionLimits {
     }
 }
 
-/// The slot of a connection. It becomes free when its last clone is dropped.
-#[derive(Clone, Debug)]
-pub struct ConnectionSlot(Arc<SlotGuard>);
-
+/// The slot of a connection. It becomes free when this is dropped.
 #[derive(Debug)]
-struct SlotGuard {
-    limits: ConnectionLimits,
+pub struct ConnectionSlot {
+    limits: Arc<ConnectionLimits>,
     number: u64,
-    leave: CancellationToken,
+    client: Arc<ClientConnection>,
+    _memory: Charge,
 }
 
-impl Drop for SlotGuard {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.limits.lock().open.remove(&self.number);
+        self.limits.lock().remove(self.number);
     }
 }
 
 impl ConnectionSlot {
     /// Waits until the connection has to close.
     pub async fn evicted(&self) {
-        self.0.leave.cancelled().await;
+        self.client.leave.cancelled().await;
     }
 
-    /// Counts a request as under way until the result is dropped.
-    pub fn request(&self) -> ActiveRequest {
-        if let Some(client) = self.0.limits.lock().open.get_mut(&self.0.number) {
-            client.requests += 1;
+    /// Counts a request as under way until the result is dropped. None if there are too many.
+    pub fn request(self: &Arc<Self>, lane: Lane) -> Option<ActiveRequest> {
+        let Self { limits, client, .. } = &**self;
+        client.idle_since.store(BUSY, Ordering::Relaxed);
+        let request = ActiveRequest { slot: Arc::clone(self), lane };
+        if lane == Lane::Urgent {
+            return Some(request);
         }
-        ActiveRequest(self.clone())
+        let all = limits.requests.fetch_add(1, Ordering::Relaxed);
+        let own = client.requests_of_address.fetch_add(1, Ordering::Relaxed);
+        let most =
+            if client.ip.is_loopback() { limits.most_from_loopback } else { limits.most_requests };
+        (all < most && own < limits.most_per_address).then_some(request)
     }
 }
 
 /// A request that is under way.
 #[derive(Debug)]
-pub struct ActiveRequest(ConnectionSlot);
+pub struct ActiveRequest {
+    slot: Arc<ConnectionSlot>,
+    lane: Lane,
+}
 
 impl Drop for ActiveRequest {
     fn drop(&mut self) {
-        let held = &self.0.0;
-        let mut state = held.limits.lock();
-        let now = state.tick();
-        if let Some(client) = state.open.get_mut(&held.number) {
-            client.requests = client.requests.saturating_sub(1);
-            client.idle = now;
+        let ConnectionSlot { limits, client, .. } = &*self.slot;
+        client.idle_since.store(limits.tick(), Ordering::Relaxed);
+        if self.lane == Lane::Bulk {
+            limits.requests.fetch_sub(1, Ordering::Relaxed);
+            client.requests_of_address.fetch_sub(1, Ordering::Relaxed);
         }
-    }
-}
-
-/// The body of an answer. The request counts as under way until the body ends, because a stream of
-/// events lasts.
-#[derive(Debug)]
-pub struct CountedBody {
-    body: Body,
-    _request: ActiveRequest,
-}
-
-impl CountedBody {
-    pub fn new(body: Body, request: ActiveRequest) -> Self {
-        Self { body, _request: request }
-    }
-}
-
-impl HttpBody for CountedBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 
@@ -187,23 +214,32 @@ impl HttpBody for CountedBody {
 mod tests {
     use super::*;
 
+    const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
     fn ip(last: u8) -> IpAddr {
         [10, 0, 0, last].into()
     }
 
-    const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+    /// Limits for 128 connections: 104 requests, 96 of one address, and one more from loopback.
+    fn small_limits() -> Arc<ConnectionLimits> {
+        ConnectionLimits::scaled(|limit| limit / 64)
+    }
 
     fn is_evicted(slot: &ConnectionSlot) -> bool {
-        slot.0.leave.is_cancelled()
+        slot.client.leave.is_cancelled()
+    }
+
+    /// Begins requests on new connections until one is refused.
+    fn all_requests(limits: &Arc<ConnectionLimits>, ip: IpAddr) -> Vec<ActiveRequest> {
+        std::iter::from_fn(|| limits.enter(ip)?.request(Lane::Bulk)).collect()
     }
 
     #[test]
     fn the_oldest_idle_connection_is_evicted_for_one_from_the_same_address() {
-        let limits = ConnectionLimits::default();
+        let limits = small_limits();
         let other = limits.enter(ip(2)).unwrap();
-        let slots: Vec<ConnectionSlot> =
-            (0..MAX_PER_ADDRESS).map(|_| limits.enter(ip(1)).unwrap()).collect();
-        let asking = slots[0].request();
+        let slots: Vec<_> = (1..128).map(|_| limits.enter(ip(1)).unwrap()).collect();
+        let asking = slots[0].request(Lane::Bulk);
         let _new = limits.enter(ip(1)).unwrap();
         assert!(is_evicted(&slots[1]) && !is_evicted(&slots[0]) && !is_evicted(&other));
         // This connection was active most recently, so it is not closed next.
@@ -213,27 +249,20 @@ mod tests {
     }
 
     #[test]
-    fn an_address_with_only_busy_connections_gets_no_more() {
-        let limits = ConnectionLimits::default();
-        let slots: Vec<ConnectionSlot> =
-            (0..MAX_PER_ADDRESS).map(|_| limits.enter(ip(1)).unwrap()).collect();
-        let asking: Vec<ActiveRequest> = slots.iter().map(ConnectionSlot::request).collect();
-        assert!(limits.enter(ip(1)).is_none());
-        assert!(limits.enter(ip(2)).is_some());
-        drop((slots, asking));
-        assert!(limits.enter(ip(1)).is_some(), "slots are given back");
+    fn a_busy_address_leaves_room_for_others_and_for_this_machine() {
+        let limits = small_limits();
+        let requests = [ip(1), ip(2), ip(3), LOOPBACK].map(|ip| all_requests(&limits, ip));
+        assert_eq!(requests.each_ref().map(Vec::len), [96, 8, 0, 1]);
+        drop(requests);
+        assert_eq!(all_requests(&limits, ip(1)).len(), 96, "the room is given back");
+        assert!(limits.lock().by_address.is_empty());
     }
 
     #[test]
-    fn a_local_client_is_admitted_when_all_connections_are_busy() {
-        let limits = ConnectionLimits::default();
-        let slot = |number: usize| limits.enter(ip(number as u8 % 4)).unwrap();
-        let slots: Vec<ConnectionSlot> = (0..MAX_CONNECTIONS).map(slot).collect();
-        let asking: Vec<ActiveRequest> = slots.iter().map(ConnectionSlot::request).collect();
-        assert!(limits.enter(ip(9)).is_none());
-        let operator = limits.enter(LOOPBACK).unwrap();
-        drop((operator, asking));
-        assert!(limits.enter(ip(9)).is_some(), "and now somebody asks nothing");
-        assert!(is_evicted(&slots[0]));
+    fn an_urgent_request_is_served_when_no_other_one_is() {
+        let limits = small_limits();
+        let _requests = [ip(1), ip(2)].map(|ip| all_requests(&limits, ip));
+        let _idle: Vec<_> = (0..200).map(|_| limits.enter(ip(1)).unwrap()).collect();
+        assert!(limits.enter(ip(1)).unwrap().request(Lane::Urgent).is_some());
     }
 }

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use axum::http::Uri;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
 
 use super::answer::{ApiError, bad, parameters_of, time_of};
-use crate::node::{PeerHandle, Store};
+use super::client_socket::ClientSocket;
+use super::store_routes::StoreRoutes;
+use crate::node::Store;
 
 /// Maximum number of copies that a write may request. Only neighbours confirm one, and a peer has at least
 /// two of them by default.
@@ -13,17 +16,46 @@ const MAX_COPIES: usize = 3;
 /// Time for which a write waits for its copies by default.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The store for a write with `?copies=` and `&timeout=`.
-pub fn store_for(peer: &PeerHandle, uri: &Uri) -> Result<Store, ApiError> {
-    let mut parameters = parameters_of(uri)?;
-    let timeout = time_of(&mut parameters, "timeout")?;
-    let copies = parameters.remove("copies").map(|text| text.parse());
-    match (copies, timeout) {
-        (None, None) => Ok(peer.store()),
-        (None, Some(_)) => Err(bad("timeout is the time to wait for copies; add copies=2")),
-        (Some(Ok(copies @ 1..=MAX_COPIES)), _) => {
-            Ok(peer.store().copies(copies, timeout.unwrap_or(TIMEOUT)))
+/// The client of a write, with the copies that it requests by `?copies=` and `&timeout=`.
+pub struct Writer {
+    copies: usize,
+    timeout: Duration,
+    client: Option<ClientSocket>,
+}
+
+impl<S: Sync> FromRequestParts<S> for Writer {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let mut parameters = parameters_of(&parts.uri)?;
+        let timeout = time_of(&mut parameters, "timeout")?;
+        let copies = match (parameters.remove("copies").map(|text| text.parse()), timeout) {
+            (None, None) => 1,
+            (None, Some(_)) => {
+                return Err(bad("timeout is the time to wait for copies; add copies=2"));
+            }
+            (Some(Ok(copies @ 1..=MAX_COPIES)), _) => copies,
+            (Some(_), _) => return Err(bad(format!("copies is a number from 1 to {MAX_COPIES}"))),
+        };
+        Ok(Self {
+            copies,
+            timeout: timeout.unwrap_or(TIMEOUT),
+            client: parts.extensions.get().cloned(),
+        })
+    }
+}
+
+impl Writer {
+    /// Runs `write` with the store that waits for the copies. Such a wait is a long request.
+    pub async fn write<F: Future>(
+        &self,
+        routes: &StoreRoutes,
+        write: impl FnOnce(Store) -> F,
+    ) -> Result<F::Output, ApiError> {
+        let written = write(routes.peer.store().copies(self.copies, self.timeout));
+        if self.copies == 1 {
+            return Ok(written.await);
         }
-        (Some(_), _) => Err(bad(format!("copies is a number from 1 to {MAX_COPIES}"))),
+        Box::pin(routes.long_requests.wait(self.client.as_ref(), written)).await
     }
 }

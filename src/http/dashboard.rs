@@ -11,7 +11,8 @@ use axum::http::{HeaderName, StatusCode, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 
-use super::answer::{ApiError, Served, as_documented, path_of, prefix_of};
+use super::answer::{ApiError, Served, path_of, prefix_of};
+use super::request_body::as_documented;
 use super::routing::get;
 use crate::proto::base::address::Addr;
 use crate::proto::message::Role;

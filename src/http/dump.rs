@@ -1,22 +1,25 @@
 //! Streams responses with many keys in chunks. Building the JSON of a large store at once would
 //! take many times the store's memory. The chunks form one JSON object, taken from a single view.
 
-use std::borrow::Cow;
-use std::convert::Infallible;
+use std::io;
 use std::iter::once;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use serde_json::Value as Json;
-use tokio_stream::StreamExt;
+use bytes::Bytes;
+use tokio_stream::Stream;
 
+use super::budget::{BUDGET, Charge};
 use super::metadata::METADATA;
+use super::open_views::OpenView;
+use super::text::{Parts, Text};
 use crate::json;
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::store::{Entry, Listing};
-use crate::proto::kv::view::View;
-use crate::proto::kv::write::Version;
 
 /// Approximate size of a chunk in bytes.
 const PIECE: usize = 64 << 10;
@@ -24,102 +27,170 @@ const PIECE: usize = 64 << 10;
 const MAX_VISITED: usize = 4_096;
 
 /// Answers `GET /kvs/sync` with a copy of the store.
-pub fn answer_all(view: &View) -> Response {
-    let clock = json::clock(view.context());
-    let all = || view.entries(&Listing { values: true, ..Listing::default() });
-    let parts = once("{\"store\":".to_owned())
-        .chain(joined(all(), ["{", "}"], value))
-        .chain(once(format!(",\"vector_clock\":{clock},\"versions\":")))
-        .chain(joined(all(), ["{", "}"], |(key, versions)| {
-            let versions: Json = versions.iter().map(json::version).collect();
-            Some(named(key, &versions.to_string()))
+pub fn answer_all(open: Arc<OpenView>) -> Response {
+    let clock = json::clock(open.view.context());
+    let all = || open.view.entries(&Listing { values: true, ..Listing::default() });
+    let parts = plain("{\"store\":{")
+        .chain(joined(all(), value))
+        .chain(plain(format!("}},\"vector_clock\":{clock},\"versions\":{{")))
+        .chain(joined(all(), |text, (key, versions)| {
+            text.json(key).push(":").versions(versions);
         }))
-        .chain(once("}".to_owned()));
-    in_pieces("application/json", parts)
+        .chain(plain("}}"));
+    in_pieces("application/json", parts, open)
 }
 
-/// Answers `GET /kvs` with keys, with their values if `values` is set, and with the client's
-/// metadata if it is given. Each call of `entries` begins the same list.
-pub fn answer_list<I: Iterator<Item = Entry> + Send + 'static>(
-    entries: impl Fn() -> I,
+/// Answers `GET /kvs` with keys, with their values if they are requested, and with the client's metadata if it is
+/// given.
+pub fn answer_list(open: Arc<OpenView>, listing: &Listing, seen: Option<&Seen>) -> Response {
+    let (view, listing, values) = (open.view.clone(), listing.clone(), listing.values);
+    let parts = list(move || view.entries(&listing), values, seen);
+    in_pieces("application/json", parts, open)
+}
+
+/// Like [`answer_list`], for few entries.
+pub fn answer_short_list(entries: &[Entry], values: bool, seen: Option<&Seen>) -> Response {
+    let mut text = Text::default();
+    for part in list(|| entries.iter().cloned(), values, seen) {
+        text.append(part);
+    }
+    ([(header::CONTENT_TYPE, "application/json")], Body::from(text)).into_response()
+}
+
+/// The parts of a list. Each call of `entries` begins the same one.
+fn list<I: Iterator<Item = Entry>, F: Fn() -> I>(
+    entries: F,
     values: bool,
     seen: Option<&Seen>,
-) -> Response {
+) -> impl Iterator<Item = Text> + use<I, F> {
     let with_values = values.then(|| {
-        once(",\"values\":".to_owned())
-            .chain(joined(entries(), ["{", "}"], value))
-            .chain(once(",\"siblings\":".to_owned()))
-            .chain(joined(entries(), ["{", "}"], siblings))
+        plain(",\"values\":{")
+            .chain(joined(entries(), value))
+            .chain(plain("},\"siblings\":{"))
+            .chain(joined(entries(), siblings))
+            .chain(plain("}"))
     });
-    let seen = seen.map(|seen| format!(",\"{METADATA}\":{}", seen.to_metadata()));
-    let parts = once("{\"keys\":".to_owned())
-        .chain(joined(entries(), ["[", "]"], |(key, _)| Some(quoted(key))))
+    let seen = seen.map(|seen| format!(",\"{METADATA}\":{}", seen.to_metadata()).into());
+    plain("{\"keys\":[")
+        .chain(joined(entries(), |text, (key, _)| _ = text.json(key)))
+        .chain(plain("]"))
         .chain(with_values.into_iter().flatten())
         .chain(seen)
-        .chain(once("}".to_owned()));
-    in_pieces("application/json", parts)
+        .chain(plain("}"))
 }
 
-/// Formats `"key":value` with the key's first version.
-fn value((key, versions): &Entry) -> Option<String> {
-    Some(named(key, &text_of(versions.first()?)))
+pub fn plain<T: Into<String>>(text: T) -> impl Iterator<Item = Text> + use<T> {
+    once(Text::from(text.into()))
 }
 
-/// Formats `"key":[values]` if the key has more than one version.
-fn siblings((key, versions): &Entry) -> Option<String> {
-    (versions.len() > 1).then(|| named(key, &list_of(versions)))
+/// Writes `"key":value` with the key's first version.
+fn value(text: &mut Text, (key, versions): &Entry) {
+    if let Some(first) = versions.first() {
+        text.json(key).push(":").value(&first.value);
+    }
 }
 
-/// The JSON of a value on one line. Only another implementation can have stored a line break.
-pub fn text_of(Version { value, .. }: &Version) -> Cow<'_, str> {
-    let text = String::from_utf8_lossy(value.text());
-    if text.contains('\n') || text.contains('\r') { value.json().to_string().into() } else { text }
+/// Writes `"key":[values]` if the key has more than one version.
+fn siblings(text: &mut Text, (key, versions): &Entry) {
+    if versions.len() > 1 {
+        text.json(key).push(":").values(versions);
+    }
 }
 
-/// The JSON array with these values.
-pub fn list_of(versions: &[Version]) -> String {
-    format!("[{}]", versions.iter().map(text_of).collect::<Vec<_>>().join(","))
-}
-
-pub fn quoted(key: &str) -> String {
-    Json::from(key).to_string()
-}
-
-fn named(key: &str, json: &str) -> String {
-    format!("{}:{json}", quoted(key))
-}
-
-/// Formats the entries with `write`, separated by commas, in brackets.
-fn joined<I: Iterator<Item = Entry>>(
-    entries: I,
-    [open, close]: [&str; 2],
-    write: fn(&Entry) -> Option<String>,
-) -> impl Iterator<Item = String> + use<I> {
+/// Formats the items with `write`, separated by commas. It may leave an item out.
+pub fn joined<T, I: Iterator<Item = T>>(
+    items: I,
+    write: fn(&mut Text, &T),
+) -> impl Iterator<Item = Text> + use<T, I> {
     let mut comma = "";
-    let written = entries.map(move |entry| {
-        let text = write(&entry);
-        text.map(|text| format!("{}{text}", std::mem::replace(&mut comma, ","))).unwrap_or_default()
-    });
-    once(open.to_owned()).chain(written).chain(once(close.to_owned()))
+    items.map(move |item| {
+        let mut text = Text::default();
+        write(text.push(comma), &item);
+        if text.len() == comma.len() {
+            return Text::default();
+        }
+        comma = ",";
+        text
+    })
 }
 
-/// Answers with these parts as a body of this content type. Other tasks run after each chunk.
+/// Answers with these parts as a body of this content type. They are read from `source`.
 pub fn in_pieces(
     kind: &'static str,
-    parts: impl Iterator<Item = String> + Send + 'static,
+    parts: impl Iterator<Item = Text> + Send + 'static,
+    source: impl Source,
 ) -> Response {
-    let mut parts = parts.fuse();
-    let pieces = std::iter::from_fn(move || {
-        let mut piece = parts.next()?;
+    let pieces = Pieces {
+        parts: Box::new(parts.fuse()),
+        piece: Parts::default(),
+        pause: None,
+        source: Box::new(source),
+    };
+    ([(header::CONTENT_TYPE, kind)], Body::from_stream(pieces)).into_response()
+}
+
+/// The charged data from which a long answer is read.
+pub trait Source: Send + 'static {
+    /// Whether the answer has to be cut off, so that the data is freed.
+    fn has_to_end(&self) -> bool;
+}
+
+impl Source for Arc<OpenView> {
+    fn has_to_end(&self) -> bool {
+        OpenView::has_to_end(self)
+    }
+}
+
+/// A copy, which never grows.
+impl Source for Charge {
+    fn has_to_end(&self) -> bool {
+        false
+    }
+}
+
+/// The body of a long answer. A chunk is made only when the last one is sent, and the budget has room.
+struct Pieces {
+    parts: Box<dyn Iterator<Item = Text> + Send>,
+    piece: Parts,
+    /// The wait before the next chunk, which also lets other tasks run.
+    pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    source: Box<dyn Source>,
+}
+
+impl Pieces {
+    fn next_piece(&mut self) -> Option<Text> {
+        let mut piece = self.parts.next()?;
         for _ in 1..MAX_VISITED {
-            let Some(part) = (piece.len() < PIECE).then(|| parts.next()).flatten() else { break };
-            piece.push_str(&part);
+            if piece.len() >= PIECE {
+                break;
+            }
+            let Some(part) = self.parts.next() else { break };
+            piece.append(part);
         }
         Some(piece)
-    });
-    let pieces = tokio_stream::iter(pieces).then(|piece| async {
-        tokio::task::yield_now().await;
-        Ok::<_, Infallible>(piece)
-    });
-    ([(header::CONTENT_TYPE, kind)], Body::from_stream(pieces)).into_response()
+    }
+}
+
+impl Stream for Pieces {
+    type Item = io::Result<Bytes>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            if let Some(part) = self.piece.next() {
+                return Poll::Ready(Some(Ok(part)));
+            }
+            // The client sees that the answer is cut off, because its last chunk is missing.
+            if self.source.has_to_end() {
+                return Poll::Ready(Some(Err(io::ErrorKind::OutOfMemory.into())));
+            }
+            let pause = async {
+                tokio::task::yield_now().await;
+                BUDGET.wait_for_room().await;
+            };
+            ready!(self.pause.get_or_insert_with(|| Box::pin(pause)).as_mut().poll(cx));
+            self.pause = None;
+            let Some(piece) = self.next_piece() else { return Poll::Ready(None) };
+            self.piece = piece.finish();
+        }
+    }
 }

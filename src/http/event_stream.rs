@@ -6,74 +6,27 @@
 //!
 //! A slow client delays neither the node nor other clients.
 
-use std::convert::Infallible;
-use std::sync::Arc;
-use std::time::Duration;
-
 use axum::Router;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
+use axum::http::{HeaderMap, Uri};
 use axum::middleware::from_fn;
-use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
-use tokio::sync::mpsc::error::SendTimeoutError;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::time::{Instant, timeout_at};
 
-use super::answer::{ApiError, OverLimit, Served, as_documented, bad, parameters_of};
+use super::answer::{Served, bad, parameters_of};
+use super::long_requests::LongRequests;
+use super::request_body::as_documented;
 use super::routing::get;
+use super::sse::{Ended, Event, EventSender, KEEP_ALIVE};
+use super::text::Text;
 use crate::json::rfc3339;
 use crate::node::{EventLog, Follower, Logged, Missed, News};
-use crate::proto::base::limits::Limit;
 use crate::proto::message::Role;
-use crate::task;
 
-/// Maximum number of events that wait for one client. Each can be as large as a value. Older ones
-/// wait in a buffer that all clients share.
-const WAITING: usize = 16;
-/// How long a client's queue may stay full before it is disconnected. The client can then resume.
-pub const SLOW: Duration = Duration::from_secs(10);
-/// Maximum number of long requests: streams, queries, and claims that wait. Behind a proxy all clients have
-/// one address, so this stays well below the connections of one address.
-const MAX_LONG_REQUESTS: usize = 384;
-const OVER_LIMIT: &str = "too many follow the log or the store already; streams, queries and waiting claims share one limit, so end one of them";
-/// Interval of keep-alive comments, which stop proxies from closing an idle stream. They also show
-/// that a client has vanished.
-const COMMENT: Duration = Duration::from_secs(5);
 /// The id with which a client of the log requests all lines that are kept. It reports no gap.
 const FROM_START: u64 = 1;
-/// nginx buffers an answer unless it has this header.
-pub const UNBUFFERED: [(HeaderName, HeaderValue); 1] =
-    [(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"))];
-
-/// The sending end of a stream.
-pub type EventSender = mpsc::Sender<Result<Event, Infallible>>;
-/// The end of a stream: an error if its client is gone or too slow.
-type Ended = Result<(), SendTimeoutError<Result<Event, Infallible>>>;
-
-/// Returns the sender of a new stream, and the answer that carries its events.
-pub fn open_stream() -> (EventSender, Response) {
-    let (sender, receiver) = mpsc::channel(WAITING);
-    let comments = KeepAlive::new().interval(COMMENT).text("still here");
-    let stream = Sse::new(ReceiverStream::new(receiver)).keep_alive(comments);
-    (sender, (UNBUFFERED, stream).into_response())
-}
-
-/// Limits the number of long requests at one node.
-#[derive(Clone)]
-pub struct Followers {
-    slots: Arc<Semaphore>,
-    over_limit: OverLimit,
-}
-
-/// Whether a request was refused for the limit of long requests.
-pub fn is_over_limit(response: &Response) -> bool {
-    response
-        .extensions()
-        .get::<ApiError>()
-        .and_then(|it| it.field("error"))
-        .is_some_and(|it| it == OVER_LIMIT)
-}
+/// Number and bytes of items that a stream may leave out before it sends its position. Both are a sixteenth of the
+/// changes that are kept, so a client that resumes at once has missed nothing.
+const MAX_LEFT_OUT: (u64, usize) = (1_024, 1 << 20);
 
 /// Parses the `Last-Event-ID` of a resuming client. A malformed id becomes `u64::MAX`, which
 /// matches no event, like an id from another run.
@@ -94,12 +47,12 @@ pub fn missed_event_of(missed: Missed) -> Option<Event> {
         Missed::Some(count) => Some(count),
         Missed::Unknown => None,
     };
-    Some(Event::default().event("missed").data(json!({ "missed": count }).to_string()))
+    Some(Event::default().event("missed").data(&json!({ "missed": count })))
 }
 
 /// An event that has only the id with which a client resumes at the item `next`.
 pub fn position(next: u64) -> Event {
-    Event::default().id((next - 1).to_string())
+    Event::default().id(next - 1)
 }
 
 /// The first event of a stream, with which a client can resume before the first item. None if the
@@ -109,84 +62,69 @@ pub fn opening<T>(follower: &Follower<T>) -> Option<Event> {
 }
 
 pub fn numbered(number: u64, data: &Value) -> Event {
-    Event::default().id(number.to_string()).data(data.to_string())
+    Event::default().id(number).data(data)
 }
 
-impl Followers {
-    pub fn new(over_limit: OverLimit) -> Self {
-        Self { slots: Arc::new(Semaphore::new(MAX_LONG_REQUESTS)), over_limit }
-    }
-
-    /// Counts a long request until the result is dropped.
-    pub fn enter(&self) -> Result<OwnedSemaphorePermit, ApiError> {
-        Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
-            (self.over_limit)(Limit::Followers);
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, OVER_LIMIT)
-        })
-    }
-
-    /// Answers with a stream of the follower's gaps and items. `show` formats an item, or leaves it
-    /// out. `first` is sent before them.
-    pub fn answer<T: Send + Sync + 'static>(
-        &self,
-        follower: Follower<T>,
-        first: impl IntoIterator<Item = Event, IntoIter: Send + 'static>,
-        show: impl Fn(&T) -> Option<Value> + Send + 'static,
-    ) -> Served {
-        let first = first.into_iter();
-        self.stream(|client| pass_on(follower, first, show, client))
-    }
-
-    /// Answers with a stream of the events that `send` produces, until the client is gone.
-    pub fn stream<F>(&self, send: impl FnOnce(EventSender) -> F) -> Served
-    where
-        F: Future<Output = Ended> + Send + 'static,
-    {
-        let (slot, over_limit) = (self.enter()?, Arc::clone(&self.over_limit));
-        let (client, answer) = open_stream();
-        let sending = send(client.clone());
-        task::spawn(async move {
-            tokio::select! {
-                ended = sending => if let Err(SendTimeoutError::Timeout(_)) = ended {
-                    over_limit(Limit::SlowFollower);
-                },
-                () = client.closed() => {}
-            }
-            drop(slot);
-        });
-        Ok(answer)
-    }
-}
-
-/// Sends events to a client until it is gone or too slow.
-async fn pass_on<T>(
+/// Sends a follower's gaps and items to a client, until that is gone or too slow. `show` formats an item, or leaves
+/// it out.
+pub async fn pass_on<T>(
     mut follower: Follower<T>,
-    first: impl Iterator<Item = Event>,
-    show: impl Fn(&T) -> Option<Value>,
+    show: impl Fn(&T) -> Option<Text>,
     client: EventSender,
 ) -> Ended {
-    for event in first {
-        client.send_timeout(Ok(event), SLOW).await?;
-    }
-    while let Some(News { missed, items }) = follower.next().await {
-        let next = items.first().map_or(follower.number(), |(number, _)| *number);
-        let gap = missed_event_of(missed).into_iter().flat_map(|missed| [missed, position(next)]);
-        let items = items.iter().filter_map(|(number, item)| Some(numbered(*number, &show(item)?)));
-        for event in gap.chain(items).collect::<Vec<_>>() {
-            client.send_timeout(Ok(event), SLOW).await?;
+    // The first item that the client's last id does not cover, and the bytes of the items since then.
+    let (mut resumes_at, mut left_out_bytes) = (follower.number(), 0);
+    let mut keep_alive_at = Instant::now() + KEEP_ALIVE;
+    loop {
+        let has_news = if resumes_at == follower.number() {
+            Ok(follower.wait().await)
+        } else {
+            timeout_at(keep_alive_at, follower.wait()).await
+        };
+        if has_news == Ok(false) {
+            return Ok(());
         }
+        // Items are taken only when they can be sent, so that a client that waits holds none.
+        let room = client.room().await?;
+        let (News { missed, items }, bytes) = follower.take();
+        let mut events = Event::default();
+        if let Some(gap) = missed_event_of(missed) {
+            resumes_at = items.first().map_or(follower.number(), |(number, _)| *number);
+            events = gap.then(position(resumes_at));
+        }
+        left_out_bytes += bytes;
+        for (number, item) in items {
+            if let Some(data) = show(&item) {
+                events = events.then(Event::default().id(number).text(data));
+                resumes_at = number + 1;
+            }
+        }
+        let left_out = follower.number() - resumes_at;
+        let is_far = left_out >= MAX_LEFT_OUT.0 || left_out_bytes >= MAX_LEFT_OUT.1;
+        if left_out > 0 && (is_far || keep_alive_at <= Instant::now()) {
+            resumes_at = follower.number();
+            events = events.then(position(resumes_at));
+        }
+        if resumes_at == follower.number() {
+            (left_out_bytes, keep_alive_at) = (0, Instant::now() + KEEP_ALIVE);
+        }
+        room.send(events);
     }
-    Ok(())
 }
 
 /// Returns the route of the log.
-pub fn routes(log: EventLog, followers: Followers) -> Router {
-    let events = move |uri, headers| events(log, followers, uri, headers);
+pub fn routes(log: EventLog, long_requests: LongRequests) -> Router {
+    let events = move |uri, headers| events(log, long_requests, uri, headers);
     Router::new().route("/events", get(events)).route_layer(from_fn(as_documented))
 }
 
 /// Follows the log.
-async fn events(log: EventLog, followers: Followers, uri: Uri, headers: HeaderMap) -> Served {
+async fn events(
+    log: EventLog,
+    long_requests: LongRequests,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Served {
     let earlier = parameters_of(&uri)?.remove("last").map(|many| many.parse::<u64>());
     let earlier = earlier.transpose().map_err(|_| bad("last is a number of lines"))?;
     // Subscribe before responding, so that the client gets every line logged after the response.
@@ -196,7 +134,10 @@ async fn events(log: EventLog, followers: Followers, uri: Uri, headers: HeaderMa
         (last, _) => log.follow(last),
     };
     let first = opening(&follower);
-    followers.answer(follower, first, |line| Some(to_json(line)))
+    long_requests.stream(|client| async move {
+        client.send_all(first).await?;
+        pass_on(follower, |line| Some(to_json(line).to_string().into()), client).await
+    })
 }
 
 /// Formats a line of the log as JSON: the event and each of its fields.

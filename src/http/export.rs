@@ -14,10 +14,12 @@ use std::time::{Duration, SystemTime};
 use axum::http::{HeaderName, StatusCode};
 use serde_json::{Value, json};
 
-use super::answer::{ApiError, LINES, MAX_BODY, Served};
-use super::dump::{in_pieces, list_of, quoted, text_of};
+use super::answer::{ApiError, LINES, Served};
+use super::dump::in_pieces;
+use super::request_body::MAX_BODY;
+use super::store_routes::StoreRoutes;
+use super::text::Text;
 use crate::json::{self, TTL};
-use crate::node::PeerHandle;
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::store::{Entry, Listing};
 use crate::proto::kv::write::Version;
@@ -38,43 +40,46 @@ pub const MAX_SIBLINGS: usize = 1_024;
 const KEYS: HeaderName = HeaderName::from_static("export-keys");
 
 /// Streams all keys with their values, as they are at one moment.
-pub async fn export(peer: &PeerHandle, seen: Option<Seen>, is_framed: bool) -> Served {
+pub async fn export(routes: &StoreRoutes, seen: Option<Seen>, is_framed: bool) -> Served {
+    let peer = &routes.peer;
     peer.store().settle(seen).await?;
     if !peer.look(PeerMachine::has_whole_store).await? {
         let error = "This replica has not heard from the others yet; try again later";
         let reason = "its export may lack their keys; GET /kvs?values=true shows what it has";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).with("reason", reason));
     }
-    let now = SystemTime::now();
-    let view = peer.store().view(None).await?;
-    let keys = view.key_count();
-    let frame = |name: &str| is_framed.then(|| format!("{}\n", json!({ name: { "keys": keys } })));
-    let lines = view
+    let open = routes.views.open(peer, None).await?;
+    let now = open.taken;
+    let keys = open.view.key_count();
+    let frame = |name: &str| {
+        is_framed.then(|| Text::from(format!("{}\n", json!({ name: { "keys": keys } }))))
+    };
+    let lines = open
+        .view
         .entries(&Listing { values: true, ..Listing::default() })
         .map(move |entry| lines_of(entry, now));
     let lines = once(frame(BEGIN)).flatten().chain(lines).chain(frame(END));
-    let mut response = in_pieces(LINES, lines);
+    let mut response = in_pieces(LINES, lines, open);
     response.headers_mut().insert(KEYS, keys.into());
     Ok(response)
 }
 
 /// The lines of a key that was read at `now`.
-fn lines_of((key, versions): Entry, now: SystemTime) -> String {
+fn lines_of((key, versions): Entry, now: SystemTime) -> Text {
     let values: usize = versions.iter().map(|version| version.value.text().len()).sum();
     let line = (values <= MAX_BODY && versions.len() <= MAX_SIBLINGS)
         .then(|| line_of(&key, &versions, false, now));
     line.filter(|line| line.len() <= MAX_BODY).unwrap_or_else(|| {
-        let oldest_first = versions.chunks(1).rev().enumerate();
-        oldest_first.map(|(index, version)| line_of(&key, version, index > 0, now)).collect()
+        let mut lines = Text::default();
+        for (index, version) in versions.chunks(1).rev().enumerate() {
+            lines.append(line_of(&key, version, index > 0, now));
+        }
+        lines
     })
 }
 
-fn line_of(key: &str, versions: &[Version], adds: bool, now: SystemTime) -> String {
+fn line_of(key: &str, versions: &[Version], adds: bool, now: SystemTime) -> Text {
     let add = if adds { "\"add\":true," } else { "" };
-    let siblings = match versions {
-        [_] => String::new(),
-        _ => format!("\"siblings\":{},", list_of(versions)),
-    };
     let times = |name: &str, format: &dyn Fn(Duration) -> Value| {
         let times: Vec<_> =
             versions.iter().map(|version| version.value.time_left().map(format)).collect();
@@ -87,8 +92,16 @@ fn line_of(key: &str, versions: &[Version], adds: bool, now: SystemTime) -> Stri
     let expires =
         times(EXPIRES, &|left| humantime::format_rfc3339_millis(now + left).to_string().into());
     let ttl = times(TTL, &json::format_ttl);
-    let value = versions.first().map(text_of).unwrap_or_default();
-    format!("{{{add}{expires}\"key\":{},{siblings}{ttl}\"value\":{value}}}\n", quoted(key))
+    let mut line = Text::from(format!("{{{add}{expires}\"key\":"));
+    line.json(key).push(",");
+    if versions.len() > 1 {
+        line.push("\"siblings\":").values(versions).push(",");
+    }
+    if let Some(first) = versions.first() {
+        line.push(&ttl).push("\"value\":").value(&first.value);
+    }
+    line.push("}\n");
+    line
 }
 
 #[cfg(test)]

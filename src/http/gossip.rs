@@ -7,27 +7,35 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
-use axum::response::sse::Event;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, Served, as_documented, bad, body_of, flag_of, json_of, ok, parameters_of,
+    ApiError, Served, bad, flag_of, json_of, out_of_memory, parameters_of, reserve,
 };
-use super::event_stream::{Followers, SLOW, last_id_of, missed_event_of};
+use super::budget::BUDGET;
+use super::dump::{in_pieces, joined, plain};
+use super::event_stream::{last_id_of, missed_event_of};
+use super::long_requests::LongRequests;
+use super::request_body::{as_documented, body_of};
 use super::routing::{get, post};
+use super::sse::{Event, StreamEnd};
 use crate::json;
-use crate::node::PeerHandle;
 use crate::node::message_feed::{Batch, Cursor, MessageFeed, Start};
+use crate::node::{Missed, PeerHandle};
 use crate::proto::base::time::Time;
+use crate::proto::gossip::MAX_PAYLOAD;
 use crate::proto::gossip::list::HeldMessage;
 use crate::proto::machine::commands::TopicError;
 use crate::proto::message::topic::MAX_TOPIC;
 use crate::proto::peer::PeerMachine;
 use crate::views::{self, MessageView};
 
-pub fn routes(followers: Followers) -> Router<PeerHandle> {
-    let messages = move |peer, uri, headers| messages(peer, followers, uri, headers);
+/// Bytes that a stream may take for the messages that it reads at once, and for their text.
+const BATCH_BYTES: usize = 3 * MAX_PAYLOAD;
+
+pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
+    let messages = move |peer, uri, headers| messages(peer, long_requests, uri, headers);
     Router::new()
         .route("/gossip", get(messages).merge(post(publish)))
         .route_layer(from_fn(as_documented))
@@ -35,7 +43,7 @@ pub fn routes(followers: Followers) -> Router<PeerHandle> {
 
 async fn messages(
     State(peer): State<PeerHandle>,
-    followers: Followers,
+    long_requests: LongRequests,
     uri: Uri,
     headers: HeaderMap,
 ) -> Served {
@@ -61,39 +69,52 @@ async fn messages(
             None if has_old => Start::Oldest,
             None => Start::Now,
         };
-        return watch(&followers, MessageFeed::open(peer, start, topic.map(Arc::from)).await?);
+        return watch(&long_requests, MessageFeed::open(peer, start, topic.map(Arc::from)).await?);
     }
     let copied = if topic.is_some() { usize::MAX } else { most };
+    let held = peer.look(|machine| machine.rumors().list().len()).await?;
+    let copies = reserve(held.min(copied) * size_of::<MessageView>()).await?;
     let mut messages = peer.look(move |machine| views::marked_messages(machine, copied)).await?;
     messages.retain(|(message, _)| topic.is_none() || message.topic == topic);
-    let newest = messages.iter().skip(messages.len().saturating_sub(most));
-    let newest =
-        newest.map(|(message, is_incomplete)| json::marked(json::message(message), *is_incomplete));
-    Ok(ok(&json!({ "messages": newest.collect::<Value>() })))
+    let newest = messages.split_off(messages.len().saturating_sub(most));
+    drop((messages, copies));
+    // The peer may drop the messages while the client reads.
+    let bytes = newest.iter().map(|(message, _)| size_of::<MessageView>() + message.payload.len());
+    let charge = BUDGET.try_charge(bytes.sum()).ok_or_else(out_of_memory)?;
+    let newest = joined(newest.into_iter(), |text, (message, is_incomplete)| {
+        text.json(&json::marked(json::message(message), *is_incomplete));
+    });
+    Ok(in_pieces(
+        "application/json",
+        plain("{\"messages\":[").chain(newest).chain(plain("]}\n")),
+        charge,
+    ))
 }
 
-fn watch(followers: &Followers, mut feed: MessageFeed) -> Served {
+fn watch(long_requests: &LongRequests, mut feed: MessageFeed) -> Served {
     let copy = |machine: &PeerMachine, message: HeldMessage<'_>, is_incomplete| {
         (MessageView::of(machine, message), message.published(), is_incomplete)
     };
-    followers.stream(|client| async move {
-        let position = |cursor: &Cursor| Event::default().id(cursor.to_string());
+    long_requests.stream(|client| async move {
+        let position = |cursor: &Cursor| Event::default().id(cursor);
         // With this id a client can resume even if it disconnects before the first message.
-        if let Some(event) = feed.cursor().map(position) {
-            client.send_timeout(Ok(event), SLOW).await?;
-        }
-        while let Ok(Batch { missed, messages }) = feed.next(copy).await {
-            let missed = missed_event_of(missed);
-            let after_gap = feed.cursor().filter(|_| missed.is_some() && messages.is_empty());
-            let after_gap = after_gap.map(position);
-            let messages =
-                messages.into_iter().map(|(cursor, (message, published, is_incomplete))| {
-                    position(&cursor)
-                        .data(json::marked(whole(&message, published), is_incomplete).to_string())
-                });
-            for event in missed.into_iter().chain(after_gap).chain(messages) {
-                client.send_timeout(Ok(event), SLOW).await?;
+        client.send_all(feed.cursor().map(position)).await?;
+        while feed.wait().await.is_ok() {
+            let room = client.room().await?;
+            let Ok(_charge) = reserve(BATCH_BYTES).await else { return Err(StreamEnd::Slow) };
+            let Ok(Batch { missed, messages }) = feed.take(copy).await else { break };
+            let mut events = missed_event_of(missed).unwrap_or_default();
+            if missed != Missed::Nothing
+                && messages.is_empty()
+                && let Some(cursor) = feed.cursor()
+            {
+                events = events.then(position(cursor));
             }
+            for (cursor, (message, published, is_incomplete)) in messages {
+                let message = json::marked(whole(&message, published), is_incomplete);
+                events = events.then(position(&cursor).data(&message));
+            }
+            room.send(events);
         }
         Ok(())
     })

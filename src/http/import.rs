@@ -7,11 +7,10 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::StatusCode;
-use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::answer::{ApiError, Served};
-use super::import_lines::{KeyLine, Line, Lines};
+use super::answer::{ApiError, Served, reserve};
+use super::import_lines::{KeyLine, Line, Lines, MAX_LINE};
 use super::metadata::{METADATA, RequestMetadata, answer, wait_for_past};
 use crate::node::PeerHandle;
 use crate::proto::base::sorted::{SortedSet, sort_by_key};
@@ -22,6 +21,8 @@ use crate::proto::kv::value::Value as StoredValue;
 const TOGETHER: (usize, usize) = (500, 1 << 20);
 /// Maximum number of refused lines that an answer lists. It counts all.
 const MAX_LISTED: usize = 100;
+/// Bytes that an import may hold: a line in its buffer, and the values of that line with those of a batch.
+const IMPORT_BYTES: usize = 2 * MAX_LINE + TOGETHER.1;
 const CUT: &str = "the export is cut off: it lacks keys or its last line; use a whole copy";
 
 /// Values that are written together.
@@ -212,11 +213,11 @@ fn refusal(line: u64, error: StoreError) -> Refusal {
 pub async fn import(peer: &PeerHandle, brought: &RequestMetadata, body: Body) -> Served {
     let mut lines = Lines::new(body);
     let begin = async {
-        wait_for_past(peer, &brought.with_body(&Bytes::new(), &[])?).await?;
-        Ok(peer.look(|machine| machine.replica().max_key()).await?)
+        wait_for_past(peer, &brought.with_body(&[], &[])?.json).await?;
+        Ok((peer.look(|machine| machine.replica().max_key()).await?, reserve(IMPORT_BYTES).await?))
     };
-    let max_key = match begin.await {
-        Ok(max_key) => max_key,
+    let (max_key, _charge) = match begin.await {
+        Ok(begun) => begun,
         Err(failure) => {
             lines.discard().await;
             return Err(failure);

@@ -1,7 +1,7 @@
 //! Reads the lines of an export ([`super::export`]) for an import.
 //!
 //! Lines are streamed, so the size of the body does not matter. A tree of JSON takes up to a hundred
-//! times the bytes of its text. So a line is split without one, and each value is measured first.
+//! times the bytes of its text. So a line is split without one.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -13,14 +13,14 @@ use serde_json::Value;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
-use super::answer::{MAX_BODY, discard, without_mark};
 use super::export::{BEGIN, END, EXPIRES, MAX_SIBLINGS};
-use crate::json::{self, NotExactly, TTL, parse_value};
+use super::request_body::{MAX_BODY, discard, without_mark};
+use crate::json::{self, NotExactly, TTL};
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::kv::value::{MAX_VALUE, Value as StoredValue, ValueError};
+use crate::proto::kv::value::Value as StoredValue;
 
 /// Maximum length of a line: a value has at most 1 MiB, and JSON may need six bytes for one.
-const MAX_LINE: usize = 6 * MAX_BODY + 4_096;
+pub const MAX_LINE: usize = 6 * MAX_BODY + 4_096;
 /// Longest pause in the body.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum bytes of JSON structure in a field that is not a value: a time for each sibling.
@@ -79,13 +79,10 @@ fn tree_of(text: &[u8]) -> Result<Value, String> {
 
 /// Reads a value with its times. None if its deadline has passed.
 fn value_of(text: &[u8], ttl: &Value, expires: &Value) -> Result<Option<StoredValue>, String> {
-    if json::least_size(text) > MAX_VALUE {
-        return Err(ValueError::TooLong.to_string());
+    if text == b"null" {
+        return Err("it has no value".to_owned());
     }
-    let value = match tree_of(text)? {
-        Value::Null => return Err("it has no value".to_owned()),
-        json => parse_value(&json, Some(ttl))?,
-    };
+    let value = json::value_of_text(text, Some(ttl))?;
     if expires.is_null() {
         return Ok(Some(value));
     }

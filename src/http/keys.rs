@@ -1,31 +1,38 @@
 //! The routes for many keys: list them, follow their changes, and write several at once.
 
+use std::sync::Arc;
+
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
-use axum::response::sse::Event;
 use serde_json::{Value, json};
 
 use super::answer::{ApiError, Served, bad, flag_of, parameters_of};
 use super::condition::condition_of;
-use super::copies::store_for;
+use super::copies::Writer;
 use super::dump;
-use super::event_stream::{Followers, last_of, missed_event_of, opening, position};
+use super::event_stream::{last_of, missed_event_of, opening, pass_on, position};
 use super::metadata::{
-    METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, shown, told,
-    wait_for_past,
+    METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, told, wait_for_past,
 };
-use crate::json::{TTL, parse_value};
-use crate::node::{Missed, PeerHandle, Store};
+use super::request_body::{Tree, take_field};
+use super::sse::StreamEnd;
+use super::store_routes::StoreRoutes;
+use super::text::Text;
+use crate::json::{self, TTL};
+use crate::node::{Missed, Store};
 use crate::proto::kv::condition::Condition;
-use crate::proto::kv::request::{KeyChange, Request};
+use crate::proto::kv::request::{KeyChange, MAX_EDITS, Request, StoreError};
 use crate::proto::kv::store::Listing;
-use crate::proto::kv::write::{Edit, Edited};
+use crate::proto::kv::write::{Edit, Edited, size_of};
 
 /// The kind of the event that follows the initial keys of a watch.
 const SYNCED: &str = "synced";
 /// The id of a client that has only a part of the initial keys. No change has this number.
 const UNSYNCED: u64 = 0;
+
+/// Maximum bytes of a list that is answered from a copy of its entries. A longer one is read from a view.
+const MAX_COPIED: usize = 256 << 10;
 
 /// The query of `GET /kvs`.
 struct ListQuery {
@@ -59,77 +66,80 @@ fn asked_of(uri: &Uri) -> Result<ListQuery, ApiError> {
 
 /// Lists keys, or follows their changes.
 pub async fn read(
-    State(peer): State<PeerHandle>,
-    followers: Followers,
+    State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
     headers: HeaderMap,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let body = brought.with_body(&body, &[METADATA])?;
+    let (peer, body) = (&routes.peer, brought.with_body(&body, &[METADATA])?);
     let ListQuery { listing, watch, initial } = asked_of(&uri)?;
     if watch {
-        wait_for_past(&peer, &body).await?;
-        let last = last_of(&headers);
-        return self::watch(&peer, &followers, listing.prefix, initial, last).await;
+        wait_for_past(peer, &body).await?;
+        return self::watch(&routes, listing.prefix, initial, last_of(&headers)).await;
     }
-    let seen = seen_of(&peer, &body).await?;
+    let seen = seen_of(peer, &body).await?;
     let (values, brings_metadata) = (listing.values, seen.is_some());
     let is_shown = values || brings_metadata;
-    if let Some((entries, seen)) = peer.store().short_list(&listing, seen.clone()).await? {
-        let answer =
-            dump::answer_list(|| entries.clone().into_iter(), values, is_shown.then_some(&seen));
+    if let Some((entries, seen)) = peer.store().short_list(&listing, seen.clone()).await?
+        && entries.iter().map(|(key, versions)| size_of(key, versions)).sum::<usize>() <= MAX_COPIED
+    {
+        let answer = dump::answer_short_list(&entries, values, is_shown.then_some(&seen));
         return Ok(told(answer, seen.to_metadata()));
     }
-    let view = peer.store().view(seen.clone()).await?;
-    let seen = Store::seen_with(&view, &listing, seen).await?;
-    Ok(told(
-        dump::answer_list(|| view.entries(&listing), values, is_shown.then_some(&seen)),
-        seen.to_metadata(),
-    ))
+    let open = routes.views.open(peer, seen.clone()).await?;
+    let seen = Store::seen_with(&open.view, &listing, seen).await?;
+    let answer = dump::answer_list(open, &listing, is_shown.then_some(&seen));
+    Ok(told(answer, seen.to_metadata()))
 }
 
 /// Answers with an event for each change of a key with this prefix. If `initial` is set, the keys
 /// that exist come first. They are skipped for a resuming client that has had them all.
-async fn watch(
-    peer: &PeerHandle,
-    followers: &Followers,
-    prefix: String,
-    initial: bool,
-    last: Option<u64>,
-) -> Served {
+async fn watch(routes: &StoreRoutes, prefix: String, initial: bool, last: Option<u64>) -> Served {
+    let StoreRoutes { peer, long_requests, views } = routes;
     let listing = Listing { prefix: prefix.clone(), values: true, ..Listing::default() };
     let show =
-        move |change: &KeyChange| change.key.starts_with(&prefix).then(|| change_json(change));
+        move |change: &KeyChange| change.key.starts_with(&prefix).then(|| change_text(change));
     if !initial || last.is_some_and(|id| id != UNSYNCED) {
         let follower = peer.store().changes(last).await?;
-        let first = opening(&follower);
-        return followers.answer(follower, first, show);
+        return long_requests.stream(|client| async move {
+            client.send_all(opening(&follower)).await?;
+            pass_on(follower, show, client).await
+        });
     }
     let follower = peer.store().changes(None).await?;
-    let view = peer.store().view(None).await?;
-    let seen = Store::seen_with(&view, &listing, None).await?;
-    // Keys of an interrupted listing may have been deleted since.
-    let gap = last.and_then(|_| missed_event_of(Missed::Unknown));
-    // Browsers deliver no event without data.
-    let synced = json!({ METADATA: seen.to_metadata() }).to_string();
-    let synced = position(follower.number()).event(SYNCED).data(synced);
-    let keys = view.entries(&listing).enumerate().map(move |(index, (key, versions))| {
-        let change = change_json(&KeyChange { key, versions, seen: seen.clone() });
-        let event = if index == 0 { position(UNSYNCED + 1) } else { Event::default() };
-        event.data(change.to_string())
-    });
-    let listed = view.context().clone();
-    followers.answer(follower, gap.into_iter().chain(keys).chain([synced]), move |change| {
+    let open = views.open(peer, None).await?;
+    let seen = Store::seen_with(&open.view, &listing, None).await?;
+    long_requests.stream(|client| async move {
+        // Keys of an interrupted listing may have been deleted since.
+        client.send_all(last.and_then(|_| missed_event_of(Missed::Unknown))).await?;
+        let mut event = position(UNSYNCED + 1);
+        for (key, versions) in open.view.entries(&listing) {
+            let room = client.room().await?;
+            if open.has_to_end() {
+                return Err(StreamEnd::Slow);
+            }
+            let change = KeyChange { key, versions, seen: seen.clone() };
+            room.send(std::mem::take(&mut event).text(change_text(&change)));
+        }
+        let listed = open.view.context().clone();
+        drop(open);
+        // Browsers deliver no event without data.
+        let synced = json!({ METADATA: seen.to_metadata() });
+        client.send(position(follower.number()).event(SYNCED).data(&synced)).await?;
         // The first changes may be older than the initial keys.
-        if change.seen.is_within(&listed) { None } else { show(change) }
+        let show_later = move |change: &KeyChange| {
+            if change.seen.is_within(&listed) { None } else { show(change) }
+        };
+        pass_on(follower, show_later, client).await
     })
 }
 
-fn change_json(KeyChange { key, versions, seen }: &KeyChange) -> Value {
-    let mut change = shown(versions, seen);
-    change.insert("key".to_owned(), (**key).into());
-    Value::Object(change)
+fn change_text(KeyChange { key, versions, seen }: &KeyChange) -> Text {
+    let mut text = Text::with_capacity(128);
+    text.push("{").name(METADATA).json(&seen.to_metadata()).name("key").json(key);
+    text.key_values(versions, false).push("}");
+    text
 }
 
 /// Parses the `if-match` and `if-none-match` fields of one write in a batch. They have the same
@@ -145,8 +155,8 @@ fn condition_in(write: &Value) -> Result<Condition, String> {
     condition_of(&headers).map_err(|_| "has a condition that is neither * nor an ETag".to_owned())
 }
 
-/// Parses one write of a batch.
-fn edit_of(write: &Value) -> Result<(Edit, Condition), String> {
+/// Parses one write of a batch: its other fields, and the text of its value.
+fn edit_of(write: &Value, value: Option<&[u8]>) -> Result<(Edit, Condition), String> {
     let Some(fields) = write.as_object() else { return Err("is no JSON object".to_owned()) };
     let known = |name: &&String| {
         matches!(name.as_str(), "key" | "value" | TTL | "delete" | "if-match" | "if-none-match")
@@ -156,15 +166,15 @@ fn edit_of(write: &Value) -> Result<(Edit, Condition), String> {
     }
     let key = fields.get("key").and_then(Value::as_str).filter(|key| !key.is_empty());
     let key = key.ok_or("has no key that is a text")?;
-    let value = match (fields.get("value"), fields.get("delete")) {
+    let value = match (value, fields.get("delete")) {
         (None, Some(Value::Bool(true))) if fields.get(TTL).is_none_or(Value::is_null) => None,
         (None, Some(Value::Bool(true))) => {
             return Err(
                 "has a ttl, but a delete is done at once; write the value with that ttl".to_owned()
             );
         }
-        (Some(json), None | Some(Value::Bool(false))) if !json.is_null() => {
-            let value = parse_value(json, fields.get(TTL));
+        (Some(text), None | Some(Value::Bool(false))) if text != b"null" => {
+            let value = json::value_of_text(text, fields.get(TTL));
             Some(value.map_err(|error| format!("cannot be done: {error}"))?)
         }
         _ => return Err("needs either a value or \"delete\": true".to_owned()),
@@ -174,24 +184,32 @@ fn edit_of(write: &Value) -> Result<(Edit, Condition), String> {
 
 /// Makes all writes of a request, or none.
 pub async fn write(
-    State(peer): State<PeerHandle>,
-    uri: Uri,
+    State(routes): State<Arc<StoreRoutes>>,
+    writer: Writer,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let mut body = brought.with_body(&body, &["writes", METADATA])?;
-    let Some(Value::Array(writes)) = body.get_mut("writes").map(Value::take) else {
+    let (writes, rest) = take_field(&body, "writes")?;
+    let (peer, body) = (&routes.peer, brought.with_body(&rest, &["writes", METADATA])?);
+    let Some(writes) = writes.filter(|writes| writes.starts_with(b"[")) else {
         return Err(bad(
             "writes has to be a list of {\"key\", \"value\"} or {\"key\", \"delete\": true}",
         ));
     };
-    let edit =
-        |(index, write)| edit_of(&write).map_err(|why| bad(format!("writes[{index}] {why}")));
-    let edits = writes.into_iter().enumerate().map(edit).collect::<Result<Vec<_>, _>>()?;
-    let seen = seen_of(&peer, &body).await?;
-    let done = match store_for(&peer, &uri)?.ask(Request::AllIf(edits), seen).await {
+    let mut edits = Vec::new();
+    for (index, write) in json::items(writes).enumerate() {
+        if index == MAX_EDITS {
+            return Err(StoreError::TooManyEdits.into());
+        }
+        let (value, rest) = json::take_field(write, "value");
+        let edit = edit_of(&Tree::of(&rest, "the body")?.json, value);
+        edits.push(edit.map_err(|why| bad(format!("writes[{index}] {why}")))?);
+    }
+    let seen = seen_of(peer, &body).await?;
+    let write_all = |store: Store| async move { store.ask(Request::AllIf(edits), seen).await };
+    let done = match writer.write(&routes, write_all).await? {
         Ok(done) => done,
-        Err(error) => return Err(explained(&peer, error, "").await),
+        Err(error) => return Err(explained(peer, error, "").await),
     };
     let results = done.edited.iter().map(|edited| match edited {
         Edited::Created(_) => "created",

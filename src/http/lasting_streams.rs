@@ -3,26 +3,28 @@
 //! A browser's `EventSource` connects again after a lost stream, but gives up for good at a 503. So a
 //! request that accepts only events gets an open stream at once, and its route is tried until it serves.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::body::{Body, Bytes, HttpBody};
+use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::sleep;
-use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
 
 use super::accept;
-use super::client_reader::{ClientReader, closed};
-use super::event_stream::{UNBUFFERED, is_over_limit};
+use super::answer::is_overloaded;
+use super::client_socket::ClientSocket;
+use super::sse::{EVENTS, HEADERS, SLOW, STILL_HERE};
 use super::stages::CurrentRoutes;
 use crate::task;
 
-const EVENTS: &str = "text/event-stream";
 /// Maximum number of streams that wait for their route. Further ones get its 503.
 pub const MAX_WAITING_STREAMS: usize = 64;
 /// Pause between two attempts at a route.
@@ -40,9 +42,10 @@ pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) 
     let again = (body.is_end_stream() && accepts_only_events(&parts)).then(|| parts.clone());
     // The other streams watch their clients themselves, and only one task can do that.
     let is_watched = parts.method != Method::GET || parts.uri.path().starts_with("/queries/");
-    let reader = parts.extensions.get::<ClientReader>().filter(|_| !is_watched).cloned();
+    let socket = parts.extensions.get::<ClientSocket>().cloned();
     let mut response = route(&api, Request::from_parts(parts, body)).await;
-    if let Some(request) = again.filter(|_| is_passing(&response))
+    if let Some(request) = again
+        && is_passing(&response)
         && let Ok(slot) = room.try_acquire_owned()
     {
         let (client, chunks) = mpsc::channel(1);
@@ -57,12 +60,12 @@ pub async fn answer(api: CurrentRoutes, room: Arc<Semaphore>, request: Request) 
         let headers = response.headers_mut();
         headers.remove(header::RETRY_AFTER);
         headers.remove(header::CONTENT_LENGTH);
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(EVENTS));
-        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-        headers.extend(UNBUFFERED);
+        headers.extend(HEADERS);
     }
     let is_stream = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == EVENTS);
-    if is_stream { response.map(|body| probed(body, reader)) } else { response }
+    let (true, Some(socket)) = (is_stream, socket) else { return response };
+    socket.give_up_after(SLOW);
+    if is_watched { response } else { response.map(|body| probed(body, socket)) }
 }
 
 async fn route(api: &CurrentRoutes, request: Request) -> Response {
@@ -79,7 +82,7 @@ fn accepts_only_events(Parts { method, uri, headers, .. }: &Parts) -> bool {
 
 /// A wait for room would take the connections that the limit protects.
 fn is_passing(response: &Response) -> bool {
-    response.status() == StatusCode::SERVICE_UNAVAILABLE && !is_over_limit(response)
+    response.status() == StatusCode::SERVICE_UNAVAILABLE && !is_overloaded(response)
 }
 
 /// Sends comments until the route serves, and then its events. Any other answer ends the stream, and the
@@ -107,15 +110,41 @@ async fn wait_and_serve(
 }
 
 /// Adds comments once the client has closed its side. It may still read, as `nc -N` does.
-fn probed(events: Body, reader: Option<ClientReader>) -> Body {
+fn probed(events: Body, socket: ClientSocket) -> Body {
     let probes = tokio_stream::iter(PROBES).then(move |pause| {
-        let reader = reader.clone();
+        let socket = socket.clone();
         async move {
-            closed(reader.as_ref()).await;
+            socket.closed().await;
             sleep(pause).await;
-            Some(Ok(Bytes::from_static(b": still here\n\n")))
+            STILL_HERE
         }
     });
-    let events = events.into_data_stream().map(Some).chain(tokio_stream::once(None));
-    Body::from_stream(events.merge(probes).map_while(|chunk: Option<Chunk>| chunk))
+    Body::from_stream(Probed {
+        events: events.into_data_stream(),
+        probes: Box::pin(probes.fuse()),
+        is_in_event: false,
+    })
+}
+
+/// Events with comments between them.
+struct Probed {
+    events: BodyDataStream,
+    probes: Pin<Box<dyn Stream<Item = Bytes> + Send>>,
+    /// Whether the last chunk has ended within an event, where a comment would damage it.
+    is_in_event: bool,
+}
+
+impl Stream for Probed {
+    type Item = Chunk;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Chunk>> {
+        if !self.is_in_event
+            && let Poll::Ready(Some(probe)) = self.probes.as_mut().poll_next(cx)
+        {
+            return Poll::Ready(Some(Ok(probe)));
+        }
+        let chunk = ready!(Pin::new(&mut self.events).poll_next(cx));
+        self.is_in_event = matches!(&chunk, Some(Ok(chunk)) if !chunk.ends_with(b"\n\n"));
+        Poll::Ready(chunk)
+    }
 }

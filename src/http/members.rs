@@ -6,12 +6,14 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::from_fn;
-use axum::response::sse::Event;
 use serde_json::{Map, Value, json};
 
-use super::answer::{ApiError, Served, as_documented, bad, flag_of, ok, parameters_of};
-use super::event_stream::{Followers, SLOW, last_of, missed_event_of, numbered};
+use super::answer::{ApiError, Served, bad, flag_of, ok, parameters_of, reserve};
+use super::budget::Charge;
+use super::event_stream::{last_of, missed_event_of, numbered};
+use super::long_requests::LongRequests;
 use super::member_feed::MemberFeed;
+use super::request_body::as_documented;
 use super::routing::get;
 use super::tags::TagFilter;
 use crate::json;
@@ -24,9 +26,14 @@ use crate::views::{self, MemberView};
 /// The start of the label of each tag, for Prometheus.
 const LABEL_PREFIX: &str = "__meta_rumormill_";
 
-pub fn routes(followers: Followers) -> Router<PeerHandle> {
+/// Approximate bytes of a member while a list is made of it: its copy, its tree of JSON and its text.
+const MEMBER_BYTES: usize = 1 << 10;
+/// Number of members up to which the charge of a connection covers their list.
+const FEW_MEMBERS: usize = 8;
+
+pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let feed = MemberFeed::default();
-    let members = move |peer, uri, headers| members(peer, followers, feed, uri, headers);
+    let members = move |peer, uri, headers| members(peer, long_requests, feed, uri, headers);
     Router::new().route("/members", get(members)).route_layer(from_fn(as_documented))
 }
 
@@ -61,7 +68,7 @@ impl Selection {
 
 async fn members(
     State(peer): State<PeerHandle>,
-    followers: Followers,
+    long_requests: LongRequests,
     feed: MemberFeed,
     uri: Uri,
     headers: HeaderMap,
@@ -87,8 +94,9 @@ async fn members(
     let selection = Selection { tags, former };
     require_members(&peer).await?;
     if is_watch {
-        return watch(peer, &followers, &feed, selection, last_of(&headers)).await;
+        return watch(peer, &long_requests, &feed, selection, last_of(&headers)).await;
     }
+    let _charge = reserve_list(&peer).await?;
     let members = selection.members(&peer).await?;
     if is_for_prometheus {
         return Ok(ok(&members.iter().filter_map(|it| target(it, port.as_deref())).collect()));
@@ -99,6 +107,14 @@ async fn members(
     let round_trips = listed.map(|link| (link.address.to_string(), json!(json::round_trip(link))));
     list["round_trips_us"] = Value::Object(round_trips.collect());
     Ok(ok(&list))
+}
+
+/// Charges a copy of the member list, until its text is made.
+pub async fn reserve_list(peer: &PeerHandle) -> Result<Option<Charge>, ApiError> {
+    match peer.look(|machine| machine.members().len()).await? {
+        ..=FEW_MEMBERS => Ok(None),
+        members => reserve(members * MEMBER_BYTES).await.map(Some),
+    }
 }
 
 fn list(members: &[MemberView]) -> Value {
@@ -137,34 +153,34 @@ fn labels(tags: &TagMap) -> Map<String, Value> {
 /// Answers with the list and then with each change. A client that has missed changes gets the list again.
 async fn watch(
     peer: PeerHandle,
-    followers: &Followers,
+    long_requests: &LongRequests,
     feed: &MemberFeed,
     selection: Selection,
     last: Option<u64>,
 ) -> Served {
     let changes = feed.changes(&peer).await?.clone();
     let mut follower = changes.follow(last);
-    followers.stream(|client| async move {
+    long_requests.stream(|client| async move {
         let mut needs_list = last.is_none();
         loop {
             if std::mem::take(&mut needs_list) {
+                let room = client.room().await?;
+                let Ok(_charge) = reserve_list(&peer).await else { return Ok(()) };
                 // The list has all changes before this follower's first.
                 follower = changes.follow(None);
                 let Ok(members) = selection.members(&peer).await else { return Ok(()) };
-                let event: Event = numbered(follower.number() - 1, &list(&members)).event("list");
-                drop(members);
-                client.send_timeout(Ok(event), SLOW).await?;
+                room.send(numbered(follower.number() - 1, &list(&members)).event("list"));
             }
             let Some(News { missed, items }) = follower.next().await else { return Ok(()) };
             needs_list = missed != Missed::Nothing;
             if let Some(event) = missed_event_of(missed) {
-                client.send_timeout(Ok(event), SLOW).await?;
+                client.send(event).await?;
                 continue;
             }
             for (number, change) in
                 items.iter().filter(|(_, it)| it.sides().any(|it| selection.has(it)))
             {
-                client.send_timeout(Ok(numbered(*number, &change.to_json())), SLOW).await?;
+                client.send(numbered(*number, &change.to_json())).await?;
             }
         }
     })

@@ -5,61 +5,60 @@
 //! they cannot send a GET with a body. Clients send back the metadata they last received. So
 //! responses carry it in a header, and errors also in a body field.
 
+use std::borrow::Borrow;
 use std::fmt::Write;
 
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::answer::{
-    ApiError, bad, body_of, is_import, json_of, parameters_of, split_body, without_mark,
-};
-use crate::json;
+use super::answer::{ApiError, bad, is_import, json_of, parameters_of};
+use super::request_body::{Tree, body_of, split_body, take_field};
 use crate::node::PeerHandle;
 use crate::proto::base::version_vector::{FLOOR_SIGN, MetadataError, Seen, is_name};
-use crate::proto::kv::condition::ETag;
 use crate::proto::kv::metadata::{MAX_METADATA, PACKED, Packed};
 use crate::proto::kv::request::{KeyError, StoreError};
-use crate::proto::kv::write::Version;
 use crate::proto::peer::PeerMachine;
 
 /// The field, header and query parameter with the metadata.
 pub const METADATA: &str = "causal-metadata";
 const HEADER: HeaderName = HeaderName::from_static(METADATA);
 /// The metadata in the header or the query of a request.
-pub struct RequestMetadata(Option<Value>);
+pub struct RequestMetadata(Tree);
 
 impl RequestMetadata {
-    fn read(parts: &Parts) -> Result<Self, ApiError> {
-        let mut texts = vec![parameters_of(&parts.uri)?.remove(METADATA).unwrap_or_default()];
-        for header in parts.headers.get_all(HEADER) {
-            texts.push(String::from_utf8_lossy(header.as_bytes()).into_owned());
+    fn read(
+        uri: &Uri,
+        headers: impl IntoIterator<Item: Borrow<HeaderValue>>,
+    ) -> Result<Self, ApiError> {
+        let mut texts = vec![parameters_of(uri)?.remove(METADATA).unwrap_or_default()];
+        for header in headers {
+            texts.push(String::from_utf8_lossy(header.borrow().as_bytes()).into_owned());
         }
-        let mut brought = Self(None);
+        let mut brought = Self(Tree::NULL);
         for text in texts.iter().filter(|text| !text.trim().is_empty()) {
-            let json = json::exactly(text.as_bytes());
-            let json = json.map_err(|error| {
-                bad(format!("{METADATA} {error}; send it as the last answer had it"))
-            })?;
-            brought.0 = brought.beside(json)?;
+            let advice = "; send it as the last answer had it";
+            let mut tree =
+                Tree::of(text.as_bytes(), METADATA).map_err(|error| error.advising(advice))?;
+            tree.json = brought.beside(tree.json.take())?;
+            brought.0 = tree;
         }
         Ok(brought)
     }
 
     /// Reconciles this metadata with `other`, from elsewhere in the request. Fails if both are
     /// present and differ.
-    fn beside(&self, other: Value) -> Result<Option<Value>, ApiError> {
-        let other = without_null(other);
-        match &self.0 {
-            Some(brought) if !other.is_null() && *brought != other => Err(bad(format!(
+    fn beside(&self, other: Value) -> Result<Value, ApiError> {
+        match (&self.0.json, without_null(other)) {
+            (Value::Null, other) => Ok(other),
+            (brought, other) if other.is_null() || *brought == other => Ok(brought.clone()),
+            _ => Err(bad(format!(
                 "the request has {METADATA} twice, and not the same; send the one that you were given \
                  last, in the body, the header or the query"
             ))),
-            Some(brought) => Ok(Some(brought.clone())),
-            None => Ok((!other.is_null()).then_some(other)),
         }
     }
 
@@ -70,13 +69,13 @@ impl RequestMetadata {
     ///
     /// As [`body_of`], and if the body has metadata that differs from that in the header or the
     /// query.
-    pub fn with_body(&self, bytes: &Bytes, known: &[&str]) -> Result<Value, ApiError> {
+    pub fn with_body(&self, bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
         let mut body = body_of(bytes, known)?;
-        match (&mut body, &self.0) {
-            (Value::Null, Some(brought)) => body = json!({ METADATA: brought }),
-            (Value::Object(fields), _) => {
+        match &mut body.json {
+            Value::Null if !self.0.is_null() => body.json = json!({ METADATA: self.0.json }),
+            Value::Object(fields) => {
                 let metadata = self.beside(fields.remove(METADATA).unwrap_or_default())?;
-                fields.insert(METADATA.to_owned(), metadata.unwrap_or_default());
+                fields.insert(METADATA.to_owned(), metadata);
             }
             // A body that is not an object is refused later, by `seen_of` and `clock_of`.
             _ => {}
@@ -103,7 +102,7 @@ impl<S: Sync> FromRequestParts<S> for RequestMetadata {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        Self::read(parts)
+        Self::read(&parts.uri, parts.headers.get_all(HEADER))
     }
 }
 
@@ -140,6 +139,12 @@ fn own_header_of(metadata: &Value) -> Option<HeaderValue> {
 /// Formats metadata for a header. `None` if it is too long, as that of release 0.1.1 may be.
 fn header_of(metadata: &Value) -> Option<HeaderValue> {
     let json = serde_json::to_string(metadata).ok()?;
+    let text =
+        if json.bytes().all(|byte| matches!(byte, b' '..=b'~')) { json } else { in_ascii(&json) };
+    (text.len() <= MAX_METADATA).then(|| HeaderValue::try_from(text).ok())?
+}
+
+fn in_ascii(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for c in json.chars() {
         match c {
@@ -152,7 +157,7 @@ fn header_of(metadata: &Value) -> Option<HeaderValue> {
                 .for_each(|unit| _ = write!(text, "\\u{unit:04x}")),
         }
     }
-    (text.len() <= MAX_METADATA).then(|| HeaderValue::try_from(text).ok())?
+    text
 }
 
 /// Parses the causal metadata in a request body.
@@ -230,20 +235,10 @@ impl From<StoreError> for ApiError {
         match error {
             StoreError::NotFound(seen) => failure.with(METADATA, seen.to_metadata()),
             StoreError::FewCopies { copies, seen, .. } => failure.with("copies", copies).with(METADATA, seen.to_metadata()),
-            StoreError::Changed { versions, seen } if versions.is_empty() => {
-                failure.with(METADATA, seen.to_metadata())
+                        StoreError::Unseen { versions, seen } | StoreError::Changed { versions, seen } => {
+                failure.with(METADATA, seen.to_metadata()).showing(versions)
             }
-            StoreError::Unseen { versions, seen } | StoreError::Changed { versions, seen } => {
-                let mut shown = shown(&versions, &seen);
-                // Include `siblings` even for a single value, because the client must review all
-                // values to resolve the conflict.
-                shown.insert("siblings".to_owned(), values_of(&versions));
-                shown
-                    .into_iter()
-                    .fold(failure, |failure, (name, value)| failure.with(&name, value))
-                    .tagged(ETag::of(&versions))
-            }
-            StoreError::Behind => failure.with(
+StoreError::Behind => failure.with(
                 "reason",
                 "this replica lacks writes that the client has seen; if they are lost for good, as after \
                  all peers were restored from a backup, send the request without causal-metadata",
@@ -260,10 +255,6 @@ pub fn advise_on_siblings(answer: &mut Value, request: &Value) {
                             read the key first, or write without causal-metadata"
             .into();
     }
-}
-
-fn values_of(versions: &[Version]) -> Value {
-    versions.iter().map(|version| version.value.json()).collect()
 }
 
 /// Waits until this replica serves clients, and has everything that the client has seen.
@@ -291,19 +282,6 @@ pub async fn explained(peer: &PeerHandle, error: StoreError, key: &str) -> ApiEr
     }
 }
 
-/// Formats a key's values for a response, with the client's updated causal metadata.
-pub fn shown(versions: &[Version], seen: &Seen) -> Map<String, Value> {
-    let mut shown = Map::new();
-    let first = versions.first().map(|version| version.value.json());
-    shown.insert("value".to_owned(), first.unwrap_or_default());
-    if versions.len() > 1 {
-        shown.insert("siblings".to_owned(), values_of(versions));
-    }
-    shown.extend(versions.first().into_iter().flat_map(|first| json::lifetime(&first.value)));
-    shown.insert(METADATA.to_owned(), seen.to_metadata());
-    shown
-}
-
 /// Adds `causal-metadata` to each answer as a header, and to each error as a field. If the handler
 /// sets none, the request's metadata is echoed, because clients send back what they last received.
 pub async fn with_metadata<F: Future<Output = Response>>(
@@ -319,17 +297,15 @@ pub async fn with_metadata<F: Future<Output = Response>>(
         Ok(split) => split,
         Err(failure) => return failure.into_response(),
     };
-    let (parts, rest) = request.into_parts();
-    let elsewhere = RequestMetadata::read(&parts).ok().and_then(|brought| brought.0);
-    let mut response = next(Request::from_parts(parts, rest)).await;
+    let uri = request.uri().clone();
+    let headers: Vec<HeaderValue> = request.headers().get_all(HEADER).iter().cloned().collect();
+    let mut response = next(request).await;
     let brought = || {
-        let body: Option<Value> = serde_json::from_slice(without_mark(&body)).ok();
-        let brought = body.and_then(|mut body| Some(body.get_mut(METADATA)?.take()));
-        brought
-            .map(without_null)
-            .filter(Value::is_object)
-            .or(elsewhere.clone().filter(Value::is_object))
-            .unwrap_or_default()
+        let in_body =
+            take_field(&body, METADATA).ok().and_then(|(text, _)| Tree::of(text?, METADATA).ok());
+        let in_body = in_body.map(|tree| without_null(tree.json)).filter(Value::is_object);
+        let elsewhere = || RequestMetadata::read(&uri, &headers).ok().map(|brought| brought.0.json);
+        in_body.or_else(elsewhere).filter(Value::is_object).unwrap_or_default()
     };
     let told = response.extensions_mut().remove::<AnswerMetadata>();
     let header = match (response.extensions_mut().remove::<ApiError>(), told) {

@@ -11,7 +11,10 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
-use crate::proto::base::limits::Limit;
+use super::budget::{BUDGET, MAX_CLIENT_BYTES, Overload};
+use crate::node::NodeLog;
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
 use crate::proto::machine::readiness::{Obstacle, ObstacleKind};
 use crate::proto::membership::registry::Status;
 use crate::proto::peer::PeerMachine;
@@ -35,10 +38,10 @@ fn number(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
-pub fn of_peer(peer: &PeerMachine) -> Sample {
+pub fn of_peer(peer: &PeerMachine, now: Time) -> Sample {
     let (gossip, store) = (peer.counters(), peer.replica().counters());
     Sample {
-        gauges: gauges_of_peer(peer),
+        gauges: gauges_of_peer(peer, now),
         obstacle: peer.obstacle(),
         incomplete: peer.incomplete_deliveries().collect(),
         counters: vec![
@@ -62,12 +65,17 @@ pub fn of_peer(peer: &PeerMachine) -> Sample {
     }
 }
 
-fn gauges_of_peer(peer: &PeerMachine) -> Vec<Metric> {
+fn gauges_of_peer(peer: &PeerMachine, now: Time) -> Vec<Metric> {
+    let neighbours = peer.neighbours();
+    let is_member = |process: &Addr| {
+        peer.members().alive(process).is_some() || peer.network().seeds().contains(process)
+    };
+    let skew = peer.clocks().present(now, is_member, |process| neighbours.contains(process));
     let (store, (held, waiting)) = (peer.replica().store(), peer.claim_counts());
     vec![
         ("registered", "Whether a quorum of seeds has accepted it", peer.is_registered().into()),
         ("members", "Members as this peer knows them", number(peer.members().size())),
-        ("neighbours", "Links of the overlay", number(peer.neighbours().len())),
+        ("neighbours", "Links of the overlay", number(neighbours.len())),
         (
             "contacts_apart",
             "Named peers that belong to another network",
@@ -77,7 +85,7 @@ fn gauges_of_peer(peer: &PeerMachine) -> Vec<Metric> {
         (
             "clock_skew_seconds",
             "How far the clock that differs most is from this one's",
-            peer.clocks().worst().unsigned_abs() / 1_000,
+            skew.as_secs(),
         ),
         ("claims_held", "Names that this peer holds", number(held)),
         ("claims_waiting", "Claims of this peer that wait for their name", number(waiting)),
@@ -97,6 +105,17 @@ fn gauges_of_peer(peer: &PeerMachine) -> Vec<Metric> {
             "Bytes of keys, values and metadata, to which clients may add up to --max-store-bytes",
             number(store.bytes()),
         ),
+        ("store_siblings", "Values beyond the first of their key", number(store.siblings())),
+        (
+            "store_disk_bytes",
+            "Bytes of the database, its journal and its reserve",
+            peer.replica().disk_bytes(),
+        ),
+        (
+            "store_expiry_lag_seconds",
+            "Time since the deadline of the oldest expired value that is not deleted yet",
+            peer.replica().expiry_lag(now).as_secs(),
+        ),
         (
             "store_context_replicas",
             "Lives of replicas that have written, which every comparison and many a write name",
@@ -115,7 +134,12 @@ fn gauges_of_peer(peer: &PeerMachine) -> Vec<Metric> {
     ]
 }
 
-pub fn of_seed(seed: &SeedMachine) -> Sample {
+pub fn of_seed(seed: &SeedMachine, now: Time) -> Sample {
+    let is_member = |process: &Addr| {
+        seed.registry().alive(process).is_some() || seed.network().seeds().contains(process)
+    };
+    // Each member has a connection to each seed.
+    let skew = seed.clocks().present(now, is_member, |_| true);
     let of = |status| seed.registry().iter().filter(|(_, record)| record.status == status).count();
     let (held, waiting) = seed.claim_counts();
     Sample {
@@ -130,7 +154,7 @@ pub fn of_seed(seed: &SeedMachine) -> Sample {
             (
                 "clock_skew_seconds",
                 "How far the clock that differs most is from this one's",
-                seed.clocks().worst().unsigned_abs() / 1_000,
+                skew.as_secs(),
             ),
             ("claims_held", "Names for which this seed has voted", number(held)),
             ("claims_waiting", "Peers in this seed's lines for names", number(waiting)),
@@ -166,7 +190,8 @@ fn not_ready(obstacle: Option<ObstacleKind>) -> Family<[(&'static str, &'static 
 }
 
 /// Answers a scrape.
-pub fn answer(sample: &Sample, drops: &[(Limit, u64)]) -> Response {
+pub fn answer(sample: &Sample, log: &NodeLog) -> Response {
+    let drops = log.dropped();
     let mut registry = Registry::with_prefix("rumormill");
     for (name, help, value) in &sample.gauges {
         registry.register(*name, *help, ConstGauge::new(*value));
@@ -187,6 +212,15 @@ pub fn answer(sample: &Sample, drops: &[(Limit, u64)]) -> Response {
     );
     let drops = counters("limit", drops.iter().map(|(limit, times)| (limit.label(), *times)));
     registry.register("dropped", "What was dropped because of a limit, by limit", drops);
+    let help = "Lines that have not reached the log file";
+    registry.register("log_lines_dropped", help, ConstCounter::new(log.dropped_lines()));
+    let help = "Bytes that HTTP clients take of their budget";
+    registry.register("client_memory_bytes", help, ConstGauge::new(number(BUDGET.used())));
+    let help = "Bytes of that budget; from three quarters on, new work waits";
+    registry.register("client_memory_limit_bytes", help, ConstGauge::new(number(MAX_CLIENT_BYTES)));
+    let refused = Overload::LABELS.into_iter().map(|(why, label)| (label, BUDGET.refusals(why)));
+    let help = "HTTP clients that were refused or disconnected because of the load, by reason";
+    registry.register("clients_refused", help, counters("reason", refused));
     if !sample.incomplete.is_empty() {
         let help =
             "Deliveries that were made although earlier writes or messages were missing, by kind";

@@ -21,24 +21,28 @@
 // | module | job |
 // | --- | --- |
 // | `server`, `connection_limits` | accept connections, and bound their number |
-// | `client_stream`, `client_reader` | read and write one connection |
+// | `lanes`, `long_requests` | keep room for the node, for locks and for probes of health |
+// | `budget`, `text`, `open_views` | bound the memory of all clients |
+// | `client_stream`, `client_socket`, `sent_body` | read and write one connection |
 // | `checked_routes`, `auth`, `cross_site`, `cors` | which requests reach a route |
 // | `stages` | the answers of a process that is starting |
 // | `routing` | one type for all handlers |
+// | `request_body` | the body of a request, and the checks against the description |
 // | `answer`, `openapi` | JSON answers and errors; the description of the API |
 // | `peer`, `seed`, `metrics`, `dashboard` | the routes of the two programs |
 // | `store`, `keys`, `dump`, `export`, `import` | the key-value store |
 // | `claims` | names that one member holds at a time |
 // | `metadata`, `condition` | causal metadata; conditional requests |
-// | `event_stream` | the log, and any other stream of events |
+// | `sse`, `event_stream` | the log, and any other stream of events |
 
 mod accept;
 mod answer;
 mod answerers;
 mod auth;
+mod budget;
 mod checked_routes;
 mod claims;
-mod client_reader;
+mod client_socket;
 mod client_stream;
 mod condition;
 mod connection_limits;
@@ -53,21 +57,29 @@ mod gossip;
 mod import;
 mod import_lines;
 mod keys;
+mod lanes;
 mod lasting_streams;
+mod long_requests;
 mod member_feed;
 mod members;
 mod metadata;
 mod metrics;
+mod open_views;
 mod openapi;
 mod peer;
 mod queries;
+mod request_body;
 mod routing;
 mod seed;
+mod sent_body;
 mod server;
 mod spread;
+mod sse;
 mod stages;
 mod store;
+mod store_routes;
 mod tags;
+mod text;
 
 pub use answer::{OverLimit, over_limits_of};
 pub use auth::Gate;
@@ -79,6 +91,7 @@ pub use seed::routes as seed_routes;
 pub use server::{Source, serve};
 #[cfg(feature = "programs")]
 pub(crate) use {
+    lanes::Lanes,
     server::serve_stages,
     stages::{LOADING, Stages},
 };

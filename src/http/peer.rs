@@ -1,5 +1,7 @@
 //! The routes of a peer, and the handlers of those that have no file of their own.
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::PathRejection;
@@ -9,13 +11,17 @@ use axum::middleware::from_fn;
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, Served, as_documented, bad, body_of, describe, fingerprints, health, json_of, ok,
-    over_limits_of, path_of, readiness,
+    ApiError, Served, bad, describe, fingerprints, health, json_of, ok, over_limits_of, path_of,
+    readiness, text_of,
 };
-use super::event_stream::Followers;
+use super::long_requests::LongRequests;
 use super::members::require_members;
 use super::metadata::METADATA;
+use super::open_views::OpenViews;
+use super::request_body::{as_documented, body_of};
 use super::routing::{delete, get, post, put};
+use super::store_routes::StoreRoutes;
+use super::text::Text;
 use super::{
     claims, dashboard, event_stream, gossip, members, metrics, queries, spread, store, tags,
 };
@@ -34,7 +40,12 @@ type PathOf<T> = Result<Path<T>, PathRejection>;
 /// **The routes check no access.** [`serve`](super::serve) does that, also for the program's own routes. With another
 /// server, each client and each web page can use them, unless the program guards them.
 pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
-    let followers = Followers::new(over_limits_of(&peer));
+    let (peer, long_requests) = (peer.for_bulk_work(), LongRequests::new(over_limits_of(&peer)));
+    let store = StoreRoutes {
+        peer: peer.clone(),
+        long_requests: long_requests.clone(),
+        views: OpenViews::default(),
+    };
     let page = dashboard::routes(Role::Peer, &peer.address());
     let view = get(view).merge(put(admit)).merge(delete(remove));
     Router::new()
@@ -52,23 +63,26 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
         .route("/sync", post(sync))
         .route_layer(from_fn(as_documented))
         .route("/health", get(health))
-        .merge(members::routes(followers.clone()))
+        .merge(members::routes(long_requests.clone()))
         .merge(tags::routes())
-        .merge(gossip::routes(followers.clone()))
-        .merge(queries::routes(followers.clone()))
-        .merge(claims::routes(followers.clone()))
-        .merge(store::routes(followers.clone()))
+        .merge(gossip::routes(long_requests.clone()))
+        .merge(queries::routes(long_requests.clone()))
+        .merge(claims::routes(
+            long_requests.clone(),
+            LongRequests::of_claims(over_limits_of(&peer)),
+        ))
         .with_state(peer)
-        .merge(event_stream::routes(log, followers))
+        .merge(store::routes().with_state(Arc::new(store)))
+        .merge(event_stream::routes(log, long_requests))
         .merge(page)
 }
 
 async fn ready(State(peer): State<PeerHandle>) -> Served {
-    Ok(readiness(&peer.readiness().await?))
+    Ok(readiness(&peer.for_urgent_work().readiness().await?))
 }
 
 async fn measure(State(peer): State<PeerHandle>) -> Served {
-    Ok(metrics::answer(&peer.look(metrics::of_peer).await?, &peer.log().dropped()))
+    Ok(metrics::answer(&peer.for_urgent_work().look_now(metrics::of_peer).await?, peer.log()))
 }
 
 async fn seeds(State(peer): State<PeerHandle>) -> Served {
@@ -131,8 +145,9 @@ async fn versions_of(State(peer): State<PeerHandle>, path: PathOf<(String, Strin
     let (address, key) = path_of(path)?;
     match holding_of(&peer, address, Topic::Key(key.into())).await? {
         Holding::Versions(versions) if !versions.is_empty() => {
-            let versions: Vec<Value> = versions.iter().map(json::version).collect();
-            Ok(ok(&json!({ "versions": versions })))
+            let mut text = Text::default();
+            text.push("{").name("versions").versions(&versions).push("}");
+            Ok(text_of(StatusCode::OK, text))
         }
         _ => Err(ApiError::new(StatusCode::NOT_FOUND, "Key does not exist")),
     }

@@ -10,13 +10,15 @@ use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
 use axum::{Extension, Router};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::answer::{ApiError, Served, as_documented, bad, body_of, ok, parameters_of, path_of};
+use super::answer::{ApiError, Served, bad, ok, parameters_of, path_of};
 use super::answerers::{Answer, Answerers, Query, not_served};
-use super::client_reader::{ClientReader, closed};
-use super::event_stream::Followers;
-use super::members::{Selection, require_members};
+use super::budget::BUDGET;
+use super::client_socket::ClientSocket;
+use super::long_requests::LongRequests;
+use super::members::{Selection, require_members, reserve_list};
+use super::request_body::{as_documented, body_of};
 use super::routing::{get, post, put};
 use super::tags::TagFilter;
 use crate::json::{marked, parse_duration};
@@ -40,31 +42,22 @@ const MAX_ANSWERS_BYTES: usize = 64 << 20;
 
 type Name = Result<Path<String>, PathRejection>;
 
-pub fn routes(followers: Followers) -> Router<PeerHandle> {
+pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let answerers = Answerers::default();
     let answer = {
         let answerers = answerers.clone();
         async move |id: Name, body: Bytes| answerers.answer(&path_of(id)?, &body).await
     };
     let ask = {
-        let followers = followers.clone();
-        async move |peer, reader: Option<Extension<ClientReader>>, name, uri, body| {
-            let _slot = followers.enter()?;
-            // A client such as `nc -N` closes its sending side at once, and still reads the answer.
-            let hung_up = async {
-                closed(reader.as_deref()).await;
-                sleep(DEFAULT_TIMEOUT + Duration::from_secs(1)).await;
-            };
-            tokio::select! {
-                answer = ask(peer, name, uri, body) => answer,
-                () = hung_up => Err(bad("the query was cancelled; keep both sides of the connection open until the answer")),
-            }
+        let long_requests = long_requests.clone();
+        async move |peer, reader: Option<Extension<ClientSocket>>, name, uri, body| {
+            long_requests.wait(reader.as_deref(), ask(peer, name, uri, body)).await?
         }
     };
     let serve = async move |State(peer): State<PeerHandle>,
                             name: Name,
-                            reader: Option<Extension<ClientReader>>| {
-        answerers.serve(&peer, &followers, name_of(name)?, reader.map(|it| it.0)).await
+                            reader: Option<Extension<ClientSocket>>| {
+        answerers.serve(&peer, &long_requests, name_of(name)?, reader.map(|it| it.0)).await
     };
     Router::new()
         .route("/queries/{query}", get(serve).merge(post(ask)))
@@ -90,7 +83,7 @@ fn timeout_of(uri: &Uri) -> Result<Duration, ApiError> {
 async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) -> Served {
     let (query, deadline) = (name_of(name)?, Instant::now() + timeout_of(&uri)?);
     let selection = Selection { tags: TagFilter::of(&uri)?, former: false };
-    let payload = match body_of(&body, &["payload"])? {
+    let payload = match body_of(&body, &["payload"])?.json {
         Value::Null => String::new(),
         Value::Object(mut body) => match body.remove("payload") {
             None => String::new(),
@@ -105,6 +98,7 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, what));
     }
     require_members(&peer).await?;
+    let mut charges = Vec::from_iter(reserve_list(&peer).await?);
     let members = selection.members(&peer).await?;
     let mut results = vec![Err(String::new()); members.len()];
     let (mut waiting, mut asking, mut bytes) = (members.iter().enumerate(), Tasks::new(), 0);
@@ -115,11 +109,19 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
             asking.spawn(async move { (index, asked.await) });
         }
         let Some(Ok((index, mut result))) = asking.join_next().await else { break };
-        bytes += result.as_ref().map_or(0, |(answer, _): &(String, bool)| answer.len());
-        if result.is_ok() && bytes > MAX_ANSWERS_BYTES {
-            result = Err(format!(
-                "all answers together exceed {MAX_ANSWERS_BYTES} bytes; ask fewer members"
-            ));
+        if let Ok((answer, _)) = &result {
+            bytes += String::len(answer);
+            if bytes > MAX_ANSWERS_BYTES {
+                result = Err(format!(
+                    "all answers together exceed {MAX_ANSWERS_BYTES} bytes; ask fewer members"
+                ));
+            } else if let Some(charge) = BUDGET.try_charge(2 * answer.len()) {
+                // The answer is kept, and then copied into the text.
+                charges.push(charge);
+            } else {
+                result = Err("other clients of the asking peer have left no memory for its answer"
+                    .to_owned());
+            }
         }
         results[index] = result;
     }
@@ -135,7 +137,7 @@ async fn ask(State(peer): State<PeerHandle>, name: Name, uri: Uri, body: Bytes) 
         }
         list.push(shown);
     }
-    Ok(ok(&json!({ "answers": answers, "unanswered": unanswered })))
+    Ok(ok(&Value::from_iter([("answers", answers), ("unanswered", unanswered)])))
 }
 
 /// Returns the answer of one member and whether it is incomplete, or the reason why there is none.

@@ -1,6 +1,7 @@
 //! The routes of a seed. All of them only read.
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri, header};
@@ -9,12 +10,14 @@ use axum::response::IntoResponse;
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, Served, as_documented, bad, describe, fingerprints, health, ok, over_limits_of,
-    parameters_of, path_of, readiness,
+    ApiError, Served, bad, describe, fingerprints, health, ok, over_limits_of, parameters_of,
+    path_of, readiness,
 };
-use super::event_stream::{self, Followers};
+use super::long_requests::LongRequests;
+use super::request_body::as_documented;
 use super::routing::get;
-use super::{dashboard, metrics};
+use super::text::Text;
+use super::{dashboard, event_stream, metrics};
 use crate::node::{EventLog, SeedHandle};
 use crate::proto::base::address::Addr;
 use crate::proto::base::hex::Hex;
@@ -29,7 +32,7 @@ use crate::{json, views};
 /// **The routes check no access.** [`serve`](super::serve) does that, also for the program's own routes. With another
 /// server, each client and each web page can use them, unless the program guards them.
 pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
-    let followers = Followers::new(over_limits_of(&seed));
+    let long_requests = LongRequests::new(over_limits_of(&seed));
     let page = dashboard::routes(Role::Seed, &seed.address());
     Router::new()
         .route("/openapi.json", get(|request| describe(Role::Seed, request)))
@@ -43,17 +46,17 @@ pub fn routes(seed: SeedHandle, log: EventLog) -> Router {
         .route("/fingerprints", get(fingerprints))
         .route_layer(from_fn(as_documented))
         .route("/health", get(health))
-        .with_state(seed)
-        .merge(event_stream::routes(log, followers))
+        .with_state(seed.for_bulk_work())
+        .merge(event_stream::routes(log, long_requests))
         .merge(page)
 }
 
 async fn ready(State(seed): State<SeedHandle>) -> Served {
-    Ok(readiness(&seed.readiness().await?))
+    Ok(readiness(&seed.for_urgent_work().readiness().await?))
 }
 
 async fn measure(State(seed): State<SeedHandle>) -> Served {
-    Ok(metrics::answer(&seed.look(metrics::of_seed).await?, &seed.log().dropped()))
+    Ok(metrics::answer(&seed.for_urgent_work().look_now(metrics::of_seed).await?, seed.log()))
 }
 
 async fn seeds(State(seed): State<SeedHandle>) -> Served {
@@ -150,12 +153,16 @@ async fn topology(State(seed): State<SeedHandle>, uri: Uri) -> Served {
     let format = parameters_of(&uri)?.remove("format");
     let topology = seed.look(SeedMachine::topology).await?;
     match format.as_deref() {
-        None | Some("json") => {
-            Ok(([(header::CONTENT_TYPE, "application/json")], topology.to_json()).into_response())
-        }
-        Some("dot") => {
-            Ok(([(header::CONTENT_TYPE, "text/vnd.graphviz")], topology.to_dot()).into_response())
-        }
+        None | Some("json") => Ok((
+            [(header::CONTENT_TYPE, "application/json")],
+            Body::from(Text::from(topology.to_json())),
+        )
+            .into_response()),
+        Some("dot") => Ok((
+            [(header::CONTENT_TYPE, "text/vnd.graphviz")],
+            Body::from(Text::from(topology.to_dot())),
+        )
+            .into_response()),
         Some(_) => Err(bad("format is json or dot")),
     }
 }

@@ -1,6 +1,7 @@
 //! Accepts HTTP connections, and serves each one until it ends, times out, or the node stops.
 
 use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,20 +13,22 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::answer::OverLimit;
 use super::auth::Gate;
-use super::checked_routes::CheckedRoutes;
-use super::client_reader::ClientReader;
+use super::checked_routes::{CheckedRoutes, TooManyRequests};
+use super::client_socket::{ClientSocket, UNREAD_TIMEOUT};
 use super::client_stream::ClientStream;
-use super::connection_limits::{ConnectionLimits, ConnectionSlot, CountedBody};
+use super::connection_limits::{ConnectionLimits, ConnectionSlot};
+use super::lanes::{Lane, Lanes, WantedLane};
 use super::lasting_streams::{self, MAX_WAITING_STREAMS};
+use super::sent_body::SentBody;
 use super::stages::CurrentRoutes;
 use crate::proto::base::limits::Limit;
-use crate::task;
 
 /// Time that a client has to send the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,9 +41,6 @@ const MAX_HEAD: usize = 64 << 10;
 const MAX_HEADERS: usize = 100;
 /// Time after which an idle connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time after which a connection is closed whose client reads nothing of its answer. The answer may
-/// contain the whole store.
-const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for requests under way when the node stops.
 const LAST_REQUESTS: Duration = Duration::from_millis(300);
 /// Pause before the next attempt to accept when the process is out of descriptors.
@@ -77,6 +77,9 @@ impl Source {
 
 /// Serves allowed requests until `stop` is done, and then gives those under way a moment to end.
 /// `over_limit` counts what a limit keeps out.
+///
+/// The clients are served on the current runtime. If they may be many, call this on another runtime than the node's,
+/// so that their work delays no lease.
 pub async fn serve(
     source: Source,
     routes: Router,
@@ -85,16 +88,17 @@ pub async fn serve(
     stop: impl Future<Output = ()>,
 ) {
     let routes = CheckedRoutes::new(routes, Some(gate), over_limit);
-    serve_stages(source, CurrentRoutes::fixed(routes), stop).await;
+    serve_stages(source, CurrentRoutes::fixed(routes), Lanes::current(), stop).await;
 }
 
 /// Like [`serve`], with routes that may be replaced.
 pub(crate) async fn serve_stages(
     mut source: Source,
     api: CurrentRoutes,
+    lanes: Lanes,
     stop: impl Future<Output = ()>,
 ) {
-    let limits = ConnectionLimits::default();
+    let limits = ConnectionLimits::new();
     let room = Arc::new(Semaphore::new(MAX_WAITING_STREAMS));
     let stopping = CancellationToken::new();
     let connections = TaskTracker::new();
@@ -107,8 +111,18 @@ pub(crate) async fn serve_stages(
                 (api.now().over_limit)(Limit::HttpConnections);
                 continue;
             };
-            let serving = serve_one(stream, slot, api.clone(), Arc::clone(&room), stopping.clone());
-            task::spawn(connections.track_future(serving));
+            // Most connections end up in the bulk lane, so its runtime watches the socket.
+            let Ok(stream) = move_to(&lanes.bulk, stream) else { continue };
+            let lane = Arc::new(WantedLane::default());
+            let serving = serve_one(
+                stream,
+                slot,
+                Arc::clone(&lane),
+                api.clone(),
+                Arc::clone(&room),
+                stopping.clone(),
+            );
+            lanes.clone().run(Box::pin(connections.track_future(serving)), lane);
         }
     };
     tokio::select! {
@@ -120,24 +134,40 @@ pub(crate) async fn serve_stages(
     let _ = tokio::time::timeout(LAST_REQUESTS, connections.wait()).await;
 }
 
+fn move_to(runtime: &Handle, stream: TcpStream) -> io::Result<TcpStream> {
+    let _within = runtime.enter();
+    TcpStream::from_std(stream.into_std()?)
+}
+
 async fn serve_one(
     stream: TcpStream,
-    slot: ConnectionSlot,
+    slot: Arc<ConnectionSlot>,
+    wanted: Arc<WantedLane>,
     api: CurrentRoutes,
     room: Arc<Semaphore>,
     stopping: CancellationToken,
 ) {
-    let _ = stream.set_nodelay(true);
-    let (read, write) = stream.into_split();
-    let reader = ClientReader::new(read);
-    let stream = tokio::io::join(reader.clone(), write);
-    let request_slot = slot.clone();
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(reader.clone());
-        let active = request_slot.request();
-        let answer =
-            lasting_streams::answer(api.clone(), Arc::clone(&room), request.map(Body::new));
-        async { Ok::<_, Infallible>(answer.await.map(|body| CountedBody::new(body, active))) }
+    let socket = ClientSocket::new(stream);
+    let service = service_fn(|mut request: Request<Incoming>| {
+        let (lane, permit) = Lane::of(&request);
+        let active = slot.request(lane);
+        request.extensions_mut().insert(socket.clone());
+        if permit.is_some() {
+            request.extensions_mut().insert(lane);
+        }
+        if active.is_none() {
+            request.extensions_mut().insert(TooManyRequests);
+        }
+        let (wanted, api, room) = (&wanted, &api, &room);
+        // The box frees the memory of the request while the connection is idle or streams.
+        Box::pin(async move {
+            wanted.enter(lane).await;
+            let answer =
+                lasting_streams::answer(api.clone(), Arc::clone(room), request.map(Body::new))
+                    .await;
+            drop(permit);
+            Ok::<_, Infallible>(SentBody::of(answer, active))
+        })
     });
     let mut server = http1::Builder::new();
     server
@@ -149,11 +179,12 @@ async fn serve_one(
         .max_buf_size(MAX_HEAD)
         .max_headers(MAX_HEADERS);
     let connection = server.serve_connection(
-        TokioIo::new(ClientStream::new(stream, HEAD_TIMEOUT, UNREAD_TIMEOUT)),
+        TokioIo::new(ClientStream::new(socket.clone(), HEAD_TIMEOUT, UNREAD_TIMEOUT)),
         service,
     );
     tokio::pin!(connection);
     tokio::select! {
+        biased;
         // The connection has ended. Errors matter only to its client.
         _ = connection.as_mut() => {}
         () = slot.evicted() => {}
@@ -162,4 +193,5 @@ async fn serve_one(
             let _ = connection.await;
         }
     }
+    socket.end_sending();
 }

@@ -1,6 +1,7 @@
 //! The routes of a single key.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
@@ -13,20 +14,21 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::answer::{
-    ApiError, IMPORT, LINES, Served, as_documented, bad, discard, etag, flag_of, is_import,
-    is_of_key, ok, parameters_of, path_of, wrong_method,
+    ApiError, IMPORT, LINES, Served, bad, etag, flag_of, is_import, is_of_key, ok, parameters_of,
+    path_of, text_of, wrong_method,
 };
 use super::condition::condition_of;
-use super::copies::store_for;
-use super::event_stream::Followers;
+use super::copies::Writer;
 use super::export::{EXPORT, export};
 use super::metadata::{
-    METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, shown, told,
-    with_metadata,
+    METADATA, RequestMetadata, advise_on_siblings, answer, explained, seen_of, told, with_metadata,
 };
+use super::request_body::{as_documented, discard, take_field};
 use super::routing::{delete, get, post, put};
+use super::store_routes::StoreRoutes;
+use super::text::Text;
 use super::{accept, dump, import, keys};
-use crate::json::{self, TTL, parse_value};
+use crate::json::{self, TTL};
 use crate::node::{PeerHandle, Store};
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::condition::{Condition, ETag};
@@ -43,13 +45,10 @@ type KeyPath = Result<Path<String>, PathRejection>;
 /// 9110, sections 13.1.3 and 13.1.4).
 const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_RANGE];
 
-pub fn routes(followers: Followers) -> Router<PeerHandle> {
-    let list = move |peer, uri, headers, brought, body| {
-        keys::read(peer, followers, uri, headers, brought, body)
-    };
+pub fn routes() -> Router<Arc<StoreRoutes>> {
     let key = put(write).merge(get(read)).merge(delete(delete_key)).merge(post(import));
     Router::new()
-        .route("/kvs", get(list).merge(post(keys::write)))
+        .route("/kvs", get(keys::read).merge(post(keys::write)))
         .route("/kvs/sync", get(whole).merge(put(reserved)).merge(delete(delete_reserved)))
         .route("/kvs/{*key}", key)
         .route("/replica/kvs/{*key}", put(relayed_write).merge(delete(relayed_delete)))
@@ -81,15 +80,15 @@ fn refuse_conditions(headers: &HeaderMap, served: usize) -> Result<(), ApiError>
     }
 }
 
-/// Takes the value out of a body, so that its tree is freed before the request waits.
-fn value_of(body: &mut Value) -> Result<value::Value, ApiError> {
-    match body.get_mut("value").map(Value::take) {
-        None | Some(Value::Null) => Err(bad("PUT request does not specify a value").with(
+/// Makes a value of the text of the field `value`, and the other fields of the body.
+fn value_of(text: Option<&[u8]>, body: &Value) -> Result<value::Value, ApiError> {
+    match text {
+        None | Some(b"null") => Err(bad("PUT request does not specify a value").with(
             "reason",
             "the body has to be JSON with the field value, which is anything but null, such as \
              {\"value\": \"blue\"}",
         )),
-        Some(json) => parse_value(&json, body.get(TTL)).map_err(bad),
+        Some(text) => json::value_of_text(text, body.get(TTL)).map_err(bad),
     }
 }
 
@@ -100,25 +99,28 @@ fn tagged(mut response: Response, tag: ETag) -> Response {
 }
 
 async fn write(
-    State(peer): State<PeerHandle>,
-    uri: Uri,
+    State(routes): State<Arc<StoreRoutes>>,
+    writer: Writer,
     headers: HeaderMap,
     key: KeyPath,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let mut body = brought.with_body(&body, &["value", TTL, METADATA])?;
-    let value = value_of(&mut body)?;
+    let (text, rest) = take_field(&body, "value")?;
+    let body = brought.with_body(&rest, &["value", TTL, METADATA])?;
+    let value = value_of(text, &body)?;
     let (key, condition) = (path_of(key)?, condition_of(&headers)?);
     // Check only the global limit `MAX_KEY` here. The machine enforces this peer's
     // `--max-key-bytes`.
     if let Err(error) = check_new_key(&key, MAX_KEY) {
-        return Err(explained(&peer, error, &key).await);
+        return Err(explained(&routes.peer, error, &key).await);
     }
-    let seen = seen_of(&peer, &body).await?;
-    let written = match store_for(&peer, &uri)?.put_if(condition, key.as_str(), value, seen).await {
+    let seen = seen_of(&routes.peer, &body).await?;
+    let name = key.as_str();
+    let put = |store: Store| async move { store.put_if(condition, name, value, seen).await };
+    let written = match writer.write(&routes, put).await? {
         Ok(written) => written,
-        Err(error) => return Err(explained(&peer, error, &key).await),
+        Err(error) => return Err(explained(&routes.peer, error, &key).await),
     };
     let (status, result) = match written.created {
         true => (StatusCode::CREATED, "created"),
@@ -133,7 +135,7 @@ async fn write(
 }
 
 async fn read(
-    State(peer): State<PeerHandle>,
+    State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
     headers: HeaderMap,
     key: KeyPath,
@@ -144,9 +146,9 @@ async fn read(
     let with_versions = flag_of(&mut parameters, "versions")?;
     let is_framed = flag_of(&mut parameters, "framed")?;
     let condition = condition_of(&headers)?;
-    let seen = seen_of(&peer, &brought.with_body(&body, &[METADATA])?).await?;
+    let seen = seen_of(&routes.peer, &brought.with_body(&body, &[METADATA])?.json).await?;
     let key = path_of(key)?;
-    let export = async |seen| export(&peer, seen, is_framed).await;
+    let export = |seen| Box::pin(export(&routes, seen, is_framed));
     // `/kvs/export` is both the backup path and a valid key. If `Accept` does not decide, a client
     // that sends metadata means the key, and any other one means the key if it exists.
     let wish = (key == EXPORT).then(|| accept::compare(&headers, LINES, "application/json"));
@@ -154,7 +156,7 @@ async fn read(
         return export(seen).await;
     }
     let may_export = wish == Some(Ordering::Equal) && seen.is_none();
-    let found = match peer.store().get(key.as_str(), seen).await {
+    let found = match routes.peer.store().get(key.as_str(), seen).await {
         Err(StoreError::NotFound(_)) if may_export => return export(None).await,
         found => found?,
     };
@@ -166,39 +168,46 @@ async fn read(
     if !condition.holds(&versions) {
         return Ok(tagged(told(StatusCode::NOT_MODIFIED.into_response(), seen.to_metadata()), tag));
     }
-    let mut body = shown(&versions, &seen);
-    body.insert("result".to_owned(), "found".into());
+    let (metadata, mut text) = (seen.to_metadata(), Text::with_capacity(512));
+    text.push("{")
+        .name(METADATA)
+        .json(&metadata)
+        .name("result")
+        .json("found")
+        .key_values(&versions, false);
     if with_versions {
-        body.insert("versions".to_owned(), versions.iter().map(json::version).collect());
+        text.name("versions").versions(&versions);
     }
-    Ok(tagged(answer(StatusCode::OK, &Value::Object(body)), tag))
+    text.push("}");
+    Ok(tagged(told(text_of(StatusCode::OK, text), metadata), tag))
 }
 
 /// Imports a backup. Among key paths, only `/kvs/import` accepts POST. For other methods, `import`
 /// is an ordinary key.
 async fn import(
-    State(peer): State<PeerHandle>,
+    State(routes): State<Arc<StoreRoutes>>,
     uri: Uri,
     brought: RequestMetadata,
     body: Body,
 ) -> Served {
     match uri.path() {
-        IMPORT => import::import(&peer, &brought, body).await,
+        IMPORT => import::import(&routes.peer, &brought, body).await,
         _ => Err(wrong_method().await),
     }
 }
 
 async fn delete_key(
-    State(peer): State<PeerHandle>,
-    uri: Uri,
+    State(routes): State<Arc<StoreRoutes>>,
+    writer: Writer,
     headers: HeaderMap,
     key: KeyPath,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
     let condition = condition_of(&headers)?;
-    let seen = seen_of(&peer, &brought.with_body(&body, &[METADATA])?).await?;
-    delete_if(store_for(&peer, &uri)?, condition, path_of(key)?, seen).await
+    let seen = seen_of(&routes.peer, &brought.with_body(&body, &[METADATA])?.json).await?;
+    let key = path_of(key)?;
+    writer.write(&routes, |store| delete_if(store, condition, key, seen)).await?
 }
 
 async fn delete_if(store: Store, condition: Condition, key: String, seen: Option<Seen>) -> Served {
@@ -219,13 +228,13 @@ async fn reserved() -> ApiError {
 
 /// Deletes the key `sync`, which an older version or another implementation may have written.
 async fn delete_reserved(
-    State(peer): State<PeerHandle>,
+    State(routes): State<Arc<StoreRoutes>>,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let seen = seen_of(&peer, &brought.with_body(&body, &[METADATA])?).await?;
+    let seen = seen_of(&routes.peer, &brought.with_body(&body, &[METADATA])?.json).await?;
     let deleted =
-        delete_if(peer.store(), Condition::default(), RESERVED_KEY.to_owned(), seen).await;
+        delete_if(routes.peer.store(), Condition::default(), RESERVED_KEY.to_owned(), seen).await;
     match deleted {
         Err(failure) if failure.status() == StatusCode::NOT_FOUND => Err(reserved().await),
         deleted => deleted,
@@ -276,23 +285,24 @@ fn relayed_key_of(key: KeyPath) -> Result<String, ApiError> {
 }
 
 async fn relayed_write(
-    State(peer): State<PeerHandle>,
+    State(routes): State<Arc<StoreRoutes>>,
     key: KeyPath,
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let mut body = brought.with_body(&body, &["value", "cid", METADATA])?;
-    let (value, key, clock) = (value_of(&mut body)?, relayed_key_of(key)?, clock_of(&body)?);
-    check_cid(&peer, &key, &value, &body)?;
+    let (text, rest) = take_field(&body, "value")?;
+    let body = brought.with_body(&rest, &["value", "cid", METADATA])?;
+    let (value, key, clock) = (value_of(text, &body)?, relayed_key_of(key)?, clock_of(&body)?);
+    check_cid(&routes.peer, &key, &value, &body)?;
     match clock {
-        Some(clock) => peer.store().relay(key, Some(value), clock).await?,
-        None => _ = peer.store().put(key, value, None).await?,
+        Some(clock) => routes.peer.store().relay(key, Some(value), clock).await?,
+        None => _ = routes.peer.store().put(key, value, None).await?,
     }
     Ok(ok(&json!({ "result": "updated" })))
 }
 
 async fn relayed_delete(
-    State(peer): State<PeerHandle>,
+    State(routes): State<Arc<StoreRoutes>>,
     key: KeyPath,
     brought: RequestMetadata,
     body: Bytes,
@@ -300,8 +310,8 @@ async fn relayed_delete(
     let body = brought.with_body(&body, &[METADATA])?;
     let (key, clock) = (relayed_key_of(key)?, clock_of(&body)?);
     let deleted = match clock {
-        Some(clock) => peer.store().relay(key, None, clock).await,
-        None => peer.store().delete(key, None).await.map(drop),
+        Some(clock) => routes.peer.store().relay(key, None, clock).await,
+        None => routes.peer.store().delete(key, None).await.map(drop),
     };
     match deleted {
         Ok(()) | Err(StoreError::NotFound(_)) => Ok(ok(&json!({ "result": "deleted" }))),
@@ -309,8 +319,13 @@ async fn relayed_delete(
     }
 }
 
-async fn whole(State(peer): State<PeerHandle>, brought: RequestMetadata, body: Bytes) -> Served {
-    let seen = seen_of(&peer, &brought.with_body(&body, &[METADATA])?).await?;
-    let view = peer.store().view(seen).await?;
-    Ok(told(dump::answer_all(&view), view.seen_with_all(None).to_metadata()))
+async fn whole(
+    State(routes): State<Arc<StoreRoutes>>,
+    brought: RequestMetadata,
+    body: Bytes,
+) -> Served {
+    let seen = seen_of(&routes.peer, &brought.with_body(&body, &[METADATA])?.json).await?;
+    let open = routes.views.open(&routes.peer, seen).await?;
+    let metadata = open.view.seen_with_all(None).to_metadata();
+    Ok(told(dump::answer_all(open), metadata))
 }

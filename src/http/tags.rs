@@ -10,9 +10,8 @@ use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn;
 use serde_json::{Map, Value, json};
 
-use super::answer::{
-    ApiError, Served, TAG, as_documented, bad, ok, pairs_of, parameters_of, without_mark,
-};
+use super::answer::{ApiError, Served, TAG, bad, ok, pairs_of, parameters_of};
+use super::request_body::{Tree, as_documented, without_mark};
 use super::routing::{get, patch, put};
 use crate::json;
 use crate::node::PeerHandle;
@@ -62,6 +61,7 @@ async fn show(State(peer): State<PeerHandle>) -> Served {
 
 async fn replace(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
+    let _charge = Tree::charge(&body)?;
     let new: TagMap = serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
     new.iter().try_for_each(|(name, value)| check(name, Some(value)))?;
     edit(&peer, TagEdit::Replace(new)).await
@@ -74,6 +74,7 @@ async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served 
             "the body has to be an object of texts and nulls, such as {\"role\": \"web\", \"old\": null}",
         )
     };
+    let _charge = Tree::charge(&body)?;
     let fields: Map<String, Value> =
         serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
     let mut patch: SortedMap<Arc<str>, Option<Arc<str>>> = SortedMap::new();

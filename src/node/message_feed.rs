@@ -24,6 +24,9 @@ use std::ops::Range;
 /// handles no input meanwhile.
 const MAX_BATCH: (u64, usize) = (4_096, 256 << 10);
 
+/// Approximate bytes that a message takes in a batch beyond its payload, mostly for its cursor.
+const EVENT_BYTES: usize = 512;
+
 /// How far a reader has come. As text it is the id of an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
@@ -174,7 +177,7 @@ impl Reader {
             if self.wants(&message) {
                 self.cursor.read.add(&message.origin.tag, message.published());
                 messages.push((self.cursor.clone(), copy(machine, message, is_incomplete)));
-                bytes += message.bytes();
+                bytes += EVENT_BYTES + message.bytes();
             }
             if bytes >= MAX_BATCH.1 {
                 break;
@@ -216,12 +219,16 @@ impl MessageFeed {
         (!self.is_lost).then_some(&self.reader.cursor)
     }
 
-    /// Waits until messages may have arrived, and reads them. The batch may be empty.
-    pub async fn next<T: Send + 'static>(&mut self, copy: Copier<T>) -> Result<Batch<T>, Stopped> {
+    /// Waits until there may be something to [take](Self::take).
+    pub async fn wait(&mut self) -> Result<(), Stopped> {
+        if self.is_lost { Ok(()) } else { self.arrivals.changed().await.map_err(|_| Stopped) }
+    }
+
+    /// Reads the next messages. The batch may be empty.
+    pub async fn take<T: Send + 'static>(&mut self, copy: Copier<T>) -> Result<Batch<T>, Stopped> {
         if std::mem::take(&mut self.is_lost) {
             return Ok(Batch { missed: Missed::Unknown, messages: Vec::new() });
         }
-        self.arrivals.changed().await.map_err(|_| Stopped)?;
         let mut reader = self.reader.clone();
         let read = self.peer.look(move |machine| (reader.read(machine, copy), reader));
         let ((batch, is_at_end), reader) = read.await?;

@@ -42,17 +42,18 @@ impl<T> RecentItems<T> {
         self.items.range(self.items.partition_point(|(number, ..)| *number < first)..)
     }
 
-    /// The next batch for a follower. It ends before a gap, so that each gap is reported.
-    fn batch(&self, first: u64) -> Vec<(u64, Arc<T>)> {
+    /// The next batch for a follower, and its bytes. It ends before a gap, so that each gap is reported.
+    fn batch(&self, first: u64) -> (Vec<(u64, Arc<T>)>, usize) {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for (number, size, item) in self.from(first) {
-            bytes += size;
-            if batch.last().is_some_and(|(last, _)| last + 1 < *number || bytes > MAX_BATCH_BYTES) {
+            let is_full = bytes + size > MAX_BATCH_BYTES;
+            if batch.last().is_some_and(|(last, _)| last + 1 < *number || is_full) {
                 break;
             }
+            bytes += size;
             batch.push((*number, Arc::clone(item)));
         }
-        batch
+        (batch, bytes)
     }
 }
 
@@ -201,6 +202,28 @@ impl<T> Follower<T> {
     pub async fn next(&mut self) -> Option<News<T>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
+
+    /// Waits until there is something to [take](Self::take). False once the node has stopped. Cancel safe.
+    #[cfg(feature = "http")]
+    pub(crate) async fn wait(&mut self) -> bool {
+        let next = self.next;
+        self.is_lost || self.newest.wait_for(|newest| *newest >= next).await.is_ok()
+    }
+
+    /// Takes the next batch, which may be empty. Also returns its bytes.
+    pub(crate) fn take(&mut self) -> (News<T>, usize) {
+        let kept = lock(&self.kept);
+        let ((items, bytes), end) = (kept.batch(self.next), *self.newest.borrow() + 1);
+        drop(kept);
+        let gap = items.first().map_or(end, |(first, _)| *first) - self.next;
+        let missed = match (std::mem::take(&mut self.is_lost), gap) {
+            (true, _) => Missed::Unknown,
+            (false, 0) => Missed::Nothing,
+            (false, gap) => Missed::Some(gap),
+        };
+        self.next = items.last().map_or(end, |(last, _)| last + 1);
+        (News { missed, items }, bytes)
+    }
 }
 
 impl<T> Stream for Follower<T> {
@@ -215,17 +238,7 @@ impl<T> Stream for Follower<T> {
         if !*is_lost && !ready!(arrival.poll(cx, wait)) {
             return Poll::Ready(None);
         }
-        let kept = lock(&self.kept);
-        let (items, end) = (kept.batch(self.next), *self.newest.borrow() + 1);
-        drop(kept);
-        let gap = items.first().map_or(end, |(first, _)| *first) - self.next;
-        let missed = match (std::mem::take(&mut self.is_lost), gap) {
-            (true, _) => Missed::Unknown,
-            (false, 0) => Missed::Nothing,
-            (false, gap) => Missed::Some(gap),
-        };
-        self.next = items.last().map_or(end, |(last, _)| last + 1);
-        Poll::Ready(Some(News { missed, items }))
+        Poll::Ready(Some(self.take().0))
     }
 }
 

@@ -6,23 +6,9 @@
 use std::fs;
 
 use crate::sources::{files, is_test, root};
+use crate::support::reference::check;
 use clap::{Arg, Command, CommandFactory};
 use rumormill::config::{PeerOptions, SeedOptions};
-
-/// Compares the tables of a page with those that the code gives, or writes them.
-fn check(page: &str, tables: &str) {
-    const MARK: &str = "\n<!-- The code writes the tables below. -->\n\n";
-    let path = root().join(page);
-    let text = fs::read_to_string(&path).unwrap();
-    let (intro, shown) = text.split_once(MARK).expect("the page has the mark");
-    if std::env::var_os("RUMORMILL_WRITE_REFERENCE").is_some() {
-        return fs::write(&path, format!("{intro}{MARK}{tables}")).unwrap();
-    }
-    for (shown, real) in shown.lines().zip(tables.lines()) {
-        assert_eq!(shown, real, "RUMORMILL_WRITE_REFERENCE=1 writes {page}");
-    }
-    assert_eq!(shown.lines().count(), tables.lines().count(), "{page}");
-}
 
 use Unit::{Bytes, Count, Rate, Time};
 
@@ -82,9 +68,15 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("time without a request", Time, "IDLE_TIMEOUT", ""),
     ("time in which a client reads nothing of its", Time, "UNREAD_TIMEOUT", ""),
     ("HTTP connections", Count, "MAX_CONNECTIONS", "http/"),
-    ("HTTP connections from one address", Count, "MAX_PER_ADDRESS", ""),
-    ("further HTTP connections from loopback", Count, "RESERVED", "http/"),
+    ("requests under way", Count, "MAX_REQUESTS", "http/"),
+    ("requests under way from one address", Count, "MAX_PER_ADDRESS", ""),
+    ("further requests from loopback", Count, "RESERVED", "http/"),
     ("long requests: streams", Count, "MAX_LONG_REQUESTS", ""),
+    ("claims that wait or that a connection holds", Count, "MAX_LONG_CLAIMS", ""),
+    ("memory of all clients", Bytes, "MAX_CLIENT_BYTES", ""),
+    ("wait for that memory", Time, "BUDGET_WAIT", ""),
+    ("time in which a client reads nothing while others wait", Time, "UNREAD_WHEN_SHORT", ""),
+    ("time for which a wait outlasts", Time, "AFTER_CLOSE", "http/"),
     ("streams that wait until", Count, "MAX_WAITING_STREAMS", ""),
     ("time for which the client of a stream", Time, "SLOW", "disconnected"),
     ("metadata of an answer", Bytes, "MAX_METADATA", ""),
@@ -113,6 +105,9 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("received requests that the program has not read", Count, "MAX_REQUESTS", "incoming requests"),
     ("bytes of such requests", Bytes, "MAX_REQUEST_BYTES", ""),
     ("answer that `Client` reads", Bytes, "MAX_ANSWER", ""),
+    ("wait for the log file", Time, "PATIENCE", "logging/"),
+    ("lines that wait for the log file", Bytes, "MAX_QUEUED", "logging/"),
+    ("free space that the log leaves", Bytes, "MAX_LEFT_TO_DATA", ""),
     ("size of CONFIG", Bytes, "MAX_CONFIG", ""),
     ("keys in a key file", Count, "MAX_KEYS", "one file"),
     ("characters of an HTTP token", Count, "MAX_TOKEN", "characters"),

@@ -9,6 +9,7 @@ pub mod http;
 pub mod namespaces;
 pub mod ports;
 pub mod process;
+pub mod reference;
 pub mod require;
 pub mod stub;
 pub mod wait;

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::process::{Child, Command};
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
@@ -22,6 +23,12 @@ pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
         }
     }
     command
+}
+
+/// Lets this process open thousands of connections. The limit only rises, so no other test depends on when that happens.
+pub fn allow_many_files() {
+    let (now, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, most.min(65_536).max(now), most).unwrap();
 }
 
 /// Sends a signal such as "TERM". After "STOP" it waits until the process has stopped: `kill`

@@ -1,4 +1,4 @@
-//! Requests that stay open: their common limit, streams that wait, and who may open them.
+//! Requests that stay open: their limits, streams that wait, and who may open them.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::members::Fleet;
 use crate::harness::{Sandbox, free_address};
 use crate::support::http::send;
-use crate::support::process::PEER;
+use crate::support::process::{PEER, allow_many_files};
 use crate::support::wait::{TIMEOUT, until};
 
 fn open(to: SocketAddr, request: &str, accept: &str) -> BufReader<TcpStream> {
@@ -25,13 +25,15 @@ fn waiters_leave_room_for_the_health_check_and_the_renewal() {
     let peer = fleet.start("");
     let token = &peer.ask("PUT /claims/job?ttl=1m&wait=1m", &json!(null)).1["token"];
     let wait = |_| open(peer.addr, "PUT /claims/job?wait=1m&hold=connection", "*/*");
-    let mut waiters: Vec<_> = (0..520).map(wait).collect();
-    let one_more = || peer.ask("POST /queries/any", &json!(null)).0;
-    until("a long request is refused", || {
-        // The last query may have had a place while the other waiters were refused.
+    allow_many_files();
+    let mut waiters: Vec<_> = (0..1_030).map(wait).collect();
+    let one_more = || peer.ask("PUT /claims/other?wait=1s&ttl=1s", &json!(null)).0;
+    until("a waiter is refused", || {
+        // The last claim may have had a place while the other waiters were refused.
         waiters.push(wait(0));
         (one_more() == 503).then_some(())
     });
+    assert_eq!(peer.ask("POST /queries/any", &json!(null)).0, 200);
     assert_eq!(
         send(peer.addr, "GET /health", &["Host: localhost"], b"", TIMEOUT).unwrap().status,
         200

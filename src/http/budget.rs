@@ -1,0 +1,243 @@
+//! The memory that all HTTP clients of this process share.
+//!
+//! Each buffer that a client causes is *charged* while it exists: its connection, the body of its request, and the
+//! parts of its answer. A stored value is charged once, however many answers show it.
+//!
+//! From three quarters of the budget on, it is *short*. Then new work waits, and clients that do not read their answers
+//! are disconnected. The last quarter is for work that has begun, so that this work can end and free its share.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+/// Maximum bytes that the clients of one process take together. Connections can take up to half of it.
+pub const MAX_CLIENT_BYTES: usize = 256 << 20;
+
+/// The budget of this process. Several nodes in one process share it, as they share the memory.
+pub static BUDGET: LazyLock<Budget> = LazyLock::new(|| Budget::new(MAX_CLIENT_BYTES));
+
+/// Why a client was refused or disconnected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overload {
+    /// The budget had no room for its request or its answer.
+    Memory,
+    /// Too many requests were under way.
+    Requests,
+    /// It did not read its answer while the budget was short.
+    Stalled,
+}
+
+impl Overload {
+    /// Each kind with its label in the metrics.
+    pub const LABELS: [(Self, &str); 3] =
+        [(Self::Memory, "memory"), (Self::Requests, "requests"), (Self::Stalled, "stalled")];
+}
+
+/// The address and length of a text in memory.
+type Place = (usize, usize);
+
+#[derive(Debug)]
+pub struct Budget {
+    most: usize,
+    used: AtomicUsize,
+    /// Wakes the first of each line when bytes are freed.
+    freed: Notify,
+    /// The lines in which new work and begun work wait for room.
+    new_work: tokio::sync::Mutex<()>,
+    begun_work: tokio::sync::Mutex<()>,
+    /// The texts that answers share.
+    shared: Mutex<HashMap<Place, Weak<SharedText>>>,
+    refused: [AtomicU64; Overload::LABELS.len()],
+}
+
+impl Budget {
+    fn new(most: usize) -> Self {
+        let (used, freed, new_work, begun_work, shared, refused) = Default::default();
+        Self { most, used, freed, new_work, begun_work, shared, refused }
+    }
+
+    pub fn used(&self) -> usize {
+        self.used.load(Ordering::SeqCst)
+    }
+
+    fn short_from(&self) -> usize {
+        self.most / 4 * 3
+    }
+
+    /// Whether new work has to wait.
+    pub fn is_short(&self) -> bool {
+        self.used() >= self.short_from()
+    }
+
+    /// Whether begun work has to wait, too.
+    pub fn is_exhausted(&self) -> bool {
+        self.used() >= self.most
+    }
+
+    /// Charges bytes that are in use already, or about to be.
+    pub fn charge(&'static self, bytes: usize) -> Charge {
+        self.used.fetch_add(bytes, Ordering::SeqCst);
+        Charge { budget: self, bytes }
+    }
+
+    /// Charges bytes of begun work, unless they exceed the budget.
+    pub fn try_charge(&'static self, bytes: usize) -> Option<Charge> {
+        (self.used() + bytes <= self.most).then(|| self.charge(bytes))
+    }
+
+    /// Waits until new work may begin, and charges its bytes. Callers are served in order. Cancel safe.
+    pub async fn reserve(&'static self, bytes: usize) -> Charge {
+        let _turn = self.new_work.lock().await;
+        self.wait_until_below(self.short_from()).await;
+        self.charge(bytes)
+    }
+
+    /// Waits until begun work may go on. The caller has to charge its next bytes before it awaits anything else.
+    pub async fn wait_for_room(&self) {
+        if self.is_exhausted() {
+            let _turn = self.begun_work.lock().await;
+            self.wait_until_below(self.most).await;
+        }
+    }
+
+    async fn wait_until_below(&self, limit: usize) {
+        while self.used() >= limit {
+            // The future is made before the second check, so that no notification between the two is lost.
+            let freed = self.freed.notified();
+            if self.used() >= limit {
+                freed.await;
+            }
+        }
+    }
+
+    /// Charges a part of an answer until it has been sent.
+    pub fn own(&'static self, text: Vec<u8>) -> Bytes {
+        Bytes::from_owner(OwnText { _charge: self.charge(text.capacity()), text })
+    }
+
+    /// Charges a text that other answers may show too, until all of them have sent it. The store may have
+    /// dropped the text by then.
+    pub fn share(&'static self, text: &Bytes) -> Bytes {
+        let mut texts = self.shared();
+        let entry = texts.entry(place_of(text)).or_default();
+        let shared = entry.upgrade().unwrap_or_else(|| {
+            let shared =
+                Arc::new(SharedText { text: text.clone(), charge: self.charge(text.len()) });
+            *entry = Arc::downgrade(&shared);
+            shared
+        });
+        Bytes::from_owner(Share(shared))
+    }
+
+    fn shared(&self) -> MutexGuard<'_, HashMap<Place, Weak<SharedText>>> {
+        // No update under this lock can panic halfway.
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn count_refusal(&self, why: Overload) {
+        self.refused[why as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Number of clients that were refused for this reason.
+    pub fn refusals(&self, why: Overload) -> u64 {
+        self.refused[why as usize].load(Ordering::Relaxed)
+    }
+}
+
+fn place_of(text: &[u8]) -> Place {
+    (text.as_ptr().addr(), text.len())
+}
+
+/// Bytes of the budget. They are free again when this is dropped.
+#[derive(Debug)]
+pub struct Charge {
+    budget: &'static Budget,
+    bytes: usize,
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        if self.budget.used.fetch_sub(self.bytes, Ordering::SeqCst) >= self.budget.short_from() {
+            self.budget.freed.notify_waiters();
+        }
+    }
+}
+
+struct OwnText {
+    text: Vec<u8>,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for OwnText {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
+}
+
+#[derive(Debug)]
+struct SharedText {
+    text: Bytes,
+    charge: Charge,
+}
+
+impl Drop for SharedText {
+    fn drop(&mut self) {
+        let (mut texts, place) = (self.charge.budget.shared(), place_of(&self.text));
+        // Another answer may have begun to share the same text meanwhile.
+        if texts.get(&place).is_some_and(|entry| entry.strong_count() == 0) {
+            texts.remove(&place);
+        }
+    }
+}
+
+/// One answer's reference to a shared text.
+struct Share(Arc<SharedText>);
+
+impl AsRef<[u8]> for Share {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    fn budget() -> &'static Budget {
+        Box::leak(Box::new(Budget::new(100)))
+    }
+
+    #[test]
+    fn a_text_is_charged_once_until_its_last_answer_ends() {
+        let (budget, text) = (budget(), Bytes::from(vec![7; 30]));
+        let (one, other) = (budget.share(&text), budget.share(&text));
+        assert_eq!((budget.used(), &one), (30, &text));
+        drop((text, one));
+        assert_eq!(budget.used(), 30);
+        drop(other);
+        assert_eq!((budget.used(), budget.shared().len()), (0, 0));
+    }
+
+    #[test]
+    fn new_work_waits_while_begun_work_goes_on() {
+        let (budget, cx) = (budget(), &mut Context::from_waker(Waker::noop()));
+        let first = budget.charge(80);
+        let mut new = pin!(budget.reserve(10));
+        assert!(new.as_mut().poll(cx).is_pending());
+        assert!(pin!(budget.wait_for_room()).poll(cx).is_ready());
+        assert!(budget.try_charge(21).is_none());
+        let second = budget.try_charge(20).unwrap();
+        let mut begun = pin!(budget.wait_for_room());
+        assert!(begun.as_mut().poll(cx).is_pending());
+        drop(second);
+        assert!(begun.poll(cx).is_ready() && new.as_mut().poll(cx).is_pending());
+        drop(first);
+        assert!(new.poll(cx).is_ready());
+    }
+}

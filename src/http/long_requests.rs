@@ -1,0 +1,99 @@
+//! Counts the requests that last: streams, queries, writes that wait for copies, and claims. Each ends with its client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::sleep;
+
+use super::answer::{ApiError, OverLimit, Served, bad};
+use super::budget::Overload;
+use super::client_socket::{ClientSocket, closed};
+use super::connection_limits::within_file_limit;
+use super::sse::{Ended, EventSender, StreamEnd, open_stream};
+use crate::proto::base::limits::Limit;
+use crate::task;
+
+/// Maximum number of long requests other than claims. Behind a proxy all clients have one address, so this stays
+/// below the requests of one address.
+const MAX_LONG_REQUESTS: usize = 5_632;
+/// Maximum number of claims that wait, or that a connection holds. No other client can take their room.
+const MAX_LONG_CLAIMS: usize = 1_024;
+/// Time for which a request goes on after its client has closed its side. A client such as `nc -N` does that at
+/// once, and still reads the answer. It is a second longer than a request waits by default.
+const AFTER_CLOSE: Duration = Duration::from_secs(6);
+
+/// The room for long requests of one kind at one node.
+#[derive(Clone)]
+pub struct LongRequests {
+    slots: Arc<Semaphore>,
+    /// The error for a request that finds no room.
+    refusal: &'static str,
+    over_limit: OverLimit,
+}
+
+impl LongRequests {
+    pub fn new(over_limit: OverLimit) -> Self {
+        let refusal = "too many follow the log or the store already; streams, queries and writes that wait for copies \
+                       share one limit, so end one of them";
+        Self::with_room(MAX_LONG_REQUESTS, refusal, over_limit)
+    }
+
+    pub fn of_claims(over_limit: OverLimit) -> Self {
+        let refusal =
+            "too many claims wait or are held by a connection at this peer; use another peer";
+        Self::with_room(MAX_LONG_CLAIMS, refusal, over_limit)
+    }
+
+    fn with_room(most: usize, refusal: &'static str, over_limit: OverLimit) -> Self {
+        Self { slots: Arc::new(Semaphore::new(within_file_limit(most))), refusal, over_limit }
+    }
+
+    /// Counts a long request until the result is dropped.
+    pub fn enter(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
+            (self.over_limit)(Limit::Followers);
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, self.refusal)
+                .because_of(Overload::Requests)
+        })
+    }
+
+    /// Runs a request that waits, until it has its answer or its client is gone.
+    pub async fn wait<T>(
+        &self,
+        client: Option<&ClientSocket>,
+        request: impl Future<Output = T>,
+    ) -> Result<T, ApiError> {
+        let _slot = self.enter()?;
+        let hung_up = async {
+            closed(client).await;
+            sleep(AFTER_CLOSE).await;
+        };
+        tokio::select! {
+            answer = request => Ok(answer),
+            () = hung_up => Err(bad("the wait was cancelled, but its request may have taken effect; keep both sides of the connection open until the answer")),
+        }
+    }
+
+    /// Answers with a stream of the events that `send` produces, until the client is gone.
+    pub fn stream<F>(&self, send: impl FnOnce(EventSender) -> F) -> Served
+    where
+        F: Future<Output = Ended> + Send + 'static,
+    {
+        let (slot, over_limit) = (self.enter()?, Arc::clone(&self.over_limit));
+        let (client, answer) = open_stream();
+        // The box keeps the task small: each `async` block would otherwise hold a copy of the future.
+        let sending = Box::pin(send(client.clone()));
+        task::spawn(async move {
+            tokio::select! {
+                ended = sending => if ended == Err(StreamEnd::Slow) {
+                    over_limit(Limit::SlowFollower);
+                },
+                () = client.closed() => {}
+            }
+            drop(slot);
+        });
+        Ok(answer)
+    }
+}

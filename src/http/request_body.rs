@@ -1,0 +1,243 @@
+//! Reads the body of a request within the limits and the budget, and parses it.
+//!
+//! A request with an undocumented body, parameter or field gets an error and changes nothing
+//! (docs/reference/http.md).
+
+use std::borrow::Cow;
+use std::ops::Deref;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
+use axum::extract::{MatchedPath, Request};
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use serde::de::IgnoredAny;
+use serde_json::Value;
+use tokio::time::timeout;
+use tokio_stream::StreamExt;
+
+use super::answer::{
+    ApiError, IMPORT, OverLimit, bad, is_import, out_of_memory, parameters_of, prefix_of, reserve,
+};
+use super::budget::{BUDGET, Charge};
+use super::openapi;
+use crate::json::{self, NotExactly};
+use crate::proto::base::limits::Limit;
+
+/// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
+pub const MAX_BODY: usize = 1 << 20;
+/// Byte and time limits for draining an oversized body before the error is sent.
+const MAX_DRAINED: usize = 32 << 20;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that a client has to send the body of its request.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of copies of its body that a request may hold: the body, its value or payload, and a part of the answer.
+const BODY_COPIES: usize = 3;
+/// Bytes that a tree of JSON may take for each byte of its structure.
+const TREE_BYTES: usize = 100;
+/// Bytes up to which a body or a tree needs no room in the budget, because the charge of its connection covers it.
+const SHORT: usize = 4 << 10;
+
+fn too_long() -> ApiError {
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {MAX_BODY} bytes"))
+}
+
+/// Buffers the whole request body as [`split_body`] does, except for imports. A long body is read only once the
+/// budget has room, and is charged until the second result is dropped.
+pub async fn with_whole_body(
+    over_limit: &OverLimit,
+    request: Request,
+) -> Result<(Request, Option<Charge>), ApiError> {
+    // The routes may be nested below any path. If this is a key after all, its route applies the limits.
+    if request.uri().path().ends_with(IMPORT) && request.method() == Method::POST {
+        return Ok((request, None));
+    }
+    let charge = match greatest_length(request.body()) {
+        ..=SHORT => None,
+        length => match reserve(BODY_COPIES * length).await {
+            Ok(charge) => Some(charge),
+            Err(failure) => {
+                // A client that waits for `100 Continue` has not sent its body.
+                if !request.headers().contains_key(header::EXPECT) {
+                    discard(&mut request.into_body().into_data_stream()).await;
+                }
+                return Err(failure);
+            }
+        },
+    };
+    let split = split_body(request).await;
+    if split.as_ref().is_err_and(|failure| failure.status() == StatusCode::PAYLOAD_TOO_LARGE) {
+        over_limit(Limit::Body);
+    }
+    Ok((split?.0, charge))
+}
+
+/// The number of bytes that are kept of a body at most.
+fn greatest_length(body: &Body) -> usize {
+    let declared = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
+    declared.map_or(MAX_BODY, |length| length.min(MAX_BODY))
+}
+
+/// Returns the request and a copy of its body.
+///
+/// # Errors
+///
+/// If the body is too long, ends too early or arrives too slowly.
+pub async fn split_body(request: Request) -> Result<(Request, Bytes), ApiError> {
+    if request.body().is_end_stream() {
+        return Ok((request, Bytes::new()));
+    }
+    let (parts, body) = request.into_parts();
+    let declared = parts.headers.get(header::CONTENT_LENGTH);
+    let declared = declared.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+    if declared.is_some_and(|length| length > (MAX_BODY + MAX_DRAINED) as u64) {
+        return Err(too_long());
+    }
+    let length = body.size_hint().exact().map(|_| greatest_length(&body));
+    let mut body = body.into_data_stream();
+    let read = async {
+        let mut bytes = Vec::new();
+        while let Some(part) = body.next().await {
+            let part = part?;
+            if bytes.is_empty() && Some(part.len()) == length && body.is_end_stream() {
+                return Ok(part);
+            }
+            bytes.reserve_exact(length.unwrap_or(0).saturating_sub(bytes.len()));
+            bytes.extend_from_slice(&part);
+            if bytes.len() > MAX_BODY {
+                break;
+            }
+        }
+        Ok::<_, axum::Error>(Bytes::from(bytes))
+    };
+    match timeout(BODY_TIMEOUT, read).await {
+        Ok(Ok(bytes)) if bytes.len() <= MAX_BODY => {
+            Ok((Request::from_parts(parts, Body::from(bytes.clone())), bytes))
+        }
+        Ok(Ok(_)) => {
+            discard(&mut body).await;
+            Err(too_long())
+        }
+        Ok(Err(_)) => Err(bad("the body ends too early")),
+        Err(_) => Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "the body did not come")),
+    }
+}
+
+/// Discards the rest of a body, up to a limit. Many clients read the answer only after they have sent
+/// the whole body.
+pub async fn discard(body: &mut BodyDataStream) {
+    let read = async {
+        let mut left = MAX_DRAINED;
+        while let Some(Ok(part)) = body.next().await
+            && let Some(less) = left.checked_sub(part.len())
+        {
+            left = less;
+        }
+    };
+    let _ = timeout(DRAIN_TIMEOUT, read).await;
+}
+
+/// Refuses parameters and bodies that a path does not take. An unknown name is most likely
+/// misspelt. If it were ignored, the request would do something other than what the client
+/// intended.
+pub async fn as_documented(request: Request, next: Next) -> Response {
+    match without_unknown(request).await {
+        Ok(request) => next.run(request).await,
+        Err(failure) => failure.into_response(),
+    }
+}
+
+async fn without_unknown(request: Request) -> Result<Request, ApiError> {
+    let route = request.extensions().get::<MatchedPath>();
+    let route = route.and_then(|route| route.as_str().strip_prefix(prefix_of(&request)));
+    let takes = route.and_then(|route| openapi::takes(request.method(), route));
+    // The export and the import share the route of keys, and have parameters of their own.
+    let own = openapi::takes(request.method(), request.uri().path());
+    let parameters = parameters_of(request.uri())?;
+    let is_known = |name: &String| takes.iter().chain(&own).any(|input| input.query.contains(name));
+    if let Some(name) = parameters.keys().find(|name| !is_known(name)) {
+        return Err(bad(format!("unknown query parameter {name:?}")));
+    }
+    // The handler checks the fields of the body.
+    if takes.is_some_and(|takes| takes.body) || is_import(&request) {
+        return Ok(request);
+    }
+    let (request, body) = split_body(request).await?;
+    body_of(&body, &[])?;
+    Ok(request)
+}
+
+/// Removes the byte order mark that some editors and programs add.
+pub fn without_mark(text: &[u8]) -> &[u8] {
+    text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
+}
+
+/// Parses a body as JSON. An empty body is null.
+///
+/// # Errors
+///
+/// 400 if it is not JSON, if `json::exactly` rejects it, or if a field is not in `known`.
+pub fn body_of(bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
+    let text = without_mark(bytes);
+    if text.is_empty() {
+        return Ok(Tree::NULL);
+    }
+    let body = Tree::of(text, "the body")?;
+    let mut names = body.as_object().into_iter().flatten().map(|(name, _)| name);
+    match names.find(|name| !known.contains(&name.as_str())) {
+        Some(name) => Err(bad(format!("unknown field {name:?}"))),
+        None => Ok(body),
+    }
+}
+
+/// A tree of JSON that is charged to the budget.
+#[derive(Debug)]
+pub struct Tree {
+    pub json: Value,
+    _charge: Option<Charge>,
+}
+
+impl Tree {
+    /// Parses JSON as [`json::exactly`] does. `what` names the text in an error.
+    pub fn of(text: &[u8], what: &str) -> Result<Self, ApiError> {
+        let _charge = Self::charge(text)?;
+        let json = json::exactly(text).map_err(|error| bad(format!("{what} {error}")))?;
+        Ok(Self { json, _charge })
+    }
+
+    /// Charges the tree of a text that is about to be parsed.
+    pub fn charge(text: &[u8]) -> Result<Option<Charge>, ApiError> {
+        match TREE_BYTES * json::least_size(text) {
+            ..=SHORT => Ok(None),
+            bytes => BUDGET.try_charge(bytes).map(Some).ok_or_else(out_of_memory),
+        }
+    }
+
+    pub const NULL: Self = Self { json: Value::Null, _charge: None };
+}
+
+impl Deref for Tree {
+    type Target = Value;
+
+    fn deref(&self) -> &Value {
+        &self.json
+    }
+}
+
+/// Takes a field out of a body, so that no tree is built of it. Returns its text, and the body with null in its place.
+///
+/// # Errors
+///
+/// 400 if the body is not JSON.
+pub fn take_field<'a>(
+    body: &'a [u8],
+    name: &str,
+) -> Result<(Option<&'a [u8]>, Cow<'a, [u8]>), ApiError> {
+    let body = without_mark(body);
+    if !body.is_empty() {
+        let not_json = |error| bad(format!("the body {}", NotExactly::NotJson(error)));
+        serde_json::from_slice::<IgnoredAny>(body).map_err(not_json)?;
+    }
+    Ok(json::take_field(body, name))
+}
