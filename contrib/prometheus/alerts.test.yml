@@ -13,7 +13,14 @@ tests:
       - { series: 'rumormill_registered{instance="p", role="peer"}', values: "1x10" }
       - { series: 'rumormill_dropped_total{instance="p", limit="queue"}', values: "0+1x30" }
       - { series: 'rumormill_gossip_missed_total{instance="p"}', values: "0 0 0 5x5" }
+      - { series: 'rumormill_ready{instance="p"}', values: "1 0 0 1 0x9" }
     alert_rule_test:
+      - { eval_time: 8m, alertname: RumormillNotReady, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: RumormillNotReady
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: p }
+            exp_annotations: { summary: "p has not been ready for five minutes; GET /ready has the reason" }
       - { eval_time: 2m, alertname: RumormillMissedMessages, exp_alerts: [] }
       - eval_time: 4m
         alertname: RumormillMissedMessages

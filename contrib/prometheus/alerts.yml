@@ -8,6 +8,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} ({{ $labels.role }}) does not answer"
+      - alert: RumormillNotReady
+        # The reason may change meanwhile, so it is no label of the alert.
+        expr: rumormill_ready == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not been ready for five minutes; GET /ready has the reason"
       - alert: RumormillNoQuorum
         expr: rumormill_quorum == 0
         for: 1m

@@ -1,6 +1,7 @@
 //! Checks the files in `contrib` against the programs: names of metrics and options, and when a
 //! service counts as started.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -10,6 +11,7 @@ use super::follow::{ask, http_of};
 use crate::harness::{Running, Sandbox, free_address};
 use crate::support::namespaces::Namespaces;
 use crate::support::process::{PEER, SEED, clean_command};
+use crate::support::reference::check;
 use crate::support::require::require;
 use crate::support::wait::{TIMEOUT, until};
 
@@ -45,15 +47,46 @@ fn each_option_in_contrib_exists() {
     }
 }
 
-#[test]
-fn each_metric_in_alerts_and_panels_exists() {
+/// The metrics of a seed and of a peer.
+fn metrics() -> [String; 2] {
     let sandbox = Sandbox::new();
     let seed = sandbox.start_seed("--ephemeral --http 127.0.0.1:0");
     let at = free_address();
     let peer = sandbox.start_peer(at, "--ephemeral --http 127.0.0.1:0");
     let nodes = [(&seed, format!("seed {}", sandbox.seed())), (&peer, format!("peer {at}"))];
-    let metrics = nodes.iter().map(|(_, who)| http_of(&sandbox, who));
-    let metrics: String = metrics.map(|http| ask(http, "GET", "/metrics", "").body).collect();
+    nodes.map(|(_, who)| ask(http_of(&sandbox, &who), "GET", "/metrics", "").body)
+}
+
+/// `RUMORMILL_WRITE_REFERENCE=1` writes the page.
+#[test]
+fn the_page_of_metrics_matches_the_code() {
+    let [seed, peer] = metrics();
+    let mut rows = BTreeMap::new();
+    for (program, text) in [("seed", &seed), ("peer", &peer)] {
+        for (name, help) in
+            text.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' '))
+        {
+            let is_counter = text.contains(&format!("# TYPE {name} counter"));
+            let name = if is_counter { format!("{name}_total") } else { name.to_owned() };
+            let labels = text
+                .lines()
+                .find_map(|line| line.strip_prefix(&format!("{name}{{"))?.split_once('='));
+            let label = labels.map(|(label, _)| format!("{{{label}}}")).unwrap_or_default();
+            rows.entry((name + &label, help))
+                .and_modify(|programs| *programs = "both")
+                .or_insert(program);
+        }
+    }
+    let mut table = String::from("| metric | program | |\n| --- | --- | --- |\n");
+    for ((name, help), program) in rows {
+        table += &format!("| `{name}` | {program} | {help} |\n");
+    }
+    check("docs/reference/metrics.md", &table);
+}
+
+#[test]
+fn each_metric_in_alerts_and_panels_exists() {
+    let metrics = metrics().concat();
     let there = words(&metrics, "rumormill_", |c| c.is_ascii_lowercase() || c == '_');
     let asked = words(&contrib(), "rumormill_", |c| c.is_ascii_lowercase() || c == '_');
     assert!(asked.len() > 10, "{asked:?}");
