@@ -1,7 +1,7 @@
 //! Tests that start the programs `seed` and `peer`, with real sockets and files.
 //!
 //! All of these tests share one process, and `RUST_TEST_THREADS` of them run at once. So a test
-//! changes no environment variable, working directory or limit, and enters a namespace only on a
+//! changes no environment variable, working directory or umask, lowers no limit, and enters a namespace only on a
 //! thread of its own.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
@@ -9,6 +9,7 @@ mod cli;
 mod fleet;
 mod harness;
 mod http;
+mod load;
 mod maelstrom;
 mod network;
 mod operator;

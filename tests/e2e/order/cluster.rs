@@ -1,6 +1,6 @@
 //! Three seeds with a key, and peers that are processes or run in the library.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::ops::Range;
 use std::process::Command;
 use std::thread;
@@ -9,7 +9,7 @@ use rumormill::{Peer, Setup};
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::harness::{Network, ask, fresh_key, output, wait_until_ready};
+use crate::harness::{CONFIG, Network, ask, fresh_key, output, wait_until_ready};
 use crate::http::openapi::judge;
 use crate::support::namespaces::Namespaces;
 use crate::support::process::PEER;
@@ -92,6 +92,19 @@ impl Cluster {
         peers.iter().copied().for_each(wait_until_ready);
         self.network.wait_for_overlay(&peers);
         peers
+    }
+
+    /// Starts one process on loopback with further options, and waits until it is ready. `wrapper` is a command that
+    /// runs it, if there is one. It need not write the shared log.
+    pub fn start_process_with(&mut self, wrapper: &[&str], options: &[&str]) -> SocketAddr {
+        let peer = self.address_on(0);
+        let (ip, port, http) = (peer.ip().to_string(), peer.port().to_string(), peer.to_string());
+        let own = [PEER, &ip, &port, CONFIG, "--http", &http, "--gossip-count", "0"];
+        let words = [wrapper, &own, options].concat();
+        self.network.launch(self.network.sandbox.command(words[0], &words[1..]), peer);
+        until("it listens", || TcpStream::connect(peer).ok());
+        wait_until_ready(peer);
+        peer
     }
 
     /// Starts a peer of the library on each of these hosts, and waits until each is ready.

@@ -1,6 +1,6 @@
 //! Programs that use locks, messages, tags and the store together (docs/design/order.md). All networks have a key.
 
-mod cluster;
+pub mod cluster;
 mod conflicts;
 mod counters;
 mod last_holders;

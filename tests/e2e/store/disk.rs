@@ -128,13 +128,13 @@ fn restarts_do_not_prolong_a_time_to_live() {
 }
 
 /// A small file system in a mount namespace of its own.
-struct SmallVolume {
+pub struct SmallVolume {
     _holder: Running,
-    path: PathBuf,
+    pub path: PathBuf,
 }
 
 impl SmallVolume {
-    fn at(dir: &Path) -> Self {
+    pub fn at(dir: &Path) -> Self {
         fs::create_dir(dir).unwrap();
         let mount = "mount -t tmpfs -o size=32m tmpfs \"$0\" && echo && exec cat";
         let mut holder =

@@ -6,7 +6,7 @@ mod backup;
 mod causal;
 mod client;
 mod console;
-mod disk;
+pub mod disk;
 mod history;
 mod replicas;
 mod sizes;

@@ -1,0 +1,154 @@
+//! Thousands of HTTP clients on one thread.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, copy_buf, sink};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::support::process::allow_many_files;
+use crate::support::wait::until;
+
+/// A list of small records, 900 kB long. Each `edition` has another text.
+pub fn document(edition: usize) -> Value {
+    (0..18_000)
+        .map(|id| json!({ "id": id + edition, "name": format!("record {id:06}"), "ok": true }))
+        .collect()
+}
+
+/// The bytes of a request such as `GET /kvs`.
+pub fn request(line: &str, body: &str) -> Vec<u8> {
+    format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+        .into()
+}
+
+/// What each client of a crowd does.
+#[derive(Clone, Copy)]
+pub enum Manner {
+    /// It reads each answer, and sends the request again.
+    Repeats,
+    /// It reads its answer until that ends.
+    Listens,
+    /// It reads nothing after the head of its answer.
+    Pauses,
+    /// It waits for no answer, and keeps its connection open.
+    Waits,
+}
+
+#[derive(Default)]
+struct Counts {
+    /// Clients that have sent their request, or have lost their connection.
+    started: AtomicUsize,
+    served: AtomicUsize,
+    refused: AtomicUsize,
+    /// Answers that are neither a success nor a 503 with `Retry-After`.
+    wrong: AtomicUsize,
+}
+
+/// Clients that run until this is dropped.
+pub struct Crowd {
+    _runtime: Runtime,
+    counts: Arc<Counts>,
+}
+
+impl Crowd {
+    /// Starts clients, and waits until each has sent its request.
+    pub fn start(peer: SocketAddr, size: usize, manner: Manner, request: Vec<u8>) -> Self {
+        allow_many_files();
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let (counts, request) = (Arc::new(Counts::default()), Arc::<[u8]>::from(request));
+        for _ in 0..size {
+            let socket = TcpSocket::new_v4().unwrap();
+            // Large buffers of so many clients would exhaust the memory that the system has for TCP.
+            socket.set_recv_buffer_size(32 << 10).unwrap();
+            socket.set_send_buffer_size(32 << 10).unwrap();
+            let stream = runtime.block_on(socket.connect(peer)).unwrap();
+            runtime.spawn(client(stream, manner, Arc::clone(&request), Arc::clone(&counts)));
+        }
+        until("all clients have started", || {
+            (counts.started.load(Ordering::Relaxed) == size).then_some(())
+        });
+        Self { _runtime: runtime, counts }
+    }
+
+    /// Number of answers that were a success.
+    pub fn served(&self) -> usize {
+        self.counts.served.load(Ordering::Relaxed)
+    }
+
+    pub fn refused(&self) -> usize {
+        self.counts.refused.load(Ordering::Relaxed)
+    }
+
+    pub fn wrong(&self) -> usize {
+        self.counts.wrong.load(Ordering::Relaxed)
+    }
+}
+
+/// Ends with its connection.
+async fn client(
+    stream: TcpStream,
+    manner: Manner,
+    request: Arc<[u8]>,
+    counts: Arc<Counts>,
+) -> Option<()> {
+    let mut stream = BufReader::with_capacity(32 << 10, stream);
+    // The peer may let the rest of a long request wait.
+    let (start, rest) = request.split_at(request.len().min(1_024));
+    let sent = stream.write_all(start).await;
+    counts.started.fetch_add(1, Ordering::Relaxed);
+    sent.ok()?;
+    stream.write_all(rest).await.ok()?;
+    if let Manner::Waits = manner {
+        return std::future::pending().await;
+    }
+    loop {
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            if stream.read_line(&mut head).await.ok()? == 0 {
+                return None;
+            }
+        }
+        let is_refused = head.starts_with("HTTP/1.1 503") && head.contains("retry-after");
+        let count = match (head.starts_with("HTTP/1.1 2"), is_refused) {
+            (true, _) => &counts.served,
+            (_, true) => &counts.refused,
+            _ => &counts.wrong,
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+        if let Manner::Pauses = manner {
+            return std::future::pending().await;
+        }
+        skip_body(&mut stream, &head).await?;
+        if let Manner::Listens = manner {
+            return None;
+        }
+        if is_refused {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        stream.write_all(&request).await.ok()?;
+    }
+}
+
+async fn skip_body(stream: &mut BufReader<TcpStream>, head: &str) -> Option<()> {
+    if let Some(length) = head.lines().find_map(|line| line.strip_prefix("content-length: ")) {
+        return skip(stream, length.parse().unwrap()).await;
+    }
+    loop {
+        let mut line = String::new();
+        stream.read_line(&mut line).await.ok()?;
+        let length = u64::from_str_radix(line.trim(), 16).ok()?;
+        skip(stream, length + "\r\n".len() as u64).await?;
+        if length == 0 {
+            return Some(());
+        }
+    }
+}
+
+async fn skip(stream: &mut BufReader<TcpStream>, bytes: u64) -> Option<()> {
+    (copy_buf(&mut stream.take(bytes), &mut sink()).await.ok()? == bytes).then_some(())
+}

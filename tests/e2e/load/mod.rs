@@ -1,0 +1,6 @@
+//! A peer whose clients ask for more than it can give (docs/design/load.md). All networks have a key.
+
+mod crowd;
+mod overload;
+mod streams;
+mod upkeep;

@@ -1,0 +1,89 @@
+//! The disk of a busy peer: the cost of siblings, and a log that is stuck or fills the volume.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
+
+use nix::sys::stat::Mode;
+use serde_json::json;
+
+use crate::harness::{ask_json, metric};
+use crate::order::cluster::{Cluster, get, put};
+use crate::store::disk::SmallVolume;
+use crate::support::require::require;
+use crate::support::wait::until;
+
+/// Publishes a message whose lines take some 8 kB of the log.
+fn publish_long_line(peer: SocketAddr) {
+    let body = json!({ "payload": "x".repeat(7_000) }).to_string();
+    until("it is published", || (ask_json(peer, "POST /gossip", &body).0 == 202).then_some(()));
+}
+
+#[test]
+fn a_sibling_is_written_to_the_disk_only_a_few_times() {
+    let mut cluster = Cluster::on_loopback();
+    let peer = cluster.start_processes(0..1)[0];
+    let io = format!("/proc/{}/io", cluster.network.pid(peer));
+    let written = || {
+        let io = fs::read_to_string(&io).unwrap();
+        io.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse::<usize>().unwrap()
+    };
+    // A client that has only this metadata has seen none of the siblings.
+    let seen = ask_json(peer, "PUT /kvs/other", r#"{"value":1}"#).1["causal-metadata"].take();
+    let before = written();
+    for number in 0..100 {
+        let body = json!({ "value": [number, "x".repeat(50_000)], "causal-metadata": seen });
+        assert!(matches!(ask_json(peer, "PUT /kvs/k", &body.to_string()).0, 200 | 201));
+    }
+    assert_eq!(metric(peer, "store_siblings"), 99);
+    let bytes = written() - before;
+    assert!(bytes < 6 * 100 * 50_000, "{} MiB", bytes >> 20);
+    assert!(metric(peer, "store_disk_bytes") > 100 * 50_000);
+}
+
+/// A pipe that is not read blocks its writer, as a frozen volume does.
+#[test]
+fn a_stuck_log_holds_up_no_client_and_counts_the_lines_that_it_drops() {
+    let mut cluster = Cluster::on_loopback();
+    let path = cluster.network.path("stuck");
+    nix::unistd::mkfifo(&path, Mode::S_IRWXU).unwrap();
+    let pipe = File::options().read(true).write(true).open(&path).unwrap();
+    let peer = cluster.start_process_with(&[], &["--log-file", path.to_str().unwrap()]);
+    until("a line is dropped", || {
+        (0..50).for_each(|_| publish_long_line(peer));
+        (metric(peer, "log_lines_dropped_total") > 0).then_some(())
+    });
+    put(peer, "colour", "blue");
+    assert_eq!(cluster.lock(peer, &[], "echo held").1, "held\n");
+    let reader = std::thread::spawn(|| {
+        BufReader::new(pipe)
+            .lines()
+            .map(Result::unwrap)
+            .find(|line| line.contains(" log lines dropped count="))
+    });
+    until("the log has a warning", || {
+        publish_long_line(peer);
+        reader.is_finished().then_some(())
+    });
+    assert!(reader.join().unwrap().is_some_and(|line| line.contains(" WARN ")));
+}
+
+#[test]
+fn the_log_leaves_the_last_part_of_a_volume_to_the_data() {
+    require!(Mounts);
+    let mut cluster = Cluster::on_loopback();
+    let volume = SmallVolume::at(&cluster.network.path("small"));
+    let [data, log] =
+        ["data", "log"].map(|name| volume.path.join(name).to_str().unwrap().to_owned());
+    let peer = cluster.start_process_with(&[], &["--data-dir", &data, "--log-file", &log]);
+    // Of 32 MiB, the reserve and this file leave 10 MiB, which these lines would fill.
+    fs::write(volume.path.join("other"), vec![1; 17 << 20]).unwrap();
+    until("the log drops as much as it has left free", || {
+        (0..50).for_each(|_| publish_long_line(peer));
+        (metric(peer, "log_lines_dropped_total") > 1_200).then_some(())
+    });
+    let value = "x".repeat(100_000);
+    put(peer, "k", value.as_str());
+    assert_eq!(get(peer, "k"), value);
+    assert!(fs::read_to_string(log).unwrap().contains(" log lines dropped count="));
+}
