@@ -8,11 +8,13 @@
 //!
 //! `-- rates` measures only writes a second. etcd and Redis take turns with the replica, if they are
 //! installed. `-- writers 10 100` measures fleets of these sizes in which every member writes. `-- publish`
-//! measures messages a second over HTTP from one member to five others.
+//! measures messages a second over HTTP from one member to five others. `-- clients` measures reads against nginx, a long
+//! write, and watchers against etcd.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
 mod client;
+mod clients;
 mod replicas;
 mod rivals;
 #[allow(dead_code)] // other benchmarks use the rest
@@ -58,6 +60,7 @@ fn main() {
             println!("{}", runtime.unwrap().block_on(load));
         }
         ["rates"] => Runtime::new().unwrap().block_on(rates()),
+        ["clients"] => Runtime::new().unwrap().block_on(clients::measure()),
         ["publish"] => {
             assert!(be_alone(), "this needs a network namespace, so run it as root");
             Runtime::new().unwrap().block_on(writers::publish());
@@ -69,7 +72,9 @@ fn main() {
         }
         [] => all(),
         // `cargo test --benches` and name filters end up here. There is nothing to do.
-        _ => println!("usage: cargo bench --bench store [-- rates | publish | writers SIZE...]"),
+        _ => println!(
+            "usage: cargo bench --bench store [-- rates | clients | publish | writers SIZE...]"
+        ),
     }
 }
 

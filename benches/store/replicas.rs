@@ -88,7 +88,11 @@ impl Replicas {
 
     /// Resident memory in MiB.
     pub fn memory(&self, place: usize) -> f64 {
-        super::usage::resident(self.running[place].as_ref().unwrap().id())
+        super::usage::resident(self.pid(place))
+    }
+
+    pub fn pid(&self, place: usize) -> u32 {
+        self.running[place].as_ref().unwrap().id()
     }
 }
 

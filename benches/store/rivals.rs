@@ -30,6 +30,10 @@ impl Rival {
         all.into_iter().flatten().collect()
     }
 
+    pub fn pid(&self) -> u32 {
+        self.running.id()
+    }
+
     fn start(name: &'static str, addr: SocketAddr, command: &str) -> Option<Self> {
         // This folder is on the same disk as those of the replicas.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
