@@ -139,14 +139,13 @@ impl Replication {
     fn next_expiry_of(&self, writer: &Replica) -> Option<Time> {
         let (&(deadline, _), _) = self.store.table.deadlines().get(writer)?.at(Cursor::default())?;
         let elsewhere = self.expiries.deleted_elsewhere.get(writer).copied().unwrap_or_default();
-        Some(self.due_at(deadline.max(elsewhere), writer))
+        // A snapshot under way may bring the deletes.
+        Some(self.due_at(deadline.max(elsewhere).max(self.last_part), writer))
     }
 
     /// The time at which this replica may delete a writer's value with this deadline.
     fn due_at(&self, deadline: Time, writer: &str) -> Time {
-        // A snapshot under way may bring the deletes.
-        deadline.max(self.expiries.serving_since).max(self.last_part)
-            + delay(self.store.name(), writer)
+        deadline.max(self.expiries.serving_since) + delay(self.store.name(), writer)
     }
 
     /// The time of this replica's next delete, and the writer of that value.
@@ -218,7 +217,7 @@ impl Replication {
         self.push_own(turn, writes);
     }
 
-    /// Deletes the values of one key that are due, even if other replicas are at work on earlier ones.
+    /// Deletes the values of one key that are due, even if their deletes may be on the way from another replica.
     fn delete_due_of(&mut self, turn: &mut PeerTurn<'_>, key: &Arc<str>) {
         let is_due = |version: &&Version| {
             let deadline = version.value.deadline();
