@@ -48,6 +48,9 @@ use crate::task::{self, Task, Tasks};
 /// Capacity of the inbox, in batches. When it is full, the reader tasks block, and TCP backpressure
 /// slows the remote senders.
 const INBOX: usize = 1_024;
+/// Capacity of the inbox for bulk work. A client thread refills it only as fast as it takes the answers, so a small
+/// one keeps answers from piling up.
+const BULK_INBOX: usize = 64;
 /// Maximum number of batches that one turn handles before the queues are flushed.
 const MAX_TURN_BATCHES: usize = 64;
 /// Time after which a turn takes no further bulk work. The network's inputs wait this long, and for one more request.
@@ -156,7 +159,7 @@ impl<M: Hosted> Host<M> {
         notes: Option<KeepNotes>,
     ) -> (Self, Inboxes<M>) {
         let (sender, inbox) = mpsc::channel(INBOX);
-        let (bulk, bulk_inbox) = mpsc::channel(INBOX);
+        let (bulk, bulk_inbox) = mpsc::channel(BULK_INBOX);
         let (security, most) = (port.security.clone(), port.most.in_all);
         let listener = task::spawn(listener::run(port, me, network, sender.clone()));
         let host = Self {
