@@ -170,20 +170,23 @@ impl Startup {
 }
 
 /// The HTTP API of a node, if there is one.
-pub(super) struct Api(Option<(oneshot::Sender<()>, Task<()>, [Threads; 2])>);
+pub(super) struct Api(Option<(oneshot::Sender<()>, Task<()>, [Threads; 3])>);
 
 impl Api {
     fn start(source: Option<Source>, stages: &Stages) -> Result<Self, ExitReason> {
         let Some(source) = source else { return Ok(Self(None)) };
-        let (urgent, bulk) =
-            (Threads::start("http-urgent", 1)?, Threads::start("http", BULK_THREADS)?);
-        let lanes = Lanes { urgent: urgent.handle().clone(), bulk: bulk.handle().clone() };
+        let threads = [
+            Threads::start("http-front", 1)?,
+            Threads::start("http-claims", 1)?,
+            Threads::start("http", BULK_THREADS)?,
+        ];
+        let lanes = Lanes(threads.each_ref().map(|lane| lane.handle().clone()));
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = async {
             let _ = stopped.await;
         };
         let serve = http::serve_stages(source, stages.current(), lanes, stopped);
-        Ok(Self(Some((stop, task::spawn_on(urgent.handle(), serve), [urgent, bulk]))))
+        Ok(Self(Some((stop, task::spawn_on(threads[0].handle(), serve), threads))))
     }
 
     /// Stops the API, and then the node, so that open requests are still answered.

@@ -1,4 +1,4 @@
-//! The runtimes of a program: one for its node, and two for the lanes of its HTTP API.
+//! The runtimes of a program: one for its node, and one for each lane of its HTTP API.
 
 use tokio::runtime::{Builder, Handle, Runtime};
 

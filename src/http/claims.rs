@@ -45,7 +45,7 @@ pub fn routes(long_requests: LongRequests, long_claims: LongRequests) -> Router<
         claim(peer.for_urgent_work(), long_claims, client, uri, name)
     };
     let holder = move |State(peer): State<PeerHandle>, lane: Option<Extension<Lane>>, uri, name| {
-        let peer = if lane.is_some_and(|lane| *lane == Lane::Urgent) {
+        let peer = if lane.is_some_and(|lane| *lane == Lane::Front) {
             peer.for_urgent_work()
         } else {
             peer

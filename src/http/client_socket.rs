@@ -26,7 +26,8 @@ pub struct ClientSocket(Arc<Mutex<Socket>>);
 
 #[derive(Debug)]
 struct Socket {
-    stream: TcpStream,
+    /// None after an error in a move to another runtime.
+    stream: Option<TcpStream>,
     /// The system reports an error only once, to the reader or the writer. So it is noted for both.
     has_vanished: bool,
     /// Time after which the system gives up data that the client does not acknowledge. Zero for its default.
@@ -37,11 +38,25 @@ impl ClientSocket {
     pub fn new(stream: TcpStream) -> Self {
         let _ = stream.set_nodelay(true);
         os::limit_unsent(&stream, MAX_UNSENT);
-        Self(Arc::new(Mutex::new(Socket { stream, has_vanished: false, patience: Duration::ZERO })))
+        Self(Arc::new(Mutex::new(Socket {
+            stream: Some(stream),
+            has_vanished: false,
+            patience: Duration::ZERO,
+        })))
     }
 
     fn lock(&self) -> MutexGuard<'_, Socket> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets the current runtime watch the socket. The one that has done so until now may be too busy. No other task may
+    /// be waiting for the socket.
+    pub fn move_here(&self) {
+        let mut socket = self.lock();
+        socket.stream = socket
+            .stream
+            .take()
+            .and_then(|stream| TcpStream::from_std(stream.into_std().ok()?).ok());
     }
 
     fn poll<T>(
@@ -49,7 +64,10 @@ impl ClientSocket {
         operation: impl FnOnce(Pin<&mut TcpStream>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         let mut socket = self.lock();
-        let result = operation(Pin::new(&mut socket.stream));
+        let result = match &mut socket.stream {
+            Some(stream) => operation(Pin::new(stream)),
+            None => Poll::Ready(Err(ErrorKind::NotConnected.into())),
+        };
         if let Poll::Ready(Err(error)) = &result {
             let is_closed = matches!(
                 error.kind(),
@@ -90,15 +108,19 @@ impl ClientSocket {
     /// longest counts.
     pub fn give_up_after(&self, time: Duration) {
         let mut socket = self.lock();
-        if time > socket.patience {
+        if time > socket.patience
+            && let Some(stream) = &socket.stream
+        {
+            os::limit_retransmission(stream, time);
             socket.patience = time;
-            os::limit_retransmission(&socket.stream, time);
         }
     }
 
     /// Shows the client that nothing follows. A handler may keep the socket open for longer.
     pub fn end_sending(&self) {
-        let _ = SockRef::from(&self.lock().stream).shutdown(Shutdown::Write);
+        if let Some(stream) = &self.lock().stream {
+            let _ = SockRef::from(stream).shutdown(Shutdown::Write);
+        }
     }
 }
 

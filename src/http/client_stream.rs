@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -12,11 +13,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::budget::{BUDGET, Charge, Overload};
+use super::lanes::{Lane, WantedLane};
 
 /// Maximum bytes of one read. After a read of 8 KiB, hyper would enlarge the buffer of the connection for good.
 const MAX_READ: usize = (8 << 10) - 1;
 /// Bytes that a head takes if it is longer than one read: its buffers, and the copies of its headers.
 const LONG_HEAD_BYTES: usize = 256 << 10;
+/// The answer to a long head for which the budget has had no room in time. It ends with the connection.
+const NO_ROOM_FOR_HEAD: &str = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\n\
+    content-type: application/json\r\n\r\n{\"error\":\"other clients leave no memory for such long headers; try again\"}\n";
 /// Time for which a client may read nothing of its answer while other clients wait for memory.
 const UNREAD_WHEN_SHORT: Duration = Duration::from_secs(2);
 
@@ -31,6 +36,13 @@ enum RequestHead {
     Read,
 }
 
+/// The memory for long heads. hyper keeps its buffer until the connection ends.
+enum LongHead {
+    NotNeeded,
+    Awaited(Pin<Box<dyn Future<Output = Charge> + Send>>),
+    Charged { _charge: Charge },
+}
+
 /// A connection to a client, with three things that hyper lacks.
 ///
 /// - hyper answers an unreadable request itself, without a body. This type adds the JSON that every
@@ -40,15 +52,15 @@ enum RequestHead {
 ///   client could block all connections with them.
 /// - hyper waits for ever for a client that does not read its answer, and keeps the answer, which
 ///   may contain the whole store. This type closes such a connection.
-#[derive(Debug)]
 pub struct ClientStream<S> {
     stream: S,
     head: RequestHead,
     head_timeout: Duration,
     deadline: Pin<Box<Sleep>>,
-    /// Bytes of the present head, and the charge of a connection that has had a long one.
+    /// Bytes of the present head.
     head_bytes: usize,
-    long_head: Option<Charge>,
+    long_head: LongHead,
+    lane: Arc<WantedLane>,
     /// Time in which the client has to read some of its answer.
     unread_timeout: Duration,
     /// The time since which the client has read nothing, and the timer of the next check.
@@ -64,7 +76,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
     pub fn new(stream: S, head_timeout: Duration, unread_timeout: Duration) -> Self {
         let deadline = Box::pin(sleep(head_timeout));
         let (answer, head) = (Bytes::new(), RequestHead::Coming(0));
-        let (head_bytes, long_head, unread) = (0, None, None);
+        let (head_bytes, long_head, lane, unread) = (0, LongHead::NotNeeded, Arc::default(), None);
         Self {
             stream,
             head,
@@ -72,10 +84,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
             deadline,
             head_bytes,
             long_head,
+            lane,
             unread_timeout,
             unread,
             answer,
         }
+    }
+
+    /// Lets a long head move the connection to the bulk lane.
+    pub fn in_lane(self, lane: Arc<WantedLane>) -> Self {
+        Self { lane, ..self }
     }
 
     fn record_read(&mut self, bytes: &[u8]) {
@@ -100,17 +118,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         self.head = RequestHead::Coming(line);
     }
 
-    /// Charges a long head before more of it is read.
-    fn charge_head(&mut self) -> io::Result<()> {
-        let is_long = matches!(self.head, RequestHead::Coming(_)) && self.head_bytes >= MAX_READ;
-        if is_long && self.long_head.is_none() {
-            if BUDGET.is_short() {
-                BUDGET.count_refusal(Overload::Memory);
-                return Err(io::ErrorKind::OutOfMemory.into());
-            }
-            self.long_head = Some(BUDGET.charge(LONG_HEAD_BYTES));
+    /// Waits until more of a long head may be read: in the bulk lane, and with room in the budget.
+    fn poll_long_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !matches!(self.head, RequestHead::Coming(_)) || self.head_bytes < MAX_READ {
+            return Poll::Ready(Ok(()));
         }
-        Ok(())
+        if self.lane.set(Lane::Bulk) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        if matches!(self.long_head, LongHead::NotNeeded) {
+            self.long_head = LongHead::Awaited(Box::pin(BUDGET.reserve(LONG_HEAD_BYTES)));
+        }
+        if let LongHead::Awaited(room) = &mut self.long_head {
+            let Poll::Ready(_charge) = room.as_mut().poll(cx) else {
+                ready!(self.deadline.as_mut().poll(cx));
+                BUDGET.count_refusal(Overload::Memory);
+                // hyper answers no request that it has not read.
+                let _ = Pin::new(&mut self.stream).poll_write(cx, NO_ROOM_FOR_HEAD.as_bytes());
+                return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+            };
+            self.long_head = LongHead::Charged { _charge };
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Measures how long the client has read nothing, and disconnects it when the limit is reached.
@@ -191,7 +221,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ClientStream<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.charge_head()?;
+        ready!(self.poll_long_head(cx))?;
         // The bytes are copied, because zeroing hyper's buffer would make all its pages resident.
         let mut bytes = [MaybeUninit::uninit(); MAX_READ];
         let mut part = ReadBuf::uninit(&mut bytes[..buffer.remaining().min(MAX_READ)]);

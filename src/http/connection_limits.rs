@@ -181,7 +181,7 @@ impl ConnectionSlot {
         let Self { limits, client, .. } = &**self;
         client.idle_since.store(BUSY, Ordering::Relaxed);
         let request = ActiveRequest { slot: Arc::clone(self), lane };
-        if lane == Lane::Urgent {
+        if lane != Lane::Bulk {
             return Some(request);
         }
         let all = limits.requests.fetch_add(1, Ordering::Relaxed);
@@ -263,6 +263,6 @@ mod tests {
         let limits = small_limits();
         let _requests = [ip(1), ip(2)].map(|ip| all_requests(&limits, ip));
         let _idle: Vec<_> = (0..200).map(|_| limits.enter(ip(1)).unwrap()).collect();
-        assert!(limits.enter(ip(1)).unwrap().request(Lane::Urgent).is_some());
+        assert!(limits.enter(ip(1)).unwrap().request(Lane::Claims).is_some());
     }
 }

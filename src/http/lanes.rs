@@ -1,13 +1,13 @@
-//! Keeps the work of clients away from the node, and from locks and probes of health.
+//! Keeps the work of clients away from the node, from locks, and from probes of health.
 //!
 //! A runtime runs its tasks in turn. Behind a thousand clients that each get a megabyte, the renewal of a lease would
-//! wait for a second. So the programs serve HTTP on threads of their own, in two *lanes*. The system then shares the
+//! wait for a second. So the programs serve HTTP on threads of their own, in three *lanes*. The system then shares the
 //! processors between the node and the lanes, however many clients there are.
 
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Poll;
 
 use axum::body::HttpBody;
@@ -17,88 +17,101 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::task;
 
+/// Maximum bytes of the body of a request outside the bulk lane, such as `{}`.
+const MAX_URGENT_BODY: u64 = 64;
+/// Maximum number of lookups of a holder or of the metrics in the front lane. `lock` looks up its name before its
+/// command, but so may a thousand clients that want the leader. Further ones are bulk work.
+const MAX_URGENT_LOOKUPS: usize = 64;
+static URGENT_LOOKUPS: Semaphore = Semaphore::const_new(MAX_URGENT_LOOKUPS);
+
+/// The limits on requests apply only to the bulk lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Requests that are short and must not wait. No limit on requests refuses them.
-    Urgent,
+    /// New connections until their first request is known, and probes of health.
+    Front,
+    /// The requests that take, hold or release a name.
+    Claims,
     /// All others.
     Bulk,
 }
 
-/// Maximum bytes of an urgent request's body, such as `{}`.
-const MAX_URGENT_BODY: u64 = 64;
-/// Maximum number of urgent lookups of a holder. `lock` makes one before its command, but so may a thousand clients
-/// that look for a leader. Further ones are bulk work.
-const MAX_URGENT_LOOKUPS: usize = 64;
-static URGENT_LOOKUPS: Semaphore = Semaphore::const_new(MAX_URGENT_LOOKUPS);
-
 impl Lane {
+    const ALL: [Self; 3] = [Self::Front, Self::Claims, Self::Bulk];
+
     /// The lane of a request. The permit of a lookup has to be kept until its answer.
     pub fn of(request: &Request<impl HttpBody>) -> (Self, Option<SemaphorePermit<'static>>) {
-        let (method, uri) = (request.method(), request.uri());
         if request.body().size_hint().upper().is_none_or(|bytes| bytes > MAX_URGENT_BODY) {
             return (Self::Bulk, None);
         }
+        let (method, uri) = (request.method(), request.uri());
         let is_of_claim = uri.path().starts_with("/claims/");
-        if is_of_claim && method == Method::GET && uri.query().is_none() {
+        if uri.path() == "/metrics" || is_of_claim && method == Method::GET && uri.query().is_none()
+        {
             let permit = URGENT_LOOKUPS.try_acquire().ok();
-            return (if permit.is_some() { Self::Urgent } else { Self::Bulk }, permit);
+            (if permit.is_some() { Self::Front } else { Self::Bulk }, permit)
+        } else if is_of_claim && matches!(*method, Method::PUT | Method::DELETE) {
+            (Self::Claims, None)
+        } else if matches!(uri.path(), "/health" | "/ready") {
+            (Self::Front, None)
+        } else {
+            (Self::Bulk, None)
         }
-        let is_urgent = matches!(uri.path(), "/health" | "/ready" | "/metrics")
-            || is_of_claim && matches!(*method, Method::PUT | Method::DELETE);
-        (if is_urgent { Self::Urgent } else { Self::Bulk }, None)
     }
 }
 
-/// The runtime of each lane.
-#[derive(Clone, Debug)]
-pub struct Lanes {
-    pub urgent: Handle,
-    pub bulk: Handle,
-}
-
-/// The lane of a connection's last request. A connection begins in the urgent one, so that its first request is
-/// read at once.
+/// The lane of a connection's last request, or the front lane before its first one.
 #[derive(Debug, Default)]
-pub struct WantedLane {
-    is_bulk: AtomicBool,
-}
+pub struct WantedLane(AtomicU8);
 
 impl WantedLane {
     fn get(&self) -> Lane {
-        if self.is_bulk.load(Ordering::Relaxed) { Lane::Bulk } else { Lane::Urgent }
+        Lane::ALL[usize::from(self.0.load(Ordering::Relaxed))]
     }
 
-    /// Returns once the connection, whose task calls this, runs in that lane.
+    /// Moves the connection as soon as its task has to wait. Returns whether the lane is another one.
+    pub fn set(&self, lane: Lane) -> bool {
+        self.0.swap(lane as u8, Ordering::Relaxed) != lane as u8
+    }
+
+    /// Returns once the connection, whose task calls this, runs in that lane. Outside the bulk lane it always gives way
+    /// once, so that a client with many requests in a row gets no more turns than others.
     pub async fn enter(&self, lane: Lane) {
-        if self.is_bulk.swap(lane == Lane::Bulk, Ordering::Relaxed) != (lane == Lane::Bulk) {
+        if self.set(lane) || lane != Lane::Bulk {
             tokio::task::yield_now().await;
         }
     }
 }
 
+/// The runtime of each lane, in their order.
+#[derive(Clone, Debug)]
+pub struct Lanes(pub [Handle; 3]);
+
+/// A connection that is being served.
+pub struct Connection {
+    pub future: Pin<Box<dyn Future<Output = ()> + Send>>,
+    pub wanted: Arc<WantedLane>,
+    /// Called in each new lane.
+    pub arrive: Box<dyn Fn() + Send>,
+}
+
 impl Lanes {
-    /// Both lanes on the current runtime.
+    /// All lanes on the current runtime.
     pub fn current() -> Self {
-        Self { urgent: Handle::current(), bulk: Handle::current() }
+        Self(Lane::ALL.map(|_| Handle::current()))
     }
 
     /// Runs a connection to its end, always in the lane that it wants.
-    pub fn run(
-        self,
-        mut connection: Pin<Box<dyn Future<Output = ()> + Send>>,
-        wanted: Arc<WantedLane>,
-    ) {
-        let lane = wanted.get();
-        let runtime = if lane == Lane::Urgent { self.urgent.clone() } else { self.bulk.clone() };
-        task::spawn_on(&runtime, async move {
-            let has_to_move = poll_fn(|cx| match connection.as_mut().poll(cx) {
+    pub fn run(self, mut connection: Connection) {
+        let lane = connection.wanted.get();
+        task::spawn_on(&self.0[lane as usize].clone(), async move {
+            (connection.arrive)();
+            let has_to_move = poll_fn(|cx| match connection.future.as_mut().poll(cx) {
                 Poll::Ready(()) => Poll::Ready(false),
-                Poll::Pending if wanted.get() != lane => Poll::Ready(true),
+                Poll::Pending if connection.wanted.get() != lane => Poll::Ready(true),
                 Poll::Pending => Poll::Pending,
             });
             if has_to_move.await {
-                self.run(connection, wanted);
+                self.run(connection);
             }
         });
     }
@@ -112,20 +125,21 @@ mod tests {
 
     #[test]
     fn a_connection_follows_its_requests_from_lane_to_lane() {
-        let [urgent, bulk] = ["urgent", "bulk"].map(|name| {
-            Builder::new_multi_thread().worker_threads(1).thread_name(name).build().unwrap()
-        });
-        let lanes = Lanes { urgent: urgent.handle().clone(), bulk: bulk.handle().clone() };
+        let runtime = |lane| {
+            Builder::new_multi_thread().worker_threads(1).thread_name(format!("{lane:?}")).build()
+        };
+        let runtimes = Lane::ALL.map(|lane| runtime(lane).unwrap());
+        let lanes = Lanes(runtimes.each_ref().map(|runtime| runtime.handle().clone()));
         let (wanted, (threads, seen)) =
             (Arc::new(WantedLane::default()), std::sync::mpsc::channel());
         let own = Arc::clone(&wanted);
-        let connection = async move {
-            for lane in [Lane::Urgent, Lane::Bulk, Lane::Bulk, Lane::Urgent] {
+        let future = Box::pin(async move {
+            for lane in [Lane::Front, Lane::Bulk, Lane::Bulk, Lane::Claims] {
                 own.enter(lane).await;
                 threads.send(std::thread::current().name().unwrap().to_owned()).unwrap();
             }
-        };
-        lanes.run(Box::pin(connection), wanted);
-        assert_eq!(seen.iter().collect::<Vec<_>>(), ["urgent", "bulk", "bulk", "urgent"]);
+        });
+        lanes.run(Connection { future, wanted, arrive: Box::new(|| {}) });
+        assert_eq!(seen.iter().collect::<Vec<_>>(), ["Front", "Bulk", "Bulk", "Claims"]);
     }
 }

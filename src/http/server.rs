@@ -1,7 +1,6 @@
 //! Accepts HTTP connections, and serves each one until it ends, times out, or the node stops.
 
 use std::convert::Infallible;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -24,7 +22,7 @@ use super::checked_routes::{CheckedRoutes, TooManyRequests};
 use super::client_socket::{ClientSocket, UNREAD_TIMEOUT};
 use super::client_stream::ClientStream;
 use super::connection_limits::{ConnectionLimits, ConnectionSlot};
-use super::lanes::{Lane, Lanes, WantedLane};
+use super::lanes::{Connection, Lane, Lanes, WantedLane};
 use super::lasting_streams::{self, MAX_WAITING_STREAMS};
 use super::sent_body::SentBody;
 use super::stages::CurrentRoutes;
@@ -111,18 +109,18 @@ pub(crate) async fn serve_stages(
                 (api.now().over_limit)(Limit::HttpConnections);
                 continue;
             };
-            // Most connections end up in the bulk lane, so its runtime watches the socket.
-            let Ok(stream) = move_to(&lanes.bulk, stream) else { continue };
-            let lane = Arc::new(WantedLane::default());
+            let (socket, wanted) = (ClientSocket::new(stream), Arc::new(WantedLane::default()));
             let serving = serve_one(
-                stream,
+                socket.clone(),
                 slot,
-                Arc::clone(&lane),
+                Arc::clone(&wanted),
                 api.clone(),
                 Arc::clone(&room),
                 stopping.clone(),
             );
-            lanes.clone().run(Box::pin(connections.track_future(serving)), lane);
+            let (future, arrive) =
+                (Box::pin(connections.track_future(serving)), Box::new(move || socket.move_here()));
+            lanes.clone().run(Connection { future, wanted, arrive });
         }
     };
     tokio::select! {
@@ -134,20 +132,14 @@ pub(crate) async fn serve_stages(
     let _ = tokio::time::timeout(LAST_REQUESTS, connections.wait()).await;
 }
 
-fn move_to(runtime: &Handle, stream: TcpStream) -> io::Result<TcpStream> {
-    let _within = runtime.enter();
-    TcpStream::from_std(stream.into_std()?)
-}
-
 async fn serve_one(
-    stream: TcpStream,
+    socket: ClientSocket,
     slot: Arc<ConnectionSlot>,
     wanted: Arc<WantedLane>,
     api: CurrentRoutes,
     room: Arc<Semaphore>,
     stopping: CancellationToken,
 ) {
-    let socket = ClientSocket::new(stream);
     let service = service_fn(|mut request: Request<Incoming>| {
         let (lane, permit) = Lane::of(&request);
         let active = slot.request(lane);
@@ -179,7 +171,10 @@ async fn serve_one(
         .max_buf_size(MAX_HEAD)
         .max_headers(MAX_HEADERS);
     let connection = server.serve_connection(
-        TokioIo::new(ClientStream::new(socket.clone(), HEAD_TIMEOUT, UNREAD_TIMEOUT)),
+        TokioIo::new(
+            ClientStream::new(socket.clone(), HEAD_TIMEOUT, UNREAD_TIMEOUT)
+                .in_lane(Arc::clone(&wanted)),
+        ),
         service,
     );
     tokio::pin!(connection);
