@@ -253,19 +253,18 @@ pub(crate) fn take_field<'a>(
     json: &'a [u8],
     name: &str,
 ) -> (Option<&'a [u8]>, std::borrow::Cow<'a, [u8]>) {
-    let mut items = items(json);
-    while json.trim_ascii().starts_with(b"{")
-        && let (Some(field), Some(text)) = (items.next(), items.next())
-    {
-        if serde_json::from_slice::<String>(field).is_ok_and(|field| field == name) {
-            let start = text.as_ptr().addr() - json.as_ptr().addr();
-            return (
-                Some(text),
-                [&json[..start], b"null", &json[start + text.len()..]].concat().into(),
-            );
-        }
-    }
-    (None, json.into())
+    let Some((_, text)) = fields(json).find(|(field, _)| field == name) else {
+        return (None, json.into());
+    };
+    let start = text.as_ptr().addr() - json.as_ptr().addr();
+    (Some(text), [&json[..start], b"null", &json[start + text.len()..]].concat().into())
+}
+
+/// The name and the text of each field, if valid JSON is an object.
+#[cfg(feature = "http")]
+pub(crate) fn fields(json: &[u8]) -> impl Iterator<Item = (String, &[u8])> {
+    let mut items = items(if json.trim_ascii().starts_with(b"{") { json } else { b"" });
+    std::iter::from_fn(move || Some((serde_json::from_slice(items.next()?).ok()?, items.next()?)))
 }
 
 /// Makes a value of valid JSON text, as [`exactly`] and [`parse_value`] would together.
@@ -276,21 +275,30 @@ pub(crate) fn value_of_text(text: &[u8], ttl: Option<&Value>) -> Result<value::V
     with_ttl(value, ttl)
 }
 
-/// A lower bound on the bytes that valid JSON has as a stored value. It counts no content of strings
-/// and numbers, so it bounds the number of nodes in the tree.
-pub(crate) fn least_size(mut json: &[u8]) -> usize {
-    let (mut size, mut is_in_word) = (0, false);
-    while let Some((first, after)) = json.split_first() {
-        json = if *first == b'"' { after_string(after) } else { after };
-        let is_word = first.is_ascii_alphanumeric() || matches!(first, b'+' | b'-' | b'.');
-        size += match first {
-            b'"' => 2,
-            _ if is_word => usize::from(!is_in_word),
-            _ => usize::from(!first.is_ascii_whitespace()),
-        };
-        is_in_word = is_word;
+/// The measures of a JSON text that bound the size of its tree.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Structure {
+    pub objects: usize,
+    /// Its length without white space, and without the content of strings and numbers.
+    pub bytes: usize,
+}
+
+impl Structure {
+    pub fn of(mut json: &[u8]) -> Self {
+        let (mut structure, mut is_in_word) = (Self::default(), false);
+        while let Some((first, after)) = json.split_first() {
+            json = if *first == b'"' { after_string(after) } else { after };
+            let is_word = first.is_ascii_alphanumeric() || matches!(first, b'+' | b'-' | b'.');
+            structure.objects += usize::from(*first == b'{');
+            structure.bytes += match first {
+                b'"' => 2,
+                _ if is_word => usize::from(!is_in_word),
+                _ => usize::from(!first.is_ascii_whitespace()),
+            };
+            is_in_word = is_word;
+        }
+        structure
     }
-    size
 }
 
 /// Returns the rest of the text after a string whose opening quote was read.
@@ -439,7 +447,8 @@ mod tests {
         let found: Vec<&[u8]> = items(text).collect();
         assert_eq!(found, [&br#""a,\":""#[..], br#"[1.50, {"b": "]"}]"#, br#""c""#, b"null"]);
         assert_eq!(items(b"[ ]").count(), 0);
-        assert_eq!(least_size(br#" [ 1.50 , {"b": "]"} ] "#), r#"[1,{"":""}]"#.len());
+        let bytes = r#"[1,{"":""}]"#.len();
+        assert_eq!(Structure::of(br#" [ 1.50 , {"b": "{"} ] "#), Structure { objects: 1, bytes });
     }
 
     #[test]

@@ -98,7 +98,7 @@ fn value_of(text: &[u8], ttl: &Value, expires: &Value) -> Result<Option<StoredVa
 fn parse(line: &[u8]) -> Result<Line, String> {
     let fields = fields_of(line)?;
     let text = |name| fields.get(name).copied().unwrap_or(b"null");
-    let field = |name| match json::least_size(text(name)) {
+    let field = |name| match json::Structure::of(text(name)).bytes {
         0..=MAX_FIELD => tree_of(text(name)),
         _ => Err(format!("{name} is too long")),
     };

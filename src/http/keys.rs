@@ -7,7 +7,8 @@ use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use serde_json::{Value, json};
 
-use super::answer::{ApiError, Served, bad, flag_of, parameters_of};
+use super::answer::{ApiError, Served, bad, flag_of, out_of_memory, parameters_of};
+use super::budget::BUDGET;
 use super::condition::condition_of;
 use super::copies::Writer;
 use super::dump;
@@ -33,6 +34,10 @@ const UNSYNCED: u64 = 0;
 
 /// Maximum bytes of a list that is answered from a copy of its entries. A longer one is read from a view.
 const MAX_COPIED: usize = 256 << 10;
+
+/// Bytes that a write of a batch takes beyond its key and value, until it is on disk: the request, the write, its
+/// version, and its result.
+const EDIT_BYTES: usize = 1 << 10;
 
 /// The query of `GET /kvs`.
 struct ListQuery {
@@ -196,13 +201,15 @@ pub async fn write(
             "writes has to be a list of {\"key\", \"value\"} or {\"key\", \"delete\": true}",
         ));
     };
-    let mut edits = Vec::new();
+    let count = json::items(writes).take(MAX_EDITS + 1).count();
+    if count > MAX_EDITS {
+        return Err(StoreError::TooManyEdits.into());
+    }
+    let _charge = BUDGET.try_charge(count * EDIT_BYTES).ok_or_else(out_of_memory)?;
+    let mut edits = Vec::with_capacity(count);
     for (index, write) in json::items(writes).enumerate() {
-        if index == MAX_EDITS {
-            return Err(StoreError::TooManyEdits.into());
-        }
         let (value, rest) = json::take_field(write, "value");
-        let edit = edit_of(&Tree::of(&rest, "the body")?.json, value);
+        let edit = edit_of(&Tree::of(&rest, "a write")?.json, value);
         edits.push(edit.map_err(|why| bad(format!("writes[{index}] {why}")))?);
     }
     let seen = seen_of(peer, &body).await?;

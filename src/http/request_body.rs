@@ -22,7 +22,7 @@ use super::answer::{
 };
 use super::budget::{BUDGET, Charge};
 use super::openapi;
-use crate::json::{self, NotExactly};
+use crate::json::{self, NotExactly, Structure};
 use crate::proto::base::limits::Limit;
 
 /// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
@@ -34,8 +34,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of copies of its body that a request may hold: the body, its value or payload, and a part of the answer.
 const BODY_COPIES: usize = 3;
-/// Bytes that a tree of JSON may take for each byte of its structure.
-const TREE_BYTES: usize = 100;
+/// Maximum number of objects in a request outside of its values, and bytes of its structure. An object takes 600 bytes
+/// in a tree, and no field but the metadata has one. The metadata of 10,000 replicas has half of those bytes.
+const MAX_STRUCTURE: (usize, usize) = (16, 128 << 10);
+/// Bytes that a tree of JSON and its copies may take for each byte of its structure.
+const TREE_BYTES: usize = 200;
 /// Bytes up to which a body or a tree needs no room in the budget, because the charge of its connection covers it.
 const SHORT: usize = 4 << 10;
 
@@ -183,12 +186,17 @@ pub fn body_of(bytes: &[u8], known: &[&str]) -> Result<Tree, ApiError> {
     if text.is_empty() {
         return Ok(Tree::NULL);
     }
-    let body = Tree::of(text, "the body")?;
-    let mut names = body.as_object().into_iter().flatten().map(|(name, _)| name);
-    match names.find(|name| !known.contains(&name.as_str())) {
-        Some(name) => Err(bad(format!("unknown field {name:?}"))),
-        None => Ok(body),
+    // The names come first, because a misspelt `value` may have any structure.
+    check_syntax(text)?;
+    match json::fields(text).find(|(name, _)| !known.contains(&name.as_str())) {
+        Some((name, _)) => Err(bad(format!("unknown field {name:?}"))),
+        None => Tree::of(text, "the body"),
     }
+}
+
+fn check_syntax(body: &[u8]) -> Result<(), ApiError> {
+    let not_json = |error| bad(format!("the body {}", NotExactly::NotJson(error)));
+    serde_json::from_slice::<IgnoredAny>(body).map(drop).map_err(not_json)
 }
 
 /// A tree of JSON that is charged to the budget.
@@ -201,14 +209,18 @@ pub struct Tree {
 impl Tree {
     /// Parses JSON as [`json::exactly`] does. `what` names the text in an error.
     pub fn of(text: &[u8], what: &str) -> Result<Self, ApiError> {
-        let _charge = Self::charge(text)?;
+        let _charge = Self::charge(text, what)?;
         let json = json::exactly(text).map_err(|error| bad(format!("{what} {error}")))?;
         Ok(Self { json, _charge })
     }
 
     /// Charges the tree of a text that is about to be parsed.
-    pub fn charge(text: &[u8]) -> Result<Option<Charge>, ApiError> {
-        match TREE_BYTES * json::least_size(text) {
+    pub fn charge(text: &[u8], what: &str) -> Result<Option<Charge>, ApiError> {
+        let Structure { objects, bytes } = Structure::of(text);
+        if objects > MAX_STRUCTURE.0 || bytes > MAX_STRUCTURE.1 {
+            return Err(bad(format!("{what} has too many objects or items outside of a value")));
+        }
+        match TREE_BYTES * bytes {
             ..=SHORT => Ok(None),
             bytes => BUDGET.try_charge(bytes).map(Some).ok_or_else(out_of_memory),
         }
@@ -236,8 +248,7 @@ pub fn take_field<'a>(
 ) -> Result<(Option<&'a [u8]>, Cow<'a, [u8]>), ApiError> {
     let body = without_mark(body);
     if !body.is_empty() {
-        let not_json = |error| bad(format!("the body {}", NotExactly::NotJson(error)));
-        serde_json::from_slice::<IgnoredAny>(body).map_err(not_json)?;
+        check_syntax(body)?;
     }
     Ok(json::take_field(body, name))
 }

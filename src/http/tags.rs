@@ -61,7 +61,7 @@ async fn show(State(peer): State<PeerHandle>) -> Served {
 
 async fn replace(State(peer): State<PeerHandle>, body: Bytes) -> Served {
     let wrong = || bad("the body has to be an object of texts, such as {\"role\": \"web\"}");
-    let _charge = Tree::charge(&body)?;
+    let _charge = Tree::charge(&body, "the body")?;
     let new: TagMap = serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
     new.iter().try_for_each(|(name, value)| check(name, Some(value)))?;
     edit(&peer, TagEdit::Replace(new)).await
@@ -74,7 +74,7 @@ async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served 
             "the body has to be an object of texts and nulls, such as {\"role\": \"web\", \"old\": null}",
         )
     };
-    let _charge = Tree::charge(&body)?;
+    let _charge = Tree::charge(&body, "the body")?;
     let fields: Map<String, Value> =
         serde_json::from_slice(without_mark(&body)).map_err(|_| wrong())?;
     let mut patch: SortedMap<Arc<str>, Option<Arc<str>>> = SortedMap::new();

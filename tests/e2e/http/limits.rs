@@ -77,6 +77,20 @@ fn the_key_length_limit_is_configurable() {
     until(|| get(longer, &path(60)).0 == 404);
 }
 
+/// A tree of such a megabyte would take a hundred.
+#[test]
+fn many_objects_are_refused_outside_of_a_value() {
+    let mut network = Network::with_peers(0);
+    network.start_peer(&[]);
+    let objects = Value::from(vec![json!({ "": {} }); 1_000]);
+    let put = |body: Value| ask(&network.peers[0], "PUT", "/kvs/k", &body);
+    assert_eq!(put(json!({ "value": objects })).0, 201);
+    assert_eq!(put(json!({ "vaule": objects })).1["error"], "unknown field \"vaule\"");
+    let (status, body) = put(json!({ "value": 1, "causal-metadata": { "x": objects } }));
+    assert_eq!((status, &body["causal-metadata"]), (400, &Value::Null));
+    assert_eq!(body["error"], "the body has too many objects or items outside of a value");
+}
+
 #[test]
 fn an_oversized_request_head_is_refused_and_the_next_client_is_served() {
     let mut network = Network::with_peers(0);
