@@ -21,7 +21,7 @@
 // | module | job |
 // | --- | --- |
 // | `server`, `connection_limits` | accept connections, and bound their number |
-// | `lanes`, `long_requests` | keep room for the node, for locks and for probes of health |
+// | `lanes`, `long_requests`, `inquiries` | keep room for the node, for locks and for probes of health |
 // | `budget`, `text`, `open_views` | bound the memory of all clients |
 // | `client_stream`, `client_socket`, `sent_body` | read and write one connection |
 // | `checked_routes`, `auth`, `cross_site`, `cors` | which requests reach a route |
@@ -56,6 +56,7 @@ mod export;
 mod gossip;
 mod import;
 mod import_lines;
+mod inquiries;
 mod keys;
 mod lanes;
 mod lasting_streams;

@@ -14,6 +14,7 @@ use super::answer::{
     ApiError, Served, bad, describe, fingerprints, health, json_of, ok, over_limits_of, path_of,
     readiness, text_of,
 };
+use super::inquiries::few_at_a_time;
 use super::long_requests::LongRequests;
 use super::members::require_members;
 use super::metadata::METADATA;
@@ -49,18 +50,19 @@ pub fn routes(peer: PeerHandle, log: EventLog) -> Router {
     let page = dashboard::routes(Role::Peer, &peer.address());
     let view = get(view).merge(put(admit)).merge(delete(remove));
     Router::new()
+        .route("/gossip/{id}/spread", get(spread::answer))
+        .route("/view/{address}", get(writes_of))
+        .route("/view/{address}/kvs", get(keys_of))
+        .route("/view/{address}/kvs/{*key}", get(versions_of))
+        .route("/sync", post(sync))
+        .route_layer(from_fn(few_at_a_time))
         .route("/openapi.json", get(|request| describe(Role::Peer, request)))
         .route("/ready", get(ready))
         .route("/metrics", get(measure))
         .route("/seeds", get(seeds))
         .route("/fingerprints", get(fingerprints))
-        .route("/gossip/{id}/spread", get(spread::answer))
         .route("/links", get(links))
         .route("/view", view)
-        .route("/view/{address}", get(writes_of))
-        .route("/view/{address}/kvs", get(keys_of))
-        .route("/view/{address}/kvs/{*key}", get(versions_of))
-        .route("/sync", post(sync))
         .route_layer(from_fn(as_documented))
         .route("/health", get(health))
         .merge(members::routes(long_requests.clone()))

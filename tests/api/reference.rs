@@ -73,6 +73,8 @@ const SOURCES: &[(&str, Unit, &str, &str)] = &[
     ("further requests from loopback", Count, "RESERVED", "http/"),
     ("long requests: streams", Count, "MAX_LONG_REQUESTS", ""),
     ("claims that wait or that a connection holds", Count, "MAX_LONG_CLAIMS", ""),
+    ("requests that question other members", Count, "MAX_INQUIRIES", "http/"),
+    ("objects in a request outside", Count, "MAX_STRUCTURE.0", ""),
     ("memory of all clients", Bytes, "MAX_CLIENT_BYTES", ""),
     ("wait for that memory", Time, "BUDGET_WAIT", ""),
     ("time in which a client reads nothing while others wait", Time, "UNREAD_WHEN_SHORT", ""),
