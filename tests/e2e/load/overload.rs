@@ -14,14 +14,14 @@ use crate::support::cpu::without_heavy_load;
 use crate::support::depth::{from_env, quick_or_deep};
 use crate::support::wait::until;
 
-/// Bytes that the peer may take beyond the budget of its clients: its code, the data of this test with the
-/// kept changes and messages, the queues to its disk and its neighbour, and the allocator's spare pages.
-const OWN_BYTES: usize = 320 << 20;
+/// Bytes that the peer may take beyond the budget of its clients and the allocator's overhead: its code, the data of
+/// this test with the kept changes and messages, and the queues to its disk and its neighbour.
+const OWN_BYTES: usize = 192 << 20;
 
 /// A kind of client: its name, its usual number, its manner, and its request.
 type Kind = (&'static str, usize, Manner, Vec<u8>);
 
-fn kinds() -> Vec<Kind> {
+fn kinds(other: SocketAddr) -> Vec<Kind> {
     let get = |path: &str| request(&format!("GET {path}"), "");
     let write = json!({ "value": document(0) }).to_string();
     let batch: Vec<Value> = (0..1_000)
@@ -33,6 +33,14 @@ fn kinds() -> Vec<Kind> {
         ("watchers", 300, Listens, get("/kvs?watch=true&prefix=document")),
         ("watchers that pause", 100, Pauses, get("/kvs?watch=true&prefix=document")),
         ("idle watchers", 500, Listens, get("/kvs?watch=true&prefix=quiet")),
+        ("scrapers that never read", 100, Waits, get("/metrics").repeat(100)),
+        ("readers of the other peer", 100, Pauses, get(&format!("/view/{other}/kvs/document"))),
+        (
+            "clients with long headers",
+            100,
+            Repeats,
+            get(&format!("/health?{}", "x".repeat(60_000))),
+        ),
         ("writers", 100, Repeats, request("PUT /kvs/written", &write)),
         (
             "writers of batches",
@@ -88,7 +96,7 @@ fn a_job_keeps_its_lock_while_clients_overload_its_peer() {
         Piped::console(&mut cluster.attach(peer, &["lock", "nightly", "--", "sh", "-c", script]));
     assert_eq!(job.hear(), "working");
     let budget = metric(peer, "client_memory_limit_bytes");
-    for (name, usual, manner, request) in kinds() {
+    for (name, usual, manner, request) in kinds(peers[1]) {
         let (crowd, began) = (Crowd::start(peer, usual * times, manner, request), Instant::now());
         let (mut changes, mut slowest) = (0, Duration::ZERO);
         while changes < 3 || began.elapsed() < time {
@@ -110,7 +118,7 @@ fn a_job_keeps_its_lock_while_clients_overload_its_peer() {
         );
         assert_eq!(crowd.wrong(), 0, "{name}");
         assert!(job.process.is_running(), "{name} have ended the job: {:?}", job.process.end());
-        assert!(peak <= budget + OWN_BYTES, "{name}: {} MiB", peak >> 20);
+        assert!(peak <= budget * 3 / 2 + OWN_BYTES, "{name}: {} MiB", peak >> 20);
         drop(crowd);
         // Requests that wait go on for some seconds after their clients, and overlap with the next kind.
         if !matches!(manner, Waits) {

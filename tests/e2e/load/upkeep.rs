@@ -7,16 +7,17 @@ use std::net::SocketAddr;
 use nix::sys::stat::Mode;
 use serde_json::json;
 
+use super::crowd::{Crowd, Manner, request};
 use crate::harness::{ask_json, metric};
 use crate::order::cluster::{Cluster, get, put};
 use crate::store::disk::SmallVolume;
 use crate::support::require::require;
 use crate::support::wait::until;
 
-/// Publishes a message whose lines take some 8 kB of the log.
-fn publish_long_line(peer: SocketAddr) {
-    let body = json!({ "payload": "x".repeat(7_000) }).to_string();
-    until("it is published", || (ask_json(peer, "POST /gossip", &body).0 == 202).then_some(()));
+/// Clients that publish without a pause. The log escapes their text, so each line has over 1 kB.
+fn fill_log(peer: SocketAddr) -> Crowd {
+    let body = json!({ "payload": "\u{1}".repeat(256) }).to_string();
+    Crowd::start(peer, 16, Manner::Repeats, request("POST /gossip", &body))
 }
 
 #[test]
@@ -49,10 +50,8 @@ fn a_stuck_log_holds_up_no_client_and_counts_the_lines_that_it_drops() {
     nix::unistd::mkfifo(&path, Mode::S_IRWXU).unwrap();
     let pipe = File::options().read(true).write(true).open(&path).unwrap();
     let peer = cluster.start_process_with(&[], &["--log-file", path.to_str().unwrap()]);
-    until("a line is dropped", || {
-        (0..50).for_each(|_| publish_long_line(peer));
-        (metric(peer, "log_lines_dropped_total") > 0).then_some(())
-    });
+    let _publishers = fill_log(peer);
+    until("a line is dropped", || (metric(peer, "log_lines_dropped_total") > 0).then_some(()));
     put(peer, "colour", "blue");
     assert_eq!(cluster.lock(peer, &[], "echo held").1, "held\n");
     let reader = std::thread::spawn(|| {
@@ -61,10 +60,7 @@ fn a_stuck_log_holds_up_no_client_and_counts_the_lines_that_it_drops() {
             .map(Result::unwrap)
             .find(|line| line.contains(" log lines dropped count="))
     });
-    until("the log has a warning", || {
-        publish_long_line(peer);
-        reader.is_finished().then_some(())
-    });
+    until("the log has a warning", || reader.is_finished().then_some(()));
     assert!(reader.join().unwrap().is_some_and(|line| line.contains(" WARN ")));
 }
 
@@ -76,12 +72,13 @@ fn the_log_leaves_the_last_part_of_a_volume_to_the_data() {
     let [data, log] =
         ["data", "log"].map(|name| volume.path.join(name).to_str().unwrap().to_owned());
     let peer = cluster.start_process_with(&[], &["--data-dir", &data, "--log-file", &log]);
-    // Of 32 MiB, the reserve and this file leave 10 MiB, which these lines would fill.
-    fs::write(volume.path.join("other"), vec![1; 17 << 20]).unwrap();
-    until("the log drops as much as it has left free", || {
-        (0..50).for_each(|_| publish_long_line(peer));
-        (metric(peer, "log_lines_dropped_total") > 1_200).then_some(())
+    // Of 32 MiB, the reserve and this file leave less than 9 MiB, and the store keeps 2 MiB free.
+    fs::write(volume.path.join("other"), vec![1; 18 << 20]).unwrap();
+    let publishers = fill_log(peer);
+    until("the lines would have taken the rest", || {
+        (metric(peer, "log_lines_dropped_total") > 6_000).then_some(())
     });
+    drop(publishers);
     let value = "x".repeat(100_000);
     put(peer, "k", value.as_str());
     assert_eq!(get(peer, "k"), value);
