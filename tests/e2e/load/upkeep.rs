@@ -54,14 +54,17 @@ fn a_stuck_log_holds_up_no_client_and_counts_the_lines_that_it_drops() {
     until("a line is dropped", || (metric(peer, "log_lines_dropped_total") > 0).then_some(()));
     put(peer, "colour", "blue");
     assert_eq!(cluster.lock(peer, &[], "echo held").1, "held\n");
+    let reading = pipe.try_clone().unwrap();
     let reader = std::thread::spawn(|| {
-        BufReader::new(pipe)
+        BufReader::new(reading)
             .lines()
             .map(Result::unwrap)
             .find(|line| line.contains(" log lines dropped count="))
     });
     until("the log has a warning", || reader.is_finished().then_some(()));
     assert!(reader.join().unwrap().is_some_and(|line| line.contains(" WARN ")));
+    // The peer has to end before its pipe is closed.
+    drop(cluster);
 }
 
 #[test]
