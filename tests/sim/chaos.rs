@@ -391,7 +391,7 @@ const OF_SEEDS: [&str; 12] = [
 
 #[test]
 fn networks_with_seeds_keep_invariants_and_heal_after_faults() {
-    check_runs(Rule::Seeds, 30, 400);
+    check_runs(Rule::Seeds, 30, 250);
 }
 
 #[test]

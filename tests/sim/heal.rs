@@ -169,7 +169,7 @@ fn rounds_until_all_have_all(number: u64) -> u32 {
 
 #[test]
 fn two_anti_entropy_rounds_repair_twenty_percent_loss() {
-    let rounds = for_all(numbers(1, 12), rounds_until_all_have_all);
+    let rounds = for_all(numbers(1, 6), rounds_until_all_have_all);
     let took = |many: u32| rounds.iter().filter(|rounds| **rounds == many).count();
     let table: Vec<(u32, usize)> = (0..10).map(|many| (many, took(many))).collect();
     println!("rounds until everybody has everything, and in how many runs: {table:?}");

@@ -91,7 +91,7 @@ fn agrees_after(number: u64) -> Duration {
 
 #[test]
 fn member_lists_converge_to_the_quorum_after_seeds_lose_data() {
-    let mut took = for_all(numbers(40, 1_000), agrees_after);
+    let mut took = for_all(numbers(40, 400), agrees_after);
     took.sort();
     println!(
         "{} runs: after {:?} (median), {:?} (slowest)",

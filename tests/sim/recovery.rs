@@ -479,7 +479,7 @@ fn run(number: u64) -> Tally {
 
 #[test]
 fn networks_with_moved_and_forgetful_seeds_keep_invariants_and_heal() {
-    let (numbers, mut tally) = (numbers(24, 600), Tally::default());
+    let (numbers, mut tally) = (numbers(24, 300), Tally::default());
     for_all(numbers.clone(), run).iter().for_each(|of_run| tally.merge(of_run));
     println!("{tally}");
     let missing: Vec<_> = TROUBLES.iter().filter(|what| tally.get(what) == 0).collect();

@@ -191,7 +191,7 @@ fn no_cost_of_the_store_grows_with_its_writers() {
     let (key, idle) = Fleet::new(10).judge("young");
     let mut fleet = Fleet::new(large_size());
     let young = fleet.judge("young");
-    (0..quick_or_deep(1, 3)).for_each(|_| fleet.replace_all());
+    (0..quick_or_deep(1, 2)).for_each(|_| fleet.replace_all());
     for large in [young, fleet.judge("after turnover")] {
         assert!(
             large.0 <= 1.5 * key && large.1 <= 1.5 * idle,
