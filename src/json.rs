@@ -247,12 +247,13 @@ pub(crate) fn items(json: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Takes a field out of valid JSON. Returns its text, and the JSON with null in its place.
+/// The text of a field if there is one, and the JSON with null in its place.
 #[cfg(feature = "http")]
-pub(crate) fn take_field<'a>(
-    json: &'a [u8],
-    name: &str,
-) -> (Option<&'a [u8]>, std::borrow::Cow<'a, [u8]>) {
+pub(crate) type Taken<'a> = (Option<&'a [u8]>, std::borrow::Cow<'a, [u8]>);
+
+/// Takes a field out of valid JSON.
+#[cfg(feature = "http")]
+pub(crate) fn take_field<'a>(json: &'a [u8], name: &str) -> Taken<'a> {
     let Some((_, text)) = fields(json).find(|(field, _)| field == name) else {
         return (None, json.into());
     };

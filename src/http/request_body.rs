@@ -3,7 +3,6 @@
 //! A request with an undocumented body, parameter or field gets an error and changes nothing
 //! (docs/reference/http.md).
 
-use std::borrow::Cow;
 use std::ops::Deref;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use super::answer::{
 };
 use super::budget::{BUDGET, Charge};
 use super::openapi;
-use crate::json::{self, NotExactly, Structure};
+use crate::json::{self, NotExactly, Structure, Taken};
 use crate::proto::base::limits::Limit;
 
 /// Maximum size of a body in bytes. It is the maximum size of a value and of a message.
@@ -242,10 +241,7 @@ impl Deref for Tree {
 /// # Errors
 ///
 /// 400 if the body is not JSON.
-pub fn take_field<'a>(
-    body: &'a [u8],
-    name: &str,
-) -> Result<(Option<&'a [u8]>, Cow<'a, [u8]>), ApiError> {
+pub fn take_field<'a>(body: &'a [u8], name: &str) -> Result<Taken<'a>, ApiError> {
     let body = without_mark(body);
     if !body.is_empty() {
         check_syntax(body)?;

@@ -65,7 +65,9 @@ pub use handle::{Handle, Node, Stopped};
 pub(crate) use inbox::Hosted;
 pub use listener::Port;
 #[cfg(feature = "programs")]
-pub(crate) use log::{Log, NodeLog};
+pub(crate) use log::Log;
+#[cfg(feature = "http")]
+pub(crate) use log::NodeLog;
 pub use members::Members;
 #[cfg(feature = "programs")]
 pub(crate) use peer::Belongings;
