@@ -155,13 +155,15 @@ pub(super) fn lists_received(
     }
 }
 
-/// Whether a caller has founded a network with this seed's CONFIG, although this seed had one.
+/// Whether a caller has founded a network although this seed had one: with this seed's CONFIG, or as one
+/// of the seeds in force here.
 pub(super) fn is_rival(cx: &SeedContext<'_>, hello: &Hello) -> bool {
     let network = cx.electorate.network();
     (hello.purpose, hello.role, hello.list) == (Purpose::Council, Role::Seed, 1)
         && cx.electorate.is_listed()
         && network.objection(hello).is_some()
-        && hello.seeds == SeedList::first(network.configured().iter().copied()).digest()
+        && (hello.seeds == SeedList::first(network.configured().iter().copied()).digest()
+            || !network.is_assumed() && network.list().contains(&hello.from))
 }
 
 /// Handles the report of a listed seed that it had a network before this one was founded.

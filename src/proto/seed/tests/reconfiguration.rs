@@ -110,6 +110,18 @@ fn a_seed_that_crashes_before_it_learns_of_its_addition_founds_no_second_network
 }
 
 #[test]
+fn a_listed_seed_gives_up_the_first_list_of_a_founding_that_never_ended() {
+    let mut cluster = three(false);
+    cluster.kill(2);
+    cluster.lose_disk(2);
+    cluster.lists[2].lists = vec![SeedList::first([1, 2, 4].map(seed_addr))];
+    cluster.start(2);
+    cluster.pass(5 * SECOND);
+    assert_eq!(in_force(&cluster, 2), (1, vec![0, 1, 2]));
+    assert!(cluster.seed(2).is_voting());
+}
+
+#[test]
 fn a_removed_seed_with_encrypted_links_stops_at_every_restart() {
     let mut cluster = three(true);
     (0..2).for_each(|id| cluster.configure(id, &[0, 1], 5));
