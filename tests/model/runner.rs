@@ -9,6 +9,7 @@ use stateright::{Checker, HasDiscoveries, Model};
 
 use super::scenario::{Scenario, is_exhaustive};
 use super::seed_model::{Action, DECIDED, SeedModel};
+use crate::support::depth::from_env;
 
 use rumormill::proto::base::sorted::SortedMap;
 
@@ -19,11 +20,13 @@ const THREADS: usize = 2;
 const MIN_STEPS: usize = 2_000;
 /// The number of steps after which random walks stop searching for a rare state.
 const MAX_STEPS: usize = 20_000;
+/// The deep suite has no time for all states of a scenario with this many. `.ci/long` visits them.
+const MANY_STATES: usize = 50_000;
 
-/// Checks that no state of a scenario breaks a property. The deep suite visits all states, which
-/// must be at least `states`. The quick suite visits a sample.
+/// Checks that no state of a scenario breaks a property. It visits a sample, or all states, which must be
+/// at least `states`.
 pub fn holds(scenario: Scenario, states: usize) {
-    if is_exhaustive() {
+    if is_exhaustive() && (states < MANY_STATES || from_env("RUMORMILL_MODEL_DEPTH").is_some()) {
         return holds_in_all_states(scenario, states);
     }
     let name = scenario.name;

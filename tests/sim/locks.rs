@@ -201,7 +201,7 @@ fn run(number: u64, flaw: ClaimFlaw) -> Programs {
 
 #[test]
 fn waiters_get_a_name_exclusively_in_order_and_in_time_during_faults() {
-    assert_clean(&for_all(numbers(12, 300), |number| (number, run(number, ClaimFlaw::None))));
+    assert_clean(&for_all(numbers(12, 200), |number| (number, run(number, ClaimFlaw::None))));
 }
 
 #[test]

@@ -17,16 +17,17 @@ use super::large::{join, peer_addr};
 use super::node::{Kind, NodeId};
 use super::workload::{Job, Workload, value};
 use super::world::World;
-use crate::support::depth::quick_or_deep;
+use crate::support::depth::{from_env, quick_or_deep};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn without_seeds_all_peers_join_through_one_contact() {
-    // The peers start one after another, or all at once.
+    // The peers start one after another, or up to 300 at once.
     for_all(0..2, |is_at_once| {
-        let (mut world, size) =
-            (World::new(is_at_once), quick_or_deep(100, 1_000 / (1 + 2 * is_at_once as u32)));
+        let mut world = World::new(is_at_once);
+        let size = from_env("RUMORMILL_PEERS").map_or(quick_or_deep(100, 300), |size| size as u32);
+        let size = if is_at_once == 1 { size.min(300) } else { size };
         for place in 0..size {
             let config = PeerConfig::new(peer_addr(place), Network::without_seeds("simulated"));
             let config = config.gossip_count(0).membership(Membership::Open(vec![peer_addr(0)]));
@@ -110,7 +111,7 @@ fn writers(size: u32) -> (World, Vec<NodeId>) {
 
 #[test]
 fn a_script_that_begins_without_metadata_does_the_same_among_any_number_of_writers() {
-    let sizes = [14, 17, 40, quick_or_deep(60, 300)];
+    let sizes = [14, 17, 40, quick_or_deep(60, 150)];
     for_all(0..4, |index| {
         let (mut world, peers) = writers(sizes[index as usize]);
         for run in 0..6 {

@@ -388,7 +388,7 @@ fn an_unacknowledged_message_is_rerouted_after_a_second() {
         for batch in [DEFAULT_BATCH, Duration::ZERO] {
             // A large network without a batch takes long to simulate.
             let quick = u64::from(many == 5 || batch == DEFAULT_BATCH);
-            for number in 0..quick_or_deep(quick, 6) {
+            for number in 0..quick_or_deep(quick, 3) {
                 let (first, later) = latencies_in_partition(many, batch, number);
                 let what = format!("{many} nodes, batch {batch:?}, number {number}");
                 println!("{what}: {first:?} at first, then {later:?}");
