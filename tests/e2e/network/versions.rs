@@ -25,7 +25,7 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use crate::harness::log::{Line, Log};
-use crate::harness::{Network, ask};
+use crate::harness::{Network, ask, wait_until_ready};
 use crate::support::fixtures;
 use crate::support::ports::Reserved;
 use crate::support::stub::Stub;
@@ -282,6 +282,8 @@ fn upgrade(seeds_first: bool) {
         clients.avoid(process);
         restart(&mut network, process);
         if peers.contains(&process) {
+            // As a balancer does. Until then the peer holds its clients, and may answer 503.
+            wait_until_ready(process);
             clients.ask_again(process);
         }
         clients.go_on();
