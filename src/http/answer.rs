@@ -104,6 +104,12 @@ impl ApiError {
         Self { status, body, versions: Vec::new(), is_overload: false }
     }
 
+    /// The 503 for a request that is refused because of the load. The metrics count it.
+    pub fn overloaded(overload: Overload, what: &str) -> Self {
+        BUDGET.count_refusal(overload);
+        Self { is_overload: true, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, what) }
+    }
+
     /// Adds a field, unless the body has one with this name.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
@@ -135,13 +141,6 @@ impl ApiError {
     pub fn showing(self, versions: Vec<Version>) -> Self {
         Self { versions, ..self }
     }
-
-    /// Counts the error as a refusal because of the load.
-    #[must_use]
-    pub fn because_of(self, overload: Overload) -> Self {
-        BUDGET.count_refusal(overload);
-        Self { is_overload: true, ..self }
-    }
 }
 
 /// Whether a request was refused because of the load.
@@ -152,7 +151,7 @@ pub fn is_overloaded(response: &Response) -> bool {
 /// The error for a request that finds no room in the budget.
 pub fn out_of_memory() -> ApiError {
     let what = "other clients take all the memory that this process has for them; try again, or ask another peer";
-    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what).because_of(Overload::Memory)
+    ApiError::overloaded(Overload::Memory, what)
 }
 
 /// Charges the bytes of new work. It waits a while if the budget is short.

@@ -62,9 +62,7 @@ impl CheckedRoutes {
         if request.extensions().get::<TooManyRequests>().is_some() {
             discard(&mut request.into_body().into_data_stream()).await;
             let what = "too many requests are under way; try again, or ask another peer";
-            return ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what)
-                .because_of(Overload::Requests)
-                .into_response();
+            return ApiError::overloaded(Overload::Requests, what).into_response();
         }
         let (uri, only_reads) = (request.uri().clone(), request.method().is_safe());
         let mut response = match with_whole_body(&self.over_limit, request).await {

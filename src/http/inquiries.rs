@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use tokio::sync::Semaphore;
@@ -24,9 +23,7 @@ static PLACES: Semaphore = Semaphore::const_new(MAX_INQUIRIES);
 pub async fn few_at_a_time(request: Request, next: Next) -> Response {
     let Ok(Ok(_place)) = timeout(INQUIRY_WAIT, PLACES.acquire()).await else {
         let what = "too many requests question other members already; try again";
-        return ApiError::new(StatusCode::SERVICE_UNAVAILABLE, what)
-            .because_of(Overload::Requests)
-            .into_response();
+        return ApiError::overloaded(Overload::Requests, what).into_response();
     };
     next.run(request).await
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::StatusCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
@@ -54,8 +53,7 @@ impl LongRequests {
     pub fn enter(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
             (self.over_limit)(Limit::Followers);
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, self.refusal)
-                .because_of(Overload::Requests)
+            ApiError::overloaded(Overload::Requests, self.refusal)
         })
     }
 
