@@ -82,6 +82,11 @@ impl RequestMetadata {
         }
         Ok(body)
     }
+
+    /// Parses the metadata of a request whose body may have no other field.
+    pub async fn seen(&self, peer: &PeerHandle, body: &[u8]) -> Result<Option<Seen>, ApiError> {
+        seen_of(peer, &self.with_body(body, &[METADATA])?.json).await
+    }
 }
 
 /// Removes what clients of similar stores send before they have metadata: the string `"null"`, or a key

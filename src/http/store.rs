@@ -146,7 +146,7 @@ async fn read(
     let with_versions = flag_of(&mut parameters, "versions")?;
     let is_framed = flag_of(&mut parameters, "framed")?;
     let condition = condition_of(&headers)?;
-    let seen = seen_of(&routes.peer, &brought.with_body(&body, &[METADATA])?.json).await?;
+    let seen = brought.seen(&routes.peer, &body).await?;
     let key = path_of(key)?;
     let export = |seen| Box::pin(export(&routes, seen, is_framed));
     // `/kvs/export` is both the backup path and a valid key. If `Accept` does not decide, a client
@@ -205,7 +205,7 @@ async fn delete_key(
     body: Bytes,
 ) -> Served {
     let condition = condition_of(&headers)?;
-    let seen = seen_of(&routes.peer, &brought.with_body(&body, &[METADATA])?.json).await?;
+    let seen = brought.seen(&routes.peer, &body).await?;
     let key = path_of(key)?;
     writer.write(&routes, |store| delete_if(store, condition, key, seen)).await?
 }
@@ -232,7 +232,7 @@ async fn delete_reserved(
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let seen = seen_of(&routes.peer, &brought.with_body(&body, &[METADATA])?.json).await?;
+    let seen = brought.seen(&routes.peer, &body).await?;
     let deleted =
         delete_if(routes.peer.store(), Condition::default(), RESERVED_KEY.to_owned(), seen).await;
     match deleted {
@@ -324,7 +324,7 @@ async fn whole(
     brought: RequestMetadata,
     body: Bytes,
 ) -> Served {
-    let seen = seen_of(&routes.peer, &brought.with_body(&body, &[METADATA])?.json).await?;
+    let seen = brought.seen(&routes.peer, &body).await?;
     let open = routes.views.open(&routes.peer, seen).await?;
     let metadata = open.view.seen_with_all(None).to_metadata();
     Ok(told(dump::answer_all(open), metadata))
