@@ -239,14 +239,17 @@ impl From<StoreError> for ApiError {
         };
         match error {
             StoreError::NotFound(seen) => failure.with(METADATA, seen.to_metadata()),
-            StoreError::FewCopies { copies, seen, .. } => failure.with("copies", copies).with(METADATA, seen.to_metadata()),
-                        StoreError::Unseen { versions, seen } | StoreError::Changed { versions, seen } => {
+            StoreError::FewCopies { copies, seen, .. } => {
+                failure.with("copies", copies).with(METADATA, seen.to_metadata())
+            }
+            StoreError::Unseen { versions, seen } | StoreError::Changed { versions, seen } => {
                 failure.with(METADATA, seen.to_metadata()).showing(versions)
             }
-StoreError::Behind => failure.with(
+            StoreError::Behind => failure.with(
                 "reason",
-                "this replica lacks writes that the client has seen; if they are lost for good, as after \
-                 all peers were restored from a backup, send the request without causal-metadata",
+                "this replica lacks writes that the client has seen; if they are lost for good, \
+                 as after all peers were restored from a backup, send the request without \
+                 causal-metadata",
             ),
             _ => failure,
         }
