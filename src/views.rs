@@ -105,15 +105,23 @@ pub(crate) fn member(
 
 /// Copies the newest messages of a peer, at most `most`, oldest first.
 pub fn messages(machine: &PeerMachine, most: usize) -> Vec<MessageView> {
-    marked_messages(machine, most).into_iter().map(|(message, _)| message).collect()
+    marked_messages(machine, None, most).into_iter().map(|(message, _)| message).collect()
 }
 
-/// The last messages in the order of their delivery, each with whether that was incomplete.
-pub(crate) fn marked_messages(machine: &PeerMachine, most: usize) -> Vec<(MessageView, bool)> {
+/// The last messages in the order of their delivery, each with whether that was incomplete. With a `topic`,
+/// only its messages count.
+pub(crate) fn marked_messages(
+    machine: &PeerMachine,
+    topic: Option<&str>,
+    most: usize,
+) -> Vec<(MessageView, bool)> {
     let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
-    let newest =
-        deliveries.numbers().rev().filter_map(|number| deliveries.get(list, number)).take(most);
+    let newest = deliveries.numbers().rev().filter_map(|number| deliveries.get(list, number));
     let mut messages: Vec<_> = newest
+        .filter(|(entry, _)| {
+            topic.is_none() || topic_of(&entry.payload()).map(|(name, _)| name) == topic
+        })
+        .take(most)
         .map(|(entry, is_incomplete)| (MessageView::of(machine, entry), is_incomplete))
         .collect();
     messages.reverse();

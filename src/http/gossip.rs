@@ -71,13 +71,11 @@ async fn messages(
         };
         return watch(&long_requests, MessageFeed::open(peer, start, topic.map(Arc::from)).await?);
     }
-    let copied = if topic.is_some() { usize::MAX } else { most };
     let held = peer.look(|machine| machine.rumors().list().len()).await?;
-    let copies = reserve(held.min(copied) * size_of::<MessageView>()).await?;
-    let mut messages = peer.look(move |machine| views::marked_messages(machine, copied)).await?;
-    messages.retain(|(message, _)| topic.is_none() || message.topic == topic);
-    let newest = messages.split_off(messages.len().saturating_sub(most));
-    drop((messages, copies));
+    let copies = reserve(held.min(most) * size_of::<MessageView>()).await?;
+    let newest =
+        peer.look(move |machine| views::marked_messages(machine, topic.as_deref(), most)).await?;
+    drop(copies);
     // The peer may drop the messages while the client reads.
     let bytes = newest.iter().map(|(message, _)| size_of::<MessageView>() + message.payload.len());
     let charge = BUDGET.try_charge(bytes.sum()).ok_or_else(out_of_memory)?;
