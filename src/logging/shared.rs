@@ -49,8 +49,8 @@ pub enum LogError {
     /// The file cannot be opened.
     #[error("cannot open the log {}: {source}; name a file that can be written with --log-file", path.display())]
     Open { path: PathBuf, source: io::Error },
-    /// The console's thread or descriptor cannot be used.
-    #[error("cannot log to the console: {0}; free some memory, processes or file descriptors")]
+    /// The thread that writes the file or the console cannot start, or the console's descriptor cannot be used.
+    #[error("cannot start the log: {0}; free some memory, processes or file descriptors")]
     Console(io::Error),
     /// The process has a logger already.
     #[error("the log is set up already; call logging::init once in a process")]
@@ -136,7 +136,7 @@ impl log::Log for DirectLogger {
 ///
 /// # Errors
 ///
-/// If the file cannot be opened, the console cannot be used, or the process has a logger already.
+/// If the file cannot be opened, a thread cannot start, the console cannot be used, or the process has a logger already.
 pub fn init(options: LogOptions) -> Result<LogHandle, LogError> {
     let file = FileQueue::start(LogFile::open(options.file)?).map_err(LogError::Console)?;
     let console = ConsoleOutput::on(options.screen).map_err(LogError::Console)?;
