@@ -85,7 +85,9 @@ impl Budget {
 
     /// Charges bytes of begun work, unless they exceed the budget.
     pub fn try_charge(&'static self, bytes: usize) -> Option<Charge> {
-        (self.used() + bytes <= self.most).then(|| self.charge(bytes))
+        let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.most);
+        self.used.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).ok()?;
+        Some(Charge { budget: self, bytes })
     }
 
     /// Waits until new work may begin, and charges its bytes. Callers are served in order. Cancel safe.
