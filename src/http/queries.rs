@@ -57,7 +57,8 @@ pub fn routes(long_requests: LongRequests) -> Router<PeerHandle> {
     let serve = async move |State(peer): State<PeerHandle>,
                             name: Name,
                             reader: Option<Extension<ClientSocket>>| {
-        answerers.serve(&peer, &long_requests, name_of(name)?, reader.map(|it| it.0)).await
+        let socket = reader.map(|Extension(socket)| socket);
+        answerers.serve(&peer, &long_requests, name_of(name)?, socket).await
     };
     Router::new()
         .route("/queries/{query}", get(serve).merge(post(ask)))

@@ -384,7 +384,9 @@ mod tests {
             (&["12\n34\n", "5\n"], &["12\n", "34\n", "5\n"]),
         ] {
             let file = file(Writes(Vec::new(), Some(3)));
-            lines.iter().for_each(|lines| _ = file.write(lines));
+            for text in lines {
+                _ = file.write(text);
+            }
             assert_eq!(file.lock().to.0, expected);
         }
     }
