@@ -37,7 +37,8 @@ pub struct OpenView {
 }
 
 impl OpenView {
-    /// Whether the view keeps so many replaced values that its answer has to be cut off.
+    /// Whether the answer that reads this view has to be aborted. That frees the replaced values that the view
+    /// keeps, once they take [`TOO_OLD`] bytes and the budget is short.
     pub fn has_to_end(&self) -> bool {
         self.has_to_end.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! Thousands of HTTP clients on one thread.
+//! A load generator: up to thousands of HTTP clients that send the same request, on one thread.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::support::process::allow_many_files;
 use crate::support::wait::until;
 
-/// A list of small records, 900 kB long. Each `edition` has another text.
+/// A JSON array of small objects, 900 kB long. Different values of `edition` give different arrays.
 pub fn document(edition: usize) -> Value {
     (0..18_000)
         .map(|id| json!({ "id": id + edition, "name": format!("record {id:06}"), "ok": true }))
@@ -31,11 +31,11 @@ pub fn request(line: &str, body: &str) -> Vec<u8> {
 pub enum Manner {
     /// It reads each answer, and sends the request again.
     Repeats,
-    /// It reads its answer until that ends.
+    /// It reads one answer to its end, such as a stream of events.
     Listens,
-    /// It reads nothing after the head of its answer.
+    /// It reads the headers of its answer, and never the body.
     Pauses,
-    /// It waits for no answer, and keeps its connection open.
+    /// It reads nothing, and keeps its connection open.
     Waits,
 }
 
@@ -89,7 +89,7 @@ impl Crowd {
     }
 }
 
-/// Ends with its connection.
+/// Runs one client, and counts its answers. Returns when the connection closes, or a listener has its whole answer.
 async fn client(
     stream: TcpStream,
     manner: Manner,
@@ -97,7 +97,7 @@ async fn client(
     counts: Arc<Counts>,
 ) -> Option<()> {
     let mut stream = BufReader::with_capacity(32 << 10, stream);
-    // The peer may let the rest of a long request wait.
+    // A busy peer may not read a long body for a while, so a client counts as started after its first KiB.
     let (start, rest) = request.split_at(request.len().min(1_024));
     let sent = stream.write_all(start).await;
     counts.started.fetch_add(1, Ordering::Relaxed);
