@@ -29,7 +29,7 @@ pub fn request(line: &str, body: &str) -> Vec<u8> {
 /// What each client of a crowd does.
 #[derive(Clone, Copy)]
 pub enum Manner {
-    /// It reads each answer, and sends the request again.
+    /// It reads each answer, and sends the request again. After a refusal it obeys `Retry-After`.
     Repeats,
     /// It reads one answer to its end, such as a stream of events.
     Listens,
@@ -113,7 +113,8 @@ async fn client(
                 return None;
             }
         }
-        let is_refused = head.starts_with("HTTP/1.1 503") && head.contains("retry-after");
+        let retry_after = head.lines().find_map(|line| line.strip_prefix("retry-after: "));
+        let is_refused = head.starts_with("HTTP/1.1 503") && retry_after.is_some();
         let count = match (head.starts_with("HTTP/1.1 2"), is_refused) {
             (true, _) => &counts.served,
             (_, true) => &counts.refused,
@@ -127,8 +128,8 @@ async fn client(
         if let Manner::Listens = manner {
             return None;
         }
-        if is_refused {
-            tokio::time::sleep(Duration::from_secs(1)).await;
+        if let Some(seconds) = retry_after {
+            tokio::time::sleep(Duration::from_secs(seconds.parse().unwrap())).await;
         }
         stream.write_all(&request).await.ok()?;
     }

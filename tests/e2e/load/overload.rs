@@ -159,12 +159,12 @@ fn locks_and_probes_have_room_when_all_other_requests_are_refused() {
     check_urgent_requests(peer);
     assert_eq!(cluster.lock(peer, &[], "echo held").1, "held\n");
     drop((waiters, watchers, senders));
-    until("the waits end with their clients", || {
-        let watchers = Crowd::start(peer, 20, Pauses, request("GET /kvs?watch=true", ""));
-        until("all have an answer", || {
-            (watchers.served() + watchers.refused() == 20).then_some(())
-        });
-        std::thread::sleep(Duration::from_millis(200));
-        (watchers.served() == 20).then_some(())
-    });
+    // Only 6 watchers fit beside the waits for copies, so 20 at once show that those have ended.
+    let admitted_watcher = || {
+        let watcher = Crowd::start(peer, 1, Pauses, request("GET /kvs?watch=true", ""));
+        until("it has an answer", || (watcher.served() + watcher.refused() == 1).then_some(()));
+        (watcher.served() == 1).then_some(watcher)
+    };
+    let _watchers: Vec<Crowd> =
+        (0..20).map(|_| until("the waits end with their clients", admitted_watcher)).collect();
 }
