@@ -10,6 +10,7 @@
 //! Skew is logged at most once an hour per process. Memory is bounded, however many senders report
 //! a wrong time.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::event::Event;
@@ -28,6 +29,8 @@ const UNSURE_AFTER_SLEEP: Duration = Duration::from_secs(5);
 /// Time by which a ping may be older than the last right time of its sender. That time may have come
 /// over another connection, while the ping waited for a slow or cut link.
 const OVERTAKEN: Duration = Duration::from_secs(120);
+/// Differences between two clocks that a delayed message could also explain.
+const DOUBTFUL: Range<Duration> = TOLERANCE..OVERTAKEN;
 /// Greatest difference in milliseconds between two measurements that agree.
 const AGREEMENT: u64 = 500;
 /// Time for which a measurement of a process without a connection counts in the metric.
@@ -65,10 +68,7 @@ impl Clocks {
             let (theirs, ours) = (i128::from(clock), i128::from(turn.wall().millis()));
             let ahead = i64::try_from(theirs - ours).unwrap_or(i64::MAX);
             let difference = Duration::from_millis(ahead.unsigned_abs());
-            if ahead < 0
-                && (TOLERANCE..OVERTAKEN).contains(&difference)
-                && !self.confirms(&peer, ahead)
-            {
+            if ahead < 0 && DOUBTFUL.contains(&difference) && !self.confirms(&peer, ahead) {
                 if self.suspected.len() >= MAX_ORIGINS {
                     self.suspected.pop_first();
                 }
@@ -123,8 +123,7 @@ impl Clocks {
         ahead: i64,
     ) {
         let agreed = self.agreed.get(&origin);
-        let is_doubtful =
-            (TOLERANCE..OVERTAKEN).contains(&Duration::from_millis(ahead.unsigned_abs()));
+        let is_doubtful = DOUBTFUL.contains(&Duration::from_millis(ahead.unsigned_abs()));
         if !is_doubtful && agreed.is_none_or(|at| turn.now.since(*at) >= REPEAT_AFTER) {
             self.record(turn, origin, ahead);
         }
@@ -208,19 +207,26 @@ impl Clocks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::machine::interface::Effect;
+
+    const START: Time = Time::from_millis(1_800_000_000_000);
+
+    type Lines = Vec<Effect<(), ()>>;
+
+    fn addr(port: u16) -> Addr {
+        ([127, 0, 0, 1], port).into()
+    }
 
     #[test]
     fn clock_skew_is_logged_once_an_hour() {
-        let peer: Addr = ([127, 0, 0, 1], 6000).into();
-        let start = Time::from_millis(1_800_000_000_000);
-        let mut clocks = Clocks::default();
-        let mut lines: Vec<crate::proto::machine::interface::Effect<(), ()>> = Vec::new();
+        let peer = addr(6000);
+        let (mut clocks, mut lines) = (Clocks::default(), Lines::new());
         for minute in 0..=120_u64 {
-            let now = start + Duration::from_secs(minute * 60);
+            let now = START + Duration::from_secs(minute * 60);
             let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
             clocks.observe(turn, peer, now.millis() - 600_000);
-            clocks.observe(turn, ([127, 0, 0, 1], 6001).into(), now.millis() + 3_000);
-            clocks.observe(turn, ([127, 0, 0, 1], 6002).into(), 0);
+            clocks.observe(turn, addr(6001), now.millis() + 3_000);
+            clocks.observe(turn, addr(6002), 0);
         }
         assert_eq!(lines.len(), 3, "{lines:?}");
         assert_eq!(clocks.worst(), -600_000);
@@ -228,12 +234,10 @@ mod tests {
 
     #[test]
     fn flapping_clock_skew_is_not_logged_more_often() {
-        let peer: Addr = ([127, 0, 0, 1], 6000).into();
-        let start = Time::from_millis(1_800_000_000_000);
-        let mut clocks = Clocks::default();
-        let mut lines: Vec<crate::proto::machine::interface::Effect<(), ()>> = Vec::new();
+        let peer = addr(6000);
+        let (mut clocks, mut lines) = (Clocks::default(), Lines::new());
         for minute in 0..120_u64 {
-            let now = start + Duration::from_secs(minute * 60);
+            let now = START + Duration::from_secs(minute * 60);
             let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
             let ahead = if minute % 2 == 0 { 600_000 } else { 0 };
             clocks.observe(turn, peer, now.millis() + ahead);
@@ -244,10 +248,9 @@ mod tests {
 
     #[test]
     fn skew_is_reset_by_a_clock_step_and_not_measured_after_a_sleep() {
-        let peer: Addr = ([127, 0, 0, 1], 6000).into();
-        let now = Time::from_millis(1_800_000_000_000);
-        let mut clocks = Clocks::default();
-        let mut lines: Vec<crate::proto::machine::interface::Effect<(), ()>> = Vec::new();
+        let peer = addr(6000);
+        let now = START;
+        let (mut clocks, mut lines) = (Clocks::default(), Lines::new());
         clocks.pause_after_sleep(now);
         clocks.observe(&mut Turn { now, ahead: 0, effects: &mut lines }, peer, 1);
         assert_eq!((clocks.worst(), lines.len()), (0, 0), "it lay in a buffer meanwhile");
@@ -264,10 +267,9 @@ mod tests {
 
     #[test]
     fn a_late_handshake_is_no_skew_and_a_slow_clock_is_one_while_its_process_is_a_member() {
-        let peer: Addr = ([127, 0, 0, 1], 6000).into();
-        let now = Time::from_millis(1_800_000_000_000);
-        let mut clocks = Clocks::default();
-        let mut lines: Vec<crate::proto::machine::interface::Effect<(), ()>> = Vec::new();
+        let peer = addr(6000);
+        let now = START;
+        let (mut clocks, mut lines) = (Clocks::default(), Lines::new());
         let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
         for delay in [15_000, 12_600, 0, 12_600] {
             clocks.observe(turn, peer, now.millis() - delay);
@@ -286,12 +288,11 @@ mod tests {
 
     #[test]
     fn strangers_with_wrong_clocks_fill_neither_the_log_nor_memory() {
-        let now = Time::from_millis(1_800_000_000_000);
-        let mut clocks = Clocks::default();
-        let mut lines: Vec<crate::proto::machine::interface::Effect<(), ()>> = Vec::new();
+        let now = START;
+        let (mut clocks, mut lines) = (Clocks::default(), Lines::new());
         let turn = &mut Turn { now, ahead: 0, effects: &mut lines };
         for port in 1..=u16::MAX {
-            clocks.observe(turn, ([127, 0, 0, 1], port).into(), u64::MAX);
+            clocks.observe(turn, addr(port), u64::MAX);
         }
         assert_eq!((clocks.offsets.len(), lines.len()), (MAX_ORIGINS, MAX_ORIGINS));
     }
