@@ -141,6 +141,7 @@ impl Value {
     ///
     /// If the JSON is too deep or too long, or cannot be written as canonical JSON and read back.
     pub fn new(json: &serde_json::Value) -> Result<Self, ValueError> {
+        // `from_text` checks the depth too, but its parser reports 128 levels or more as `NotJson`.
         if depth(json) > MAX_DEPTH {
             return Err(ValueError::TooDeep);
         }
