@@ -32,6 +32,9 @@ const REDIALS_A_MINUTE: u32 = 240;
 const MAX_KNOWN: usize = 32;
 /// Time after the first refusal in which another member may still join the two networks.
 const WARN_AFTER: Duration = Duration::from_secs(2);
+/// Time for which a peer without a founding counts as still joining. Its contacts may be slow, or start later, and
+/// may well belong to this network.
+const JOINING_TIME: Duration = Duration::from_secs(60);
 /// Interval of the warnings about an address that this peer names.
 const WARN_AGAIN: Duration = Duration::from_secs(60);
 
@@ -43,7 +46,25 @@ struct Apart {
     founding: Option<Founding>,
     /// Whether the process there has another `--network`, or seeds.
     has_other_settings: bool,
-    warn_at: Option<Time>,
+    warning: Warning,
+}
+
+/// The state of the warning about an address.
+#[derive(Clone, Copy, Debug)]
+enum Warning {
+    /// The peer there has had no founding since this time. Only a further refusal can lead to a warning.
+    Joining(Time),
+    Due(Time),
+    Logged,
+}
+
+impl Apart {
+    fn warn_at(&self) -> Option<Time> {
+        match self.warning {
+            Warning::Due(at) => Some(at),
+            Warning::Joining(_) | Warning::Logged => None,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -118,9 +139,15 @@ impl Strangers {
         founding: Option<Founding>,
         has_other_settings: bool,
     ) {
-        let warn_at = self.apart.get(&peer).map_or(Some(cx.now() + WARN_AFTER), |it| it.warn_at);
+        let (now, is_blank) = (cx.now(), founding.is_none() && !has_other_settings);
+        let warning = match self.apart.get(&peer).map_or(Warning::Joining(now), |it| it.warning) {
+            Warning::Joining(since) if !is_blank || now.since(since) >= JOINING_TIME => {
+                Warning::Due(now + WARN_AFTER)
+            }
+            warning => warning,
+        };
         let last_run = last_run(cx, &peer);
-        self.apart.insert(peer, Apart { last_run, founding, has_other_settings, warn_at });
+        self.apart.insert(peer, Apart { last_run, founding, has_other_settings, warning });
     }
 
     /// Notes that no other network is at this address.
@@ -135,16 +162,17 @@ impl Strangers {
     }
 
     pub fn warn_at(&self) -> Option<Time> {
-        self.apart.values().filter_map(|apart| apart.warn_at).min()
+        self.apart.values().filter_map(Apart::warn_at).min()
     }
 
     /// Warns once of each address that another network has taken, and again and again of a named one.
     pub fn warn(&mut self, cx: &mut Context, is_named: impl Fn(&Addr) -> bool) {
         let now = cx.now();
         self.apart.retain(|address, apart| apart.last_run == last_run(cx, address));
-        let is_due = |apart: &Apart| apart.warn_at.is_some_and(|at| at <= now);
+        let is_due = |apart: &Apart| apart.warn_at().is_some_and(|at| at <= now);
         for (peer, apart) in self.apart.iter_mut().filter(|(_, apart)| is_due(apart)) {
-            apart.warn_at = is_named(peer).then(|| now + WARN_AGAIN);
+            apart.warning =
+                if is_named(peer) { Warning::Due(now + WARN_AGAIN) } else { Warning::Logged };
             let advice = if apart.has_other_settings {
                 "the process there has another --network, or seeds; correct the address or the settings"
             } else {

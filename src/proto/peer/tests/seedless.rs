@@ -5,8 +5,9 @@ use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::commands::{MemberEvent, ToHost};
 use crate::proto::machine::config::Membership;
+use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
-use crate::proto::message::lineage::{Founding, Introduction};
+use crate::proto::message::lineage::{Founding, Introduction, Origin};
 use crate::proto::message::{
     Answer, Detection, Envelope, Greeting, Members, Message, Response, StoreSync,
 };
@@ -526,4 +527,49 @@ fn a_host_name_invites_the_network_at_its_address_only_at_the_first_contact() {
     stage.hear(link, Message::Members(Members::Changed(vec![told(1, 7, Status::Left)])));
     stage.pass(Duration::from_secs(10));
     assert!(!find(&mut stage, 8).1);
+}
+
+impl Stage {
+    /// A peer whose member 1 has died. Peer 9 has never been a member.
+    fn with_lost_member() -> Self {
+        let mut stage = stage(&[]);
+        stage.pass(Duration::from_secs(1));
+        let link = stage.shake_hands(1, &[]);
+        stage.hear(link, Message::Members(Members::Changed(vec![told(1, 7, Status::Dead)])));
+        stage
+    }
+
+    /// Lets the process at address 1 refuse each dial for some seconds, or stay silent without an `origin`.
+    /// Returns the number of warnings so far.
+    fn refused_for(&mut self, seconds: u32, origin: Option<&Origin>) -> usize {
+        let error = origin.cloned().map_or(OpenError::TimedOut.into(), OpenFailure::Stranger);
+        for _ in 0..seconds * 10 {
+            for (conn, dial) in self.peer.cx.connections.dials() {
+                if dial.to().0 == addr(1) {
+                    self.give(Input::OpenFailed { conn, error: error.clone() });
+                }
+            }
+            self.pass(Duration::from_millis(100));
+        }
+        self.events(|event| event.to_string().contains("address taken by another network"))
+    }
+}
+
+#[test]
+fn a_peer_that_is_still_joining_is_not_reported_as_another_network() {
+    let known = vec![addr(1), addr(9)];
+    let blank = Origin::Blank { known: known.clone() };
+    let foreign = Origin::Founded { founding: Founding { at: 1, by: addr(9) }, known };
+
+    let mut stage = Stage::with_lost_member();
+    assert_eq!(stage.refused_for(50, Some(&blank)), 0, "its contact is slow");
+    assert_eq!(stage.refused_for(60, None), 0, "it has stopped before it joined");
+
+    let mut stage = Stage::with_lost_member();
+    assert_eq!(stage.refused_for(10, Some(&blank)), 0);
+    assert_eq!(stage.refused_for(10, Some(&foreign)), 1, "it has joined another network");
+    assert_eq!(stage.refused_for(120, Some(&foreign)), 1, "the warning is not repeated");
+
+    let mut stage = Stage::with_lost_member();
+    assert_eq!(stage.refused_for(180, Some(&blank)), 1, "it stays a network of its own");
 }
