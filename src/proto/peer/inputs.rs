@@ -165,7 +165,18 @@ impl PeerMachine {
         use Refused::{Myself, SeedList, WrongIdentity, WrongRole};
         // A peer whose settings include its own host name probes itself.
         let is_own_probe = reason == Myself && hello.purpose == Purpose::Probe;
-        if matches!(reason, Myself | SeedList | WrongRole | WrongIdentity) && !is_own_probe {
+        if reason == WrongIdentity && !self.identity_conflicts.record_refusal(&self.cx, hello.from)
+        {
+            let words = "the caller has a new identity, as after a lost disk; it is accepted \
+                         once the old process is known to be gone";
+            self.cx.log_reason(
+                Severity::Info,
+                "link refused",
+                "from",
+                hello.from,
+                words.to_owned(),
+            );
+        } else if matches!(reason, Myself | SeedList | WrongRole | WrongIdentity) && !is_own_probe {
             let keys =
                 vec![("from", hello.from.to_string()), ("reason", reason.words().to_owned())];
             let is_logged = self.cx.allow_line_about(&hello.from);

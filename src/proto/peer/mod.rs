@@ -77,6 +77,7 @@ use self::inspect::Inspector;
 use self::member_needs::MemberNeeds;
 use self::member_watch::MemberWatch;
 use self::membership::contact::Contact;
+use self::membership::identity_conflicts::IdentityConflicts;
 use self::membership::lifecycle::Lifecycle;
 use self::membership::lineage::Lineage;
 use self::membership::reachability::Reachability;
@@ -134,6 +135,7 @@ pub struct PeerMachine {
     contact: Contact,
     seedless: Seedless,
     reachability: Reachability,
+    identity_conflicts: IdentityConflicts,
     overlay: Overlay,
     pings: Pings,
     detector: FailureDetector,
@@ -252,6 +254,7 @@ impl PeerMachine {
             contact: Contact::default(),
             seedless: Seedless::default(),
             reachability: Reachability::default(),
+            identity_conflicts: IdentityConflicts::default(),
             overlay: Overlay::default(),
             pings: Pings::default(),
             detector: FailureDetector::default(),

@@ -10,10 +10,12 @@
 //! | `seedless` | membership without seeds |
 //! | `host_names`, `search` | finds peers by name, and lost peers, in a network without seeds |
 //! | `lineage`, `strangers` | tells this network without seeds from another one at a reused address |
+//! | `identity_conflicts` | whether a new identity at the address of a member needs an operator |
 //! | `reachability` | whether others reach this peer at its address, in a network without seeds |
 
 pub(super) mod contact;
 mod host_names;
+pub(super) mod identity_conflicts;
 pub(super) mod lifecycle;
 pub(super) mod lineage;
 pub(super) mod member_list;

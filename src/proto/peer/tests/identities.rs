@@ -5,6 +5,7 @@ use crate::proto::base::identity::Identity;
 use crate::proto::base::protocol_version::VERSION_10;
 use crate::proto::base::signature::toy::Toy;
 use crate::proto::machine::commands::ToHost;
+use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
 use crate::proto::message::id::{message_id, statement};
 use crate::proto::message::{Answer, Hello, Response};
@@ -44,6 +45,33 @@ fn an_impostor_cannot_connect_as_a_member() {
             assert_eq!(answered, refused, "{purpose:?} by {identity:?}");
         }
     }
+}
+
+#[test]
+fn another_identity_is_a_warning_only_if_the_member_keeps_its_address() {
+    // Returns the level at which the refusal of a new process at the address of member 0 is logged.
+    let refuse = |stage: &mut Stage, identity| {
+        let hello = stage.peer.cx.config.network.hello(Role::Peer, addr(0), 9, Purpose::Ask);
+        let hello = Hello { identity, ..hello }.into();
+        stage.effects.clear();
+        stage.give(Input::Incoming { conn: 91, hello, version: VERSION_10 });
+        stage.effects.iter().find_map(|effect| match effect {
+            Effect::Log(Event::Note { what: "link refused", severity, .. }) => Some(*severity),
+            _ => None,
+        })
+    };
+    let mut stage = stage();
+    assert_eq!(refuse(&mut stage, OTHER), Some(Severity::Info), "it may have lost its disk");
+    stage.pass(Duration::from_secs(20));
+    assert_ne!(refuse(&mut stage, OTHER), Some(Severity::Warn), "a dead link takes time to end");
+    stage.pass(Duration::from_secs(60));
+    assert_eq!(refuse(&mut stage, OTHER), Some(Severity::Warn), "two processes use the address");
+
+    // The seeds bind the address to the new process, which then loses its disk too.
+    let record = alive(0).with(|facts| (facts.incarnation, facts.identity) = (8, OTHER));
+    stage.peer.cx.members.merge(addr(0), record);
+    assert_eq!(refuse(&mut stage, OTHER), None);
+    assert_eq!(refuse(&mut stage, Some(Identity([3; 32]))), Some(Severity::Info));
 }
 
 #[test]
