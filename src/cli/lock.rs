@@ -45,6 +45,8 @@ const HEALTH_CHECK: Duration = Duration::from_secs(1);
 /// Longest time by which a claim may exceed `--wait`. A peer at the greatest distance from its seeds needs
 /// up to 26 s for the grant, and as long to confirm it.
 const LATE_ANSWER: Duration = Duration::from_secs(60);
+/// The error with which a peer up to release 0.1.2 refuses the parameter `finished`.
+const UNKNOWN_FINISHED: &str = "unknown query parameter \"finished\"";
 
 /// Runs the command under the lock. `words` are the arguments of this process.
 pub(super) fn run(args: &LockArgs, words: &[OsString], client: Client) -> Result<(), ExitReason> {
@@ -105,7 +107,7 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
     let ask = async |client: &mut Client, method, query: &str, is_finished: bool| {
         let path = format!("{path}?{query}token={token}");
         match client.ask(method, &format!("{path}&finished={is_finished}"), &Value::Null).await {
-            Err(error) if error.status() == Some(400) => {
+            Err(ClientError::Refused { status: 400, reason }) if reason == UNKNOWN_FINISHED => {
                 client.ask(method, &path, &Value::Null).await
             }
             answer => answer,
