@@ -17,7 +17,6 @@ use clap::CommandFactory;
 use tokio::net::TcpListener;
 
 use self::exit_reason::{ExitReason, finish, parse, parse_node, told, warn, watch_panics};
-use self::own_seed::Memory;
 use self::signals::{SignalRequest, Signals};
 use self::startup::{Starting, Startup, bind};
 use self::threads::Threads;
@@ -26,19 +25,22 @@ use crate::config::advertise::Advertise;
 use crate::config::fleet_args::{AttachSyntax, ConsoleArgs, FleetArgs};
 use crate::config::{
     AttachArgs, Common, LockArgs, LogLevel, NodeOptions, PeerArgs, PeerOptions, SeedOptions, Token,
-    may_list, read_token, unknown_variables,
+    may_list, read_seeds, read_token, unknown_variables,
 };
 use crate::console::{self, AnyCommand, Command, Commands, Console, Failure, Style};
 use crate::http::{self, Gate, Origins};
 use crate::logging::{self, LogHandle, Screen};
 use crate::net::secure::{NetworkKey, NetworkKeys};
+use crate::node::own_entry::{self, ListedTwice, Memory};
 use crate::node::{self, Belongings, NodeLog, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig, SeedConfig};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
 use crate::proto::message::Role;
-use crate::storage::{OpenReplica, OpenStore, has_secret, keep_own_name, open_secret, secret_file};
+use crate::storage::{
+    Directory, OpenReplica, OpenStore, has_secret, keep_own_name, open_secret, secret_file,
+};
 use crate::{maelstrom, os};
 
 mod data_dir;
@@ -52,7 +54,6 @@ mod job;
 mod lock;
 mod one_command;
 mod own_address;
-mod own_seed;
 mod service_status;
 mod signals;
 mod spellings;
@@ -99,7 +100,7 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
                 options.args.common.insecure |= options.args.print_identity;
                 let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
                 let dir = args.common.state_dir("seed", args.common.port);
-                let memory = Memory::read(dir.as_deref())?;
+                let memory = Memory::read(dir.as_deref().map(Directory::from).as_ref())?;
                 if options.node.advertise.ip().is_some() {
                     check_listed(&options, &config, &memory, config.me)?;
                 }
@@ -384,6 +385,15 @@ fn check_listed(
     checked.or_else(|error| was_listed.then_some(()).ok_or(error)).map_err(ExitReason::usage)
 }
 
+/// Formats the error as `FILE:LINE: message`, pointing at the later of the two entries.
+fn in_file(error: &ListedTwice, path: &Path) -> String {
+    let lines = read_seeds(path).unwrap_or_default().into_iter();
+    match lines.rev().find(|seed| [error.0, error.1].contains(&seed.address)) {
+        Some(seed) => format!("{}:{}: {error}", path.display(), seed.line),
+        None => format!("{}: {error}", path.display()),
+    }
+}
+
 async fn seed(
     options: &SeedOptions,
     mut config: SeedConfig,
@@ -408,8 +418,17 @@ async fn seed(
             let me = own_address::find(advertise, listen, config.network.seeds(), &startup).await?;
             check_listed(options, &config, memory, me)?;
             let former = memory.former_entry(me).filter(|_| !config.forces_new_network);
-            let listed = own_seed::find_myself(me, &config.network, former, &startup).await;
-            let entry = listed.map_err(|why| ExitReason::usage(why.in_file(&args.config)))?;
+            let (transport, show_wait) = (&port.platform.transport, |why: &str| startup.waits(why));
+            let listed = own_entry::find_myself(
+                transport,
+                me,
+                &config.network,
+                former,
+                &startup.log,
+                show_wait,
+            )
+            .await;
+            let entry = listed.map_err(|why| ExitReason::usage(in_file(&why, &args.config)))?;
             Ok::<_, ExitReason>((entry, Some(me).filter(|_| entry != me && Some(entry) != former)))
         };
         tokio::select! {
@@ -439,7 +458,9 @@ async fn seed(
         signals.secure(port, keys, &args.common, dir.as_deref(), &config.network, &startup.log)?;
     loop {
         if looked_up.is_some() {
-            dir.iter().try_for_each(|dir| keep_own_name(dir, config.me))?;
+            if let Some(dir) = dir.as_deref() {
+                keep_own_name(dir, config.me)?;
+            }
             startup.keep_port(&port)?;
         }
         let mut seed = match store {
@@ -455,7 +476,7 @@ async fn seed(
         let may_change = async || !has_key || handle.status().await.is_ok_and(|it| !it.has_quorum);
         let corrected = async {
             let Some(me) = looked_up else { return std::future::pending().await };
-            own_seed::corrected_name((me, config.me), &config.network, may_change).await
+            own_entry::corrected_name((me, config.me), &config.network, may_change).await
         };
         let name = tokio::select! {
             () = signals.stop_requested(&log, &startup.log) => {

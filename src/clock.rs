@@ -1,6 +1,9 @@
 //! The time source for state machines. It is monotonic, even if the wall clock is set back.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::LazyLock;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::time::Instant;
 
 use crate::os;
 use crate::proto::base::time::Time;
@@ -10,22 +13,47 @@ use crate::proto::base::time::Time;
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     wall: Time,
-    start: Duration,
+    start: Start,
+}
+
+/// The reading of a stopwatch at the start of a clock.
+#[derive(Clone, Copy, Debug)]
+enum Start {
+    System(Duration),
+    /// That of tokio, which a test can pause and advance.
+    Virtual(Instant),
 }
 
 impl Clock {
     /// Reads the wall clock, and starts the stopwatch.
     pub fn start() -> Self {
-        Self { wall: wall_clock(), start: stopwatch() }
+        Self { wall: wall_clock(), start: Start::System(stopwatch()) }
+    }
+
+    /// A clock that shows `wall` now, and then follows tokio's time alone.
+    pub fn start_virtual(wall: Time) -> Self {
+        Self { wall, start: Start::Virtual(Instant::now()) }
+    }
+
+    pub fn is_virtual(&self) -> bool {
+        matches!(self.start, Start::Virtual(_))
     }
 
     pub fn now(&self) -> Time {
-        self.wall + stopwatch().saturating_sub(self.start)
+        match self.start {
+            Start::System(start) => self.wall + stopwatch().saturating_sub(start),
+            Start::Virtual(start) => self.wall + start.elapsed(),
+        }
+    }
+
+    /// The wall clock. Unlike [`Clock::now`] it may jump.
+    pub fn wall(&self) -> Time {
+        if self.is_virtual() { self.now() } else { wall_clock() }
     }
 
     /// Microseconds by which the wall clock was set forward since the start.
     pub fn ahead(&self) -> i64 {
-        let (wall, now) = (wall_clock().micros(), self.now().micros());
+        let (wall, now) = (self.wall().micros(), self.now().micros());
         wall.cast_signed().saturating_sub(now.cast_signed())
     }
 
@@ -43,6 +71,6 @@ pub(crate) fn wall_clock() -> Time {
 
 /// Returns the time since a fixed moment.
 fn stopwatch() -> Duration {
-    static FIRST: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
-    os::stopwatch().unwrap_or_else(|| FIRST.get_or_init(Instant::now).elapsed())
+    static FIRST: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
+    os::stopwatch().unwrap_or_else(|| FIRST.elapsed())
 }

@@ -27,10 +27,11 @@ pub use options::{NodeOptions, PeerOptions, SeedOptions};
 pub(crate) use secret_files::read_token;
 pub use secret_files::{KeyFileError, Token, TokenError, read_keys};
 
-use crate::proto::base::address::{Addr, BadAddr};
+use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::machine::commands::ConfiguredSeeds;
 use crate::proto::machine::network::Network;
+use crate::proto::machine::network::listed::{Listed, network_of, parse_seed};
 
 /// Maximum size of CONFIG in bytes: room for ten thousand seeds with a comment each. The limit also
 /// guards against endless files such as `/dev/zero`.
@@ -90,12 +91,11 @@ pub struct ListedSeed {
 ///
 /// As [`read_seeds`].
 pub fn read_network(name: &str, path: &Path) -> Result<Network, ConfigError> {
-    let seeds = read_seeds(path)?;
-    let network = Network::new(name, seeds.iter().map(|seed| seed.address));
-    Ok(seeds.iter().fold(network, |network, seed| match seed.identity {
-        Some(identity) => network.with_identity(seed.address, identity),
-        None => network,
-    }))
+    Ok(network_of(name, &read_listed(path)?))
+}
+
+pub(crate) fn read_listed(path: &Path) -> Result<Vec<Listed>, ConfigError> {
+    Ok(read_seeds(path)?.iter().map(|seed| (seed.address, seed.identity)).collect())
 }
 
 /// Reloads CONFIG for a running node. Returns the seeds and the file's modification time.
@@ -104,18 +104,8 @@ pub fn read_network(name: &str, path: &Path) -> Result<Network, ConfigError> {
 ///
 /// As [`read_seeds`].
 pub fn read_again(path: &Path) -> Result<ConfiguredSeeds, ConfigError> {
-    read_with_identities(path).map(|(read, _)| read)
-}
-
-/// As [`read_again`], and returns the identities in the file too.
-pub(crate) fn read_with_identities(
-    path: &Path,
-) -> Result<(ConfiguredSeeds, Vec<(Addr, Identity)>), ConfigError> {
-    let (written, listed) = (written(path), read_seeds(path)?);
-    let mut seeds: Vec<_> = listed.iter().map(|seed| seed.address).collect();
-    seeds.sort_unstable();
-    let identities = listed.iter().filter_map(|it| Some((it.address, it.identity?))).collect();
-    Ok((ConfiguredSeeds { seeds, written }, identities))
+    let written = written(path);
+    Ok(ConfiguredSeeds::of(&read_listed(path)?, written))
 }
 
 /// Returns when a file was written, in Unix milliseconds. 0 if the system does not record that.
@@ -171,27 +161,6 @@ pub fn parse_seeds(path: &Path, text: &str) -> Result<Vec<ListedSeed>, ConfigErr
         return Err(ConfigError::NoSeed { path: path.to_owned(), line: last_line });
     }
     Ok(seeds)
-}
-
-/// Parses one line: a seed's address, optionally followed by its identity.
-fn parse_seed(entry: &str) -> Result<(Addr, Option<Identity>), &'static str> {
-    let mut words =
-        entry.split(|c: char| c.is_whitespace() || c == ',').filter(|it| !it.is_empty()).peekable();
-    let host = words.next().unwrap_or_default();
-    // The port may follow after a space or a comma.
-    let address = match words.next_if(|word| word.len() <= 5 && word.parse::<u32>().is_ok()) {
-        Some(port) if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
-        Some(port) => format!("{host}:{port}"),
-        None => host.to_owned(),
-    };
-    let address = Addr::listed(&address).map_err(|BadAddr(why)| why)?;
-    let identity = words.next().map(str::parse).transpose().map_err(|_| {
-        "names no identity after its address; write the 64 hexadecimal digits that seed --print-identity shows, or nothing"
-    })?;
-    match words.next() {
-        None => Ok((address, identity)),
-        Some(_) => Err("has more than a seed's address and identity; write one seed a line"),
-    }
 }
 
 fn shown(text: &str) -> String {

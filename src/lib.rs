@@ -105,7 +105,6 @@ pub mod node;
 mod os;
 #[doc(hidden)]
 pub mod proto;
-#[cfg(all(feature = "durable", feature = "encryption"))]
 #[warn(missing_docs)]
 mod setup;
 #[cfg(feature = "durable")]
@@ -136,19 +135,21 @@ pub use self::client::{Client, ClientError};
 pub use self::net::secure::{
     BadKeys, KnownSeeds, NetworkKey, NetworkKeys, NotKept, Secret, SecretError, Security,
 };
-#[cfg(all(feature = "durable", feature = "encryption"))]
 pub use self::setup::Setup;
 // The parameters of `Node` and `Handle`.
 #[doc(hidden)]
 pub use self::proto::{peer::PeerMachine, seed::SeedMachine};
+#[cfg(feature = "durable")]
+#[doc(inline)]
+pub use self::storage::{OpenReplica, OpenStore, StorageError};
 #[doc(inline)]
 pub use self::{
     logging::Sink,
     node::{
-        Claim, EventLog, Follower, Found, Handle, Logged, MemberEvents, Members, Messages, Missed,
-        News, Node, Peer, PeerHandle, PeerStatus, Port, Publisher, Received, Reply, Request,
-        RequestError, Requests, Seed, SeedHandle, SeedStatus, Stopped, Store, TagChanges, Values,
-        Written, bind,
+        ChangeError, Claim, EventLog, Follower, Found, Handle, Logged, MemberEvents,
+        Members, Messages, Missed, News, Node, Peer, PeerHandle, PeerStatus,
+        Port, Publisher, Received, Reply, Request, RequestError, Requests, Seed, SeedHandle,
+        SeedStatus, StartError, Stopped, Store, TagChanges, Values, Written, bind,
     },
     proto::base::address::{Addr, BadAddr, Incarnation},
     proto::base::identity::{Identity, NoIdentity},
@@ -183,10 +184,4 @@ pub use self::{
     proto::message::gossip::Gossip,
     proto::message::id::MessageId,
     proto::message::{Records, Role},
-};
-#[cfg(feature = "durable")]
-#[doc(inline)]
-pub use self::{
-    node::StartError,
-    storage::{OpenReplica, OpenStore, StorageError},
 };

@@ -1,25 +1,31 @@
 //! Starts a peer or a seed in one call, with its port, identity and data.
 
-use std::io;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+#[cfg(feature = "durable")]
+mod data;
+mod port;
+
+#[cfg(feature = "durable")]
+use std::path::Path;
 use std::sync::Arc;
 
-use crate::logging::{LogCrate, Sink};
-use crate::net::names::look_up;
+#[cfg(feature = "encryption")]
 use crate::net::secure::NetworkKeys;
-use crate::node::{EventLog, Peer, Port, Seed, StartError, bind};
+use crate::net::secure::Security;
+use crate::node::own_entry::{Memory, find_myself};
+use crate::node::{EventLog, NodeLog, Peer, Platform, Port, Seed, StartError};
 use crate::proto::base::address::Addr;
-use crate::proto::base::time::Time;
-use crate::proto::machine::config::{Membership, PeerConfig, SeedConfig};
-use crate::proto::machine::event::Event;
+use crate::proto::kv::store::MAX_KEY;
+use crate::proto::machine::config::{InvalidConfig, Membership, PeerConfig, SeedConfig};
+use crate::proto::machine::network::listed::{network_of, parse_seed_list};
 use crate::proto::machine::network::{DEFAULT_NETWORK, Network};
 use crate::proto::message::Role;
-use crate::storage::{OpenReplica, OpenStore, keep_own_name, open_security, read_own_name};
+#[cfg(feature = "durable")]
+use crate::storage::Directory;
 
-/// Starts a peer or a seed as the programs do. Needs the features `durable` and `encryption`.
+/// Starts a peer or a seed as the programs do.
 ///
-/// The node keeps its identity in its data directory. It generates no gossip, and logs no payloads.
+/// The node keeps its identity in its data directory. It generates no gossip, and logs no payloads. A key of
+/// its store may have 1,024 characters.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -39,54 +45,42 @@ pub struct Setup {
     network: String,
     seeds: Option<Vec<String>>,
     contacts: Vec<String>,
+    #[cfg(feature = "encryption")]
     keys: Option<Result<NetworkKeys, String>>,
-    data_dir: Option<PathBuf>,
+    #[cfg(feature = "durable")]
+    pub(crate) data_dir: Option<Directory>,
     tags: Vec<(Arc<str>, Arc<str>)>,
     is_insecure: bool,
     log: Option<EventLog>,
-}
-
-/// Passes all lines to the logger of the process, except those that show a payload.
-#[derive(Debug)]
-struct WithoutPayloads;
-
-impl Sink for WithoutPayloads {
-    fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]) {
-        let has_payload =
-            |it: &Event| matches!(it, Event::GossipSent { .. } | Event::GossipReceived { .. });
-        events.split(has_payload).for_each(|events| LogCrate.write(role, me, at, events));
-    }
+    pub(crate) platform: Platform,
 }
 
 fn texts(all: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
     all.into_iter().map(|it| it.to_string()).collect()
 }
 
-fn addresses(what: &str, texts: &[String]) -> Result<Vec<Addr>, StartError> {
-    let read = |text: &String| {
-        Addr::listed(text).map_err(|why| StartError::Setup(format!("the {what} {text:?} {why}")))
-    };
-    texts.iter().map(read).collect()
-}
-
-/// The first address of `HOST:PORT`. IPv4 comes first, as for the programs' `localhost`.
-async fn resolve(text: &str) -> Result<SocketAddr, StartError> {
-    let found = tokio::net::lookup_host(text).await.map(|all| all.min_by_key(SocketAddr::is_ipv6));
-    let found = found.and_then(|first| first.ok_or_else(|| io::ErrorKind::NotFound.into()));
-    found.map_err(|error| {
-        StartError::Setup(format!(
-            "{text:?} is no address: {error}; write HOST:PORT, such as 127.0.0.1:6000"
-        ))
-    })
+fn refused<T>(why: impl Into<String>) -> Result<T, StartError> {
+    Err(StartError::Setup(why.into()))
 }
 
 impl Setup {
     /// A node that listens at `HOST:PORT`. A peer may take port 0.
     pub fn at(address: impl ToString) -> Self {
-        let (listen, network) = (address.to_string(), DEFAULT_NETWORK.to_owned());
-        let (advertise, seeds, contacts, keys, data_dir, tags, is_insecure, log) =
-            Default::default();
-        Self { listen, advertise, network, seeds, contacts, keys, data_dir, tags, is_insecure, log }
+        Self {
+            listen: address.to_string(),
+            advertise: None,
+            network: DEFAULT_NETWORK.to_owned(),
+            seeds: None,
+            contacts: Vec::new(),
+            #[cfg(feature = "encryption")]
+            keys: None,
+            #[cfg(feature = "durable")]
+            data_dir: None,
+            tags: Vec::new(),
+            is_insecure: false,
+            log: None,
+            platform: Platform::default(),
+        }
     }
 
     /// The `HOST:PORT` to which others connect, if the node listens on `0.0.0.0` or its port is forwarded.
@@ -99,7 +93,8 @@ impl Setup {
         Self { network: name.into(), ..self }
     }
 
-    /// All seeds, each as `IP:PORT` or `NAME:PORT`, as in CONFIG.
+    /// All seeds, each as `IP:PORT` or `NAME:PORT`. With keys, a space and the seed's [identity](crate::Node::identity) may
+    /// follow. A running node takes a new list with [`set_seeds`](crate::Node::set_seeds).
     pub fn seeds(self, seeds: impl IntoIterator<Item = impl ToString>) -> Self {
         Self { seeds: Some(texts(seeds)), ..self }
     }
@@ -110,7 +105,9 @@ impl Setup {
         Self { contacts: texts(contacts), ..self }
     }
 
-    /// Encrypts the links with these keys. Without them a node listens only on loopback.
+    /// Encrypts the links with these keys. Without them a node listens only on loopback. A running node takes new
+    /// ones with [`set_keys`](crate::Node::set_keys). Needs the feature `encryption`.
+    #[cfg(feature = "encryption")]
     pub fn keys(self, keys: NetworkKeys) -> Self {
         Self { keys: Some(Ok(keys)), ..self }
     }
@@ -135,8 +132,15 @@ impl Setup {
     }
 
     /// The directory for this node's identity and data. Each node needs its own. Without one, nothing is kept.
+    /// Needs the feature `durable`.
+    ///
+    /// A node of a [`TestNetwork`](crate::testing::TestNetwork) keeps its disk in memory, whatever the path is.
+    #[cfg(feature = "durable")]
     pub fn data_dir(self, path: impl AsRef<Path>) -> Self {
-        Self { data_dir: Some(path.as_ref().to_owned()), ..self }
+        match self.data_dir {
+            Some(Directory::Memory(_)) => self,
+            _ => Self { data_dir: Some(path.as_ref().into()), ..self },
+        }
     }
 
     /// Adds a tag of the peer.
@@ -163,103 +167,104 @@ impl Setup {
         self,
         change: impl FnOnce(PeerConfig) -> PeerConfig,
     ) -> Result<Peer, StartError> {
-        let (port, me, network) = self.listen().await?;
-        let membership = match addresses("contact", &self.contacts)? {
-            none if none.is_empty() && network.has_seeds() => Membership::Voted,
-            none if none.is_empty() => Membership::Open(vec![me]),
-            contacts => Membership::Open(contacts),
+        let network = self.named_network()?;
+        let contacts = self.listed_contacts()?;
+        #[cfg(feature = "durable")]
+        let turn = self.wait_for_data_dir().await;
+        let (port, me) = self.listen(Role::Peer, &network).await?;
+        let membership = match (contacts.is_empty(), network.has_seeds()) {
+            (true, true) => Membership::Voted,
+            (true, false) => Membership::Open(vec![me]),
+            (false, _) => Membership::Open(contacts),
         };
-        let mut config = PeerConfig::new(me, network).membership(membership).gossip_count(0);
+        let mut config =
+            PeerConfig::new(me, network).membership(membership).gossip_count(0).max_key(MAX_KEY);
         config.tags.extend(self.tags.iter().cloned());
         let config = change(config);
-        // Opening the data locks the directory, so that no other node creates an identity there.
-        let replica = self.data_dir.as_deref().map(OpenReplica::open).transpose()?;
-        let port = self.secure(port, &config.network)?;
-        match replica {
-            Some(replica) => Peer::start_durable(port, config, replica),
-            None => Ok(Peer::start(port, config)?),
+        #[cfg(feature = "durable")]
+        if let Some(turn) = turn {
+            return self.start_durable_peer(turn, port, config).await;
         }
+        let mut port = port;
+        port.security = self.fresh_security(&config.network)?;
+        Ok(Peer::start(port, config)?)
     }
 
-    /// Starts a seed. It has to be one of the [`seeds`](Setup::seeds).
+    /// Starts a seed. It has to be one of the [`seeds`](Setup::seeds). If it is listed by a name, this waits until DNS
+    /// leads that name here, and the log warns meanwhile.
     ///
     /// # Errors
     ///
     /// As [`Setup::peer`]. With keys a seed needs a data directory, because the others refuse a new identity.
     pub async fn seed(self) -> Result<Seed, StartError> {
-        if self.keys.is_some() && self.data_dir.is_none() {
-            let why = "a seed with keys needs a data_dir, because the others would refuse it after a restart";
-            return Err(StartError::Setup(why.to_owned()));
+        let network = self.named_network()?;
+        #[cfg(feature = "durable")]
+        if let Some(turn) = self.wait_for_data_dir().await {
+            return self.start_durable_seed(turn, network).await;
         }
-        let (port, me, network) = self.listen().await?;
-        let store = self.data_dir.as_deref().map(OpenStore::open).transpose()?;
-        let port = self.secure(port, &network)?;
-        let config = SeedConfig::new(self.own_entry(me, &network).await?, network);
-        match store {
-            Some(store) => Seed::start_durable(port, config, store),
-            None => Ok(Seed::start(port, config)?),
+        if self.has_keys() {
+            return refused(
+                "a seed with keys needs a data_dir, because the others would refuse it after a restart",
+            );
         }
+        let (port, me) = self.listen(Role::Seed, &network).await?;
+        let entry = own_entry(&port, me, &network, &Memory::default()).await?;
+        Ok(Seed::start(port, SeedConfig::new(entry, network))?)
     }
 
-    async fn listen(&self) -> Result<(Port, Addr, Network), StartError> {
-        let refused = |why: &str| Err(StartError::Setup(why.to_owned()));
-        let network = match self.seeds.as_deref() {
-            None => Network::without_seeds(self.network.clone()),
-            Some([]) => {
-                return refused("the list of seeds is empty; name them, or leave seeds() out");
-            }
-            Some(_) if !self.contacts.is_empty() => {
-                return refused(
-                    "contacts are for a network without seeds; leave out one or the other",
-                );
-            }
-            Some(seeds) => Network::new(&self.network, addresses("seed", seeds)?),
+    fn named_network(&self) -> Result<Network, StartError> {
+        let Some(seeds) = &self.seeds else {
+            return Ok(Network::without_seeds(self.network.clone()));
         };
-        let at = resolve(&self.listen).await?;
-        if !at.ip().is_loopback() && self.keys.is_none() && !self.is_insecure {
-            return refused(&format!(
-                "{at} is not a loopback address; add keys(), or insecure() if everybody on that network is trusted"
-            ));
+        let seeds = parse_seed_list(seeds).map_err(StartError::Setup)?;
+        if !self.contacts.is_empty() {
+            return refused("contacts are for a network without seeds; leave out one or the other");
         }
-        let failed = |error| {
-            StartError::Setup(format!("cannot listen on {at}: {error}; choose another address"))
-        };
-        let listener = bind(at).await.map_err(failed)?;
-        let me = match &self.advertise {
-            Some(address) => resolve(address).await?,
-            None if at.ip().is_unspecified() => {
-                return refused(&format!(
-                    "others cannot connect to {at}; add advertise(\"HOST:PORT\")"
-                ));
-            }
-            None => listener.local_addr().map_err(failed)?,
-        };
-        let port = Port::from(listener).with_sink(Arc::new(WithoutPayloads));
-        Ok((self.log.iter().cloned().fold(port, Port::with_log), me.into(), network))
+        Ok(network_of(&self.network, &seeds))
     }
 
-    fn secure(&self, port: Port, network: &Network) -> Result<Port, StartError> {
-        let Some(keys) = self.keys.clone() else { return Ok(port) };
-        let keys = keys.map_err(StartError::Setup)?;
-        Ok(port.with_security(
-            open_security(keys, self.data_dir.as_deref(), network).map_err(StartError::Setup)?,
-        ))
+    fn listed_contacts(&self) -> Result<Vec<Addr>, StartError> {
+        let read = |text: &String| {
+            Addr::listed(text)
+                .map_err(|why| StartError::Setup(format!("the contact {text:?} {why}")))
+        };
+        self.contacts.iter().map(read).collect()
     }
 
-    /// The entry of the seed at `me`: its address, the name on its disk, or the name that has its address.
-    async fn own_entry(&self, me: Addr, network: &Network) -> Result<Addr, StartError> {
-        let kept = self.data_dir.as_deref().map(read_own_name).transpose()?.flatten();
-        if let Some(entry) = [me].into_iter().chain(kept).find(|it| network.seeds().contains(it)) {
-            return Ok(entry);
-        }
-        for name in
-            network.seeds().iter().filter(|seed| seed.is_of_name() && seed.port() == me.port())
-        {
-            if look_up(*name).await.is_ok_and(|found| found.into_iter().any(|it| me == it.into())) {
-                self.data_dir.iter().try_for_each(|dir| keep_own_name(dir, *name))?;
-                return Ok(*name);
-            }
-        }
-        Ok(me)
+    fn has_keys(&self) -> bool {
+        #[cfg(feature = "encryption")]
+        return self.keys.is_some();
+        #[cfg(not(feature = "encryption"))]
+        false
     }
+
+    /// The security of a node without a data directory.
+    #[cfg_attr(not(feature = "encryption"), expect(unused_variables))]
+    fn fresh_security(&self, network: &Network) -> Result<Option<Security>, StartError> {
+        #[cfg(feature = "encryption")]
+        if let Some(keys) = self.keys.clone() {
+            let security = keys.and_then(|keys| Security::fresh(keys, network));
+            return security.map(Some).map_err(StartError::Setup);
+        }
+        Ok(None)
+    }
+}
+
+/// The entry of the seed at `me`: its address, the name on its disk, or the name that leads to its address.
+async fn own_entry(
+    port: &Port,
+    me: Addr,
+    network: &Network,
+    memory: &Memory,
+) -> Result<Addr, StartError> {
+    if let Some(name) = memory.name_in(network, me) {
+        return Ok(name);
+    }
+    let former = memory.former_entry(me);
+    if former.is_none() && !network.may_list(me) {
+        return Err(InvalidConfig::NotASeed(me).into());
+    }
+    let log = NodeLog::new(port.log.clone(), Role::Seed, me);
+    let entry = find_myself(&port.platform.transport, me, network, former, &log, |_| {}).await;
+    entry.or_else(|error| refused(error.to_string()))
 }

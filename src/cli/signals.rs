@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use super::exit_reason::ExitReason;
 use super::terminal::Terminal;
-use crate::config::{Common, read_keys, read_with_identities};
+use crate::config::{Common, read_keys, read_listed, written};
 use crate::console::Foreground;
 use crate::logging::LogHandle;
 use crate::net::secure::{NetworkKeys, Security};
 use crate::node::{self, NodeLog, Port};
 use crate::os::{Signal, SignalListener, notify};
 use crate::proto::base::address::Addr;
-use crate::proto::machine::commands::AboutSeeds;
+use crate::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
-use crate::storage::open_security;
+use crate::storage::{Directory, open_security};
 use crate::task;
 
 /// Window in which a second stop signal is ignored as a duplicate. `timeout` and terminals signal
@@ -114,7 +114,8 @@ impl Signals {
         voice: &NodeLog,
     ) -> Result<Port, ExitReason> {
         let (Some(keys), Some(file)) = (keys, common.key_file.clone()) else { return Ok(port) };
-        let security = open_security(keys, dir, network).map_err(ExitReason::Running)?;
+        let security = open_security(keys, dir.map(Directory::from).as_ref(), network)
+            .map_err(ExitReason::Running)?;
         let identity = security.identity().to_string();
         let fields =
             vec![("identity", identity), ("fingerprints", security.fingerprints().join(","))];
@@ -143,11 +144,12 @@ impl Signals {
                 security.replace_keys(keys);
             }
             if let Some((file, tell)) = &self.config {
-                let read = read_with_identities(file);
-                log_config(read.as_ref().map(|(read, _)| &*read.seeds), voice);
+                let (written, read) = (written(file), read_listed(file));
+                let seeds = read.as_ref().map(|listed| ConfiguredSeeds::of(listed, written).seeds);
+                log_config(seeds.as_deref().map_err(|error| *error), voice);
                 // A faulty CONFIG changes nothing.
-                if let Ok((read, identities)) = read {
-                    tell(AboutSeeds::Config { read, identities: Some(identities) });
+                if let Ok(listed) = read {
+                    tell(AboutSeeds::listing(&listed, written));
                 }
             }
         }

@@ -142,19 +142,39 @@ pub mod codec {
 pub mod handshake {
     use std::time::Duration;
 
+    use bytes::BytesMut;
     use tokio::net::TcpStream;
 
     use crate::compat::hosted::released_error;
     use crate::compat::version_10;
     use crate::net::codec::{EncodeError, ProtocolVersion};
     pub use crate::net::handshake::HELLO_TIMEOUT as HELLO_PATIENCE;
-    use crate::net::handshake::{self, AcceptError, Opened};
-    use crate::net::secure::Security;
+    use crate::net::handshake::{self, AcceptError, Established};
+    use crate::net::secure::{Security, Session};
+    use crate::net::transport::Transport;
     use crate::proto::base::address::Addr;
     use crate::proto::base::identity::Identity;
     use crate::proto::machine::OpenError;
     use crate::proto::machine::network::Network;
     use crate::proto::message::{Answer, Hello, Welcome};
+
+    /// A connection that has completed its handshake, with any bytes already read beyond it.
+    #[derive(Debug)]
+    pub struct Opened {
+        /// The open connection.
+        pub stream: TcpStream,
+        /// Bytes received after the handshake, already decrypted.
+        pub rest: BytesMut,
+        /// If the link is encrypted: its session, and bytes that are not decrypted yet.
+        pub session: Option<Box<(Session, BytesMut)>>,
+        /// The version of the protocol that both sides speak.
+        pub version: ProtocolVersion,
+    }
+
+    /// None for a connection in memory, which the functions here do not open.
+    fn over_tcp(Established { stream, rest, session, version }: Established) -> Option<Opened> {
+        Some(Opened { stream: stream.into_socket()?, rest, session, version })
+    }
 
     /// Encodes an answer, ready to be written. If the link is encrypted, the identity of this process
     /// precedes it.
@@ -180,8 +200,9 @@ pub mod handshake {
         network: &Network,
         security: Option<&Security>,
     ) -> Result<(Opened, Hello), AcceptError> {
-        let (opened, greeting) = handshake::read_greeting(stream, network, security).await?;
-        Ok((opened, version_10::write_hello(greeting)))
+        let (opened, greeting) =
+            handshake::read_greeting(stream.try_into()?, network, security).await?;
+        Ok((over_tcp(opened).ok_or(AcceptError::Closed)?, version_10::write_hello(greeting)))
     }
 
     /// Opens a link `within` the given time: connects, sends the hello, and reads the answer.
@@ -196,6 +217,9 @@ pub mod handshake {
         security: Option<&Security>,
     ) -> Result<(Opened, Welcome), OpenError> {
         let greeting = version_10::read_hello(hello.clone());
-        handshake::greet(to, &greeting, within, security).await.map_err(released_error)
+        let (tcp, to) = (Transport::default(), (to, Vec::new()));
+        let greeted = handshake::greet(&tcp, to, &greeting, within, security).await;
+        let (opened, welcome) = greeted.map_err(released_error)?;
+        Ok((over_tcp(opened).ok_or(OpenError::Local)?, welcome))
     }
 }

@@ -347,8 +347,7 @@ impl SeedArgs {
 /// Whether `at` could be a listed seed: either it is listed, or a listed host name has the same
 /// port.
 pub fn may_list(network: &Network, at: Addr) -> bool {
-    let is_it = |seed: &Addr| *seed == at || (seed.is_of_name() && seed.port() == at.port());
-    network.seeds().iter().any(is_it)
+    network.may_list(at)
 }
 
 /// A peer: registers with the seeds, links to other peers and gossips with them.

@@ -231,13 +231,13 @@ async fn claim(
 async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>) -> Instant {
     let mut promised = Instant::now();
     let (token, mut validity) = (claim.token(), claim.validity());
-    let clock = validity.borrow().clock();
+    let clock = validity.get().clock();
     let granted = clock.now();
     let follow = async {
         let mut kind = "granted";
         loop {
             let held = clock.now().since(granted);
-            let left = validity.borrow_and_update().left();
+            let left = validity.get().left();
             promised = Instant::now() + left;
             // After a pause of this process, a renewal may be noticed when its time is over.
             kind = if left.is_zero() { "lost" } else { kind };
@@ -250,11 +250,11 @@ async fn hold(claim: &Claim, events: EventSender, client: Option<&ClientSocket>)
                 break;
             }
             kind = tokio::select! {
-                changed = validity.changed() => if changed.is_ok() { "renewed" } else { "lost" },
+                renewed = validity.next() => if renewed.is_some() { "renewed" } else { "lost" },
                 () = events.closed() => break,
             };
         }
-        let left = validity.borrow().left();
+        let left = validity.get().left();
         sleep(left).await;
     };
     tokio::select! {

@@ -11,13 +11,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::codec::{self, DecodeError, EncodeError, ProtocolVersion, VersionRange};
+use super::interfaces;
 use super::secure::{Security, Session};
-use super::{interfaces, names};
+use super::stream::Stream;
+use super::transport::Transport;
 pub use crate::compat::net::handshake::*;
 use crate::os;
 use crate::proto::base::address::Addr;
@@ -47,9 +49,9 @@ const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
 /// A connection that has completed its handshake, with any bytes already read beyond it.
 #[derive(Debug)]
-pub struct Opened {
+pub struct Established {
     /// The open connection.
-    pub stream: TcpStream,
+    pub stream: Stream,
     /// Bytes received after the handshake, already decrypted.
     pub rest: BytesMut,
     /// If the link is encrypted: its session, and bytes that are not decrypted yet.
@@ -120,7 +122,7 @@ impl AcceptError {
 
 /// A connection during its handshake.
 struct Incomplete {
-    pub stream: TcpStream,
+    pub stream: Stream,
     /// Bytes that were read and not processed yet.
     pub rest: BytesMut,
     /// The versions of the protocol that this process speaks.
@@ -211,19 +213,19 @@ pub fn response_bytes(
 /// # Errors
 ///
 /// The reason why there is no valid hello.
-pub async fn read_greeting(
-    stream: TcpStream,
+pub(crate) async fn read_greeting(
+    stream: Stream,
     network: &Network,
     security: Option<&Security>,
-) -> Result<(Opened, Greeting), AcceptError> {
+) -> Result<(Established, Greeting), AcceptError> {
     accept_on(stream, network, Terms::ours(security)).await
 }
 
 async fn accept_on(
-    stream: TcpStream,
+    stream: Stream,
     network: &Network,
     Terms { speaks, security }: Terms<'_>,
-) -> Result<(Opened, Greeting), AcceptError> {
+) -> Result<(Established, Greeting), AcceptError> {
     let opening = Incomplete { stream, rest: BytesMut::with_capacity(256), speaks };
     timeout(HELLO_TIMEOUT, opening.read_hello(network, security))
         .await
@@ -235,8 +237,8 @@ impl Incomplete {
         mut self,
         network: &Network,
         security: Option<&Security>,
-    ) -> Result<(Opened, Greeting), AcceptError> {
-        let frame = read_opening(&mut self.stream, &mut self.rest).await?;
+    ) -> Result<(Established, Greeting), AcceptError> {
+        let frame = read_opening(&mut self.stream.read, &mut self.rest).await?;
         let opening = codec::decode_opening(&frame)?;
         let Some(version) = self.speaks.common(opening.speaks) else {
             self.stream.write_all(&codec::NO_VERSION).await?;
@@ -267,7 +269,7 @@ impl Incomplete {
         hello: Greeting,
         refused: Option<Refused>,
         session: Option<(Session, Identity)>,
-    ) -> Result<(Opened, Greeting), AcceptError> {
+    ) -> Result<(Established, Greeting), AcceptError> {
         if let Some(refused) = refused {
             return self.refuse(version, refused, Some(hello.from), session).await;
         }
@@ -275,18 +277,18 @@ impl Incomplete {
         // A probe needs no `TCP_NODELAY`: only the answer is sent, and Nagle's algorithm does not
         // delay it.
         if hello.purpose != Purpose::Probe {
-            stream.set_nodelay(true)?;
+            stream.set_nodelay()?;
         }
         let (rest, session) = match session {
             None => (rest, None),
             Some((session, _)) => (BytesMut::new(), Some(Box::new((session, rest)))),
         };
-        Ok((Opened { stream, rest, session, version }, hello))
+        Ok((Established { stream, rest, session, version }, hello))
     }
 
     /// Sends a refusal to the other side, encrypted if there is a session.
     async fn refuse<T>(
-        mut self,
+        self,
         version: ProtocolVersion,
         refused: Refused,
         by: Option<Addr>,
@@ -312,48 +314,40 @@ fn objection(hello: &Greeting, network: &Network) -> Option<Refused> {
 
 /// Opens a link `within` the given time: connects, sends the hello, and reads the answer. With
 /// `security`, the link is encrypted. If the other side is known by the name of its host, the name
-/// is looked up now, and all its addresses are tried.
+/// is looked up now. All its addresses are tried, and then the `hints`.
 ///
 /// # Errors
 ///
 /// The failure, classified for the machine. [`OpenError::Local`] is a lack of local resources, and
 /// [`OpenError::Unresolved`] a name without an address. Neither proves anything about the other
 /// side.
-pub async fn greet(
-    to: Addr,
-    hello: &Greeting,
-    within: Duration,
-    security: Option<&Security>,
-) -> Result<(Opened, Welcome), OpenFailure> {
-    greet_with_hints((to, Vec::new()), hello, within, security).await
-}
-
-/// As [`greet`]. For a name, the `hints` are tried after its addresses from DNS.
-pub(crate) async fn greet_with_hints(
+pub(crate) async fn greet(
+    transport: &Transport,
     (to, hints): (Addr, Vec<SocketAddr>),
     hello: &Greeting,
     within: Duration,
     security: Option<&Security>,
-) -> Result<(Opened, Welcome), OpenFailure> {
+) -> Result<(Established, Welcome), OpenFailure> {
     let terms = Terms::ours(security);
     let Some(at) = to.socket() else {
-        return open_by_name((to, hints), hello, within, terms).await;
+        return open_by_name(transport, (to, hints), hello, within, terms).await;
     };
-    timeout(within, dial_until_answered((to, at), hello, terms))
+    timeout(within, dial_until_answered(transport, (to, at), hello, terms))
         .await
         .unwrap_or(Err(OpenError::TimedOut.into()))
 }
 
 /// Looks up a name, and opens a link with the first process that answers at one of its addresses.
 async fn open_by_name(
+    transport: &Transport,
     (to, hints): (Addr, Vec<SocketAddr>),
     hello: &Greeting,
     within: Duration,
     terms: Terms<'_>,
-) -> Result<(Opened, Welcome), OpenFailure> {
+) -> Result<(Established, Welcome), OpenFailure> {
     let end = Instant::now() + within;
     let open = async |addresses| {
-        let first = open_first(to, addresses, hello, within, terms);
+        let first = open_first(transport, to, addresses, hello, within, terms);
         timeout_at(end, first).await.unwrap_or(Err(OpenError::TimedOut.into()))
     };
     let without_dns = async {
@@ -362,7 +356,8 @@ async fn open_by_name(
     };
     // The branch that loses is dropped with its connections.
     let looked_up = tokio::select! {
-        looked_up = timeout_at(end, names::look_up(to)) => looked_up,
+        biased;
+        looked_up = timeout_at(end, transport.look_up(to)) => looked_up,
         Some(opened) = without_dns => return Ok(opened),
     };
     match looked_up.unwrap_or(Err(OpenError::Unresolved)) {
@@ -378,12 +373,13 @@ async fn open_by_name(
 /// Dials the addresses concurrently, with staggered starts. The first success wins, but not with another
 /// seed than the one that is dialled. If all fail, returns the error with the highest `evidence_rank`.
 async fn open_first(
+    transport: &Transport,
     to: Addr,
     addresses: Vec<SocketAddr>,
     hello: &Greeting,
     within: Duration,
     Terms { speaks, security }: Terms<'_>,
-) -> Result<(Opened, Welcome), OpenFailure> {
+) -> Result<(Established, Welcome), OpenFailure> {
     let is_for_seed = matches!(hello.purpose, Purpose::Council | Purpose::Membership);
     let share = within / u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
     let (pause, mut addresses) = (NEXT_ADDRESS_DELAY.min(share), addresses.into_iter());
@@ -392,14 +388,16 @@ async fn open_first(
     let (mut known, mut another) = (OpenFailure::Base(OpenError::Local), None);
     loop {
         if let Some(at) = addresses.next() {
-            let (hello, security) = (hello.clone(), security.cloned());
+            let (transport, hello, security) =
+                (transport.clone(), hello.clone(), security.cloned());
             dials.spawn(async move {
-                dial_until_answered((to, at), &hello, Terms { speaks, security: security.as_ref() })
-                    .await
+                let terms = Terms { speaks, security: security.as_ref() };
+                dial_until_answered(&transport, (to, at), &hello, terms).await
             });
         }
         // Both branches are cancel safe: a finished dial stays in the set until it is joined.
         let ended = tokio::select! {
+            biased;
             ended = dials.join_next() => ended,
             () = tokio::time::sleep(pause), if addresses.len() > 0 => continue,
         };
@@ -430,13 +428,14 @@ const fn evidence_rank(failure: &OpenFailure) -> u8 {
 /// overloaded one may close it. The next attempt tells them apart, because a dead process no longer
 /// listens. A refused network key is followed by the next one.
 async fn dial_until_answered(
+    transport: &Transport,
     to: (Addr, SocketAddr),
     hello: &Greeting,
     terms: Terms<'_>,
-) -> Result<(Opened, Welcome), OpenFailure> {
+) -> Result<(Established, Welcome), OpenFailure> {
     let mut key = 0;
     loop {
-        match dial(to, hello, terms, key).await {
+        match dial(transport, to, hello, terms, key).await {
             Err(DialError::NoAnswer) => {}
             Err(DialError::Final(OpenError::Refused(Refusal {
                 reason: Refused::WrongKey,
@@ -493,18 +492,19 @@ const GARBAGE: DialError = DialError::Final(OpenError::Garbage);
     expect(unused_variables, reason = "no identity is checked")
 )]
 async fn dial(
+    transport: &Transport,
     target: (Addr, SocketAddr),
     hello: &Greeting,
     Terms { speaks, security }: Terms<'_>,
     key: usize,
-) -> Result<(Opened, Welcome), DialError> {
+) -> Result<(Established, Welcome), DialError> {
     let (to, at) = target;
     let probe = hello.purpose == Purpose::Probe;
-    let connected = connect(at, probe, os::LOCAL_REFUSAL_TIME).await;
+    let connected = transport.connect(at, probe).await;
     let stream = connected.map_err(|error| evidence_of(&error, interfaces::has_network))?;
     // A probe has only one message in flight at a time, so it needs no `TCP_NODELAY`.
     if !probe {
-        stream.set_nodelay(true)?;
+        stream.set_nodelay()?;
     }
     let opening = Incomplete { stream, rest: BytesMut::with_capacity(256), speaks };
     match security {
@@ -518,14 +518,14 @@ async fn dial(
 
 impl Incomplete {
     /// Sends the hello over a plain link, and reads the answer.
-    async fn send_hello(mut self, hello: &Greeting) -> Result<(Opened, Welcome), DialError> {
+    async fn send_hello(mut self, hello: &Greeting) -> Result<(Established, Welcome), DialError> {
         let mut bytes = Vec::new();
         codec::encode_greeting(hello, self.speaks, &mut bytes)?;
         self.stream.write_all(&bytes).await?;
-        let frame = read_opening(&mut self.stream, &mut self.rest).await?;
+        let frame = read_opening(&mut self.stream.read, &mut self.rest).await?;
         let (version, welcome) = welcomed(&frame, self.speaks)?;
         let Self { stream, rest, .. } = self;
-        Ok((Opened { stream, rest, session: None, version }, welcome))
+        Ok((Established { stream, rest, session: None, version }, welcome))
     }
 }
 
@@ -544,26 +544,6 @@ fn welcomed(frame: &[u8], speaks: VersionRange) -> Result<(ProtocolVersion, Welc
         Ok((_, Response::Stranger(origin))) => Err(DialError::Stranger(origin)),
         Err(DecodeError::NoVersion) => Err(DialError::Final(refusal_of(Refused::Version))),
         Err(_) => Err(GARBAGE),
-    }
-}
-
-/// Connects. A probe delays its TCP ACKs, which saves two of eight packets. That matters because a seed
-/// probes every newcomer. A connect to this machine counts as refused after `local_refusal`.
-async fn connect(
-    to: SocketAddr,
-    is_probe: bool,
-    local_refusal: Option<Duration>,
-) -> io::Result<TcpStream> {
-    let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    if is_probe {
-        os::delay_acks(&socket);
-    }
-    let connecting = socket.connect(to);
-    match local_refusal.filter(|_| interfaces::is_own(to)) {
-        Some(limit) => {
-            timeout(limit, connecting).await.map_err(|_| io::ErrorKind::ConnectionRefused)?
-        }
-        None => connecting.await,
     }
 }
 

@@ -3,15 +3,13 @@
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use tokio::runtime;
-use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::claim_waiters::{Grant, Inherited, Lookup, Validity};
 #[cfg(feature = "http")]
 use super::handle::Stopped;
 use super::handle::also_on_node;
-use super::inbox::Inbound;
+use super::latest;
 use super::peer::{Peer, PeerHandle};
 use super::store::Store;
 use super::waiters::PeerWaiters;
@@ -20,7 +18,6 @@ use crate::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, HeldName, LastHolder,
 };
 use crate::proto::message::claims::{FencingToken, NamedClaim};
-use crate::proto::peer::PeerMachine;
 use crate::task;
 
 /// The wait of [`Peer::claim`]: longer than any process runs.
@@ -52,7 +49,7 @@ pub struct Claim {
     name: Arc<str>,
     token: FencingToken,
     /// Its sender is dropped when the peer reports the loss.
-    validity: watch::Receiver<Validity>,
+    validity: latest::Receiver<Validity>,
     inherited: Inherited,
     guard: CancelOnDrop,
 }
@@ -63,7 +60,6 @@ struct CancelOnDrop {
     peer: PeerHandle,
     /// The number that the host has given to the command. None once it is cancelled, or is to be kept.
     command: Mutex<Option<Arc<OnceLock<RequestId>>>>,
-    runtime: runtime::Handle,
 }
 
 impl CancelOnDrop {
@@ -71,7 +67,7 @@ impl CancelOnDrop {
     fn new(peer: &PeerHandle) -> (Self, Arc<OnceLock<RequestId>>) {
         let number = Arc::new(OnceLock::new());
         let command = Mutex::new(Some(Arc::clone(&number)));
-        (Self { peer: peer.clone(), command, runtime: runtime::Handle::current() }, number)
+        (Self { peer: peer.clone(), command }, number)
     }
 
     fn disarm(&self) -> Option<Arc<OnceLock<RequestId>>> {
@@ -84,16 +80,11 @@ impl CancelOnDrop {
 
     fn cancel(&self) {
         let Some(command) = self.disarm() else { return };
-        let cancel = Inbound::<PeerMachine>::Ask(Box::new(move |waiting| {
+        self.peer.post(move |waiting| {
             let id = *command.get()?;
             waiting.claims.lookups.remove(&id);
             Some(ClaimCommand::Cancel { request: id }.into())
-        }));
-        // It is sent at once if possible, so that the program's next claim cannot overtake it.
-        if let Err(TrySendError::Full(cancel)) = self.peer.inbox.try_send(cancel) {
-            let inbox = self.peer.inbox.clone();
-            task::spawn_on(&self.runtime, async move { inbox.send(cancel).await.is_ok() });
-        }
+        });
     }
 }
 
@@ -103,7 +94,7 @@ impl Drop for Claim {
         if std::thread::panicking() {
             let held = HeldName { name: Arc::clone(&self.name), token: self.token };
             let finish = ClaimCommand::Finish { held, is_finished: false };
-            let _ = self.guard.peer.inbox.try_send(Inbound::Ask(Box::new(|_| Some(finish.into()))));
+            self.guard.peer.post(|_| Some(finish.into()));
         }
     }
 }
@@ -163,9 +154,14 @@ impl Claim {
     pub async fn lost(&self) {
         let mut validity = self.validity.clone();
         while !self.is_lost() {
+            let pause = self.time_left().min(CLOCK_CHECK);
+            let is_virtual = validity.get().clock().is_virtual();
+            let paused =
+                if is_virtual { tokio::time::sleep(pause) } else { task::sleep_apart(pause) };
             tokio::select! {
-                _ = validity.changed() => {}
-                () = task::sleep_apart(self.time_left().min(CLOCK_CHECK)) => {}
+                biased;
+                _ = validity.next() => {}
+                () = paused => {}
             }
         }
     }
@@ -179,8 +175,8 @@ impl Claim {
     /// The time for which no other member gets the name, even if no seed answers any more. Each renewal
     /// extends it, and [`Peer::leave`] ends it. Zero once the claim is lost.
     pub fn time_left(&self) -> Duration {
-        let is_reported = self.validity.has_changed().is_err();
-        let left = self.validity.borrow().left();
+        let is_reported = self.validity.is_closed();
+        let left = self.validity.get().left();
         if is_reported || left.is_zero() || !self.guard.is_armed() {
             // A renewal that the peer was just counting must not bring the claim back.
             self.guard.cancel();
@@ -192,7 +188,7 @@ impl Claim {
     /// The moment at which [`Claim::time_left`] runs out, unless a renewal extends it. An `Instant` may
     /// stand still while the machine sleeps, so read it again before each piece of work.
     pub fn valid_until(&self) -> Instant {
-        Instant::now() + self.time_left()
+        tokio::time::Instant::now().into_std() + self.time_left()
     }
 
     /// Keeps the name until it is released or its time to live is over.
@@ -203,7 +199,7 @@ impl Claim {
 
     /// The validity, for a client in another process. It closes with the loss, and keeps its last value.
     #[cfg(feature = "http")]
-    pub(crate) fn validity(&self) -> watch::Receiver<Validity> {
+    pub(crate) fn validity(&self) -> latest::Receiver<Validity> {
         self.validity.clone()
     }
 }

@@ -1,13 +1,14 @@
 //! The callers in this process that wait for claims or lookups, and those that hold a name.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
+use super::latest;
 use super::log::HostLog;
 use crate::clock::Clock;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{ClaimError, ClaimReply, LastHolder};
@@ -27,7 +28,6 @@ impl Validity {
     }
 
     /// The host's clock.
-    #[cfg(feature = "http")]
     pub fn clock(&self) -> Clock {
         self.clock
     }
@@ -43,7 +43,7 @@ pub struct Inherited {
 /// The answer to a claim or a renewal.
 pub struct Grant {
     pub token: FencingToken,
-    pub validity: watch::Receiver<Validity>,
+    pub validity: latest::Receiver<Validity>,
     pub inherited: Inherited,
 }
 
@@ -61,12 +61,12 @@ type Claimant = (Arc<str>, oneshot::Sender<Result<Grant, ClaimError>>);
 #[derive(Default)]
 pub struct ClaimWaiters {
     /// The callers by their request.
-    pub granted: HashMap<RequestId, Claimant>,
-    pub lookups: HashMap<RequestId, Lookup>,
+    pub granted: SortedMap<RequestId, Claimant>,
+    pub lookups: SortedMap<RequestId, Lookup>,
     /// The callers that end a claim.
-    pub ending: HashMap<RequestId, oneshot::Sender<bool>>,
+    pub ending: SortedMap<RequestId, oneshot::Sender<bool>>,
     /// The names that this peer holds, with their tokens. Removing one notifies its holder.
-    held: HashMap<(Arc<str>, FencingToken), watch::Sender<Validity>>,
+    held: SortedMap<(Arc<str>, FencingToken), latest::Sender<Validity>>,
     /// That of the grant which comes next.
     inherited: Inherited,
 }
@@ -80,7 +80,7 @@ impl ClaimWaiters {
             ClaimReply::Valid { name, token, until } => {
                 let validity = Validity { clock, until };
                 let held = self.held.entry((name, token));
-                held.or_insert_with(|| watch::Sender::new(validity)).send_replace(validity);
+                held.or_insert_with(|| latest::Sender::new(validity)).set(validity);
             }
             ClaimReply::Inherited { last_holder, is_incomplete, .. } => {
                 self.inherited = Inherited { last_holder, is_incomplete };
@@ -108,7 +108,7 @@ impl ClaimWaiters {
     #[cfg(feature = "http")]
     pub fn end(&mut self, name: &Arc<str>, token: FencingToken) {
         if let Some(held) = self.held.remove(&(Arc::clone(name), token)) {
-            held.send_modify(|validity| validity.until = Time::default());
+            held.set(Validity { until: Time::default(), ..held.get() });
         }
     }
 

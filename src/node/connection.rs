@@ -5,20 +5,20 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::AsyncReadExt;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::connection_limits::ConnectionSlots;
 use super::inbox::{Hosted, Inbound};
 use super::queue::{Priority, SendQueue};
 use crate::net::codec::{self, Frame, Naming, Numbering, ProtocolVersion};
-use crate::net::handshake::Opened;
+use crate::net::handshake::Established;
 use crate::net::secure::{Admission, Opener};
+use crate::net::stream::{ReadHalf, Stream, WriteHalf};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::Conn;
 use crate::task;
@@ -71,7 +71,7 @@ enum SentSoFar {
 #[derive(Debug)]
 pub(super) struct Connection<M: Hosted> {
     conn: Conn,
-    write: Arc<OwnedWriteHalf>,
+    write: Arc<WriteHalf>,
     queue: SendQueue,
     congested: bool,
     /// Set while the socket is blocked. This task notifies the host when the socket accepts bytes
@@ -105,12 +105,11 @@ impl<M: Hosted> Connection<M> {
     pub fn new(
         conn: Conn,
         peer: Addr,
-        opened: Opened,
+        opened: Established,
         inbox: mpsc::Sender<Inbound<M>>,
         slots: ConnectionSlots,
     ) -> Self {
-        let Opened { stream, rest, session, version } = opened;
-        let (read, write) = stream.into_split();
+        let Established { stream: Stream { read, write, .. }, rest, session, version } = opened;
         let (queue, sealed, admission) = match session {
             None => (SendQueue::default(), None, None),
             Some(session) => {
@@ -256,11 +255,13 @@ impl<M: Hosted> Connection<M> {
             // the socket. Otherwise this was a probe, and the other side sent nothing after the
             // handshake. So no unread bytes can trigger a reset that would lose the answer.
             if let Some(read) = unread {
-                if said == SentSoFar::Nothing {
+                if said == SentSoFar::Nothing
+                    && let Some(socket) = read.socket()
+                {
                     // This side sent the probe and has its answer, so close with a reset. A normal
                     // close would leave a socket in TIME_WAIT for a minute. Those would pile up at
                     // the seeds, which probe every newcomer.
-                    let _ = read.as_ref().set_zero_linger();
+                    let _ = socket.set_zero_linger();
                 }
                 if let Some(write) = Arc::into_inner(write) {
                     write.forget();
@@ -279,7 +280,7 @@ impl<M: Hosted> Connection<M> {
 }
 
 /// Writes all of the queue, and waits for the socket when it is blocked.
-async fn write_all(write: &OwnedWriteHalf, rest: &mut SendQueue) -> io::Result<()> {
+async fn write_all(write: &WriteHalf, rest: &mut SendQueue) -> io::Result<()> {
     loop {
         match rest.write_to(write) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => write.writable().await?,
@@ -291,7 +292,7 @@ async fn write_all(write: &OwnedWriteHalf, rest: &mut SendQueue) -> io::Result<(
 /// The source of a connection's bytes.
 #[derive(Debug)]
 struct ByteSource {
-    read: OwnedReadHalf,
+    read: ReadHalf,
     /// If the link is encrypted: its decryptor, and bytes that are not decrypted yet.
     sealed: Option<(Opener, BytesMut)>,
     /// The protocol version of its messages.
@@ -339,11 +340,12 @@ async fn run_reader<M: Hosted>(
     // Both branches are cancel safe: an unfinished read has taken no bytes, and the channel carries
     // no values.
     let reason = tokio::select! {
-        reason = read_messages(conn, &mut source, &mut buffer, &inbox) => reason,
+        biased;
         _ = &mut closed => {
             linger(source.read).await;
             return;
         }
+        reason = read_messages(conn, &mut source, &mut buffer, &inbox) => reason,
     };
     let _ = inbox.send(Inbound::Closed { conn, reason }).await;
     linger(source.read).await;
@@ -417,7 +419,7 @@ async fn read_messages<M: Hosted>(
 }
 
 /// Reads and discards bytes until the other side closes too, for [`LINGER`] at most.
-async fn linger(mut read: OwnedReadHalf) {
+async fn linger(mut read: ReadHalf) {
     let _ = timeout(LINGER, tokio::io::copy(&mut read, &mut tokio::io::sink())).await;
 }
 
@@ -440,7 +442,8 @@ mod tests {
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (other, _) = listener.accept().await.unwrap();
         let (inbox, inbound) = mpsc::channel(8);
-        let opened = Opened { stream, rest: BytesMut::new(), session: None, version: HIGHEST };
+        let stream = stream.try_into().unwrap();
+        let opened = Established { stream, rest: BytesMut::new(), session: None, version: HIGHEST };
         (
             Connection::new(
                 1,

@@ -6,16 +6,21 @@
 use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use tokio::runtime;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
+use super::disk::Heir;
 #[cfg(feature = "durable")]
-use super::host::DiskWriter;
+use super::disk::{DiskReports, DiskWriter};
 use super::host::Host;
 use super::inbox::{Hosted, Inbound, Inboxes};
 use super::kept_notes::KeepNotes;
 use super::listener::Port;
 use super::log::NodeLog;
+use super::platform::Platform;
 use crate::net::secure::Security;
 use crate::proto::base::address::Addr;
 #[cfg(feature = "http")]
@@ -23,8 +28,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 #[cfg(feature = "http")]
 use crate::proto::machine::Conn;
-use crate::proto::machine::commands::{AboutSeeds, ConfiguredSeeds};
-#[cfg(feature = "durable")]
+use crate::proto::machine::RequestId;
 use crate::proto::machine::config::InvalidConfig;
 use crate::proto::machine::network::Network;
 #[cfg(feature = "durable")]
@@ -70,16 +74,14 @@ type BoxedLook<M> = Box<dyn FnOnce(&M, Time) -> Box<dyn Any + Send> + Send>;
 pub struct Stopped;
 
 /// Why a node cannot be started.
-///
-/// Needs the feature `durable`.
-#[cfg(feature = "durable")]
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// Its settings cannot be used.
     #[error(transparent)]
     Config(#[from] InvalidConfig),
-    /// Its disk cannot be used.
+    /// Its disk cannot be used. Needs the feature `durable`.
+    #[cfg(feature = "durable")]
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// An address, the port or the keys of a `Setup` cannot be used, for this reason.
@@ -87,29 +89,36 @@ pub enum StartError {
     Setup(String),
 }
 
+/// A node whose disk has been read. It starts on the port that it is given.
+#[cfg(feature = "durable")]
+pub(crate) type Loaded<M> = Box<dyn FnOnce(Port) -> Result<Node<M>, StartError> + Send>;
+
 /// The type behind [`PeerHandle`](crate::PeerHandle) and [`SeedHandle`](crate::SeedHandle).
 pub struct Handle<M: Hosted> {
     address: Addr,
     /// The one of `inboxes` that this handle uses.
     pub(super) inbox: mpsc::Sender<Inbound<M>>,
-    inboxes: Arc<Inboxes<M>>,
+    shared: Arc<Shared<M>>,
+}
+
+/// The parts that all handles of a node have in common.
+struct Shared<M: Hosted> {
+    #[cfg_attr(not(feature = "http"), allow(dead_code))]
+    inboxes: Inboxes<M>,
     /// The bytes that are left of `MAX_POSTED`.
-    pub(super) post_room: Arc<Semaphore>,
+    post_room: Arc<Semaphore>,
+    /// The number of the last direct request.
+    calls_made: AtomicU64,
     log: NodeLog,
     security: Option<Security>,
+    platform: Platform,
+    /// The runtime of the node. A caller may be on any thread.
+    runtime: runtime::Handle,
 }
 
 impl<M: Hosted> Clone for Handle<M> {
     fn clone(&self) -> Self {
-        let (inbox, post_room) = (self.inbox.clone(), Arc::clone(&self.post_room));
-        Self {
-            address: self.address,
-            inbox,
-            inboxes: Arc::clone(&self.inboxes),
-            post_room,
-            log: self.log.clone(),
-            security: self.security.clone(),
-        }
+        Self { address: self.address, inbox: self.inbox.clone(), shared: Arc::clone(&self.shared) }
     }
 }
 
@@ -128,25 +137,60 @@ impl<M: Hosted> Handle<M> {
     /// The fingerprints of the node's network keys, that of outgoing connections first. Empty if its
     /// links are not encrypted.
     pub fn key_fingerprints(&self) -> Vec<String> {
-        self.security.as_ref().map(Security::fingerprints).unwrap_or_default()
+        self.security().map(Security::fingerprints).unwrap_or_default()
     }
 
     /// The node's log, for events outside of the node's own task.
-    #[cfg(feature = "http")]
     pub(crate) fn log(&self) -> &NodeLog {
-        &self.log
+        &self.shared.log
+    }
+
+    pub(super) fn security(&self) -> Option<&Security> {
+        self.shared.security.as_ref()
+    }
+
+    pub(super) fn platform(&self) -> &Platform {
+        &self.shared.platform
+    }
+
+    /// The bytes that are left of `MAX_POSTED`.
+    pub(super) fn post_room(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.shared.post_room)
+    }
+
+    /// Numbers a direct request. The caller needs the number before the host has the request, to cancel it.
+    pub(super) fn next_call(&self) -> RequestId {
+        RequestId(self.shared.calls_made.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// Runs a task on the node's runtime.
+    pub(super) fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Task<T> {
+        task::spawn_on(&self.shared.runtime, task)
+    }
+
+    /// Does work that may block or take long, on a thread that runs no task.
+    pub(super) async fn unblock<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        let platform = self.platform().clone();
+        let done = self.spawn(async move { platform.unblock(work).await });
+        done.await.and_then(|result| result).map_err(|_| Stopped)
     }
 
     /// A handle whose requests wait for the network's work, and for those of other handles.
     #[cfg(feature = "http")]
     pub(crate) fn for_bulk_work(&self) -> Self {
-        Self { inbox: self.inboxes.bulk.clone(), ..self.clone() }
+        Self { inbox: self.shared.inboxes.bulk.clone(), ..self.clone() }
     }
 
     /// A handle whose requests do not wait for bulk work, as those of a new node's handle.
     #[cfg(feature = "http")]
     pub(crate) fn for_urgent_work(&self) -> Self {
-        Self { inbox: self.inboxes.urgent.clone(), ..self.clone() }
+        Self { inbox: self.shared.inboxes.urgent.clone(), ..self.clone() }
     }
 
     /// Runs a read-only closure on the state machine, between two of its inputs.
@@ -206,19 +250,54 @@ impl<M: Hosted> Handle<M> {
         self.call(Inbound::Waiting).await
     }
 
-    /// Passes a reloaded CONFIG to the node. If its seeds differ from those of the last one, a seed
-    /// proposes them.
-    ///
-    /// # Errors
-    ///
-    /// If the node has stopped.
-    pub async fn configure(&self, read: ConfiguredSeeds) -> Result<(), Stopped> {
-        self.tell_of_seeds(AboutSeeds::Config { read, identities: None }).await
+    /// Runs a closure on the machine and the host's `Waiters`, and returns its result.
+    pub(super) async fn with_machine<T: Send + 'static>(
+        &self,
+        visit: impl FnOnce(&M, &mut M::Waiters, Time) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        self.call(|answer| {
+            Inbound::Visit(Box::new(|machine, waiting, now| {
+                _ = answer.send(visit(machine, waiting, now))
+            }))
+        })
+        .await
     }
 
-    pub(crate) async fn tell_of_seeds(&self, news: AboutSeeds) -> Result<(), Stopped> {
-        let tell = Box::new(|_: &mut M::Waiters| Some(news.into()));
-        self.inbox.send(Inbound::Ask(tell)).await.map_err(|_| Stopped)
+    /// Waits until a condition holds between two turns of the machine.
+    pub(super) async fn until(&self, holds: fn(&M) -> bool) -> Result<(), Stopped> {
+        self.call(|answer| {
+            let mut answer = Some(answer);
+            Inbound::Until(Box::new(move |machine| {
+                if let Some(answer) = answer.take_if(|it| it.is_closed() || holds(machine)) {
+                    let _ = answer.send(());
+                }
+                answer.is_none()
+            }))
+        })
+        .await
+    }
+
+    /// Sends a request from a place that cannot wait, such as `drop`. It is sent at once if the inbox has room,
+    /// so that the caller's next request does not overtake it.
+    pub(super) fn post(
+        &self,
+        ask: impl FnOnce(&mut M::Waiters) -> Option<M::Command> + Send + 'static,
+    ) {
+        if let Err(TrySendError::Full(input)) = self.inbox.try_send(Inbound::Ask(Box::new(ask))) {
+            let inbox = self.inbox.clone();
+            self.spawn(async move { inbox.send(input).await.is_ok() });
+        }
+    }
+
+    /// As [`Handle::ask`], but the host gets the request also if the caller gives up. This is for a method that
+    /// consumes its value, and so cannot be called again.
+    pub(super) async fn ask_in_any_case<T: Send + 'static>(
+        &self,
+        ask: impl FnOnce(&mut M::Waiters, oneshot::Sender<T>) -> Option<M::Command> + Send + 'static,
+    ) -> Result<T, Stopped> {
+        let (answer, answered) = oneshot::channel();
+        self.post(|waiting| ask(waiting, answer));
+        answered.await.map_err(|_| Stopped)
     }
 
     /// Sends a request, and waits for the answer. `ask` registers the reply channel in `Waiters`,
@@ -266,6 +345,7 @@ pub struct Node<M: Hosted> {
     outcome: Option<Result<(), String>>,
     /// The task that owns the port, until it has been awaited. The host aborts it when it ends.
     listener: Option<Task<()>>,
+    heir: Heir,
 }
 
 impl<M: Hosted> fmt::Debug for Node<M> {
@@ -273,10 +353,6 @@ impl<M: Hosted> fmt::Debug for Node<M> {
         f.debug_struct("Node").field("address", &self.handle.address).finish_non_exhaustive()
     }
 }
-
-/// The disk writer's two callbacks: one for a durable batch, and one for a disk failure.
-#[cfg(feature = "durable")]
-pub(super) type DiskReports = (Box<dyn FnMut(u64) + Send>, Box<dyn FnOnce(String) + Send>);
 
 impl<M: Hosted> Node<M> {
     /// Starts a machine on the current tokio runtime.
@@ -287,7 +363,10 @@ impl<M: Hosted> Node<M> {
 
     fn spawn(mut host: Host<M>, handle: Handle<M>) -> Self {
         let listener = host.listener_task.take();
-        Self { handle, task: task::spawn(host.run()), outcome: None, listener }
+        let heir = host.heir.clone();
+        let task = task::spawn(host.run());
+        handle.platform().set_running(task.abort_handle());
+        Self { handle, task, outcome: None, listener, heir }
     }
 
     fn prepare(
@@ -299,11 +378,13 @@ impl<M: Hosted> Node<M> {
     ) -> (Host<M>, Handle<M>) {
         port.security = port.security.take().map(Security::for_machine);
         let log = NodeLog::new(port.log.clone(), M::ROLE, address);
-        let security = port.security.clone();
+        let (security, platform) = (port.security.clone(), port.platform.clone());
         let (host, inboxes) = Host::start(machine, port, address, log.clone(), network, notes);
         let post_room = Arc::new(Semaphore::new(MAX_POSTED as usize));
-        let (inbox, inboxes) = (inboxes.urgent.clone(), Arc::new(inboxes));
-        (host, Handle { address, inbox, inboxes, post_room, log, security })
+        let inbox = inboxes.urgent.clone();
+        let (calls_made, runtime) = (AtomicU64::new(0), runtime::Handle::current());
+        let shared = Shared { inboxes, post_room, calls_made, log, security, platform, runtime };
+        (host, Handle { address, inbox, shared: Arc::new(shared) })
     }
 
     /// Like [`Node::run`], but each change is written to disk before the machine is notified that
@@ -313,17 +394,14 @@ impl<M: Hosted> Node<M> {
     ///
     /// If the disk writer cannot be started.
     #[cfg(feature = "durable")]
-    pub(super) fn run_durable<K, E>(
+    pub(super) fn run_durable(
         machine: M,
         port: Port,
         me: Addr,
         network: Network,
         notes: Option<SeedNotesFile>,
-        start: impl FnOnce(DiskReports) -> Result<K, E>,
-    ) -> Result<Self, E>
-    where
-        K: DiskWriter<M::Change> + 'static,
-    {
+        start: impl FnOnce(DiskReports) -> Result<Box<dyn DiskWriter<M::Change>>, StorageError>,
+    ) -> Result<Self, StorageError> {
         let notes = notes.map(|mut file| -> KeepNotes { Box::new(move |it| file.keep(it)) });
         let (mut host, handle) = Self::prepare(machine, port, me, network, notes);
         let (durable, failed) = (handle.inbox.clone(), handle.inbox.clone());
@@ -335,7 +413,7 @@ impl<M: Hosted> Node<M> {
                 let _ = failed.blocking_send(Inbound::DiskFailed(error));
             }),
         ))?;
-        host.writer = Some(Box::new(writer));
+        host.writer = Some(writer);
         Ok(Self::spawn(host, handle))
     }
 
@@ -364,19 +442,9 @@ impl<M: Hosted> Node<M> {
         self.handle.look(look).await
     }
 
-    /// As [`Handle::configure`].
-    ///
-    /// # Errors
-    ///
-    /// If the node has stopped.
-    pub async fn configure(&self, read: ConfiguredSeeds) -> Result<(), Stopped> {
-        self.handle.configure(read).await
-    }
-
     /// Sends the stop command, and waits until the node has ended. Returns the reason if it has failed.
     pub(crate) async fn end(mut self) -> Result<(), String> {
-        let stop = Box::new(|waiting: &mut M::Waiters| Some(M::stop(waiting)));
-        let _ = self.handle.inbox.send(Inbound::Ask(stop)).await;
+        self.handle.post(|waiting| Some(M::stop(waiting)));
         self.ended().await
     }
 
@@ -401,8 +469,19 @@ impl<M: Hosted> Node<M> {
 
     /// As [`kill`](Self::kill), and waits until the port and the data directory are free.
     pub async fn kill_and_wait(mut self) {
+        let writer = self.heir.ask_for_writer();
         self.task.abort();
+        let platform = self.handle.platform().clone();
+        // This task closes the disk also if the caller gives up.
+        let closed = self.handle.spawn(async move {
+            if let Ok(writer) = writer.await {
+                let _ = platform.unblock(|| drop(writer)).await;
+            }
+        });
         let _ = self.ended().await;
+        // The task above ends with the last `Heir` if the host has left no writer.
+        drop(self);
+        let _ = closed.await;
     }
 
     /// As [`ended`](Self::ended), with an error that `?` converts to any common error type.

@@ -9,10 +9,10 @@
 
 mod key_changes;
 
-use std::collections::{HashMap, VecDeque};
-use std::fmt;
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -22,17 +22,20 @@ use tokio::time::{sleep_until, timeout};
 
 use super::connection::{Connection, Flushed};
 use super::connection_limits::ConnectionSlots;
-use super::inbox::{Hosted, Inbound, Inboxes, LookFn};
+use super::disk::{DiskWriter, Heir};
+use super::inbox::{Hosted, Inbound, Inboxes, LookFn, UntilFn};
 use super::kept_notes::{KeepNotes, NotesKeeper};
 use super::listener::{self, Port};
 use super::log::{HostLog, NodeLog};
+use super::platform::Platform;
 use super::queue::Priority;
 use crate::clock::Clock;
 use crate::net::codec::{
     DecodeError, EncodeError, Encoder, Numbering, ProtocolVersion, VERSION_12, VersionRange,
 };
-use crate::net::handshake::{self, Opened};
+use crate::net::handshake::{self, Established};
 use crate::net::secure::Security;
+use crate::net::transport::Transport;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
@@ -59,8 +62,6 @@ const BULK_TIME: Duration = Duration::from_millis(2);
 /// the timer set for a timeout that no longer applies. One spurious wake-up is cheaper than
 /// rescheduling for each message.
 const ALARM_SLACK: Duration = Duration::from_millis(250);
-/// Interval at which deferred commands are tried again. Room can arise without any input.
-const DEFERRED_RETRY: Duration = Duration::from_millis(10);
 /// Minimum change of the wall clock that is reported to the machine, in microseconds. Gradual NTP
 /// adjustments between two turns are smaller.
 const CLOCK_STEP: u64 = 10_000;
@@ -70,50 +71,14 @@ pub(crate) const DISK_STALL: Duration = Duration::from_secs(5);
 /// Maximum time for sending the last messages to all connections once the machine has stopped.
 const FAREWELL_TIME: Duration = Duration::from_millis(300);
 
-/// Makes changes durable in a thread of its own, and reports to the host.
-pub(super) trait DiskWriter<C>: fmt::Debug + Send {
-    /// Writes these batches in one commit.
-    fn write(&self, group: Vec<Batch<C>>);
-
-    /// Waits until all batches are written. Returns whether that succeeded.
-    fn finish(self: Box<Self>) -> bool;
-
-    /// The room that is left on the disk.
-    fn room(&self) -> DiskRoom {
-        DiskRoom::UNLIMITED
-    }
-
-    /// Why confirmed changes may be missing from the files that were opened.
-    fn warning(&self) -> Option<String> {
-        None
-    }
-}
-
-#[cfg(feature = "durable")]
-impl<C: fmt::Debug + Send + 'static> DiskWriter<C> for crate::storage::Writer<C> {
-    fn write(&self, group: Vec<Batch<C>>) {
-        // If the writer is gone, it has already reported its failure to the host.
-        let _ = self.submit_together(group);
-    }
-
-    fn finish(self: Box<Self>) -> bool {
-        crate::storage::Writer::finish(*self)
-    }
-
-    fn room(&self) -> DiskRoom {
-        crate::storage::Writer::room(self)
-    }
-
-    fn warning(&self) -> Option<String> {
-        crate::storage::Writer::warning(self)
-    }
-}
-
 /// A running machine.
 pub(super) struct Host<M: Hosted> {
     machine: M,
     /// In-process callers waiting for replies, and event subscribers.
     waiters: M::Waiters,
+    /// The conditions for which callers wait.
+    awaited: Vec<UntilFn<M>>,
+    platform: Platform,
     clock: Clock,
     /// The wall-clock offset last reported to the machine, in microseconds.
     ahead: i64,
@@ -131,6 +96,8 @@ pub(super) struct Host<M: Hosted> {
     /// Writes changes to disk before they are reported as durable. If `None`, changes are reported
     /// as durable at once and not stored.
     pub writer: Option<Box<dyn DiskWriter<M::Change>>>,
+    /// Takes the writer if this host is dropped.
+    pub heir: Heir,
     /// None if there is nowhere to keep them.
     notes: Option<NotesKeeper>,
     /// Changes that wait for the end of the turn. They are written in one commit, because each commit
@@ -161,11 +128,13 @@ impl<M: Hosted> Host<M> {
         let (sender, inbox) = mpsc::channel(INBOX);
         let (bulk, bulk_inbox) = mpsc::channel(BULK_INBOX);
         let (security, most) = (port.security.clone(), port.most.in_all);
+        let platform = port.platform.clone();
         let listener = task::spawn(listener::run(port, me, network, sender.clone()));
         let host = Self {
             machine,
             waiters: M::Waiters::default(),
-            clock: Clock::start(),
+            awaited: Vec::new(),
+            clock: platform.clock(),
             ahead: 0,
             log: HostLog::new(log),
             inbox,
@@ -173,11 +142,13 @@ impl<M: Hosted> Host<M> {
             listener: listener.abort_handle(),
             listener_task: Some(listener),
             _key_changes: security.as_ref().map(|it| key_changes::follow(it, sender.clone())),
-            notes: NotesKeeper::start(security.clone(), notes),
-            conns: Conns::new(sender.clone(), security, most),
+            notes: NotesKeeper::start(platform.clone(), security.clone(), notes),
+            conns: Conns::new(sender.clone(), platform.transport.clone(), security, most),
+            platform,
             effects: Vec::new(),
             follow_up: VecDeque::new(),
             writer: None,
+            heir: Heir::default(),
             unwritten: Vec::new(),
             submitted: 0,
             durable: 0,
@@ -202,20 +173,21 @@ impl<M: Hosted> Host<M> {
         self.handle(now, Input::Start);
         self.flush(now);
         let mut batch = Vec::with_capacity(MAX_TURN_BATCHES);
-        let sleep = sleep_until(Instant::now().into());
+        let sleep = sleep_until(self.clock.instant(now));
         tokio::pin!(sleep);
         let mut alarm = Time::default();
         let mut was_busy = false;
         while self.ended.is_none() {
-            let retry = M::has_deferred(&self.waiters).then(|| now + DEFERRED_RETRY);
-            let wake = self.machine.wake_at().into_iter().chain(retry).chain(self.stalls_at).min();
+            let for_callers = M::wake_for_callers(&self.waiters, now);
+            let wake =
+                self.machine.wake_at().into_iter().chain(for_callers).chain(self.stalls_at).min();
             if let Some(at) = wake
-                && (at < alarm || alarm <= now || at > alarm + ALARM_SLACK)
+                && (at < alarm || alarm <= now || sleep.is_elapsed() || at > alarm + ALARM_SLACK)
             {
                 // Reschedule only if the timer has fired, or would fire too late or much too early.
                 // Doing so for each message would cost more than handling the message.
                 alarm = at;
-                sleep.as_mut().reset(self.clock.instant(at).into());
+                sleep.as_mut().reset(self.clock.instant(at));
             }
             // All branches are cancel safe: the messages stay in their inbox, and the timer stays
             // set.
@@ -234,6 +206,8 @@ impl<M: Hosted> Host<M> {
             let has_more_work = self.turn(now, &mut batch);
             self.flush(now);
             self.conns.forget_farewells();
+            self.machine.end_turn(&mut self.waiters, now);
+            self.awaited.retain_mut(|is_over| !is_over(&self.machine));
             if has_more_work {
                 // The readers of the connections may need this thread.
                 tokio::task::yield_now().await;
@@ -286,7 +260,7 @@ impl<M: Hosted> Host<M> {
             self.log.flush();
         }
         if let Some(write) = self.machine.last_write(&mut self.waiters) {
-            let _ = timeout(limit, task::spawn_blocking(write)).await;
+            let _ = timeout(limit, self.platform.unblock(write)).await;
         }
         let _ = timeout(FAREWELL_TIME, self.conns.farewells()).await;
         if let Some(notes) = self.notes.take() {
@@ -300,12 +274,13 @@ impl<M: Hosted> Host<M> {
 
     /// Waits for the disk writer, and closes the inbox. Returns whether all changes were written.
     async fn finish_writing(&mut self) -> bool {
-        let writer = self.writer.take();
-        let mut finish = task::spawn_blocking(|| writer.is_some_and(|writer| writer.finish()));
+        let (writer, platform) = (self.writer.take(), self.platform.clone());
+        let mut finish = pin!(platform.unblock(|| writer.is_some_and(|writer| writer.finish())));
         let mut is_written = false;
         // The writer reports through the inbox, and blocks while that is full.
         loop {
             tokio::select! {
+                biased;
                 result = &mut finish, if !self.inbox.is_closed() => {
                     is_written = result.unwrap_or(false);
                     self.inbox.close();
@@ -394,9 +369,9 @@ impl<M: Hosted> Host<M> {
             }
             Inbound::Dialled { conn, result } => {
                 let named = result.as_ref().ok().filter(|(_, welcome)| welcome.from.is_of_name());
-                let reached = named.and_then(|(opened, welcome)| {
-                    let at = opened.stream.peer_addr().ok()?.into();
-                    Some(AboutSeeds::Reached { seed: welcome.from, at })
+                let reached = named.map(|(opened, welcome)| AboutSeeds::Reached {
+                    seed: welcome.from,
+                    at: opened.stream.remote.into(),
                 });
                 if let Some(input) = self.conns.dialled(conn, result) {
                     self.handle(now, input);
@@ -422,6 +397,11 @@ impl<M: Hosted> Host<M> {
                 self.log.flush();
                 look(&self.machine, now);
             }
+            Inbound::Visit(visit) => {
+                self.log.flush();
+                visit(&self.machine, &mut self.waiters, now);
+            }
+            Inbound::Until(is_over) => self.awaited.push(is_over),
             Inbound::Halt(look) => {
                 self.last_look = Some(look);
                 self.ended.get_or_insert(Ok(()));
@@ -531,9 +511,14 @@ impl<M: Hosted> Host<M> {
             }
             Effect::Answer { conn, answer } => self.conns.answer(&mut self.log, conn, &answer),
             Effect::Close { conn } => self.conns.close(&mut self.log, conn),
-            Effect::Persist { batch, changes } => match self.writer {
-                Some(_) => self.unwritten.push((batch, changes)),
-                None => self.follow_up.push_back(Input::Persisted { batch }),
+            Effect::Persist { batch, changes } => match &self.writer {
+                Some(writer) if !writer.is_immediate() => self.unwritten.push((batch, changes)),
+                immediate => {
+                    if let Some(writer) = immediate {
+                        writer.write(vec![(batch, changes)]);
+                    }
+                    self.follow_up.push_back(Input::Persisted { batch });
+                }
             },
             Effect::Stopped => _ = self.ended.get_or_insert(Ok(())),
         }
@@ -611,6 +596,11 @@ impl<M: Hosted> Drop for Host<M> {
     /// Aborts the listener task, so that dropping a running host also releases its port.
     fn drop(&mut self) {
         self.listener.abort();
+        // The writer reports through the inbox, and would block while that is full.
+        self.inbox.close();
+        if let Some(writer) = self.writer.take() {
+            self.heir.leave(Box::new(writer));
+        }
     }
 }
 
@@ -621,14 +611,15 @@ impl<M: Hosted> Drop for Host<M> {
 /// sees the effect at the other end then finds the reason already logged.
 struct Conns<M: Hosted> {
     inbox: mpsc::Sender<Inbound<M>>,
+    transport: Transport,
     /// Set if links are encrypted.
     security: Option<Security>,
     /// Number of open connections above which only probes are accepted.
     most: usize,
     open: SortedMap<Conn, Box<Connection<M>>>,
     /// Incoming connections that the machine has not answered yet.
-    arriving: HashMap<Conn, (Opened, Addr, ConnectionSlots)>,
-    dialling: HashMap<Conn, AbortHandle>,
+    arriving: SortedMap<Conn, (Established, Addr, ConnectionSlots)>,
+    dialling: SortedMap<Conn, AbortHandle>,
     incoming_used: Conn,
     /// Open connections to be flushed at the end of the turn.
     dirty: Vec<Conn>,
@@ -639,14 +630,20 @@ struct Conns<M: Hosted> {
 
 impl<M: Hosted> Conns<M> {
     /// Creates an empty connection table. Reader tasks will deliver their messages to `inbox`.
-    pub fn new(inbox: mpsc::Sender<Inbound<M>>, security: Option<Security>, most: usize) -> Self {
+    pub fn new(
+        inbox: mpsc::Sender<Inbound<M>>,
+        transport: Transport,
+        security: Option<Security>,
+        most: usize,
+    ) -> Self {
         Self {
             inbox,
+            transport,
             security,
             most,
             open: SortedMap::new(),
-            arriving: HashMap::new(),
-            dialling: HashMap::new(),
+            arriving: SortedMap::new(),
+            dialling: SortedMap::new(),
             // Incoming connections get odd numbers. The machine numbers those that it opens itself.
             incoming_used: 1,
             dirty: Vec::new(),
@@ -678,7 +675,7 @@ impl<M: Hosted> Conns<M> {
     /// Accepts an incoming connection, and gives it a number. None if there is no room.
     pub fn accept(
         &mut self,
-        opened: Opened,
+        opened: Established,
         hello: &Hello,
         slots: ConnectionSlots,
     ) -> Option<Conn> {
@@ -698,7 +695,7 @@ impl<M: Hosted> Conns<M> {
     pub fn dialled(
         &mut self,
         conn: Conn,
-        result: Result<(Opened, Welcome), OpenFailure>,
+        result: Result<(Established, Welcome), OpenFailure>,
     ) -> Option<Input<M::Command>> {
         self.dialling.remove(&conn)?;
         Some(match result {
@@ -730,8 +727,9 @@ impl<M: Hosted> Conns<M> {
         within: Duration,
     ) {
         let (inbox, security) = (self.inbox.clone(), self.security.clone());
+        let transport = self.transport.clone();
         let task = task::spawn(async move {
-            let result = handshake::greet_with_hints(to, &hello, within, security.as_ref()).await;
+            let result = handshake::greet(&transport, to, &hello, within, security.as_ref()).await;
             let _ = inbox.send(Inbound::Dialled { conn, result }).await;
         });
         self.dialling.insert(conn, task.abort_handle());

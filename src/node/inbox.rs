@@ -6,7 +6,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use super::connection_limits::ConnectionSlots;
 use super::log::HostLog;
 use crate::clock::Clock;
-use crate::net::handshake::Opened;
+use crate::net::handshake::Established;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::machine::Conn;
@@ -27,9 +27,9 @@ pub struct Inboxes<M: Hosted> {
 /// An input for the host of a machine.
 pub enum Inbound<M: Hosted> {
     /// Another process has connected, and has sent its hello.
-    Incoming { opened: Opened, hello: Greeting, slots: ConnectionSlots },
+    Incoming { opened: Established, hello: Greeting, slots: ConnectionSlots },
     /// An attempt to open a connection is over.
-    Dialled { conn: Conn, result: Result<(Opened, Welcome), OpenFailure> },
+    Dialled { conn: Conn, result: Result<(Established, Welcome), OpenFailure> },
     /// Messages have arrived over a connection. Its reader may deliver one more batch once `turn`
     /// is dropped.
     Messages { conn: Conn, messages: Vec<Envelope>, turn: OwnedSemaphorePermit },
@@ -47,6 +47,10 @@ pub enum Inbound<M: Hosted> {
     Ask(AskFn<M>),
     /// A function that reads the machine between two inputs.
     Look(LookFn<M>),
+    /// A function that reads the machine and changes `Waiters`, with no input between the two.
+    Visit(VisitFn<M>),
+    /// A function that reads the machine after each turn, until it returns true.
+    Until(UntilFn<M>),
     /// Ends the node without notice to others. The function reads the machine after its last input.
     #[cfg_attr(not(feature = "programs"), allow(dead_code))]
     Halt(LookFn<M>),
@@ -69,6 +73,11 @@ pub type AskFn<M> =
 /// A function that reads a machine at the given time.
 pub type LookFn<M> = Box<dyn FnOnce(&M, Time) + Send>;
 
+pub type VisitFn<M> = Box<dyn FnOnce(&M, &mut <M as Hosted>::Waiters, Time) + Send>;
+
+/// A function that checks a condition, and returns whether nobody waits for it any more.
+pub type UntilFn<M> = Box<dyn FnMut(&M) -> bool + Send>;
+
 /// A machine that a host can run, with everything that the host needs in addition to [`StateMachine`].
 /// Only the two machines of this crate implement it. Its module is private, so that no other crate
 /// can.
@@ -86,15 +95,18 @@ pub trait Hosted:
 
     fn network(&self) -> &Network;
 
-    /// Whether commands wait until the machine has room for them.
-    fn has_deferred(_waiting: &Self::Waiters) -> bool {
-        false
+    /// The time at which the callers need a turn, if the machine has none earlier.
+    fn wake_for_callers(_waiting: &Self::Waiters, _now: Time) -> Option<Time> {
+        None
     }
 
-    /// Takes the first of those commands, if the machine has room for it now.
+    /// Takes the first command that has waited for room, if the machine has that now.
     fn take_deferred(&self, _waiting: &mut Self::Waiters, _now: Time) -> Option<Self::Command> {
         None
     }
+
+    /// Called after each turn.
+    fn end_turn(&self, _waiting: &mut Self::Waiters, _now: Time) {}
 
     /// The blocking write with which a process ends, if it has one.
     fn last_write(&self, _waiting: &mut Self::Waiters) -> Option<Box<dyn FnOnce() + Send>> {

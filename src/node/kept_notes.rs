@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::platform::Platform;
 use crate::net::secure::Security;
 use crate::proto::machine::network::Network;
 use crate::proto::machine::network::notes::SeedNotes;
@@ -26,7 +27,11 @@ pub(super) struct NotesKeeper {
 
 impl NotesKeeper {
     /// `security` keeps the identities of the seeds, and `file` the rest.
-    pub fn start(security: Option<Security>, mut file: Option<KeepNotes>) -> Option<Self> {
+    pub fn start(
+        platform: Platform,
+        security: Option<Security>,
+        mut file: Option<KeepNotes>,
+    ) -> Option<Self> {
         if security.is_none() && file.is_none() {
             return None;
         }
@@ -36,7 +41,11 @@ impl NotesKeeper {
             file.iter_mut().try_for_each(|keep| keep(notes))
         };
         let (latest, changes) = watch::channel(SeedNotes::default());
-        Some(Self { revision: 0, latest, task: task::spawn(write(Box::new(keep), changes)) })
+        Some(Self {
+            revision: 0,
+            latest,
+            task: task::spawn(write(platform, Box::new(keep), changes)),
+        })
     }
 
     pub fn follow(&mut self, network: &Network) {
@@ -52,7 +61,7 @@ impl NotesKeeper {
     }
 }
 
-async fn write(mut keep: KeepNotes, mut changes: watch::Receiver<SeedNotes>) {
+async fn write(platform: Platform, mut keep: KeepNotes, mut changes: watch::Receiver<SeedNotes>) {
     let mut has_failed = false;
     loop {
         // A failing disk is reported elsewhere.
@@ -64,7 +73,7 @@ async fn write(mut keep: KeepNotes, mut changes: watch::Receiver<SeedNotes>) {
             return;
         }
         let notes = changes.borrow_and_update().clone();
-        let written = task::spawn_blocking(move || (keep(&notes).is_err(), keep));
+        let written = platform.unblock(move || (keep(&notes).is_err(), keep));
         let Ok(written) = written.await else { return };
         (has_failed, keep) = written;
     }

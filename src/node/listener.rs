@@ -9,21 +9,24 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 use super::connection_limits::{Caller, ConnectionCounter, ConnectionSlots};
 use super::event_log::EventLog;
 use super::inbox::{Hosted, Inbound};
 use super::log::{Log, NodeLog};
-use crate::clock::Clock;
+use super::platform::Platform;
 use crate::logging::Sink;
-use crate::net::handshake::{self, AcceptError, Opened};
+use crate::net::handshake::{self, AcceptError, Established};
 use crate::net::secure::Security;
+use crate::net::stream::Stream;
+use crate::net::transport::Listener;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
 use crate::proto::base::sorted::SortedMap;
@@ -76,9 +79,10 @@ const LIMITS: MaxConnections = MaxConnections {
 /// The port at which a node listens.
 #[derive(Debug)]
 pub struct Port {
-    listener: TcpListener,
+    listener: Listener,
+    pub(crate) platform: Platform,
     other: Option<mpsc::Sender<TcpStream>>,
-    pub(super) security: Option<Security>,
+    pub(crate) security: Option<Security>,
     pub(crate) log: Log,
     pub(super) most: MaxConnections,
 }
@@ -86,11 +90,16 @@ pub struct Port {
 impl From<TcpListener> for Port {
     /// A port for links alone. Its node logs to the logger of the process.
     fn from(listener: TcpListener) -> Self {
-        Self { listener, other: None, security: None, log: Log::default(), most: LIMITS }
+        Self::on(Platform::default(), Listener::Tcp(listener))
     }
 }
 
 impl Port {
+    pub(crate) fn on(platform: Platform, listener: Listener) -> Self {
+        let log = Log { clock: platform.clock(), ..Log::default() };
+        Self { listener, platform, other: None, security: None, log, most: LIMITS }
+    }
+
     /// Also adds all lines of the node's log to this event log, from the first line on.
     #[must_use]
     pub fn with_log(mut self, log: EventLog) -> Self {
@@ -123,17 +132,26 @@ impl Port {
     /// The same port once more. It stays bound until both are dropped.
     #[cfg(feature = "programs")]
     pub(crate) fn try_clone(&self) -> std::io::Result<Self> {
-        let copy = socket2::SockRef::from(&self.listener).try_clone()?;
-        copy.set_nonblocking(true)?;
+        let (listener, platform) = (Listener::Tcp(self.copy_of_socket()?), self.platform.clone());
         let (other, security, log) = (self.other.clone(), self.security.clone(), self.log.clone());
-        Ok(Self { listener: TcpListener::from_std(copy.into())?, other, security, log, ..*self })
+        Ok(Self { listener, platform, other, security, log, ..*self })
+    }
+
+    #[cfg(feature = "programs")]
+    fn copy_of_socket(&self) -> std::io::Result<TcpListener> {
+        let Listener::Tcp(listener) = &self.listener else {
+            return Err(std::io::ErrorKind::Unsupported.into());
+        };
+        let copy = socket2::SockRef::from(listener).try_clone()?;
+        copy.set_nonblocking(true)?;
+        TcpListener::from_std(copy.into())
     }
 
     /// Serves the other protocol of a shared port before a node runs. Links are closed, and their
     /// callers dial again. Drop the future once the node has started.
     #[cfg(feature = "programs")]
     pub(crate) fn pass_on_others(&self) -> std::io::Result<impl Future<Output = ()> + use<>> {
-        let Self { listener, other, .. } = self.try_clone()?;
+        let (listener, other) = (self.copy_of_socket()?, self.other.clone());
         let slots = Arc::new(tokio::sync::Semaphore::new(MAX_HALF_OPEN));
         Ok(async move {
             while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
@@ -183,20 +201,18 @@ struct RefusalLog {
     log: NodeLog,
     /// Start of the present second, lines logged in it, and lines left out so far.
     budget: Mutex<(Instant, u32, u64)>,
-    told: Mutex<(Clock, LogDedup)>,
+    told: Mutex<LogDedup>,
 }
 
 impl RefusalLog {
     fn new(log: NodeLog) -> Self {
         let budget = Mutex::new((Instant::now(), 0, 0));
-        let told = Mutex::new((Clock::start(), LogDedup::default()));
-        Self { log, budget, told }
+        Self { log, budget, told: Mutex::default() }
     }
 
     /// Whether to log this text about `from`. False if it was logged recently.
     fn is_news(&self, what: &'static str, from: Addr, words: &str) -> bool {
-        let (clock, told) = &mut *lock(&self.told);
-        told.should_log(clock.now(), what, from, words)
+        lock(&self.told).should_log(self.log.clock().now(), what, from, words)
     }
 
     /// Logs why a connection from this address was closed during its handshake. A refusal is logged
@@ -253,7 +269,7 @@ impl RefusalLog {
 
 /// Accepts connections until the host has ended or the task is aborted.
 pub(super) async fn run<M: Hosted>(
-    Port { listener, other, security, log, most }: Port,
+    Port { mut listener, platform, other, security, log, most }: Port,
     me: Addr,
     network: Network,
     inbox: mpsc::Sender<Inbound<M>>,
@@ -270,7 +286,7 @@ pub(super) async fn run<M: Hosted>(
     });
     let mut failures = AcceptFailures::default();
     for number in 0.. {
-        let (stream, from) = match listener.accept().await {
+        let stream = match platform.transport.accept(&mut listener).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 if let Some(reason) = failures.count(Instant::now(), &error) {
@@ -288,7 +304,7 @@ pub(super) async fn run<M: Hosted>(
         // Hold the lock until the task is in `half_open`. Otherwise the task could finish before
         // the insert and leave a stale entry.
         let mut half_open = lock(&door.half_open);
-        let opening = Arc::clone(&door).open(number, stream, from.into());
+        let opening = Arc::clone(&door).open(number, stream);
         half_open.insert(number, task::spawn(opening).abort_handle());
     }
 }
@@ -320,8 +336,12 @@ impl<M: Hosted> Acceptor<M> {
 
     /// Runs the handshake on a new connection, or hands it to the other protocol if it is not a
     /// link.
-    async fn open(self: Arc<Self>, number: u64, stream: TcpStream, from: Addr) {
-        if self.other.is_some() && !handshake::is_link(&stream).await {
+    async fn open(self: Arc<Self>, number: u64, stream: Stream) {
+        let from = Addr::from(stream.remote);
+        if self.other.is_some()
+            && let Some(socket) = stream.socket()
+            && !handshake::is_link(socket).await
+        {
             lock(&self.half_open).remove(&number);
             return self.pass_on(from, stream);
         }
@@ -347,7 +367,7 @@ impl<M: Hosted> Acceptor<M> {
     }
 
     /// Passes a link to the host, or closes it and logs the reason.
-    async fn admit(&self, from: Addr, said: Result<(Opened, Greeting), AcceptError>) {
+    async fn admit(&self, from: Addr, said: Result<(Established, Greeting), AcceptError>) {
         match said {
             Ok((opened, hello)) => match self.acquire_slots(from, &hello) {
                 Ok(slots) => {
@@ -360,13 +380,10 @@ impl<M: Hosted> Acceptor<M> {
     }
 
     /// Passes a connection that is not a link to the server of the other protocol.
-    fn pass_on(&self, from: Addr, stream: TcpStream) {
+    fn pass_on(&self, from: Addr, stream: Stream) {
+        let Some((other, socket)) = self.other.as_ref().zip(stream.into_socket()) else { return };
         // That server closes its queue at a stop, which is no overload.
-        if self
-            .other
-            .as_ref()
-            .is_none_or(|other| matches!(other.try_send(stream), Err(TrySendError::Full(_))))
-        {
+        if matches!(other.try_send(socket), Err(TrySendError::Full(_))) {
             self.notes.log.over_limit(Limit::Unserved, Some(from));
         }
     }

@@ -7,10 +7,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::event_log::EventLog;
-use crate::clock::{Clock, wall_clock};
+use crate::clock::Clock;
 use crate::logging::{LogCrate, Sink};
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::{Drops, Limit};
+use crate::proto::base::time::Time;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::message::Role;
 
@@ -24,30 +25,22 @@ pub(crate) struct Log {
     pub dropped: Dropped,
     /// Whether `gossip received` names the origin. The released event has no field for it, so the line is then a note.
     pub names_origins: bool,
+    pub clock: Clock,
 }
 
 /// Counts everything that a node drops because of a limit, anywhere in the process. Cheap to clone.
-#[derive(Clone, Debug)]
-pub(crate) struct Dropped(Arc<(Clock, Mutex<Drops>)>);
-
-impl Default for Dropped {
-    fn default() -> Self {
-        Self(Arc::new((Clock::start(), Mutex::default())))
-    }
-}
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Dropped(Arc<Mutex<Drops>>);
 
 impl Dropped {
     /// Counts the event and returns it, unless it is throttled. See [`Event::counted`].
-    fn count(&self, event: &Event) -> Option<Event> {
-        let (clock, drops) = &*self.0;
-        let now = clock.now();
-        event.clone().counted(now, &mut drops.lock().unwrap_or_else(PoisonError::into_inner))
+    fn count(&self, now: Time, event: &Event) -> Option<Event> {
+        event.clone().counted(now, &mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Number of things dropped of each kind.
-    #[cfg_attr(not(feature = "http"), allow(dead_code))] // only the metrics show it
     pub fn all(&self) -> Vec<(Limit, u64)> {
-        self.0.1.lock().unwrap_or_else(PoisonError::into_inner).all().collect()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).all().collect()
     }
 }
 
@@ -59,6 +52,7 @@ impl Default for Log {
             followed: None,
             dropped: Dropped::default(),
             names_origins: false,
+            clock: Clock::start(),
         }
     }
 }
@@ -80,8 +74,9 @@ impl NodeLog {
     /// Writes lines, and then gives them to the followers.
     fn write(&self, events: &[Event]) {
         if events.iter().any(|event| matches!(event, Event::OverLimit { .. })) {
+            let now = self.log.clock.now();
             let told: Vec<Event> =
-                events.iter().filter_map(|event| self.log.dropped.count(event)).collect();
+                events.iter().filter_map(|event| self.log.dropped.count(now, event)).collect();
             self.write_all(&told);
         } else {
             self.write_all(events);
@@ -92,7 +87,7 @@ impl NodeLog {
         if events.is_empty() {
             return;
         }
-        let at = wall_clock();
+        let at = self.log.clock.wall();
         self.log.sink.write(self.role, self.me, at, events);
         if let Some(followed) = &self.log.followed {
             for event in events {
@@ -113,12 +108,14 @@ impl NodeLog {
     }
 
     /// Number of things dropped because of each limit.
-    #[cfg(feature = "http")]
     pub fn dropped(&self) -> Vec<(Limit, u64)> {
         self.log.dropped.all()
     }
 
-    #[cfg(feature = "http")]
+    pub fn clock(&self) -> Clock {
+        self.log.clock
+    }
+
     pub fn dropped_lines(&self) -> u64 {
         self.log.sink.dropped_lines()
     }

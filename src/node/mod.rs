@@ -1,4 +1,4 @@
-//! The tokio hosts that run a machine over TCP. They contain no protocol logic.
+//! The tokio hosts that run a machine. They contain no protocol logic.
 //!
 //! `host` runs either machine, `connection` is one of its connections, and `listener` accepts new
 //! ones. Programs use a [`Peer`] or a [`Seed`].
@@ -12,6 +12,7 @@ mod claim;
 mod claim_waiters;
 mod connection;
 mod connection_limits;
+mod disk;
 mod event_log;
 mod handle;
 mod host;
@@ -19,10 +20,12 @@ mod in_flight;
 mod inbox;
 #[cfg(feature = "durable")]
 mod kept_lineage;
+#[cfg(feature = "durable")]
 mod kept_logged;
 #[cfg(feature = "durable")]
 mod kept_neighbours;
 mod kept_notes;
+mod latest;
 mod listener;
 mod log;
 mod member_events;
@@ -30,13 +33,16 @@ mod members;
 #[cfg(feature = "http")]
 pub(crate) mod message_feed;
 mod named_contacts;
+pub(crate) mod own_entry;
 mod peer_status;
 mod peer_subscriptions;
+mod platform;
 mod publisher;
 mod queue;
 #[cfg(feature = "http")]
 mod read_marks;
 mod recent;
+mod reconfigure;
 mod request_queue;
 mod requests;
 mod store;
@@ -57,17 +63,16 @@ use tokio::net::{TcpListener, TcpSocket};
 
 pub use backlog::Received;
 pub use claim::Claim;
+#[cfg(feature = "durable")]
+pub(crate) use disk::Disk;
 pub use event_log::{EventLog, Logged};
 #[cfg(feature = "durable")]
-pub use handle::StartError;
-pub use handle::{Handle, Node, Stopped};
-#[cfg(feature = "http")]
+pub(crate) use handle::Loaded;
+pub use handle::{Handle, Node, StartError, Stopped};
+#[cfg(any(feature = "durable", feature = "http"))]
 pub(crate) use inbox::Hosted;
 pub use listener::Port;
-#[cfg(feature = "programs")]
-pub(crate) use log::Log;
-#[cfg(feature = "http")]
-pub(crate) use log::NodeLog;
+pub(crate) use log::{Log, NodeLog};
 pub use members::Members;
 #[cfg(feature = "programs")]
 pub(crate) use peer::Belongings;
@@ -76,10 +81,12 @@ pub use peer_status::PeerStatus;
 #[cfg(feature = "http")]
 pub(crate) use peer_subscriptions::MemberDiffs;
 pub use peer_subscriptions::{MemberEvents, Messages, TagChanges};
+pub(crate) use platform::Platform;
 pub use publisher::Publisher;
 #[cfg(feature = "http")]
 pub(crate) use recent::Recent;
 pub use recent::{Follower, Missed, News};
+pub use reconfigure::ChangeError;
 pub use request_queue::Reply;
 pub use requests::{Request, RequestError, Requests};
 pub use seed::{Seed, SeedHandle, SeedStatus};

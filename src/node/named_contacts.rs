@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use super::handle::{Handle, Stopped};
-use crate::net::names::look_up;
 use crate::proto::base::address::Addr;
 use crate::proto::base::time::backoff;
 use crate::proto::machine::commands::ToPeerMachine;
@@ -27,7 +26,8 @@ async fn follow(peer: Handle<PeerMachine>, name: Addr) -> Result<(), Stopped> {
     let mut round: u32 = 0;
     loop {
         // A name server that is down changes nothing.
-        let addresses = look_up(name).await.ok().map(|it| it.into_iter().map(Addr::from).collect());
+        let found = peer.platform().transport.look_up(name).await;
+        let addresses = found.ok().map(|it| it.into_iter().map(Addr::from).collect());
         let resolved = addresses.map(|addresses| ToPeerMachine::Resolved { name, addresses });
         peer.tell(|_| resolved).await?;
         tokio::time::sleep(backoff(LOOK_AGAIN, round)).await;

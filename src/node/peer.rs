@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 #[cfg(feature = "durable")]
-use super::handle::StartError;
+use super::disk::Disk;
 use super::handle::{Handle, Node, Stopped};
+#[cfg(feature = "durable")]
+use super::handle::{Loaded, StartError};
 use super::inbox::Hosted;
 #[cfg(feature = "durable")]
 use super::kept_lineage::keep_lineage;
@@ -12,7 +14,11 @@ use super::kept_lineage::keep_lineage;
 use super::kept_neighbours::keep_neighbours;
 use super::listener::Port;
 use super::named_contacts::follow_names;
+use super::platform::Platform;
+use crate::net::secure::Security;
 use crate::proto::base::address::Addr;
+#[cfg(feature = "durable")]
+use crate::proto::kv::request::StoreChange;
 use crate::proto::kv::store::StoreState;
 use crate::proto::machine::commands::LeaveReport;
 use crate::proto::machine::config::{InvalidConfig, PeerConfig};
@@ -28,13 +34,9 @@ use crate::storage::{LineageFile, NeighboursFile, OpenReplica, SeedNotesFile, Ta
 /// continues until its runtime ends.
 ///
 /// ```
-#[doc = include_str!("../example_setup.txt")]
-/// use rumormill::{Peer, PeerConfig, bind};
-///
-/// let listener = bind("127.0.0.1:0".parse()?).await?;
-/// let config = PeerConfig::new(listener.local_addr()?.into(), network.clone());
-/// // By default a peer publishes ten messages of its own.
-/// let peer = Peer::start(listener, config.gossip_count(0))?;
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let peer = rumormill::Setup::at("127.0.0.1:0").peer().await?;
 /// peer.ready().await?;
 /// assert!(peer.status().await?.members.contains(&peer.address()));
 /// peer.leave().await;
@@ -79,10 +81,15 @@ impl Belongings {
 }
 
 /// Makes a peer, which signs its messages if the links of this port are encrypted.
-fn machine(config: PeerConfig, port: &Port, notes: Option<SeedNotes>) -> PeerMachine {
+fn machine(
+    config: PeerConfig,
+    platform: &Platform,
+    security: Option<&Security>,
+    notes: Option<SeedNotes>,
+) -> PeerMachine {
     let has_seeds = config.network.has_seeds();
-    let (machine, mut pins) = (PeerMachine::new(config, super::random_seed()), Vec::new());
-    let machine = match &port.security {
+    let (machine, mut pins) = (PeerMachine::new(config, platform.random()), Vec::new());
+    let machine = match security {
         Some(security) => {
             pins = security.known_seeds();
             machine.signing(Arc::new(security.clone()))
@@ -95,6 +102,8 @@ fn machine(config: PeerConfig, port: &Port, notes: Option<SeedNotes>) -> PeerMac
 impl Peer {
     /// Starts a peer on the current tokio runtime. `config.me` is the address that other processes
     /// dial. It equals the listen address, unless that is a wildcard such as `0.0.0.0`.
+    ///
+    /// The usual way is [`Setup::peer`](crate::Setup::peer).
     ///
     /// # Errors
     ///
@@ -117,7 +126,7 @@ impl Peer {
         config.check()?;
         let (me, network, membership) =
             (config.me, config.network.clone(), config.membership.clone());
-        let mut machine = machine(config, &port, notes);
+        let mut machine = machine(config, &port.platform, port.security.as_ref(), notes);
         if let Some(store) = store {
             machine = machine.recovered(store).with_lineage(&lineage).linked_before(neighbours);
         }
@@ -129,6 +138,8 @@ impl Peer {
     /// Starts a peer that keeps its replica of the store on disk, and resumes from the stored
     /// state. Needs the feature `durable`.
     ///
+    /// The usual way is [`Setup::peer`](crate::Setup::peer), which does not block while it reads the disk.
+    ///
     /// # Errors
     ///
     /// If a peer cannot run with these settings, or the disk writer cannot be started.
@@ -139,51 +150,59 @@ impl Peer {
     #[cfg(feature = "durable")]
     pub fn start_durable(
         port: impl Into<Port>,
-        mut config: PeerConfig,
-        mut replica: OpenReplica,
+        config: PeerConfig,
+        replica: OpenReplica,
     ) -> Result<Self, StartError> {
+        let port = port.into();
+        Self::load(config, &port.platform, port.security.as_ref(), replica.into())?(port)
+    }
+
+    /// The part of a start that reads the disk, and so blocks.
+    #[cfg(feature = "durable")]
+    pub(crate) fn load(
+        mut config: PeerConfig,
+        platform: &Platform,
+        security: Option<&Security>,
+        Disk { dir, state, start_writer }: Disk<StoreState, StoreChange>,
+    ) -> Result<Loaded<PeerMachine>, StartError> {
         config.check()?;
-        let tags = TagsFile::open(replica.directory(), config.tags)?;
+        let tags = TagsFile::open(&dir, config.tags)?;
         config.tags = tags.tags().clone();
         config.check()?;
-        let (me, network, port) = (config.me, config.network.clone(), port.into());
-        let neighbours = (!network.has_seeds()).then(|| NeighboursFile::of(replica.directory()));
-        let lineage =
-            (!network.has_seeds()).then(|| LineageFile::open(replica.directory())).transpose()?;
-        let (file, notes) = SeedNotesFile::open(replica.directory())?;
-        let membership = config.membership.clone();
-        let (logged, text) = super::kept_logged::LoggedFile::open(replica.directory());
-        let machine = machine(config, &port, notes)
+        let (me, network, membership) =
+            (config.me, config.network.clone(), config.membership.clone());
+        let neighbours = (!network.has_seeds()).then(|| NeighboursFile::of(&dir));
+        let lineage = (!network.has_seeds()).then(|| LineageFile::open(&dir)).transpose()?;
+        let (file, notes) = SeedNotesFile::open(&dir)?;
+        let (logged, text) = super::kept_logged::LoggedFile::open(&dir);
+        let machine = machine(config, platform, security, notes)
             .with_logged(text.as_deref())
-            .recovered(replica.take_store())
+            .recovered(state)
             .with_lineage(lineage.as_ref().map_or("", LineageFile::text))
             .linked_before(
                 neighbours.as_ref().map(NeighboursFile::read).transpose()?.unwrap_or_default(),
             );
-        let peer =
-            Self::run_durable(machine, port, me, network, Some(file), |(durable, failed)| {
-                replica.start(durable, failed)
-            })?;
-        crate::task::spawn(Arc::clone(&logged).keep(peer.handle()));
-        // The inbox of a peer that has just started has room.
-        let _ = peer.handle.inbox.try_send(super::inbox::Inbound::Ask(Box::new(
-            |waiting: &mut super::waiters::PeerWaiters| {
+        Ok(Box::new(move |port| {
+            let peer = Self::run_durable(machine, port, me, network, Some(file), start_writer)?;
+            let handle = &peer.handle;
+            handle.spawn(Arc::clone(&logged).keep(peer.handle()));
+            handle.post(|waiting| {
                 waiting.logged = Some(logged);
                 #[cfg(feature = "http")]
                 {
                     waiting.tag_keeper = Arc::new(super::tag_keeper::TagKeeper::of(tags).into());
                 }
                 None
-            },
-        )));
-        follow_names(&peer.handle, &membership);
-        if let Some(neighbours) = neighbours {
-            crate::task::spawn(keep_neighbours(peer.handle(), neighbours));
-        }
-        if let Some(lineage) = lineage {
-            crate::task::spawn(keep_lineage(peer.handle(), lineage));
-        }
-        Ok(peer)
+            });
+            follow_names(handle, &membership);
+            if let Some(neighbours) = neighbours {
+                handle.spawn(keep_neighbours(peer.handle(), neighbours));
+            }
+            if let Some(lineage) = lineage {
+                handle.spawn(keep_lineage(peer.handle(), lineage));
+            }
+            Ok(peer)
+        }))
     }
 
     /// Passes this peer's writes and messages to a member that stays, leaves the network, and stops.
@@ -191,6 +210,8 @@ impl Peer {
     ///
     /// With nothing to pass on, or nobody to take it, this takes up to 2 s. Otherwise it goes on while the
     /// transfer makes progress, up to [`PeerConfig::drain_timeout`]. The log warns of data that is left.
+    ///
+    /// Once this future has been polled, the peer leaves, also if the future is dropped.
     pub async fn leave(self) {
         let _ = self.leave_with_report().await;
     }
@@ -223,9 +244,9 @@ impl Peer {
     }
 
     async fn hand_over(&self) -> Result<LeaveReport, Stopped> {
-        self.handle.post_room.close();
+        self.handle.post_room().close();
         self.handle
-            .ask(|waiting, left| {
+            .ask_in_any_case(|waiting, left| {
                 waiting.left = Some(left);
                 Some(PeerMachine::stop(waiting))
             })

@@ -1,7 +1,6 @@
 //! The state of a running peer as a program reads and sets it: readiness, members and tags.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::handle::{Stopped, also_on_node};
 use super::peer::{Peer, PeerHandle};
@@ -12,9 +11,6 @@ use crate::proto::machine::config::{InvalidConfig, check_tags};
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
 use crate::proto::membership::tags::TagMap;
 use crate::proto::peer::{PeerMachine, Readiness};
-
-/// Initial and maximum interval for polling a peer's readiness.
-const READY_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
 
 /// The state of a peer at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,14 +53,7 @@ also_on_node!(
         ///
         /// If the peer has stopped.
         pub async fn ready(&self) -> Result<(), Stopped> {
-            let (mut pause, longest) = READY_PAUSES;
-            while !self.look(PeerMachine::is_ready).await? {
-                // The machine reports no event when its replica has caught up, so this checks again
-                // after a pause.
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(longest);
-            }
-            Ok(())
+            self.until(PeerMachine::is_ready).await
         }
 
         /// Whether the peer is ready for use now, and why.

@@ -16,6 +16,7 @@ use super::subscription::Subscription;
 use super::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::commands::{Delivery, MemberEvent, ToPeerMachine};
+#[cfg(feature = "http")]
 use crate::proto::machine::members::MemberDiff;
 use crate::proto::membership::tags::TagMap;
 
@@ -164,8 +165,10 @@ impl Stream for TagChanges {
 }
 
 /// The changes of members.
+#[cfg(feature = "http")]
 pub(crate) struct MemberDiffs(Subscription<ChangeBacklog<Arc<MemberDiff>>>);
 
+#[cfg(feature = "http")]
 impl MemberDiffs {
     /// The next change, or the number of changes in a gap. The changes after a gap are all newer than
     /// it. None once the peer has stopped. Cancel safe.
@@ -181,8 +184,9 @@ impl MemberDiffs {
 also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
-        /// Subscribes to the messages without a topic that arrive from now on. At a peer that has just
-        /// joined, they include those of the last hour, which it fetches from its neighbours.
+        /// Subscribes to the messages without a topic that arrive from now on. A peer that joins fetches
+        /// those of the last hour from its neighbours. The first subscription gets them, also if it is made
+        /// after [`Peer::ready`]. Its earliest messages then name their publisher in [`Delivery::from`].
         ///
         /// # Errors
         ///
@@ -191,7 +195,7 @@ also_on_node!(
             self.subscribe(None).await
         }
 
-        /// As [`Peer::messages`], for the messages with this topic.
+        /// Subscribes to the messages with this topic. Otherwise it is as [`Peer::messages`].
         ///
         /// # Errors
         ///
@@ -223,7 +227,8 @@ also_on_node!(
             self.subscribe_to_new(Some(topic.into())).await
         }
 
-        /// Subscribes to future membership events.
+        /// Subscribes to future membership events, with suspicions and links. The usual way to follow the members is
+        /// [`Peer::members`].
         ///
         /// # Errors
         ///
@@ -241,7 +246,7 @@ also_on_node!(
             self.member_events().await
         }
 
-        /// Subscribes to future changes of members' tags.
+        /// Subscribes to future changes of members' tags. The usual way to follow them is [`Peer::members`].
         ///
         /// # Errors
         ///
@@ -253,6 +258,7 @@ also_on_node!(
 );
 
 impl PeerHandle {
+    #[cfg(feature = "http")]
     pub(crate) async fn member_diffs(&self) -> Result<MemberDiffs, Stopped> {
         self.follow_members(|waiting| MemberDiffs(waiting.diff_watchers.subscribe(None))).await
     }
@@ -270,8 +276,7 @@ impl PeerHandle {
     }
 
     async fn subscribe_to_new(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
-        let now = self.look_now(|_, now| now).await?;
-        self.with_waiters(move |waiting| {
+        self.with_machine(move |_, waiting, now| {
             let subscription = waiting.subscribers.subscribe(topic);
             subscription.with_backlog(|backlog| backlog.skip_old(now));
             Messages(subscription)

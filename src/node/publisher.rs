@@ -1,7 +1,5 @@
 //! Publishes a program's messages through its peer.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use tokio::sync::TryAcquireError;
 use tokio::sync::mpsc::error::TrySendError;
@@ -25,7 +23,7 @@ const POSTED_BYTES: u32 = MAX_POSTED >> 14;
 /// let publisher = peer.publisher();
 /// for number in 0..100 {
 ///     // This waits while the network is slower than the loop.
-///     publisher.publish_waiting(format!("message {number}")).await?;
+///     publisher.publish_to_waiting("numbers", format!("message {number}")).await?;
 /// }
 /// # Ok(()) }
 /// ```
@@ -33,7 +31,7 @@ const POSTED_BYTES: u32 = MAX_POSTED >> 14;
 pub struct Publisher(PeerHandle);
 
 impl Publisher {
-    /// As [`Peer::publish`].
+    /// As [`Peer::publish`]. The usual way is [`Publisher::publish_to_waiting`].
     ///
     /// # Errors
     ///
@@ -51,7 +49,7 @@ impl Publisher {
         self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
     }
 
-    /// As [`Peer::publish_to`].
+    /// As [`Peer::publish_to`]. The usual way is [`Publisher::publish_to_waiting`].
     ///
     /// # Errors
     ///
@@ -67,6 +65,7 @@ impl Publisher {
 
     /// As [`Publisher::publish`], but waits for as long as the peer is [`PublishError::Busy`]. A loop of
     /// these calls publishes as fast as the network passes the messages on. Callers are served in order.
+    /// With a topic, use [`Publisher::publish_to_waiting`].
     ///
     /// # Errors
     ///
@@ -76,7 +75,7 @@ impl Publisher {
         payload: impl Into<Bytes>,
     ) -> Result<MessageId, PublishError> {
         let payload = payload.into();
-        let room = Arc::clone(&self.0.post_room).acquire_many_owned(room_for(&payload)?).await;
+        let room = self.0.post_room().acquire_many_owned(room_for(&payload)?).await;
         let _room = room.map_err(|_| PublishError::Leaving)?;
         let publish = |waiting: &mut PeerWaiters, answer| {
             if !waiting.is_stopping {
@@ -87,7 +86,9 @@ impl Publisher {
         self.0.ask(publish).await.unwrap_or(Err(PublishError::Leaving))
     }
 
-    /// As [`Publisher::publish_to`], but waits like [`Publisher::publish_waiting`].
+    /// Publishes a payload of up to 1 MiB under a topic, and returns the message's id. Subscribers get it with
+    /// [`Peer::messages_of`]. This is the usual way to publish: it waits while the network is slower than its callers,
+    /// and serves them in order.
     ///
     /// # Errors
     ///
@@ -103,7 +104,7 @@ impl Publisher {
 
     /// Publishes without waiting for the message's id. While the peer is [`PublishError::Busy`], up to
     /// 32 MiB of posted messages wait in their order. If the peer stops before that ends, they are lost
-    /// and it warns.
+    /// and it warns. It is for code that cannot wait; the usual way is [`Publisher::publish_to_waiting`].
     ///
     /// # Errors
     ///
@@ -111,7 +112,7 @@ impl Publisher {
     /// published, and the caller may try again.
     pub fn post(&self, payload: impl Into<Bytes>) -> Result<(), PublishError> {
         let payload = payload.into();
-        let room = Arc::clone(&self.0.post_room).try_acquire_many_owned(room_for(&payload)?);
+        let room = self.0.post_room().try_acquire_many_owned(room_for(&payload)?);
         let _room = room.map_err(|error| match error {
             TryAcquireError::Closed => PublishError::Leaving,
             TryAcquireError::NoPermits => PublishError::Busy,
@@ -152,7 +153,7 @@ also_on_node!(
     #[node(Peer)]
     impl PeerHandle {
         /// Publishes a payload to all peers, and returns the message's id. The peer accepts it only if it can
-        /// keep it until it has been passed on. [`Publisher::publish_waiting`] waits for that.
+        /// keep it until it has been passed on. The usual way, [`Publisher::publish_to_waiting`], waits for that.
         ///
         /// # Errors
         ///
@@ -162,7 +163,8 @@ also_on_node!(
         }
 
         /// Publishes a payload under a topic. All peers relay it, but only subscribers to the topic
-        /// receive it ([`Peer::messages_of`]).
+        /// receive it ([`Peer::messages_of`]). Unlike the usual way, [`Publisher::publish_to_waiting`], it fails while
+        /// the peer is busy.
         ///
         /// # Errors
         ///

@@ -13,10 +13,10 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes};
-use tokio::net::tcp::OwnedWriteHalf;
 
 use crate::net::codec::{Frame, SHARED};
 use crate::net::secure::{MAX_RECORD, Sealer};
+use crate::net::stream::WriteHalf;
 
 /// Maximum number of buffers in one vectored write. It covers a shared member list between two
 /// small frames, with room to spare.
@@ -80,13 +80,13 @@ impl Lane {
     }
 
     /// Writes some of the first `most` bytes. Returns their number.
-    fn write_to(&self, write: &OwnedWriteHalf, most: usize) -> io::Result<usize> {
+    fn write_to(&self, write: &WriteHalf, most: usize) -> io::Result<usize> {
         if self.pieces.is_empty() {
-            return write.try_write(self.first(most).next().unwrap_or_default());
+            return write.try_write(&[IoSlice::new(self.first(most).next().unwrap_or_default())]);
         }
         let slices: Vec<IoSlice<'_>> =
             self.first(most).take(MAX_PIECES).map(IoSlice::new).collect();
-        write.try_write_vectored(&slices)
+        write.try_write(&slices)
     }
 
     fn advance(&mut self, mut written: usize) {
@@ -174,7 +174,7 @@ impl SendQueue {
     /// # Errors
     ///
     /// The error of the system. It is [`io::ErrorKind::WouldBlock`] if the connection is blocked.
-    pub fn write_to(&mut self, write: &OwnedWriteHalf) -> io::Result<()> {
+    pub fn write_to(&mut self, write: &WriteHalf) -> io::Result<()> {
         if self.sealer.is_some() { self.write_sealed(write) } else { self.write_plain(write) }
     }
 
@@ -201,12 +201,12 @@ impl SendQueue {
         }
     }
 
-    fn write_sealed(&mut self, write: &OwnedWriteHalf) -> io::Result<()> {
+    fn write_sealed(&mut self, write: &WriteHalf) -> io::Result<()> {
         loop {
             while let Some(unsent) = self.record.get(self.record_sent..)
                 && !unsent.is_empty()
             {
-                self.record_sent += write.try_write(unsent)?;
+                self.record_sent += write.try_write(&[IoSlice::new(unsent)])?;
             }
             self.record.clear();
             self.record_sent = 0;
@@ -237,7 +237,7 @@ impl SendQueue {
         Ok(())
     }
 
-    fn write_plain(&mut self, write: &OwnedWriteHalf) -> io::Result<()> {
+    fn write_plain(&mut self, write: &WriteHalf) -> io::Result<()> {
         while let Some((way, most)) = self.next() {
             let written = self.lane(way).write_to(write, most)?;
             self.advance(way, written);
@@ -273,11 +273,11 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     /// The write half of a connection, and its other end.
-    async fn pair() -> (OwnedWriteHalf, TcpStream) {
+    async fn pair() -> (WriteHalf, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (other, _) = listener.accept().await.unwrap();
-        (stream.into_split().1, other)
+        (crate::net::stream::Stream::try_from(stream).unwrap().write, other)
     }
 
     fn data(before: &[u8], shared: Bytes) -> Frame<'_> {

@@ -13,10 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use tokio::sync::watch;
 
-use super::in_flight::InFlight;
-use super::random_seed;
+use super::latest;
 
 #[derive(Debug)]
 struct RecentItems<T> {
@@ -66,7 +64,7 @@ fn lock<T>(kept: &Mutex<RecentItems<T>>) -> MutexGuard<'_, RecentItems<T>> {
 #[derive(Debug)]
 pub(crate) struct Recent<T> {
     kept: Arc<Mutex<RecentItems<T>>>,
-    newest: watch::Sender<u64>,
+    newest: Arc<latest::Sender<u64>>,
     /// The number of the first item in this run of the node.
     first: u64,
 }
@@ -80,9 +78,14 @@ impl<T> Clone for Recent<T> {
 impl<T> Recent<T> {
     /// Keeps at most `most` items with at most `most_bytes` bytes, but always the latest one.
     pub fn new(most: usize, most_bytes: usize) -> Self {
-        let before = random_seed() % FIRST_NUMBER_LIMIT;
+        Self::numbered_by(super::random_seed(), most, most_bytes)
+    }
+
+    /// As [`Recent::new`], with the random number from which the first sequence number is drawn.
+    pub fn numbered_by(random: u64, most: usize, most_bytes: usize) -> Self {
+        let before = random % FIRST_NUMBER_LIMIT;
         let kept = RecentItems { items: VecDeque::new(), bytes: 0, most, most_bytes };
-        let newest = watch::Sender::new(before);
+        let newest = Arc::new(latest::Sender::new(before));
         Self { kept: Arc::new(Mutex::new(kept)), newest, first: before + 1 }
     }
 
@@ -100,18 +103,18 @@ impl<T> Recent<T> {
         }
         // The number is published under the lock. Otherwise the next item could get the same
         // number, and a follower would miss one of them.
-        self.newest.send_replace(number);
+        self.newest.set(number);
     }
 
     /// Skips `count` sequence numbers for items that were never stored. Followers see a gap.
     pub fn skip(&self, count: u64) {
         let _kept = lock(&self.kept);
-        self.newest.send_modify(|newest| *newest += count);
+        self.newest.set(self.newest.get() + count);
     }
 
     /// The number of the next item.
     pub fn next(&self) -> u64 {
-        *self.newest.borrow() + 1
+        self.newest.get() + 1
     }
 
     /// The items that are still kept, from this number on.
@@ -139,7 +142,7 @@ impl<T> Recent<T> {
 
     fn follow_from(&self, next: u64, is_lost: bool) -> Follower<T> {
         let (kept, newest) = (self.kept.clone(), self.newest.subscribe());
-        Follower { kept, newest, next, is_lost, arrival: InFlight::default() }
+        Follower { kept, newest, next, is_lost }
     }
 }
 
@@ -178,11 +181,9 @@ pub struct News<T> {
 #[derive(Debug)]
 pub struct Follower<T> {
     kept: Arc<Mutex<RecentItems<T>>>,
-    newest: watch::Receiver<u64>,
+    newest: latest::Receiver<u64>,
     next: u64,
     is_lost: bool,
-    /// The wait for the item `next`. It yields false if the node stops first.
-    arrival: InFlight<bool>,
 }
 
 impl<T> Follower<T> {
@@ -206,14 +207,25 @@ impl<T> Follower<T> {
     /// Waits until there is something to [take](Self::take). False once the node has stopped. Cancel safe.
     #[cfg(feature = "http")]
     pub(crate) async fn wait(&mut self) -> bool {
-        let next = self.next;
-        self.is_lost || self.newest.wait_for(|newest| *newest >= next).await.is_ok()
+        poll_fn(|cx| self.poll_news(cx)).await
+    }
+
+    fn poll_news(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        // A follower that always finds items would keep other tasks from running.
+        let budget = ready!(tokio::task::coop::poll_proceed(cx));
+        while !self.is_lost && self.newest.get() < self.next {
+            if ready!(self.newest.poll_next(cx)).is_none() {
+                return Poll::Ready(false);
+            }
+        }
+        budget.made_progress();
+        Poll::Ready(true)
     }
 
     /// Takes the next batch, which may be empty. Also returns its bytes.
     pub(crate) fn take(&mut self) -> (News<T>, usize) {
         let kept = lock(&self.kept);
-        let ((items, bytes), end) = (kept.batch(self.next), *self.newest.borrow() + 1);
+        let ((items, bytes), end) = (kept.batch(self.next), self.newest.get() + 1);
         drop(kept);
         let gap = items.first().map_or(end, |(first, _)| *first) - self.next;
         let missed = match (std::mem::take(&mut self.is_lost), gap) {
@@ -230,12 +242,7 @@ impl<T> Stream for Follower<T> {
     type Item = News<T>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Self { newest, next, is_lost, arrival, .. } = &mut *self;
-        let wait = || {
-            let (mut newest, next) = (newest.clone(), *next);
-            async move { newest.wait_for(|newest| *newest >= next).await.is_ok() }
-        };
-        if !*is_lost && !ready!(arrival.poll(cx, wait)) {
+        if !ready!(self.poll_news(cx)) {
             return Poll::Ready(None);
         }
         Poll::Ready(Some(self.take().0))

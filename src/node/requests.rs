@@ -2,15 +2,12 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
-use tokio::runtime;
-use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::handle::{Stopped, also_on_node};
@@ -21,19 +18,14 @@ use super::request_queue::{QueuedRequest, Reply, RequestQueue};
 use super::waiters::PeerWaiters;
 use crate::proto::base::address::Addr;
 use crate::proto::gossip::MAX_PAYLOAD;
-use crate::proto::machine::RequestId;
 use crate::proto::machine::calls::{CallCommand, CallError};
 use crate::proto::machine::commands::ReplyTo;
 use crate::proto::message::call::{CallKind, REPLY_TIMEOUT, Undelivered};
 use crate::proto::peer::PeerMachine;
-use crate::task;
 
 /// Time in the queue after which the host is asked whether a request's caller still waits. A program
 /// that keeps up does not pay for that question.
 const RECHECK_AFTER: Duration = Duration::from_millis(10);
-
-/// The number of the last request. The caller needs it before the host has the request, to cancel it.
-static REQUESTS_MADE: AtomicU64 = AtomicU64::new(0);
 
 /// Why a request has no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,41 +42,18 @@ pub enum RequestError {
     Stopped,
 }
 
-/// Sends commands from places that cannot wait, such as `drop`.
-#[derive(Clone, Debug)]
-struct CommandSender {
-    peer: PeerHandle,
-    /// None if the program polls its futures outside of tokio.
-    runtime: Option<runtime::Handle>,
-}
-
-impl CommandSender {
-    fn new(peer: &PeerHandle) -> Self {
-        Self { peer: peer.clone(), runtime: runtime::Handle::try_current().ok() }
-    }
-
-    fn send(&self, command: CallCommand) {
-        if let Err(TrySendError::Full(input)) = self.peer.inbox.try_send(input_of(command))
-            && let Some(runtime) = &self.runtime
-        {
-            let inbox = self.peer.inbox.clone();
-            task::spawn_on(runtime, async move { inbox.send(input).await.is_ok() });
-        }
-    }
-}
-
 fn input_of(command: CallCommand) -> Inbound<PeerMachine> {
     Inbound::Ask(Box::new(|_| Some(command.into())))
 }
 
 /// Sends a command if a caller or a program gives a request up.
 #[derive(Debug)]
-struct SendOnDrop(Option<(CommandSender, CallCommand)>);
+struct SendOnDrop(Option<(PeerHandle, CallCommand)>);
 
 impl Drop for SendOnDrop {
     fn drop(&mut self) {
-        if let Some((commands, command)) = self.0.take() {
-            commands.send(command);
+        if let Some((peer, command)) = self.0.take() {
+            peer.post(|_| Some(command.into()));
         }
     }
 }
@@ -126,8 +95,11 @@ impl Request {
             return Err(RequestError::TooLong(payload.len()));
         }
         self.unanswered.0 = None;
-        let reply = move |_: &mut PeerWaiters| Some(CallCommand::Reply { to, payload }.into());
-        self.peer.tell(reply).await.map_err(|_| RequestError::Stopped)
+        let reply = move |_: &mut PeerWaiters, done: oneshot::Sender<()>| {
+            let _ = done.send(());
+            Some(CallCommand::Reply { to, payload }.into())
+        };
+        self.peer.ask_in_any_case(reply).await.map_err(|_| RequestError::Stopped)
     }
 }
 
@@ -152,7 +124,7 @@ pub struct Requests {
     first: Option<QueuedRequest>,
     /// The check whether the caller of `first` still waits.
     check: InFlight<bool>,
-    commands: CommandSender,
+    peer: PeerHandle,
     kind: CallKind,
 }
 
@@ -170,8 +142,7 @@ impl Stream for Requests {
     type Item = Request;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Self { queue, first, check, commands, kind } = &mut *self;
-        let peer = &commands.peer;
+        let Self { queue, first, check, peer, kind } = &mut *self;
         loop {
             if first.is_none() {
                 *first = ready!(queue.poll_recv(cx));
@@ -193,7 +164,7 @@ impl Stream for Requests {
                 let (deadline, peer) = (arrived + reply_to.limit, peer.clone());
                 // A query without an answer ends at its own time limit.
                 let dropped = (*kind == CallKind::Program)
-                    .then(|| (commands.clone(), CallCommand::Dropped { to: reply_to }));
+                    .then(|| (peer.clone(), CallCommand::Dropped { to: reply_to }));
                 let unanswered = SendOnDrop(dropped);
                 return Poll::Ready(Some(Request {
                     from,
@@ -214,7 +185,8 @@ impl Drop for Requests {
         self.queue.close();
         let unread = std::iter::from_fn(|| self.queue.try_recv().ok());
         let requests = self.first.take().into_iter().chain(unread).map(|it| it.reply_to).collect();
-        self.commands.send(CallCommand::Refuse { requests, why: Undelivered::NotServed });
+        let refuse = CallCommand::Refuse { requests, why: Undelivered::NotServed };
+        self.peer.post(|_| Some(refuse.into()));
     }
 }
 
@@ -293,9 +265,8 @@ impl PeerHandle {
         payload: Bytes,
         limit: Duration,
     ) -> Result<Result<Reply, CallError>, Stopped> {
-        let request = RequestId(REQUESTS_MADE.fetch_add(1, Ordering::Relaxed) + 1);
-        let mut guard =
-            SendOnDrop(Some((CommandSender::new(self), CallCommand::Cancel { request })));
+        let request = self.next_call();
+        let mut guard = SendOnDrop(Some((self.clone(), CallCommand::Cancel { request })));
         let reply = self.ask(move |waiting, answer| {
             waiting.replied.insert(request, answer);
             Some(CallCommand::Call { request, to, kind, payload, limit }.into())
@@ -327,7 +298,6 @@ impl PeerHandle {
             Some(CallCommand::Serve.into())
         };
         self.tell(take).await?;
-        let commands = CommandSender::new(self);
-        Ok(Requests { queue, first: None, check: InFlight::default(), commands, kind })
+        Ok(Requests { queue, first: None, check: InFlight::default(), peer: self.clone(), kind })
     }
 }

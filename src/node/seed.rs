@@ -7,13 +7,19 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 #[cfg(feature = "durable")]
-use super::handle::StartError;
+use super::disk::Disk;
 use super::handle::{Handle, Node, Stopped, also_on_node};
+#[cfg(feature = "durable")]
+use super::handle::{Loaded, StartError};
 use super::inbox::Hosted;
 use super::listener::Port;
 use super::log::HostLog;
+use super::platform::Platform;
 use crate::clock::Clock;
+use crate::net::secure::Security;
 use crate::proto::base::address::Addr;
+#[cfg(feature = "durable")]
+use crate::proto::machine::commands::SeedWrite;
 use crate::proto::machine::commands::{SeedCommand, ToSeedMachine};
 use crate::proto::machine::config::{InvalidConfig, SeedConfig};
 use crate::proto::machine::network::Network;
@@ -25,7 +31,7 @@ use crate::proto::membership::topology::Topology;
 use crate::proto::message::Role;
 use crate::proto::seed::SeedMachine;
 #[cfg(feature = "durable")]
-use crate::storage::{OpenStore, SeedNotesFile};
+use crate::storage::{OpenStore, RegistryState, SeedNotesFile};
 
 /// A running seed.
 ///
@@ -93,9 +99,14 @@ impl Hosted for SeedMachine {
 }
 
 /// Makes a seed, which signs its votes if the links of this port are encrypted.
-fn machine(config: SeedConfig, port: &Port, notes: Option<SeedNotes>) -> SeedMachine {
-    let machine = SeedMachine::new(config, super::random_seed());
-    match &port.security {
+fn machine(
+    config: SeedConfig,
+    platform: &Platform,
+    security: Option<&Security>,
+    notes: Option<SeedNotes>,
+) -> SeedMachine {
+    let machine = SeedMachine::new(config, platform.random());
+    match security {
         Some(it) => machine.signing(Arc::new(it.clone()), []).recalling(notes, it.known_seeds()),
         None => machine.recalling(notes, []),
     }
@@ -104,6 +115,8 @@ fn machine(config: SeedConfig, port: &Port, notes: Option<SeedNotes>) -> SeedMac
 impl Seed {
     /// Starts a seed on the current tokio runtime. `config.me` is the address that other processes
     /// dial, and has to be one of the network's seeds.
+    ///
+    /// The usual way is [`Setup::seed`](crate::Setup::seed).
     ///
     /// # Errors
     ///
@@ -116,11 +129,14 @@ impl Seed {
     pub fn start(port: impl Into<Port>, config: SeedConfig) -> Result<Self, InvalidConfig> {
         config.check()?;
         let (me, network, port) = (config.me, config.network.clone(), port.into());
-        Ok(Self::run(machine(config, &port, None), port, me, network))
+        let machine = machine(config, &port.platform, port.security.as_ref(), None);
+        Ok(Self::run(machine, port, me, network))
     }
 
     /// Starts a seed that keeps its registry on disk, and resumes from the stored state. Needs the
     /// feature `durable`.
+    ///
+    /// The usual way is [`Setup::seed`](crate::Setup::seed), which does not block while it reads the disk.
     ///
     /// # Errors
     ///
@@ -135,24 +151,35 @@ impl Seed {
         config: SeedConfig,
         store: OpenStore,
     ) -> Result<Self, StartError> {
+        let port = port.into();
+        Self::load(config, &port.platform, port.security.as_ref(), store.into())?(port)
+    }
+
+    /// The part of a start that reads the disk, and so blocks.
+    #[cfg(feature = "durable")]
+    pub(crate) fn load(
+        config: SeedConfig,
+        platform: &Platform,
+        security: Option<&Security>,
+        Disk { dir, state, start_writer }: Disk<RegistryState, SeedWrite>,
+    ) -> Result<Loaded<SeedMachine>, StartError> {
+        let RegistryState { standing, founders, records, lists, claims, last_holders } = state;
         // A seed that CONFIG no longer lists is needed to agree on its own removal.
-        let last = store.lists().lists.last().filter(|_| !config.forces_new_network);
+        let last = lists.lists.last().filter(|_| !config.forces_new_network);
         match config.check() {
             Err(InvalidConfig::NotASeed(me)) if last.is_some_and(|list| list.contains(&me)) => {}
             checked => checked?,
         }
-        let (me, network, port) = (config.me, config.network.clone(), port.into());
-        let (file, notes) = SeedNotesFile::open(store.directory())?;
-        let machine = machine(config, &port, notes);
-        let founders = store.founders().iter().copied();
-        let records = store.records().iter().cloned();
-        let machine = machine.recovered(store.standing(), founders, records);
-        let machine = machine.with_claims(store.claims().to_vec());
-        let machine = machine.with_last_holders(store.last_holders().to_vec());
-        let machine = machine.with_lists(store.lists().clone());
-        Ok(Self::run_durable(machine, port, me, network, Some(file), |(durable, failed)| {
-            store.start_writer(durable, failed)
-        })?)
+        let (me, network) = (config.me, config.network.clone());
+        let (file, notes) = SeedNotesFile::open(&dir)?;
+        let machine = machine(config, platform, security, notes)
+            .recovered(standing, founders, records)
+            .with_claims(claims)
+            .with_last_holders(last_holders)
+            .with_lists(lists);
+        Ok(Box::new(move |port| {
+            Ok(Self::run_durable(machine, port, me, network, Some(file), start_writer)?)
+        }))
     }
 
     /// Stops the seed. Queued messages are sent, then the connections close. Afterwards the port is

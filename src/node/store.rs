@@ -1,9 +1,10 @@
 //! The handle for the key-value store at one peer. It passes requests to the machine of the peer.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::handle::Stopped;
 use super::peer::{Peer, PeerHandle};
@@ -19,7 +20,6 @@ use crate::proto::kv::write::{Edit, Edited, Version};
 use crate::proto::machine::claims::HeldName;
 use crate::proto::machine::commands::{PeerCommand, ToPeerMachine};
 use crate::proto::machine::config::MAX_WAIT;
-use crate::task;
 
 /// Maximum count and total bytes of the store changes buffered for resuming followers.
 const MAX_CHANGES: (usize, usize) = (16_384, 16 << 20);
@@ -56,7 +56,7 @@ const COPIES_ROUND: Duration = Duration::from_secs(10);
 /// ```
 #[derive(Clone, Debug)]
 pub struct Store {
-    peer: PeerHandle,
+    pub(super) peer: PeerHandle,
     copies: Copies,
     /// The grant for which the requests are made, if any.
     holder: Option<HeldName>,
@@ -354,8 +354,9 @@ impl Store {
             return Ok(short);
         }
         let view = self.view(seen.clone()).await?;
-        aside(move || (view.entries(&listing).collect(), view.seen_with(&listing, seen.as_ref())))
-            .await
+        let list =
+            move || (view.entries(&listing).collect(), view.seen_with(&listing, seen.as_ref()));
+        self.peer.unblock(list).await.map_err(|Stopped| StoreError::Stopped)
     }
 
     /// Lists keys like [`Store::list`], unless they are more than `MAX_LISTED`.
@@ -392,7 +393,8 @@ impl Store {
         seen: Option<Seen>,
     ) -> Result<Seen, StoreError> {
         let (view, listing) = (view.clone(), listing.clone());
-        aside(move || view.seen_with(&listing, seen.as_ref())).await
+        let seen = crate::task::spawn_blocking(move || view.seen_with(&listing, seen.as_ref()));
+        seen.await.map_err(|_| StoreError::Stopped)
     }
 
     /// Follows the changes of keys at this peer, including writes from other peers. It begins now,
@@ -402,10 +404,12 @@ impl Store {
     ///
     /// If the peer has stopped.
     pub async fn changes(&self, last: Option<u64>) -> Result<Follower<KeyChange>, Stopped> {
+        let random = self.peer.platform().random();
         let follow = move |waiting: &mut PeerWaiters, answer: oneshot::Sender<_>| {
             let is_first = waiting.changes.is_none();
             let (most, bytes) = MAX_CHANGES;
-            let changes = waiting.changes.get_or_insert_with(|| Recent::new(most, bytes));
+            let changes =
+                waiting.changes.get_or_insert_with(|| Recent::numbered_by(random, most, bytes));
             let _ = answer.send(changes.follow(last));
             is_first.then_some(PeerCommand::Follow.into())
         };
@@ -429,23 +433,13 @@ impl Store {
     }
 }
 
-/// Does work that grows with the store on a thread that runs no task of the peer.
-async fn aside<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, StoreError> {
-    match tokio::runtime::Handle::try_current() {
-        Ok(_) => task::spawn_blocking(work).await.map_err(|_| StoreError::Stopped),
-        Err(_) => Ok(work()),
-    }
-}
-
 #[cfg(feature = "durable")]
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::node::bind;
+    use crate::node::disk::DiskWriter;
     use crate::node::handle::Node;
-    use crate::node::host::DiskWriter;
     use crate::proto::kv::request::StoreChange;
     use crate::proto::machine::Batch;
     use crate::proto::machine::config::PeerConfig;
@@ -470,7 +464,7 @@ mod tests {
         let me = port.local_addr().unwrap().into();
         let network = Network::without_seeds("test");
         let machine = PeerMachine::new(PeerConfig::new(me, network.clone()), 7);
-        let start = |_| Ok::<_, ()>(Slow);
+        let start = |_| Ok(Box::new(Slow) as _);
         let node = Node::run_durable(machine, port.into(), me, network, None, start).unwrap();
         let (peer, store) = (node.handle(), node.store());
         let write = tokio::spawn(async move {

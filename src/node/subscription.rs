@@ -3,7 +3,6 @@
 //! A [`Backlog`] bounds what one subscriber has not read. A dropped subscription is removed at once,
 //! so it costs neither memory nor time.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -37,7 +36,7 @@ fn update<B>(shared: &Mutex<Shared<B>>, change: impl FnOnce(&mut Shared<B>)) {
 }
 
 /// The subscriptions, by topic and number.
-type Topics<B> = HashMap<Option<Arc<str>>, SortedMap<u64, Arc<Mutex<Shared<B>>>>>;
+type Topics<B> = SortedMap<Option<Arc<str>>, SortedMap<u64, Arc<Mutex<Shared<B>>>>>;
 
 /// The host's side of all subscriptions of one kind. Dropping it ends them.
 #[derive(Default)]
@@ -129,8 +128,6 @@ impl<B> Drop for Subscription<B> {
         of_topic.remove(&self.number);
         if of_topic.is_empty() {
             topics.remove(&self.topic);
-            let needed = topics.len();
-            topics.shrink_to(4 * needed);
         }
     }
 }
@@ -155,7 +152,7 @@ mod tests {
             (0..40_000).map(|n| all.subscribe(Some(n.to_string().into()))).collect();
         let shared = Arc::downgrade(&dropped[0].shared);
         drop(dropped);
-        assert!(shared.upgrade().is_none() && lock(&all.topics).capacity() < 16);
+        assert!(shared.upgrade().is_none() && lock(&all.topics).len() == 1);
         all.send(Some("0"), &MemberEvent::Registered);
         drop(all);
         assert_eq!((kept.next().await, kept.next().await), (Some(MemberEvent::Registered), None));

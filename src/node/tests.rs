@@ -147,7 +147,7 @@ async fn a_disk_that_fails_during_the_stop_makes_it_fail() {
             f.write_str("FailsAtLast")
         }
     }
-    impl<C> host::DiskWriter<C> for FailsAtLast {
+    impl<C> disk::DiskWriter<C> for FailsAtLast {
         fn write(&self, _: Vec<Batch<C>>) {}
 
         fn finish(self: Box<Self>) -> bool {
@@ -159,7 +159,7 @@ async fn a_disk_that_fails_during_the_stop_makes_it_fail() {
     let listener = bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let (me, network) = (listener.local_addr().unwrap().into(), Network::without_seeds("test"));
     let machine = PeerMachine::new(PeerConfig::new(me, network.clone()), 1);
-    let start = |(_, failed)| Ok::<_, ()>(FailsAtLast(failed));
+    let start = |(_, failed)| Ok(Box::new(FailsAtLast(failed)) as _);
     let peer = Peer::run_durable(machine, listener.into(), me, network, None, start).unwrap();
     assert_eq!(peer.leave_checked().await, Err("no space left".to_owned()));
 }

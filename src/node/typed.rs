@@ -5,7 +5,6 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use futures_core::Stream;
 use serde::Serialize;
@@ -18,10 +17,6 @@ use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::kv::request::{KeyChange, StoreError};
 use crate::proto::kv::store::Listing;
 use crate::proto::kv::value::{Cid, Value, ValueError};
-use crate::task;
-
-/// Pause before a watch reads again from a replica that does not serve yet.
-const READ_AGAIN: Duration = Duration::from_millis(100);
 
 /// A key with its value. None if it is absent.
 type Current = (Arc<str>, Option<Value>);
@@ -127,10 +122,11 @@ impl Store {
         let (items, receiver) = mpsc::channel(1);
         let (store, stale, shown) = (self.clone(), SortedSet::new(), SortedMap::new());
         let watch = Watch { store, name, is_prefix, changes, is_lost: true, stale, shown };
-        task::spawn(async move {
+        self.peer.spawn(async move {
             tokio::select! {
-                () = watch.run(&items) => {}
+                biased;
                 () = items.closed() => {}
+                () = watch.run(&items) => {}
             }
         });
         Ok(receiver)
@@ -157,7 +153,8 @@ impl Watch {
                 Ok(item) => room.send(Ok(item)),
                 Err(StoreError::Stopped) => return,
                 Err(StoreError::Joining | StoreError::DiskStalled) => {
-                    tokio::time::sleep(READ_AGAIN).await
+                    // If the peer stops meanwhile, the next read reports that.
+                    let _ = self.store.peer.until(|peer| peer.replica().serves()).await;
                 }
                 Err(error) => return room.send(Err(error)),
             }

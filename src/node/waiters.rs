@@ -4,8 +4,9 @@
 //! Each answer, message or event is sent only after the log lines about it are written. A program
 //! that does not take its messages delays no other.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
@@ -13,6 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use super::backlog::{ChangeBacklog, MessageBacklog};
 use super::claim_waiters::ClaimWaiters;
 use super::inbox::Hosted;
+#[cfg(feature = "durable")]
 use super::kept_logged::LoggedFile;
 use super::log::HostLog;
 use super::member_events::events_of;
@@ -21,6 +23,7 @@ use super::request_queue::{self, RequestQueue};
 use super::subscription::Subscribers;
 use crate::clock::Clock;
 use crate::proto::base::address::Addr;
+use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::kv::request::{KeyChange, Reply};
 use crate::proto::machine::RequestId;
@@ -38,6 +41,9 @@ use crate::proto::message::id::MessageId;
 use crate::proto::message::topic::topic_of;
 use crate::proto::peer::PeerMachine;
 
+/// Interval at which posted messages are tried again. Room can arise without any input.
+const POSTED_RETRY: Duration = Duration::from_millis(10);
+
 /// The result of publishing.
 type Published = Result<MessageId, PublishError>;
 
@@ -54,18 +60,21 @@ pub struct Posted {
 #[derive(Default)]
 pub struct PeerWaiters {
     requests_made: u64,
-    pub published: HashMap<RequestId, oneshot::Sender<Published>>,
+    pub published: SortedMap<RequestId, oneshot::Sender<Published>>,
     pub posted: VecDeque<Posted>,
     /// Whether the peer was told to stop, so that no message is added to `posted`.
     pub is_stopping: bool,
+    #[cfg(feature = "durable")]
     pub logged: Option<Arc<LoggedFile>>,
     pub left: Option<oneshot::Sender<LeaveReport>>,
-    pub copied: HashMap<RequestId, oneshot::Sender<usize>>,
-    pub stored: HashMap<RequestId, oneshot::Sender<Reply>>,
-    pub operated: HashMap<RequestId, oneshot::Sender<OperatorReply>>,
-    pub replied: HashMap<RequestId, oneshot::Sender<Result<request_queue::Reply, CallError>>>,
+    pub copied: SortedMap<RequestId, oneshot::Sender<usize>>,
+    pub stored: SortedMap<RequestId, oneshot::Sender<Reply>>,
+    pub operated: SortedMap<RequestId, oneshot::Sender<OperatorReply>>,
+    pub replied: SortedMap<RequestId, oneshot::Sender<Result<request_queue::Reply, CallError>>>,
     pub claims: ClaimWaiters,
     pub subscribers: Subscribers<MessageBacklog>,
+    /// The time at which the peer was ready for the first time.
+    pub ready_since: Option<Time>,
     deliveries_at: Time,
     /// The last message that was announced as incomplete.
     incomplete: Option<MessageId>,
@@ -81,6 +90,7 @@ pub struct PeerWaiters {
     pub tag_lock: Arc<tokio::sync::Mutex<()>>,
     pub watchers: Subscribers<ChangeBacklog<MemberEvent>>,
     pub tag_watchers: Subscribers<ChangeBacklog<(Addr, TagMap)>>,
+    #[cfg(feature = "http")]
     pub diff_watchers: Subscribers<ChangeBacklog<Arc<MemberDiff>>>,
     /// The latest changes of the store, since it was first followed.
     pub(super) changes: Option<Recent<KeyChange>>,
@@ -110,7 +120,7 @@ impl PeerWaiters {
 
 /// Answers the caller that waits for this request, after the log was written.
 fn answer<T>(
-    waiting: &mut HashMap<RequestId, oneshot::Sender<T>>,
+    waiting: &mut SortedMap<RequestId, oneshot::Sender<T>>,
     log: &mut HostLog,
     request: RequestId,
     with: T,
@@ -127,6 +137,7 @@ fn notify_watchers(waiting: &PeerWaiters, diff: &Arc<MemberDiff>) {
     if diff.before.tags != diff.after.tags {
         waiting.tag_watchers.send(None, &(diff.address, diff.after.tags.clone()));
     }
+    #[cfg(feature = "http")]
     waiting.diff_watchers.send(None, diff);
 }
 
@@ -141,6 +152,7 @@ impl Hosted for PeerMachine {
         ToPeerMachine::Leave { posted: waiting.posted.len() as u64 }
     }
 
+    #[cfg(feature = "durable")]
     fn last_write(&self, waiting: &mut PeerWaiters) -> Option<Box<dyn FnOnce() + Send>> {
         let (file, text) = (waiting.logged.take()?, self.logged_text());
         Some(Box::new(move || file.write(&text, true)))
@@ -150,8 +162,15 @@ impl Hosted for PeerMachine {
         PeerMachine::network(self)
     }
 
-    fn has_deferred(waiting: &PeerWaiters) -> bool {
-        !waiting.posted.is_empty()
+    fn wake_for_callers(waiting: &PeerWaiters, now: Time) -> Option<Time> {
+        let retry = (!waiting.posted.is_empty()).then(|| now + POSTED_RETRY);
+        retry
+    }
+
+    fn end_turn(&self, waiting: &mut PeerWaiters, now: Time) {
+        if waiting.ready_since.is_none() && self.is_ready() {
+            waiting.ready_since = Some(now);
+        }
     }
 
     fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<ToPeerMachine> {
@@ -182,7 +201,10 @@ impl Hosted for PeerMachine {
             ToHost::Left(report) => _ = waiting.left.take().map(|left| left.send(report)),
             ToHost::DeliveriesAt(now) => {
                 waiting.deliveries_at = now;
-                waiting.logged.iter().for_each(|file| file.changed.notify_one());
+                #[cfg(feature = "durable")]
+                if let Some(file) = &waiting.logged {
+                    file.changed.notify_one();
+                }
             }
             ToHost::Incomplete(id) => waiting.incomplete = Some(id),
             ToHost::Member(diff) => {

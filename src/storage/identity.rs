@@ -9,7 +9,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use super::small_file::SmallFile;
+use super::small_file::{Directory, SmallFile};
 use super::{StorageError, UNFINISHED, put_in_place, remove_if_there};
 use crate::net::secure::{KnownSeeds, NetworkKeys, Secret, Security};
 use crate::os::{create_private, exposes_made};
@@ -49,9 +49,26 @@ pub fn open_secret(dir: &Path) -> Result<Secret, StorageError> {
     if exposes_made(&fs::metadata(&file).map_err(failed)?) {
         return Err(StorageError::Exposed(file));
     }
-    let secret = SmallFile::new(dir, SECRET)
-        .read(|text| Secret::parse(text).map_err(|it| it.to_string()))?;
-    secret.ok_or_else(|| failed(io::ErrorKind::NotFound.into()))
+    read_secret(dir)?.ok_or_else(|| failed(io::ErrorKind::NotFound.into()))
+}
+
+fn read_secret(dir: impl Into<Directory>) -> Result<Option<Secret>, StorageError> {
+    SmallFile::new(dir, SECRET).read(|text| Secret::parse(text).map_err(|it| it.to_string()))
+}
+
+/// As [`open_secret`], also in memory.
+fn open_secret_in(dir: &Directory) -> Result<Secret, String> {
+    let text = |error: StorageError| error.to_string();
+    let disk = match dir {
+        Directory::Path(path) => return open_secret(path).map_err(text),
+        Directory::Memory(disk) => disk,
+    };
+    if let Some(secret) = read_secret(dir).map_err(text)? {
+        return Ok(secret);
+    }
+    let secret = Secret::fresh().map_err(|error| error.to_string())?;
+    disk.write(SECRET, &secret.line());
+    Ok(secret)
 }
 
 /// Generates a secret and writes it under a temporary name first, so that a crash cannot leave a
@@ -73,6 +90,10 @@ fn make_secret(unfinished: &Path, file: &Path) -> io::Result<()> {
 ///
 /// If the file cannot be read, or a line is not of the form `ADDRESS IDENTITY`.
 pub fn open_known_seeds(dir: &Path, network: &Network) -> Result<KnownSeeds, StorageError> {
+    open_known_seeds_in(&dir.into(), network)
+}
+
+fn open_known_seeds_in(dir: &Directory, network: &Network) -> Result<KnownSeeds, StorageError> {
     let file = SmallFile::new(dir, KNOWN_SEEDS);
     let mut learned = file.read_lines("a seed's address and its identity", |line| {
         let (seed, identity) = line.split_once(' ')?;
@@ -99,16 +120,12 @@ pub fn open_known_seeds(dir: &Path, network: &Network) -> Result<KnownSeeds, Sto
 /// a new identity.
 pub(crate) fn open_security(
     keys: NetworkKeys,
-    dir: Option<&Path>,
+    dir: Option<&Directory>,
     network: &Network,
 ) -> Result<Security, String> {
-    let text = |error: StorageError| error.to_string();
-    let (secret, seeds) = match dir {
-        Some(dir) => {
-            (open_secret(dir).map_err(text)?, open_known_seeds(dir, network).map_err(text)?)
-        }
-        None => (Secret::fresh().map_err(|error| error.to_string())?, KnownSeeds::of(network)),
-    };
+    let Some(dir) = dir else { return Security::fresh(keys, network) };
+    let secret = open_secret_in(dir)?;
+    let seeds = open_known_seeds_in(dir, network).map_err(|error| error.to_string())?;
     Ok(Security::new(keys, secret, seeds))
 }
 

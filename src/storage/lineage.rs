@@ -1,10 +1,9 @@
 //! The lineage of a peer without seeds, in a text file in its data directory.
 
 use std::io;
-use std::path::Path;
 
 use super::StorageError;
-use super::small_file::SmallFile;
+use super::small_file::{Directory, SmallFile};
 use crate::proto::peer::PeerMachine;
 
 /// Name of the file.
@@ -20,7 +19,7 @@ pub(crate) struct LineageFile {
 impl LineageFile {
     /// Reads the file in this data directory, if there is one. A damaged file is an error, because the
     /// peer would otherwise join the first network that it reaches.
-    pub fn open(dir: &Path) -> Result<Self, StorageError> {
+    pub fn open(dir: impl Into<Directory>) -> Result<Self, StorageError> {
         let file = SmallFile::new(dir, FILE);
         let text = file.read(|text| PeerMachine::check_lineage(text).map(|()| text.to_owned()))?;
         Ok(Self { file, text: text.unwrap_or_default() })

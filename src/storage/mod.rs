@@ -8,8 +8,8 @@
 mod identity;
 mod journal;
 mod lineage;
+mod memory;
 mod neighbours;
-#[cfg(feature = "encryption")]
 mod own_name;
 mod registry;
 mod replica;
@@ -35,12 +35,14 @@ pub(crate) use identity::secret_file;
 #[cfg(feature = "encryption")]
 pub use identity::{has_secret, open_known_seeds, open_secret};
 pub(crate) use lineage::LineageFile;
+pub(crate) use memory::{MemoryDisk, MemoryWriter};
 pub(crate) use neighbours::NeighboursFile;
-#[cfg(feature = "encryption")]
 pub(crate) use own_name::{keep_own_name, read_own_name};
+pub(crate) use registry::RegistryState;
 pub use registry::{OpenStore, RegistryStore};
 pub use replica::{OpenReplica, ReplicaStore};
 pub(crate) use seed_notes::SeedNotesFile;
+pub(crate) use small_file::{Directory, SmallFile};
 pub(crate) use tags::TagsFile;
 
 /// The table that every file has, with the version of its format and other numbers.

@@ -5,10 +5,9 @@
 //! would serve old data until they dial it, which takes seconds.
 
 use std::io;
-use std::path::Path;
 
 use super::StorageError;
-use super::small_file::SmallFile;
+use super::small_file::{Directory, SmallFile};
 use crate::proto::base::address::Addr;
 
 /// Name of the file.
@@ -22,7 +21,7 @@ pub(crate) struct NeighboursFile(SmallFile);
 
 impl NeighboursFile {
     /// The file in this data directory.
-    pub fn of(dir: &Path) -> Self {
+    pub fn of(dir: impl Into<Directory>) -> Self {
         Self(SmallFile::new(dir, FILE))
     }
 

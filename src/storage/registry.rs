@@ -68,12 +68,18 @@ pub type RegistryStore = Writer<SeedChange>;
 pub struct OpenStore {
     database: OpenDatabase,
     file: PathBuf,
-    standing: BootstrapStage,
-    founders: Vec<u64>,
-    records: Vec<(Addr, Record)>,
-    lists: KeptLists,
-    claims: Vec<StoredClaim>,
-    last_holders: Vec<(Arc<str>, LastHolders)>,
+    state: RegistryState,
+}
+
+/// All that a seed has stored.
+#[derive(Debug, Default)]
+pub(crate) struct RegistryState {
+    pub standing: BootstrapStage,
+    pub founders: Vec<u64>,
+    pub records: Vec<(Addr, Record)>,
+    pub lists: KeptLists,
+    pub claims: Vec<StoredClaim>,
+    pub last_holders: Vec<(Arc<str>, LastHolders)>,
 }
 
 impl OpenStore {
@@ -84,9 +90,13 @@ impl OpenStore {
     ///
     /// If the file is in use, damaged, foreign, or of another format. It is then left unchanged.
     pub fn open(dir: &Path) -> Result<Self, StorageError> {
-        let (database, file, kept) = open_of(dir, &FORMAT, read_all)?;
-        let (standing, founders, records, lists, (claims, last_holders)) = kept;
-        Ok(Self { database, file, standing, founders, records, lists, claims, last_holders })
+        let (database, file, state) = open_of(dir, &FORMAT, read_all)?;
+        Ok(Self { database, file, state })
+    }
+
+    /// Moves the loaded state out, to avoid keeping a second copy in memory.
+    pub(crate) fn take_state(&mut self) -> RegistryState {
+        std::mem::take(&mut self.state)
     }
 
     pub(crate) fn directory(&self) -> &Path {
@@ -96,35 +106,31 @@ impl OpenStore {
     /// The bootstrap stage that the seed has stored last.
     #[doc(hidden)]
     pub fn standing(&self) -> BootstrapStage {
-        self.standing
+        self.state.standing
     }
 
     /// The founder marks: a unique number for each seed that founded this registry.
     #[doc(hidden)]
     pub fn founders(&self) -> &[u64] {
-        &self.founders
+        &self.state.founders
     }
 
     /// The stored seed lists, and the Paxos acceptor state for the next list.
     #[doc(hidden)]
     pub fn lists(&self) -> &KeptLists {
-        &self.lists
+        &self.state.lists
     }
 
     /// The stored votes on claims.
     #[doc(hidden)]
     pub fn claims(&self) -> &[StoredClaim] {
-        &self.claims
-    }
-
-    pub(crate) fn last_holders(&self) -> &[(Arc<str>, LastHolders)] {
-        &self.last_holders
+        &self.state.claims
     }
 
     /// The stored records, in order of address.
     #[doc(hidden)]
     pub fn records(&self) -> &[(Addr, Record)] {
-        &self.records
+        &self.state.records
     }
 
     /// Starts the writer. It calls `durable` with the number of the last batch on disk, and
@@ -200,7 +206,7 @@ impl Backend<SeedWrite> for RegistryWriter {
 }
 
 /// Writes changes in one transaction.
-fn write(database: &Database, changes: &[&SeedWrite]) -> Result<(), redb::Error> {
+pub(super) fn write(database: &Database, changes: &[&SeedWrite]) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     {
         let mut meta = transaction.open_table(META)?;
@@ -337,9 +343,6 @@ fn copy(database: &Database, file: &Path) -> Result<(), redb::Error> {
     Ok(())
 }
 
-type StoredRegistry = (BootstrapStage, Vec<u64>, Vec<(Addr, Record)>, KeptLists, StoredNames);
-type StoredNames = (Vec<StoredClaim>, Vec<(Arc<str>, LastHolders)>);
-
 /// Serialises a seed list, acceptor state or claim as JSON. This cannot fail for those types.
 fn json(kept: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(kept).unwrap_or_default()
@@ -358,11 +361,6 @@ fn read_lists(transaction: &ReadTransaction, config: Option<u64>) -> Result<Kept
         }
     }
     Ok(kept)
-}
-
-fn read_names(transaction: &ReadTransaction) -> Result<StoredNames, String> {
-    let claims = read_by_name(transaction, CLAIMS)?.into_iter().map(|(_, claim)| claim);
-    Ok((claims.collect(), read_by_name(transaction, LAST_HOLDERS)?))
 }
 
 /// Reads a table that files of earlier releases lack.
@@ -384,7 +382,7 @@ fn read_by_name<T: DeserializeOwned>(
     Ok(claims)
 }
 
-fn read_all(database: &Database, file: &Path) -> Result<StoredRegistry, StorageError> {
+pub(super) fn read_all(database: &Database, file: &Path) -> Result<RegistryState, StorageError> {
     let damaged = |what: String| StorageError::Damaged { file: file.to_owned(), what };
     let transaction = database.begin_read().map_err(|e| damaged(e.to_string()))?;
     let table = transaction.open_table(RECORDS).map_err(|e| damaged(e.to_string()))?;
@@ -413,8 +411,10 @@ fn read_all(database: &Database, file: &Path) -> Result<StoredRegistry, StorageE
     for entry in table.iter().map_err(|e| damaged(e.to_string()))? {
         founders.push(entry.map_err(|e| damaged(e.to_string()))?.0.value());
     }
-    let claims = read_names(&transaction).map_err(damaged)?;
-    Ok((standing, founders, records, lists, claims))
+    let claims = read_by_name(&transaction, CLAIMS).map_err(damaged)?;
+    let claims = claims.into_iter().map(|(_, claim)| claim).collect();
+    let last_holders = read_by_name(&transaction, LAST_HOLDERS).map_err(damaged)?;
+    Ok(RegistryState { standing, founders, records, lists, claims, last_holders })
 }
 
 fn encode_standing(standing: BootstrapStage) -> u64 {

@@ -1,10 +1,9 @@
 //! What a node keeps about its seeds, in a JSON file in its data directory.
 
 use std::io;
-use std::path::Path;
 
 use super::StorageError;
-use super::small_file::{MAX_BYTES, SmallFile};
+use super::small_file::{Directory, MAX_BYTES, SmallFile};
 use crate::proto::machine::network::notes::SeedNotes;
 
 /// The file with the notes of one node.
@@ -17,7 +16,7 @@ pub(crate) struct SeedNotesFile {
 
 impl SeedNotesFile {
     /// Reads the file in this data directory, if there is one.
-    pub fn open(dir: &Path) -> Result<(Self, Option<SeedNotes>), StorageError> {
+    pub fn open(dir: impl Into<Directory>) -> Result<(Self, Option<SeedNotes>), StorageError> {
         let file = SmallFile::new(dir, "seeds.json");
         let parse = |text: &str| {
             let notes = (!text.trim().is_empty()).then(|| serde_json::from_str(text)).transpose();

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::memory::MemoryDisk;
 use super::{StorageError, UNFINISHED};
 use crate::os;
 
@@ -15,17 +16,54 @@ pub(super) const MAX_BYTES: usize = 1 << 20;
 /// Some editors begin a file with this.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
+/// A data directory.
+#[derive(Clone, Debug)]
+pub(crate) enum Directory {
+    Path(PathBuf),
+    Memory(MemoryDisk),
+}
+
+impl From<&Path> for Directory {
+    fn from(path: &Path) -> Self {
+        Self::Path(path.to_owned())
+    }
+}
+
+impl From<&Self> for Directory {
+    fn from(dir: &Self) -> Self {
+        dir.clone()
+    }
+}
+
 /// A text file in a data directory that is always written whole.
 #[derive(Clone, Debug)]
-pub(super) struct SmallFile {
-    dir: PathBuf,
+pub(crate) struct SmallFile {
+    dir: Directory,
     name: &'static str,
     is_in_doubt: Arc<AtomicBool>,
 }
 
 impl SmallFile {
-    pub fn new(dir: &Path, name: &'static str) -> Self {
-        Self { dir: dir.to_owned(), name, is_in_doubt: Arc::default() }
+    pub fn new(dir: impl Into<Directory>, name: &'static str) -> Self {
+        Self { dir: dir.into(), name, is_in_doubt: Arc::default() }
+    }
+
+    /// The path for messages.
+    pub fn path(&self) -> PathBuf {
+        match &self.dir {
+            Directory::Path(dir) => dir.join(self.name),
+            Directory::Memory(_) => self.name.into(),
+        }
+    }
+
+    /// Reads up to one byte more than `limit`.
+    pub fn read_bytes(&self, limit: usize) -> io::Result<Vec<u8>> {
+        if let Directory::Memory(disk) = &self.dir {
+            return Ok(disk.read(self.name).ok_or(io::ErrorKind::NotFound)?.into_bytes());
+        }
+        let mut bytes = Vec::new();
+        File::open(self.path())?.take((limit as u64).saturating_add(1)).read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     /// Whether a replacement has failed so late that the file may have its content. Until the next one
@@ -39,14 +77,12 @@ impl SmallFile {
         &self,
         parse: impl FnOnce(&str) -> Result<T, String>,
     ) -> Result<Option<T>, StorageError> {
-        let (file, mut bytes) = (self.dir.join(self.name), Vec::new());
-        let read =
-            File::open(&file).and_then(|it| it.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes));
-        let parsed = match read {
+        let file = self.path();
+        let parsed = match self.read_bytes(MAX_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(StorageError::Disk { file, source }),
-            Ok(length) if length > MAX_BYTES => Err("it is too long".to_owned()),
-            Ok(_) => str::from_utf8(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes))
+            Ok(bytes) if bytes.len() > MAX_BYTES => Err("it is too long".to_owned()),
+            Ok(bytes) => str::from_utf8(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes))
                 .map_err(|_| "it is no text".to_owned())
                 .and_then(parse),
         };
@@ -77,14 +113,34 @@ impl SmallFile {
     /// Replaces the content. After a crash or a power cut the file has the old or the new content,
     /// and the new one once this has returned.
     pub fn replace(&self, text: &str) -> io::Result<()> {
-        let unfinished = self.dir.join(format!("{}{UNFINISHED}", self.name));
+        self.write(text, true)
+    }
+
+    /// Replaces the content without waiting for the disk. A power cut may leave any part of it.
+    pub fn replace_unsynced(&self, text: &str) -> io::Result<()> {
+        self.write(text, false)
+    }
+
+    fn write(&self, text: &str, syncs: bool) -> io::Result<()> {
+        let dir = match &self.dir {
+            Directory::Path(dir) => dir,
+            Directory::Memory(disk) => {
+                disk.write(self.name, text);
+                return Ok(());
+            }
+        };
+        let unfinished = dir.join(format!("{}{UNFINISHED}", self.name));
         let mut file = File::create(&unfinished)?;
         file.write_all(text.as_bytes())?;
-        file.sync_all()?;
+        if syncs {
+            file.sync_all()?;
+        }
         drop(file);
         self.is_in_doubt.store(true, Ordering::Relaxed);
-        fs::rename(&unfinished, self.dir.join(self.name))?;
-        os::sync_dir(&self.dir)?;
+        fs::rename(&unfinished, self.path())?;
+        if syncs {
+            os::sync_dir(dir)?;
+        }
         self.is_in_doubt.store(false, Ordering::Relaxed);
         Ok(())
     }

@@ -5,12 +5,11 @@
 //! decision wins, wherever it was made.
 
 use std::io;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::StorageError;
-use super::small_file::SmallFile;
+use super::small_file::{Directory, SmallFile};
 use crate::proto::machine::config::check_tags;
 use crate::proto::membership::tags::{MAX_TAGS, TagMap, check_name, size_of};
 
@@ -56,7 +55,7 @@ pub(crate) struct TagsFile {
 impl TagsFile {
     /// Reads the file in this data directory, if there is one, and combines it with the tags in the
     /// settings. A damaged file is an error, because a drained peer would otherwise serve again.
-    pub fn open(dir: &Path, settings: TagMap) -> Result<Self, StorageError> {
+    pub fn open(dir: impl Into<Directory>, settings: TagMap) -> Result<Self, StorageError> {
         let file = SmallFile::new(dir, FILE);
         let kept = file.read(KeptTags::parse)?;
         let kept =

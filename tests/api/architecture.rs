@@ -272,6 +272,19 @@ const COSTLY: [(&str, &[&str]); 7] = [
 ];
 
 #[test]
+fn each_select_of_a_host_is_biased_so_that_a_test_network_repeats_itself() {
+    let mut found = Vec::new();
+    for folder in ["src/node", "src/net", "src/setup"] {
+        files(&root().join(folder), ".rs", &mut found);
+    }
+    for file in found.iter().filter(|file| !is_test(file)) {
+        for branches in code(&fs::read_to_string(file).unwrap()).split("select! {").skip(1) {
+            assert!(branches.trim_start().starts_with("biased;"), "{}", file.display());
+        }
+    }
+}
+
+#[test]
 fn code_that_is_slow_to_compile_stays_in_its_places() {
     let mut found = Vec::new();
     files(&root().join("src"), ".rs", &mut found);

@@ -3,10 +3,9 @@
 use std::io;
 
 use bytes::BytesMut;
-use tokio::io::AsyncWriteExt;
 
 use super::{
-    AcceptError, DialError, GARBAGE, Incomplete, Opened, objection, read_more, read_opening,
+    AcceptError, DialError, Established, GARBAGE, Incomplete, objection, read_more, read_opening,
     refusal_of, welcomed,
 };
 use crate::net::codec::{self, Opening, ProtocolVersion, VersionRange};
@@ -25,7 +24,7 @@ impl Incomplete {
         version: ProtocolVersion,
         network: &Network,
         security: &Security,
-    ) -> Result<(Opened, Greeting), AcceptError> {
+    ) -> Result<(Established, Greeting), AcceptError> {
         let prologue = codec::prologue(opening.speaks);
         let (accepting, reply) = match Accepting::begin(security, &prologue, opening.said) {
             Ok(Heard::Reply(accepting, reply)) => (accepting, reply),
@@ -42,7 +41,7 @@ impl Incomplete {
         };
         let reply = codec::encode_sealed_reply(&reply).map_err(io::Error::other)?;
         self.stream.write_all(&reply).await?;
-        let third = read_opening(&mut self.stream, &mut self.rest).await?;
+        let third = read_opening(&mut self.stream.read, &mut self.rest).await?;
         let Ok((hello, session)) = accepting.finish(&third) else {
             return self.refuse(version, Refused::WrongKey, None, None).await;
         };
@@ -63,7 +62,7 @@ impl Incomplete {
         hello: &Greeting,
         security: &Security,
         key: usize,
-    ) -> Result<(Opened, Welcome), DialError> {
+    ) -> Result<(Established, Welcome), DialError> {
         let unable = |_| DialError::Final(OpenError::Local);
         let prologue = codec::prologue(self.speaks);
         let inner = codec::encode_inner_greeting(&security.identity(), hello, self.speaks)?;
@@ -74,7 +73,7 @@ impl Incomplete {
         if !self.is_plain_frame_next().await? {
             return self.read_probe_answer(to, &dialling, security).await;
         }
-        let frame = read_opening(&mut self.stream, &mut self.rest).await?;
+        let frame = read_opening(&mut self.stream.read, &mut self.rest).await?;
         let Some(reply) = codec::sealed_reply(&frame) else {
             return Err(unsealed(&frame, self.speaks));
         };
@@ -90,14 +89,14 @@ impl Incomplete {
         purpose: Purpose,
         mut session: Session,
         security: &Security,
-    ) -> Result<(Opened, Welcome), DialError> {
+    ) -> Result<(Established, Welcome), DialError> {
         if self.is_plain_frame_next().await? {
-            let frame = read_opening(&mut self.stream, &mut self.rest).await?;
+            let frame = read_opening(&mut self.stream.read, &mut self.rest).await?;
             return Err(unsealed(&frame, self.speaks));
         }
         let mut plain = BytesMut::new();
         while !session.opener.open(&mut self.rest, &mut plain).map_err(|_| GARBAGE)? {
-            read_more(&mut self.stream, &mut self.rest).await?;
+            read_more(&mut self.stream.read, &mut self.rest).await?;
         }
         let Some(identity) = codec::take_identity(&mut plain) else { return Err(GARBAGE) };
         if !session.is_with(&identity) {
@@ -111,7 +110,7 @@ impl Incomplete {
     /// never zero.
     async fn is_plain_frame_next(&mut self) -> Result<bool, AcceptError> {
         while self.rest.len() < 2 {
-            read_more(&mut self.stream, &mut self.rest).await?;
+            read_more(&mut self.stream.read, &mut self.rest).await?;
         }
         Ok(self.rest.starts_with(&[0, 0]))
     }
@@ -122,11 +121,11 @@ impl Incomplete {
         to: Addr,
         dialling: &Dialling,
         security: &Security,
-    ) -> Result<(Opened, Welcome), DialError> {
+    ) -> Result<(Established, Welcome), DialError> {
         let (mut plain, session) = loop {
             match dialling.answered(&mut self.rest).map_err(|_| GARBAGE)? {
                 Some(answered) => break answered,
-                None => read_more(&mut self.stream, &mut self.rest).await?,
+                None => read_more(&mut self.stream.read, &mut self.rest).await?,
             }
         };
         let Some(identity) = codec::take_identity(&mut plain) else { return Err(GARBAGE) };
@@ -142,7 +141,7 @@ impl Incomplete {
         mut plain: BytesMut,
         session: Session,
         security: &Security,
-    ) -> Result<(Opened, Welcome), DialError> {
+    ) -> Result<(Established, Welcome), DialError> {
         // For these purposes, a machine dials only seeds. Any process may answer a probe.
         let calls_a_seed = matches!(purpose, Purpose::Council | Purpose::Membership);
         let known = security.is_the_seed(to, &identity, calls_a_seed);
@@ -155,7 +154,7 @@ impl Incomplete {
         }
         let Self { stream, rest, .. } = self;
         let session = Some(Box::new((session, rest)));
-        Ok((Opened { stream, rest: plain, session, version }, welcome))
+        Ok((Established { stream, rest: plain, session, version }, welcome))
     }
 }
 

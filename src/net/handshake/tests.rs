@@ -2,9 +2,17 @@
 
 use tokio::net::TcpListener;
 
+use std::sync::LazyLock;
+
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpSocket;
+
 use super::*;
 use crate::net::secure::{Dialling, KnownSeeds, NetworkKey, NetworkKeys, Secret};
+use crate::net::transport::connect;
 use crate::proto::message::{Hello, Role};
+
+static TCP: LazyLock<Transport> = LazyLock::new(Transport::default);
 
 /// The longest wait for something that should happen.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,7 +65,7 @@ async fn meet_on(
     let to = Addr::from(at);
     let answering = async {
         let (stream, _) = listener.accept().await.unwrap();
-        let (mut opened, hello) = accept_on(stream, &network(), accepting).await?;
+        let (mut opened, hello) = accept_on(stream.try_into()?, &network(), accepting).await?;
         let (role, from) = (Role::Peer, to);
         let welcome =
             Welcome { role, from, incarnation: 8, leaving: false, clock: 0, identity: None };
@@ -72,7 +80,7 @@ async fn meet_on(
         Ok((opened.version, hello.base))
     };
     let hello = &hello.clone().into();
-    let dial = timeout(TIMEOUT, dial_until_answered((to, at), hello, dialling));
+    let dial = timeout(TIMEOUT, dial_until_answered(&TCP, (to, at), hello, dialling));
     let (opened, heard) = tokio::join!(dial, answering);
     (
         opened
@@ -141,11 +149,11 @@ async fn a_man_in_the_middle_cannot_downgrade_the_version() {
     });
     let (at, to) = (between.local_addr().unwrap(), called.local_addr().unwrap());
     let hello = hello(Role::Peer, caller(), Purpose::Link).into();
-    let dials = dial((at.into(), at), &hello, Terms { speaks, security: Some(&ours) }, 0);
+    let dials = dial(&TCP, (at.into(), at), &hello, Terms { speaks, security: Some(&ours) }, 0);
     let accepts = async {
         let (stream, _) = called.accept().await.unwrap();
         let terms = Terms { speaks, security: Some(&theirs) };
-        let accepted = accept_on(stream, &network(), terms).await;
+        let accepted = accept_on(stream.try_into().unwrap(), &network(), terms).await;
         assert!(matches!(accepted, Err(AcceptError::Refused(Refused::WrongKey, None))));
     };
     let (dialled, (), ()) = tokio::join!(dials, accepts, carry_an_older_opening(&between, to));
@@ -400,7 +408,7 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     let within = Duration::from_secs(3_600);
     let dial = async |addresses: Vec<SocketAddr>| {
         let greeting = hello.clone().into();
-        let dial = open_first(name, addresses, &greeting, within, Terms::ours(None));
+        let dial = open_first(&TCP, name, addresses, &greeting, within, Terms::ours(None));
         timeout(TIMEOUT, dial).await.expect("nobody is waited for in vain").map(|(_, who)| who.from)
     };
     assert_eq!(dial(vec![refused, good]).await, Ok(seed()));
@@ -409,7 +417,8 @@ async fn all_addresses_of_a_name_are_tried_without_blocking_each_other() {
     // At one of the addresses another network answers, which is reported. At the other one no
     // process listens.
     let foreign = Hello { network: "other".to_owned(), ..hello.clone() }.into();
-    let dial = open_first(name, vec![good, refused], &foreign, TIMEOUT, Terms::ours(None)).await;
+    let dial =
+        open_first(&TCP, name, vec![good, refused], &foreign, TIMEOUT, Terms::ours(None)).await;
     assert_eq!(dial.err(), Some(refusal_of(Refused::Network).into()));
 }
 

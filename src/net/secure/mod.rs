@@ -29,6 +29,7 @@ pub use secret::{Secret, SecretError};
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::{Signature, Signer, Statement};
+use crate::proto::machine::network::Network;
 use crate::proto::message::{Hello, Purpose, Refused, Role};
 
 /// The keys and identities that a process needs for encrypted links.
@@ -82,6 +83,12 @@ impl Security {
             Arc::new(Inner { keys: watch::Sender::new(keys), secret, seeds }),
             SeedChecks::Handshake,
         )
+    }
+
+    /// The security of a node without a disk, which has a new identity at each start.
+    pub(crate) fn fresh(keys: NetworkKeys, network: &Network) -> Result<Self, String> {
+        let secret = Secret::fresh().map_err(|error| error.to_string())?;
+        Ok(Self::new(keys, secret, KnownSeeds::of(network)))
     }
 
     /// The identity of this process.

@@ -227,7 +227,6 @@ impl Replication {
     }
 
     /// The bytes that this replica takes on its disk.
-    #[cfg(feature = "http")]
     pub(crate) fn disk_bytes(&self) -> u64 {
         self.durability.room.map_or(0, |room| room.used)
     }
@@ -392,6 +391,11 @@ impl Replication {
         seen: Option<&Seen>,
     ) -> Result<(), StoreError> {
         if self.is_ready_for(request, seen) { Ok(()) } else { Err(self.not_ready_error()) }
+    }
+
+    /// Whether requests fail neither with [`StoreError::Joining`] nor with [`StoreError::DiskStalled`].
+    pub(crate) fn serves(&self) -> bool {
+        !self.is_on_hold && !self.is_disk_stalled()
     }
 
     /// Why a request cannot be served now.

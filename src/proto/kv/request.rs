@@ -185,7 +185,9 @@ fn few_copies(copies: usize, waited: Duration) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum KeyError {
     /// It has more characters than this peer allows.
-    #[error("Key is too long: a peer allows 50 characters, unless `PeerConfig::max_key` is set")]
+    #[error(
+        "Key is too long: it has more characters than `PeerConfig::max_key` of this peer allows"
+    )]
     TooLong,
     /// HTTP serves something else under this name.
     #[error("Key is reserved")]

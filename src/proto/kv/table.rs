@@ -68,7 +68,6 @@ impl Table {
     }
 
     /// Number of versions beyond the first of each key.
-    #[cfg(feature = "http")]
     pub fn siblings(&self) -> usize {
         self.version_count - self.versions.len()
     }

@@ -73,9 +73,9 @@ impl View {
     }
 }
 
-#[cfg(feature = "http")]
 impl StoreState {
     /// Bytes of all values so far that were replaced or deleted while a view had them.
+    #[cfg(feature = "http")]
     pub(crate) fn replaced_while_shared(&self) -> u64 {
         self.table.replaced_while_shared()
     }

@@ -188,7 +188,6 @@ impl Clocks {
 
     /// The largest skew that still exists. The skew of a process ends with its membership. Without a connection, over
     /// which a corrected clock would be reported, it also ends a while after its last measurement.
-    #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) fn present(
         &self,
         now: Time,

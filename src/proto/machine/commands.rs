@@ -14,9 +14,11 @@ use super::members::MemberDiff;
 use super::operator::{OperatorCommand, OperatorReply};
 use crate::proto::base::address::{Addr, Incarnation};
 use crate::proto::base::identity::Identity;
+use crate::proto::base::sorted::SortedSet;
 use crate::proto::base::time::Time;
 use crate::proto::base::version_vector::{Seen, VersionVector};
 use crate::proto::kv::request::{KeyChange, KeyValue, Reply, Request};
+use crate::proto::machine::network::listed::Listed;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
 use crate::proto::membership::seed_list::SeedList;
@@ -87,6 +89,17 @@ pub enum AboutSeeds {
     Config { read: ConfiguredSeeds, identities: Option<Vec<(Addr, Identity)>> },
     /// The open connection with a seed that has a host name leads to this address.
     Reached { seed: Addr, at: Addr },
+}
+
+impl AboutSeeds {
+    /// The news that the user has listed these seeds, at the time `written`.
+    pub(crate) fn listing(seeds: &[Listed], written: u64) -> Self {
+        let identities = seeds.iter().filter_map(|(seed, identity)| Some((*seed, (*identity)?)));
+        Self::Config {
+            read: ConfiguredSeeds::of(seeds, written),
+            identities: Some(identities.collect()),
+        }
+    }
 }
 
 /// A peer's reply to a command, or a notification for its program. Unlike [`PeerReply`] it may gain
@@ -235,6 +248,13 @@ pub struct ConfiguredSeeds {
     pub seeds: Vec<Addr>,
     /// Modification time of CONFIG, in Unix milliseconds. 0 if there is no file.
     pub written: u64,
+}
+
+impl ConfiguredSeeds {
+    pub(crate) fn of(listed: &[Listed], written: u64) -> Self {
+        let seeds: SortedSet<Addr> = listed.iter().map(|(seed, _)| *seed).collect();
+        Self { seeds: seeds.into_iter().collect(), written }
+    }
 }
 
 /// The seed lists on the disk of a seed.

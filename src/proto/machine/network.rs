@@ -8,6 +8,7 @@
 pub(crate) mod chain;
 mod course;
 mod hints;
+pub(crate) mod listed;
 #[doc(hidden)]
 pub mod notes;
 mod pins;

@@ -34,7 +34,6 @@ pub(crate) enum ObstacleKind {
 
 impl ObstacleKind {
     /// Each kind with its label in the metrics.
-    #[cfg(feature = "http")]
     pub const LABELS: [(Self, &str); 8] = [
         (Self::Stopping, "stopping"),
         (Self::Disk, "disk"),

@@ -409,6 +409,15 @@ impl PeerMachine {
         self.cx.neighbours.keys().copied().collect()
     }
 
+    pub(crate) fn address(&self) -> Addr {
+        self.cx.me()
+    }
+
+    /// The round trips to the neighbours, as far as they are known.
+    pub(crate) fn round_trips(&self) -> impl Iterator<Item = (Addr, Duration)> {
+        self.cx.neighbours.iter().filter_map(|(peer, link)| Some((*peer, link.round_trip()?)))
+    }
+
     /// The neighbours, each with its connection and whether this peer has opened it.
     pub fn links(&self) -> impl Iterator<Item = (Addr, Conn, bool)> {
         let all = self.cx.neighbours.iter();
@@ -470,6 +479,7 @@ impl PeerMachine {
         self
     }
 
+    #[cfg_attr(not(feature = "durable"), allow(dead_code))]
     pub(crate) fn logged_text(&self) -> String {
         self.gossip.logged_text(self.cx.now())
     }

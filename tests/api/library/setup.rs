@@ -1,7 +1,5 @@
 //! Nodes that are started in one call.
 
-use rumormill::Setup;
-
 use super::*;
 
 #[tokio::test]
@@ -68,6 +66,23 @@ async fn a_dropped_request_ends_the_wait_of_its_caller() {
         let error = reply.unwrap_err();
         assert!(error.to_string().contains("dropped") && !error.is_undelivered(), "{error}");
     }
-    let error = server.store().put_as("k".repeat(51), &1).await.unwrap_err().to_string();
-    assert!(error.contains("50 characters") && error.contains("max_key"), "{error}");
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn a_start_that_waits_for_the_disk_blocks_no_other_task() {
+    // A read of this pipe waits for a write, and that comes from a task on the same thread.
+    let dir = tempfile::tempdir().unwrap();
+    let pipe = dir.path().join("seeds.json");
+    nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    let (other_task, has_run) = std::sync::mpsc::channel();
+    let disk = std::thread::spawn(move || {
+        let was_free = has_run.recv_timeout(TIMEOUT).is_ok();
+        std::fs::write(pipe, "").unwrap();
+        was_free
+    });
+    let start = Setup::at("127.0.0.1:0").data_dir(dir.path()).peer();
+    let (peer, _) = tokio::join!(biased; start, async { other_task.send(()) });
+    assert!(disk.join().unwrap());
+    peer.unwrap().kill_and_wait().await;
 }

@@ -243,7 +243,6 @@ impl Replication {
     }
 
     /// The time since the deadline of the oldest expired value that this replica still has.
-    #[cfg(feature = "http")]
     pub(crate) fn expiry_lag(&self, now: Time) -> Duration {
         let first = self
             .store

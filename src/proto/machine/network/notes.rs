@@ -25,7 +25,7 @@ pub struct SeedNotes {
     pub identities: Vec<(Addr, Identity)>,
 }
 
-#[cfg(feature = "programs")]
+#[cfg(feature = "durable")]
 impl SeedNotes {
     /// The seeds of the last list.
     pub(crate) fn seeds(&self) -> &[Addr] {

@@ -6,18 +6,17 @@
 //! exist yet, or DNS or /etc/hosts may be stale.
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::startup::Startup;
-use crate::config::read_seeds;
-use crate::net::names::look_up;
+use super::log::NodeLog;
+use crate::net::transport::Transport;
 use crate::proto::base::address::Addr;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
-use crate::storage::{SeedNotesFile, StorageError, read_own_name};
+#[cfg(feature = "durable")]
+use crate::storage::{Directory, SeedNotesFile, StorageError, read_own_name};
 
 /// Pause before unresolved names are looked up again.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -25,19 +24,25 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of further lookups in which DNS may correct the name that it has just given. A minute outlasts
 /// the usual time to live of a stale answer.
+#[cfg(feature = "programs")]
 const SECOND_LOOKS: u32 = 60;
+
+/// The words of the line that a waiting seed logs.
+const WAITING: &str = "waiting for a name that leads here";
 
 /// The entry of a seed, as its data directory has it.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     name: Option<Addr>,
     /// The seeds of the list that was last in force.
     seeds: Vec<Addr>,
 }
 
 impl Memory {
-    pub fn read(dir: Option<&Path>) -> Result<Self, StorageError> {
-        let Some(dir) = dir.filter(|dir| dir.is_dir()) else { return Ok(Self::default()) };
+    #[cfg(feature = "durable")]
+    pub fn read(dir: Option<&Directory>) -> Result<Self, StorageError> {
+        let is_missing = |dir: &Directory| matches!(dir, Directory::Path(path) if !path.is_dir());
+        let Some(dir) = dir.filter(|dir| !is_missing(dir)) else { return Ok(Self::default()) };
         let seeds = SeedNotesFile::open(dir)?.1.map(|notes| notes.seeds().to_vec());
         Ok(Self { name: read_own_name(dir)?, seeds: seeds.unwrap_or_default() })
     }
@@ -58,29 +63,23 @@ impl Memory {
 /// Two entries of the list belong to this seed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0} and {1} are one and the same seed; remove one of them")]
-pub(super) struct ListedTwice(Addr, Addr);
-
-impl ListedTwice {
-    /// Formats the error as `FILE:LINE: message`, pointing at the later of the two entries.
-    pub(super) fn in_file(&self, path: &Path) -> String {
-        let lines = read_seeds(path).unwrap_or_default().into_iter();
-        match lines.rev().find(|seed| [self.0, self.1].contains(&seed.address)) {
-            Some(seed) => format!("{}:{}: {self}", path.display(), seed.line),
-            None => format!("{}: {self}", path.display()),
-        }
-    }
-}
+pub(crate) struct ListedTwice(pub Addr, pub Addr);
 
 /// Returns this seed's entry in the list: its IP address or its host name. If no entry matches yet,
-/// returns the `former` one, or else waits until a listed name resolves to this seed.
-pub(super) async fn find_myself(
+/// returns the `former` one, or else waits until a listed name resolves to this seed. `show_wait` gets the
+/// reason of that wait.
+pub(crate) async fn find_myself(
+    transport: &Transport,
     me: Addr,
     network: &Network,
     former: Option<Addr>,
-    startup: &Startup,
+    log: &NodeLog,
+    show_wait: impl Fn(&str),
 ) -> Result<Addr, ListedTwice> {
     if network.seeds().contains(&me) {
-        let names = timeout(LOOKUP_TIMEOUT, look_up_names(me, network)).await.unwrap_or_default();
+        let names = timeout(LOOKUP_TIMEOUT, look_up_names(transport, me, network))
+            .await
+            .unwrap_or_default();
         return match decide(me, &names)? {
             // With both entries, one process would count as two seeds, and two quorums might not
             // overlap.
@@ -90,14 +89,14 @@ pub(super) async fn find_myself(
     }
     let mut told = Vec::new();
     loop {
-        let names = look_up_names(me, network).await;
+        let names = look_up_names(transport, me, network).await;
         if let Some(name) = decide(me, &names)?.or(former) {
             return Ok(name);
         }
         let keys = waits_for(me, &names);
         if keys != told {
-            startup.waits(&format!("waiting for a name that leads to {}", me.ip()));
-            startup.log.note(Severity::Warn, "waiting for a name that leads here", keys.clone());
+            show_wait(&format!("waiting for a name that leads to {}", me.ip()));
+            log.note(Severity::Warn, WAITING, keys.clone());
             told = keys;
         }
         // Poll, because there is no notification when a DNS record changes.
@@ -105,16 +104,34 @@ pub(super) async fn find_myself(
     }
 }
 
+/// Waits until the name of a seed has an address.
+pub(crate) async fn wait_for_name(transport: &Transport, name: Addr, log: &NodeLog) {
+    let mut is_logged = false;
+    while transport.look_up(name).await.is_err() {
+        if !std::mem::replace(&mut is_logged, true) {
+            let advice = "the seed starts once its name has an address: look at DNS".to_owned();
+            log.note(
+                Severity::Warn,
+                WAITING,
+                vec![("names", name.to_string()), ("advice", advice)],
+            );
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+}
+
 /// Returns another name than `name` if DNS soon leads that one to the address `me`, and `may_change`.
 /// Otherwise it never returns.
-pub(super) async fn corrected_name(
+#[cfg(feature = "programs")]
+pub(crate) async fn corrected_name(
     (me, name): (Addr, Addr),
     network: &Network,
     may_change: impl AsyncFn() -> bool,
 ) -> Addr {
     for _ in 0..SECOND_LOOKS {
         sleep(LOOK_AGAIN).await;
-        let found = decide(me, &look_up_names(me, network).await).ok().flatten();
+        let found =
+            decide(me, &look_up_names(&Transport::default(), me, network).await).ok().flatten();
         if let Some(other) = found.filter(|other| *other != name)
             && may_change().await
         {
@@ -125,11 +142,15 @@ pub(super) async fn corrected_name(
 }
 
 /// Resolves the listed host names that have the same port as this seed.
-async fn look_up_names(me: Addr, network: &Network) -> Vec<(Addr, Vec<IpAddr>)> {
+async fn look_up_names(
+    transport: &Transport,
+    me: Addr,
+    network: &Network,
+) -> Vec<(Addr, Vec<IpAddr>)> {
     let (port, seeds) = (me.port(), network.seeds());
     let mut looked_up = Vec::new();
     for name in seeds.iter().filter(|seed| seed.is_of_name() && seed.port() == port) {
-        let found = look_up(*name).await.unwrap_or_default();
+        let found = transport.look_up(*name).await.unwrap_or_default();
         looked_up.push((*name, found.into_iter().map(|at| at.ip()).collect()));
     }
     looked_up

@@ -1,0 +1,162 @@
+//! The bytes of one connection, over TCP or in memory. All of them are counted.
+
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+
+use super::memory;
+
+/// The bytes of all connections of a node, with their handshakes and encryption.
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub sent: AtomicU64,
+    pub received: AtomicU64,
+}
+
+/// An open connection.
+#[derive(Debug)]
+pub struct Stream {
+    pub(crate) read: ReadHalf,
+    pub(crate) write: WriteHalf,
+    /// The address of the other side.
+    pub(crate) remote: SocketAddr,
+}
+
+#[derive(Debug)]
+pub(crate) struct ReadHalf(Source, Arc<Traffic>);
+
+#[derive(Debug)]
+enum Source {
+    Tcp(OwnedReadHalf),
+    Memory(memory::Reader),
+}
+
+/// The other side reads the end of the connection when this is dropped.
+#[derive(Debug)]
+pub(crate) struct WriteHalf(Drain, Arc<Traffic>);
+
+#[derive(Debug)]
+enum Drain {
+    Tcp(OwnedWriteHalf),
+    Memory(memory::Writer),
+}
+
+impl Stream {
+    pub(crate) fn tcp(stream: TcpStream, remote: SocketAddr, traffic: &Arc<Traffic>) -> Self {
+        let (read, write) = stream.into_split();
+        Self::of(Source::Tcp(read), Drain::Tcp(write), remote, traffic)
+    }
+
+    pub(crate) fn in_memory(
+        (read, write, remote): memory::Accepted,
+        traffic: &Arc<Traffic>,
+    ) -> Self {
+        Self::of(Source::Memory(read), Drain::Memory(write), remote, traffic)
+    }
+
+    fn of(source: Source, drain: Drain, remote: SocketAddr, traffic: &Arc<Traffic>) -> Self {
+        let read = ReadHalf(source, Arc::clone(traffic));
+        Self { read, write: WriteHalf(drain, Arc::clone(traffic)), remote }
+    }
+
+    /// The socket, unless the connection is in memory.
+    pub(crate) fn socket(&self) -> Option<&TcpStream> {
+        self.read.socket()
+    }
+
+    pub(crate) fn into_socket(self) -> Option<TcpStream> {
+        match (self.read.0, self.write.0) {
+            (Source::Tcp(read), Drain::Tcp(write)) => read.reunite(write).ok(),
+            _ => None,
+        }
+    }
+
+    /// Sends small writes at once (`TCP_NODELAY`).
+    pub(crate) fn set_nodelay(&self) -> io::Result<()> {
+        self.socket().map_or(Ok(()), |socket| socket.set_nodelay(true))
+    }
+
+    pub(crate) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            match self.write.try_write(&[IoSlice::new(bytes)]) {
+                Ok(written) => bytes = bytes.get(written..).unwrap_or_default(),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.write.writable().await?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// For a caller outside of a node, whose bytes nobody counts.
+impl TryFrom<TcpStream> for Stream {
+    type Error = io::Error;
+
+    fn try_from(stream: TcpStream) -> io::Result<Self> {
+        let remote = stream.peer_addr()?;
+        Ok(Self::tcp(stream, remote, &Arc::default()))
+    }
+}
+
+impl ReadHalf {
+    /// The socket, unless the connection is in memory.
+    pub fn socket(&self) -> Option<&TcpStream> {
+        match &self.0 {
+            Source::Tcp(read) => Some(read.as_ref()),
+            Source::Memory(_) => None,
+        }
+    }
+}
+
+impl AsyncRead for ReadHalf {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = into.filled().len();
+        match &mut self.0 {
+            Source::Tcp(read) => ready!(Pin::new(read).poll_read(cx, into))?,
+            Source::Memory(read) => ready!(read.poll_read(cx, into)),
+        }
+        self.1.received.fetch_add((into.filled().len() - before) as u64, Ordering::Relaxed);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl WriteHalf {
+    /// Writes the bytes that the connection accepts now, and returns their number.
+    pub fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        let written = match (&self.0, pieces) {
+            (Drain::Tcp(write), [only]) => write.try_write(only),
+            (Drain::Tcp(write), _) => write.try_write_vectored(pieces),
+            (Drain::Memory(write), _) => write.try_write(pieces),
+        }?;
+        self.1.sent.fetch_add(written as u64, Ordering::Relaxed);
+        Ok(written)
+    }
+
+    pub async fn writable(&self) -> io::Result<()> {
+        match &self.0 {
+            Drain::Tcp(write) => write.writable().await?,
+            Drain::Memory(write) => write.writable().await,
+        }
+        Ok(())
+    }
+
+    /// Drops this half, and leaves the end of a socket to its other half. That saves a system call.
+    pub fn forget(self) {
+        if let Drain::Tcp(write) = self.0 {
+            write.forget();
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Seeds as a user lists them, in CONFIG or for an embedded node.
+
+use super::Network;
+use crate::proto::base::address::{Addr, BadAddr};
+use crate::proto::base::identity::Identity;
+
+/// A seed, with its identity if that is given.
+pub(crate) type Listed = (Addr, Option<Identity>);
+
+/// Parses one line: a seed's address, optionally followed by its identity.
+pub(crate) fn parse_seed(entry: &str) -> Result<Listed, &'static str> {
+    let mut words =
+        entry.split(|c: char| c.is_whitespace() || c == ',').filter(|it| !it.is_empty()).peekable();
+    let host = words.next().unwrap_or_default();
+    // The port may follow after a space or a comma.
+    let address = match words.next_if(|word| word.len() <= 5 && word.parse::<u32>().is_ok()) {
+        Some(port) if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
+        Some(port) => format!("{host}:{port}"),
+        None => host.to_owned(),
+    };
+    let address = Addr::listed(&address).map_err(|BadAddr(why)| why)?;
+    let identity = words.next().map(str::parse).transpose().map_err(|_| {
+        "names no identity after its address; write the 64 hexadecimal digits that seed --print-identity shows, or nothing"
+    })?;
+    match words.next() {
+        None => Ok((address, identity)),
+        Some(_) => Err("has more than a seed's address and identity; write one seed a line"),
+    }
+}
+
+/// Parses the seeds of an embedded node. Each text has the form of a line of CONFIG.
+pub(crate) fn parse_seed_list(texts: &[String]) -> Result<Vec<Listed>, String> {
+    if texts.is_empty() {
+        return Err("the list of seeds is empty; name them, or leave seeds() out".to_owned());
+    }
+    let parse = |text: &String| parse_seed(text).map_err(|why| format!("the seed {text:?} {why}"));
+    texts.iter().map(parse).collect()
+}
+
+impl Network {
+    /// Whether `at` could be a listed seed: either it is listed, or a listed host name has the same port.
+    pub(crate) fn may_list(&self, at: Addr) -> bool {
+        let is_it = |seed: &Addr| *seed == at || (seed.is_of_name() && seed.port() == at.port());
+        self.seeds().iter().any(is_it)
+    }
+}
+
+pub(crate) fn network_of(name: &str, seeds: &[Listed]) -> Network {
+    let mut network = Network::new(name, seeds.iter().map(|(seed, _)| *seed));
+    for (seed, identity) in seeds {
+        if let Some(identity) = identity {
+            network = network.with_identity(*seed, *identity);
+        }
+    }
+    network
+}

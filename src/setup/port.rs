@@ -1,0 +1,85 @@
+//! The port of a [`Setup`], its address, and its log.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use super::{Setup, refused};
+use crate::logging::{LogCrate, Sink};
+use crate::node::own_entry::wait_for_name;
+use crate::node::{Log, NodeLog, Port, StartError};
+use crate::proto::base::address::Addr;
+use crate::proto::base::time::Time;
+use crate::proto::machine::event::Event;
+use crate::proto::machine::network::Network;
+use crate::proto::message::Role;
+
+/// Passes all lines to the logger of the process, except those that show a payload.
+#[derive(Debug)]
+struct WithoutPayloads;
+
+impl Sink for WithoutPayloads {
+    fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]) {
+        let has_payload =
+            |it: &Event| matches!(it, Event::GossipSent { .. } | Event::GossipReceived { .. });
+        for events in events.split(has_payload) {
+            LogCrate.write(role, me, at, events);
+        }
+    }
+}
+
+impl Setup {
+    /// Takes the port. Also returns the address to which others connect.
+    pub(super) async fn listen(
+        &self,
+        role: Role,
+        network: &Network,
+    ) -> Result<(Port, Addr), StartError> {
+        let (sink, followed) = (Arc::new(WithoutPayloads), self.log.clone());
+        let log = Log { sink, followed, clock: self.platform.clock(), ..Log::default() };
+        for text in [&self.listen].into_iter().chain(&self.advertise) {
+            if let Ok(name) = Addr::listed(text)
+                && role == Role::Seed
+                && name.is_of_name()
+                && network.seeds().contains(&name)
+            {
+                let log = NodeLog::new(log.clone(), role, name);
+                wait_for_name(&self.platform.transport, name, &log).await;
+            }
+        }
+        let at = self.resolve(&self.listen).await?;
+        if !at.ip().is_loopback() && !self.has_keys() && !self.is_insecure {
+            return refused(format!(
+                "{at} is not a loopback address; add keys(), or insecure() if everybody on that network is trusted"
+            ));
+        }
+        let (listener, bound) = self.platform.listen(at).await.or_else(|error| {
+            refused(format!("cannot listen on {at}: {error}; choose another address"))
+        })?;
+        let me = match &self.advertise {
+            Some(address) => self.resolve(address).await?,
+            None if at.ip().is_unspecified() => {
+                return refused(format!(
+                    "others cannot connect to {at}; add advertise(\"HOST:PORT\")"
+                ));
+            }
+            None => bound,
+        };
+        let mut port = Port::on(self.platform.for_new_node(), listener);
+        port.log = log;
+        Ok((port, me.into()))
+    }
+
+    /// The first address of `HOST:PORT`. IPv4 comes first, as for the programs' `localhost`.
+    async fn resolve(&self, text: &str) -> Result<SocketAddr, StartError> {
+        let found = self.platform.transport.resolve(text).await;
+        let first = found.and_then(|all| {
+            all.into_iter().min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::NotFound.into())
+        });
+        first.or_else(|error| {
+            refused(format!(
+                "{text:?} is no address: {error}; write HOST:PORT, such as 127.0.0.1:6000"
+            ))
+        })
+    }
+}

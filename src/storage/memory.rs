@@ -1,0 +1,157 @@
+//! A data directory in memory, for the network of an application's tests ([`crate::testing`]).
+//!
+//! Each change is durable at once. The registry is the real database, without a file. The replica needs no journal,
+//! so it is only the sum of its changes.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use redb::Database;
+use redb::backends::InMemoryBackend;
+
+use super::registry::{self, RegistryState};
+use super::{StorageError, classify_error, upgrade};
+use crate::proto::base::replica_name::Replica;
+use crate::proto::base::sorted::SortedMap;
+use crate::proto::base::version_vector::VersionVector;
+use crate::proto::kv::request::StoreChange;
+use crate::proto::kv::store::StoreState;
+use crate::proto::kv::write::{Version, Write};
+use crate::proto::machine::commands::SeedWrite;
+
+/// Clones share the content.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MemoryDisk(Arc<Mutex<Content>>);
+
+#[derive(Debug, Default)]
+struct Content {
+    files: SortedMap<&'static str, String>,
+    replica: StoredReplica,
+    registry: Option<Database>,
+}
+
+/// Stores the changes of one node.
+pub(crate) struct MemoryWriter<C> {
+    disk: MemoryDisk,
+    apply: fn(&mut Content, Vec<C>),
+}
+
+impl<C> MemoryWriter<C> {
+    pub fn keep(&self, batch: Vec<C>) {
+        (self.apply)(&mut self.disk.content(), batch);
+    }
+}
+
+impl<C> fmt::Debug for MemoryWriter<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MemoryWriter")
+    }
+}
+
+impl MemoryDisk {
+    fn content(&self) -> MutexGuard<'_, Content> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn read(&self, name: &str) -> Option<String> {
+        self.content().files.get(name).cloned()
+    }
+
+    pub(super) fn write(&self, name: &'static str, text: &str) {
+        self.content().files.insert(name, text.to_owned());
+    }
+
+    pub fn open_replica(&self) -> (StoreState, MemoryWriter<StoreChange>) {
+        let apply = |content: &mut Content, batch| content.replica.apply(batch);
+        (self.content().replica.open(), MemoryWriter { disk: self.clone(), apply })
+    }
+
+    pub fn open_registry(&self) -> Result<(RegistryState, MemoryWriter<SeedWrite>), StorageError> {
+        let (mut content, file) = (self.content(), Path::new(registry::FORMAT.name));
+        let database = match &mut content.registry {
+            Some(database) => database,
+            none => none.insert(new_registry().map_err(|error| classify_error(file, error))?),
+        };
+        let apply = |content: &mut Content, batch: Vec<SeedWrite>| {
+            let changes: Vec<&SeedWrite> = batch.iter().collect();
+            let written = content.registry.as_ref().map(|it| registry::write(it, &changes));
+            debug_assert!(matches!(written, Some(Ok(()))), "memory does not fail: {written:?}");
+        };
+        Ok((registry::read_all(database, file)?, MemoryWriter { disk: self.clone(), apply }))
+    }
+}
+
+fn new_registry() -> Result<Database, redb::Error> {
+    let database = Database::builder().create_with_backend(InMemoryBackend::new())?;
+    upgrade(&database, &registry::FORMAT)?;
+    Ok(database)
+}
+
+type Key = (Arc<str>, Vec<Version>);
+
+#[derive(Debug, Default)]
+struct StoredReplica {
+    name: Replica,
+    context: VersionVector,
+    lamport: u64,
+    seals: Vec<Arc<Write>>,
+    keys: SortedMap<Arc<str>, Vec<Version>>,
+    /// The keys of a snapshot that has not taken effect yet ([`StoreChange::piece_mark`]).
+    pieces: Vec<Key>,
+}
+
+impl StoredReplica {
+    fn open(&mut self) -> StoreState {
+        self.pieces.clear();
+        let (name, context, seals) = (self.name.clone(), self.context.clone(), self.seals.clone());
+        StoreState::recovered(name, context, self.lamport, seals, self.keys.clone())
+    }
+
+    fn apply(&mut self, batch: Vec<StoreChange>) {
+        if batch.first() == Some(&StoreChange::piece_mark()) {
+            return self.add_piece(batch);
+        }
+        if batch.iter().any(|change| matches!(change, StoreChange::Seen(..))) {
+            for key in std::mem::take(&mut self.pieces) {
+                self.set(key);
+            }
+        }
+        for change in batch {
+            match change {
+                StoreChange::Named(name) => self.name = name,
+                StoreChange::Write(write) => {
+                    self.context.raise(&write.dot.replica, write.dot.count);
+                    self.lamport = self.lamport.max(write.lamport);
+                    if write.is_seal() {
+                        self.seals.push(write);
+                    }
+                }
+                StoreChange::Versions(key, versions) => self.set((key, versions)),
+                StoreChange::Seen(context, lamport) => {
+                    self.context.merge(&context);
+                    self.lamport = self.lamport.max(lamport);
+                }
+            }
+        }
+    }
+
+    fn add_piece(&mut self, batch: Vec<StoreChange>) {
+        if batch.len() == 1 {
+            self.pieces.clear();
+        }
+        for change in batch {
+            if let StoreChange::Versions(key, versions) = change {
+                self.pieces.push((key, versions));
+            }
+        }
+    }
+
+    fn set(&mut self, (key, versions): Key) {
+        if versions.is_empty() {
+            self.keys.remove(&key);
+        } else {
+            self.keys.insert(key, versions);
+        }
+    }
+}
