@@ -147,7 +147,7 @@ pub use self::{
     logging::Sink,
     node::{
         ChangeError, Claim, EventLog, Follower, Found, Handle, Logged, MemberEvents,
-        Members, Messages, Missed, News, Node, Peer, PeerHandle, PeerStatus,
+        Members, Messages, Metric, MetricKind, Missed, News, Node, Peer, PeerHandle, PeerStatus,
         Port, Publisher, Received, Reply, Request, RequestError, Requests, Seed, SeedHandle,
         SeedStatus, StartError, Stopped, Store, TagChanges, Values, Written, bind,
     },

@@ -84,7 +84,7 @@ async fn ready(State(peer): State<PeerHandle>) -> Served {
 }
 
 async fn measure(State(peer): State<PeerHandle>) -> Served {
-    Ok(metrics::answer(&peer.for_urgent_work().look_now(metrics::of_peer).await?, peer.log()))
+    Ok(metrics::answer(peer.for_urgent_work().metrics().await?))
 }
 
 async fn seeds(State(peer): State<PeerHandle>) -> Served {

@@ -56,7 +56,7 @@ async fn ready(State(seed): State<SeedHandle>) -> Served {
 }
 
 async fn measure(State(seed): State<SeedHandle>) -> Served {
-    Ok(metrics::answer(&seed.for_urgent_work().look_now(metrics::of_seed).await?, seed.log()))
+    Ok(metrics::answer(seed.for_urgent_work().metrics().await?))
 }
 
 async fn seeds(State(seed): State<SeedHandle>) -> Served {

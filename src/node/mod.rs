@@ -32,6 +32,7 @@ mod member_events;
 mod members;
 #[cfg(feature = "http")]
 pub(crate) mod message_feed;
+mod metrics;
 mod named_contacts;
 pub(crate) mod own_entry;
 mod peer_status;
@@ -74,6 +75,7 @@ pub(crate) use inbox::Hosted;
 pub use listener::Port;
 pub(crate) use log::{Log, NodeLog};
 pub use members::Members;
+pub use metrics::{Metric, MetricKind};
 #[cfg(feature = "programs")]
 pub(crate) use peer::Belongings;
 pub use peer::{Peer, PeerHandle};
