@@ -21,6 +21,7 @@ mod console;
 mod file;
 #[cfg(feature = "programs")]
 mod file_queue;
+mod library_terms;
 #[cfg(feature = "programs")]
 mod line_format;
 #[cfg(feature = "programs")]
@@ -50,7 +51,8 @@ pub trait Sink: fmt::Debug + Send + Sync {
     }
 }
 
-/// Passes lines to the logger that the process has installed, if there is one.
+/// Passes lines to the logger that the process has installed, if there is one. Their advice names the methods of the
+/// library.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogCrate;
 
@@ -86,5 +88,6 @@ fn record(to: &dyn log::Log, role: Role, me: Addr, at: Time, event: &Event) {
     let keys = [(AT, at.micros())];
     let mut record = log::Record::builder();
     record.metadata(metadata).key_values(&keys);
+    let event = library_terms::InLibraryTerms(event);
     to.log(&record.args(format_args!("{who} {me} {event}")).build());
 }
