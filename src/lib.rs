@@ -75,6 +75,8 @@ pub mod client;
 #[cfg(feature = "http")]
 #[warn(missing_docs)]
 pub mod http;
+#[warn(missing_docs)]
+pub mod testing;
 
 #[cfg(doc)]
 #[doc = include_str!("../docs/classic.md")]

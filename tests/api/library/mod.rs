@@ -8,6 +8,7 @@ mod requests;
 mod setup;
 mod stopping;
 mod subscriptions;
+mod test_network;
 mod typed;
 
 use std::collections::BTreeSet;
@@ -21,16 +22,57 @@ use rumormill::proto::membership::change::{BootstrapStage, ChangeKind};
 use rumormill::proto::membership::registry::Status;
 use rumormill::proto::peer::PeerMachine;
 use rumormill::storage::OpenReplica;
+use rumormill::testing::TestNetwork;
 use rumormill::{
     Addr, ClaimError, ClaimRequest, InvalidConfig, Membership, Network, Peer, PeerConfig, Received,
-    RequestError, Seed, SeedConfig, StoreError, TopicError, Value, bind,
+    RequestError, Seed, SeedConfig, Setup, StoreError, TopicError, Value, bind,
 };
 use serde_json::json;
+use tokio::time::{sleep, timeout};
 
 use crate::support::ports::Reserved;
 use crate::support::wait::{TIMEOUT, until_async};
 
 const ANY: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
+
+/// A network in memory whose seeds run. A test that only waits uses this, in paused time.
+async fn in_memory(seeds: u16) -> (TestNetwork, Vec<Seed>) {
+    let network = TestNetwork::new(1).with_seeds(seeds);
+    let seeds = network.start_seeds().await.unwrap();
+    (network, seeds)
+}
+
+async fn ready_peer(network: &TestNetwork, index: u16) -> Peer {
+    let peer = network.peer(index).peer().await.unwrap();
+    timeout(TIMEOUT, peer.ready()).await.unwrap().unwrap();
+    peer
+}
+
+/// As `until_async`, for paused time. It allows two minutes of that.
+async fn eventually<T: std::fmt::Debug>(
+    what: &str,
+    query: impl AsyncFn() -> T,
+    is_wanted: impl Fn(&T) -> bool,
+) {
+    for _ in 0..1_200 {
+        if is_wanted(&query().await) {
+            return;
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    panic!("{what}: still {:?}", query().await);
+}
+
+fn fresh_keys() -> NetworkKeys {
+    NetworkKeys::of(NetworkKey::fresh().unwrap())
+}
+
+fn payload_of(received: Option<Received>) -> bytes::Bytes {
+    match received {
+        Some(Received::Message(message)) => message.gossip.payload,
+        other => panic!("{other:?}"),
+    }
+}
 
 async fn start_seeds(count: usize) -> (Network, Vec<Seed>) {
     let mut listeners = Vec::new();
@@ -307,20 +349,13 @@ async fn a_restarted_first_peer_without_seeds_serves_no_stale_value() {
     assert_eq!(first_answer(&first, "k").await, Ok(json!("new")));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fresh_replicas_that_start_together_refuse_no_write() {
-    let mut listeners = Vec::new();
-    for _ in 0..3 {
-        listeners.push(bind(SocketAddr::from(ANY)).await.unwrap());
+    let (network, mut peers) = (TestNetwork::new(1), Vec::new());
+    let all = [0, 1, 2].map(|index| network.peer_address(index));
+    for address in all {
+        peers.push(network.setup_of(address).contacts(all).peer().await.unwrap());
     }
-    let all: Vec<Addr> = listeners.iter().map(|l| l.local_addr().unwrap().into()).collect();
-    let network = Network::without_seeds("library");
-    let start = |listener: tokio::net::TcpListener| {
-        let config = PeerConfig::new(listener.local_addr().unwrap().into(), network.clone());
-        let config = config.gossip_count(0).membership(Membership::Open(all.clone()));
-        Peer::start(listener, config).unwrap()
-    };
-    let peers: Vec<Peer> = listeners.into_iter().map(start).collect();
     // A write fails if its replica takes longer to get ready than a request waits by default.
     for (number, peer) in peers.iter().enumerate() {
         let written = peer.store().put(format!("k{number}"), value(json!(1)), None).await;
@@ -328,14 +363,14 @@ async fn fresh_replicas_that_start_together_refuse_no_write() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_of_three_peers_leads_and_the_next_one_follows() {
-    let (network, _seeds) = start_seeds(3).await;
-    let [first, second, third] =
-        [start_peer(&network).await, start_peer(&network).await, start_peer(&network).await];
-    for peer in [&first, &second, &third] {
-        peer.ready().await.unwrap();
-    }
+    let (network, _seeds) = in_memory(3).await;
+    let [first, second, third] = [
+        ready_peer(&network, 0).await,
+        ready_peer(&network, 1).await,
+        ready_peer(&network, 2).await,
+    ];
     // This lease outlasts the test, so only a release can free the name.
     let lease = TIMEOUT * 10;
     let request = move |wait| ClaimRequest { name: "leader".into(), lease, wait };
@@ -350,7 +385,7 @@ async fn one_of_three_peers_leads_and_the_next_one_follows() {
     let waiting = tokio::spawn(async move { handle.claim_with(request(TIMEOUT)).await });
     for _ in 0..2 {
         let end = claim.valid_until() + Duration::from_millis(100);
-        until_async("the lease is renewed", async || claim.valid_until(), |now| *now > end).await;
+        eventually("the lease is renewed", async || claim.valid_until(), |now| *now > end).await;
     }
     assert!(!claim.is_lost() && !waiting.is_finished());
     let token = claim.token();
@@ -368,19 +403,17 @@ async fn one_of_three_peers_leads_and_the_next_one_follows() {
     let (token, end) = (claim.token(), claim.valid_until());
     second.kill();
     let claim = third.handle().claim_with(request(TIMEOUT)).await.unwrap();
-    assert!(Instant::now() >= end && claim.token() > token);
+    assert!(tokio::time::Instant::now().into_std() >= end && claim.token() > token);
     third.leave().await;
     tokio::time::timeout(TIMEOUT, claim.lost()).await.unwrap();
     let last = first.claim("leader").await.unwrap();
     assert!(last.token() > claim.token());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_leader_steps_down_without_a_quorum_and_has_no_successor() {
-    let (network, mut seeds) = start_seeds(3).await;
-    let (first, second) = (start_peer(&network).await, start_peer(&network).await);
-    first.ready().await.unwrap();
-    second.ready().await.unwrap();
+    let (network, mut seeds) = in_memory(3).await;
+    let (first, second) = (ready_peer(&network, 0).await, ready_peer(&network, 1).await);
     let request = |wait| ClaimRequest {
         name: "leader".into(),
         lease: Duration::from_secs(1),
@@ -577,7 +610,7 @@ async fn a_ready_peer_knows_all_members_and_their_tags() {
         // Without a replica there is no data to wait for.
         config.store.replicates = false;
         let peer = Peer::start(listener, config).unwrap();
-        // This is what `ready()` polls. It is checked after each turn, so no early answer is missed.
+        // This is what `ready()` waits for. It is checked after each turn, so no early answer is missed.
         let tagged = |machine: &PeerMachine| {
             let members = machine.members().members();
             let count = members.filter(|(member, _)| machine.tags_of(member).is_some()).count();
