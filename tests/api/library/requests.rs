@@ -1,7 +1,6 @@
 //! Direct requests to members that are stuck, slow or no longer serving.
 
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 use super::*;
 
@@ -52,9 +51,10 @@ async fn requests_to_a_stuck_member_block_no_others_and_can_be_cancelled() {
     assert_next_is_new(&caller, &stuck, &mut held).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_program_gets_no_request_that_was_cancelled() {
-    let (caller, server) = (start_alone().await, start_alone().await);
+    let network = TestNetwork::new(1);
+    let (caller, server) = (ready_peer(&network, 0).await, ready_peer(&network, 1).await);
     let mut requests = server.requests().await.unwrap();
     for from in [&caller, &server] {
         let mut calls = start_calls(from, &server, 257).await;
@@ -87,9 +87,10 @@ async fn callers_are_refused_once_the_requests_are_dropped() {
     assert_eq!(calls.join_all().await, [Ok("done".into())]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_caller_sets_the_time_limit_and_learns_whether_the_request_may_have_been_served() {
-    let (caller, server) = (start_alone().await, start_alone().await);
+    let network = TestNetwork::new(1);
+    let (caller, server) = (ready_peer(&network, 0).await, ready_peer(&network, 1).await);
     let mut requests = server.requests().await.unwrap();
     // This request keeps the connection open, so only its own limit voids the next one.
     let (handle, to) = (caller.handle(), server.address());
@@ -98,18 +99,17 @@ async fn a_caller_sets_the_time_limit_and_learns_whether_the_request_may_have_be
     assert!(first.time_left() > Duration::from_secs(3_500));
 
     // A request with the default limit starts first, and has to end later.
-    let silent = start_alone().await;
+    let silent = ready_peer(&network, 2).await;
     let mut unanswered = silent.requests().await.unwrap();
     let (handle, other) = (caller.handle(), silent.address());
     let usual = tokio::spawn(async move { handle.request(other, "?").await });
     let _held = timeout(TIMEOUT, unanswered.next()).await.unwrap().unwrap();
-    let (limit, began) = (Duration::from_millis(200), Instant::now());
+    let (limit, began) = (Duration::from_millis(200), tokio::time::Instant::now());
     let error = caller.request_within(to, "old", limit).await.unwrap_err();
     assert!(!usual.is_finished());
     assert!(!error.is_undelivered(), "{error}");
     assert!(began.elapsed() >= limit, "{:?}", began.elapsed());
-    let nowhere = Reserved::new();
-    assert!(caller.request(nowhere.addr.into(), "?").await.unwrap_err().is_undelivered());
+    assert!(caller.request(network.peer_address(9), "?").await.unwrap_err().is_undelivered());
     // The program is slow, and comes back well after that limit.
     tokio::time::sleep(limit * 2).await;
     assert_next_is_new(&caller, &server, &mut requests).await;
