@@ -148,7 +148,7 @@ pub use self::storage::{OpenReplica, OpenStore, StorageError};
 pub use self::{
     logging::Sink,
     node::{
-        ChangeError, Claim, EventLog, Follower, Found, Handle, Logged, MemberEvents,
+        ChangeError, Claim, EventLog, Follower, Found, Handle, Logged, Member, MemberEvents,
         Members, Messages, Metric, MetricKind, Missed, News, Node, Peer, PeerHandle, PeerStatus,
         Port, Publisher, Received, Reply, Request, RequestError, Requests, Seed, SeedHandle,
         SeedStatus, StartError, Stopped, Store, TagChanges, Values, Written, bind,

@@ -74,7 +74,7 @@ pub use handle::{Handle, Node, StartError, Stopped};
 pub(crate) use inbox::Hosted;
 pub use listener::Port;
 pub(crate) use log::{Log, NodeLog};
-pub use members::Members;
+pub use members::{Member, Members};
 pub use metrics::{Metric, MetricKind};
 #[cfg(feature = "programs")]
 pub(crate) use peer::Belongings;

@@ -18,6 +18,7 @@ use super::inbox::Hosted;
 use super::kept_logged::LoggedFile;
 use super::log::HostLog;
 use super::member_events::events_of;
+use super::members::MemberValues;
 use super::recent::Recent;
 use super::request_queue::{self, RequestQueue};
 use super::subscription::Subscribers;
@@ -75,6 +76,7 @@ pub struct PeerWaiters {
     pub subscribers: Subscribers<MessageBacklog>,
     /// The time at which the peer was ready for the first time.
     pub ready_since: Option<Time>,
+    pub(super) member_values: MemberValues,
     deliveries_at: Time,
     /// The last message that was announced as incomplete.
     incomplete: Option<MessageId>,
@@ -164,13 +166,14 @@ impl Hosted for PeerMachine {
 
     fn wake_for_callers(waiting: &PeerWaiters, now: Time) -> Option<Time> {
         let retry = (!waiting.posted.is_empty()).then(|| now + POSTED_RETRY);
-        retry
+        retry.into_iter().chain(waiting.member_values.wake_at()).min()
     }
 
     fn end_turn(&self, waiting: &mut PeerWaiters, now: Time) {
         if waiting.ready_since.is_none() && self.is_ready() {
             waiting.ready_since = Some(now);
         }
+        waiting.member_values.end_turn(self, now, waiting.ready_since.is_some());
     }
 
     fn take_deferred(&self, waiting: &mut PeerWaiters, now: Time) -> Option<ToPeerMachine> {
@@ -209,6 +212,7 @@ impl Hosted for PeerMachine {
             ToHost::Incomplete(id) => waiting.incomplete = Some(id),
             ToHost::Member(diff) => {
                 log.flush();
+                waiting.member_values.apply(clock.now(), &diff);
                 notify_watchers(waiting, &diff);
             }
             ToHost::Missed(count) => {
