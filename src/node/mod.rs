@@ -15,6 +15,7 @@ mod connection_limits;
 mod disk;
 mod event_log;
 mod handle;
+mod history;
 mod host;
 mod in_flight;
 mod inbox;

@@ -285,6 +285,16 @@ impl PeerHandle {
     }
 
     async fn subscribe(&self, topic: Option<Arc<str>>) -> Result<Messages, Stopped> {
-        self.with_waiters(|waiting| Messages(waiting.subscribers.subscribe(topic))).await
+        self.with_machine(move |machine, waiting, now| {
+            let earlier = waiting.history.take(machine, &topic, waiting.ready_since, now);
+            let subscription = waiting.subscribers.subscribe(topic);
+            subscription.with_backlog(|backlog| {
+                for (delivery, is_incomplete) in earlier {
+                    backlog.push((delivery, now, is_incomplete));
+                }
+            });
+            Messages(subscription)
+        })
+        .await
     }
 }

@@ -13,6 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
 use super::backlog::{ChangeBacklog, MessageBacklog};
 use super::claim_waiters::ClaimWaiters;
+use super::history::History;
 use super::inbox::Hosted;
 #[cfg(feature = "durable")]
 use super::kept_logged::LoggedFile;
@@ -74,6 +75,7 @@ pub struct PeerWaiters {
     pub replied: SortedMap<RequestId, oneshot::Sender<Result<request_queue::Reply, CallError>>>,
     pub claims: ClaimWaiters,
     pub subscribers: Subscribers<MessageBacklog>,
+    pub(super) history: History,
     /// The time at which the peer was ready for the first time.
     pub ready_since: Option<Time>,
     pub(super) member_values: MemberValues,

@@ -1,7 +1,5 @@
 //! Subscribers that do not read.
 
-use tokio::time::timeout;
-
 use super::*;
 
 #[tokio::test]
@@ -46,13 +44,9 @@ async fn new_messages_leave_out_those_that_a_newcomer_fetches() {
     tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     let second = super::start_peer(&network).await;
     let (all, new) = tokio::join!(second.messages(), second.new_messages());
-    let payload = |received| match received {
-        Some(rumormill::Received::Message(message)) => message.gossip.payload,
-        other => panic!("{other:?}"),
-    };
-    assert_eq!(payload(all.unwrap().next().await), "old");
+    assert_eq!(payload_of(all.unwrap().next().await), "old");
     first.publish("new").await.unwrap();
-    assert_eq!(payload(new.unwrap().next().await), "new");
+    assert_eq!(payload_of(new.unwrap().next().await), "new");
 }
 
 #[tokio::test]
@@ -75,4 +69,37 @@ async fn events_and_tag_changes_end_with_a_member_and_show_the_peers_own_removal
     assert_eq!(timeout(TIMEOUT, events.next()).await, Ok(Some(Left(me))));
     alone.operate(Admit(me)).await.unwrap();
     assert!(matches!(timeout(TIMEOUT, events.next()).await, Ok(Some(Joined(at, _))) if at == me));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_subscription_of_a_newcomer_begins_with_the_last_hour_whenever_it_is_made() {
+    let (network, _seeds) = in_memory(1).await;
+    let (publisher, later) = (ready_peer(&network, 0).await, ready_peer(&network, 1).await);
+    let mut published = 0;
+    for (index, pause) in (2..).zip([0, 1, 3, 10, 100, 600_000]) {
+        let mut publish = async |count| {
+            for _ in 0..count {
+                publisher.publish(published.to_string()).await.unwrap();
+                publisher.publish_to("topic", published.to_string()).await.unwrap();
+                published += 1;
+            }
+        };
+        publish(100).await;
+        let newcomer = ready_peer(&network, index).await;
+        publish(3).await;
+        sleep(Duration::from_millis(pause)).await;
+        let mut all =
+            [newcomer.messages().await.unwrap(), newcomer.messages_of("topic").await.unwrap()];
+        publish(3).await;
+        for messages in &mut all {
+            for number in 0..published {
+                let next = timeout(TIMEOUT, messages.next()).await.expect("a message is missing");
+                assert_eq!(payload_of(next), number.to_string());
+            }
+        }
+        let mut second = newcomer.messages().await.unwrap();
+        assert!(timeout(TIMEOUT, second.next()).await.is_err());
+    }
+    // This peer was ready before all those messages.
+    assert!(timeout(TIMEOUT, later.messages().await.unwrap().next()).await.is_err());
 }

@@ -1,0 +1,65 @@
+//! The messages that a peer has fetched when it joined, for a program that subscribes only afterwards.
+//!
+//! They stay in the peer's own list, so they cost no memory in a program that never subscribes.
+
+use std::sync::Arc;
+
+use crate::proto::base::sorted::SortedSet;
+use crate::proto::base::time::Time;
+use crate::proto::gossip::{AGE_ERROR, MAX_AGE};
+use crate::proto::machine::commands::Delivery;
+use crate::proto::message::topic::topic_of;
+use crate::proto::peer::PeerMachine;
+
+type Topic = Option<Arc<str>>;
+
+#[derive(Default)]
+pub struct History {
+    /// The topics that have had a subscription, for as long as messages from before the join may be held.
+    taken: SortedSet<Topic>,
+}
+
+impl History {
+    /// The deliveries with which the first subscription to a topic begins, each with whether it was incomplete.
+    ///
+    /// They are the messages of others that were published before this peer was ready. The later ones of the same
+    /// publishers follow, because a gap in a publisher's order would go unnoticed.
+    pub fn take(
+        &mut self,
+        machine: &PeerMachine,
+        topic: &Topic,
+        ready_since: Option<Time>,
+        now: Time,
+    ) -> Vec<(Delivery, bool)> {
+        let joined = ready_since.unwrap_or(now);
+        if now.since(joined) > MAX_AGE + AGE_ERROR {
+            self.taken.clear();
+            return Vec::new();
+        }
+        if !self.taken.insert(topic.clone()) {
+            return Vec::new();
+        }
+        let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
+        let (mut publishers, mut earlier) = (SortedSet::new(), Vec::new());
+        for (message, is_incomplete) in
+            deliveries.numbers().filter_map(|it| deliveries.get(list, it))
+        {
+            let origin = message.origin;
+            let is_own =
+                origin.addr == machine.address() && origin.life >= machine.started().millis();
+            let is_early = message.published_by_age() <= joined && !is_own;
+            if !is_early && !publishers.contains(&origin.tag) {
+                continue;
+            }
+            let (mut gossip, whole) = (message.outgoing(now), message.payload());
+            let (own_topic, payload) = topic_of(&whole).unzip();
+            if own_topic == topic.as_deref() {
+                publishers.insert(origin.tag);
+                gossip.payload = payload.unwrap_or(gossip.payload);
+                let delivery = Delivery { id: *message.id, gossip, from: Some(origin.addr) };
+                earlier.push((delivery, is_incomplete));
+            }
+        }
+        earlier
+    }
+}
