@@ -3,6 +3,7 @@
 mod backpressure;
 mod members;
 mod nesting;
+mod operating;
 mod readiness;
 mod requests;
 mod setup;
