@@ -1,6 +1,7 @@
 //! Tests the library as a program with embedded seeds and peers uses it.
 
 mod backpressure;
+mod cancelling;
 mod members;
 mod nesting;
 mod operating;
