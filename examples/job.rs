@@ -1,20 +1,97 @@
 //! A job that one member runs at a time: `cargo run -p demo --example job -- SEED...`.
+//!
+//! Start the seeds of README first, and this program in two terminals. When the one that counts is stopped, the other
+//! goes on with the next number. The test at the end runs with `cargo test -p demo --example job`.
 
-/// Counts while this member leads.
-pub async fn run(seeds: Vec<String>) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let peer = rumormill::Setup::at("127.0.0.1:0").seeds(seeds).peer().await?;
-    peer.ready().await?;
-    let pause = std::time::Duration::from_millis(200);
+use std::error::Error;
+use std::time::Duration;
+
+use rumormill::{Claim, ClaimError, PeerHandle, Setup, StoreError};
+use tokio::time::sleep;
+
+type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+
+/// The name that the members compete for.
+const LOCK: &str = "job";
+/// The key with the number of finished rounds.
+const ROUNDS: &str = "rounds";
+/// Pause between two rounds.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs the job whenever this member holds the lock, until the peer stops. `report` gets the number of each round.
+async fn run(peer: PeerHandle, report: impl Fn(u64)) -> Result<()> {
     loop {
-        let (claim, store) = (peer.claim("job").await?, peer.store());
-        while tokio::time::timeout(pause, claim.lost()).await.is_err() {
-            let runs: u64 = store.get_as("runs").await?.unwrap_or_default();
-            store.put_as("runs", &(runs + 1)).await?;
+        // This waits in line, for as long as another member holds the lock or the seeds are out of reach.
+        let claim = match peer.claim(LOCK).await {
+            Ok(claim) => claim,
+            Err(ClaimError::Leaving) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        };
+        // The work is dropped as soon as the lock is lost, before another member can get it.
+        tokio::select! {
+            biased;
+            () = claim.lost() => eprintln!("{} has lost the lock", peer.address()),
+            () = work(&claim, &report) => {}
         }
     }
 }
 
+async fn work(claim: &Claim, report: impl Fn(u64)) {
+    loop {
+        match count_round(claim).await {
+            Ok(round) => report(round),
+            // For example, the writes of the last holder have not arrived yet.
+            Err(error) => eprintln!("this round is left out: {error}"),
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn count_round(claim: &Claim) -> std::result::Result<u64, StoreError> {
+    // The store of the claim has what the last holder wrote, and refuses writes once the lock is lost.
+    let store = claim.store();
+    let round = store.get_as::<u64>(ROUNDS).await?.unwrap_or(0) + 1;
+    store.put_as(ROUNDS, &round).await?;
+    Ok(round)
+}
+
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    run(std::env::args().skip(1).collect()).await
+async fn main() -> Result<()> {
+    let peer = Setup::at("127.0.0.1:0").seeds(std::env::args().skip(1)).peer().await?;
+    let result = tokio::select! {
+        result = run(peer.handle(), |round| println!("round {round}")) => result,
+        signal = tokio::signal::ctrl_c() => signal.map_err(Into::into),
+    };
+    // This passes the last writes on, and frees the lock at once.
+    peer.leave().await;
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use rumormill::testing::TestNetwork;
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn another_member_goes_on_with_the_next_round_after_a_crash() -> Result<()> {
+        let network = TestNetwork::new(1).with_seeds(3);
+        network.start_seeds().await?;
+        let (reports, mut rounds) = mpsc::unbounded_channel();
+        for index in 0..3 {
+            let peer = network.peer(index).peer().await?;
+            peer.ready().await?;
+            let (reports, address) = (reports.clone(), peer.address());
+            tokio::spawn(run(peer.handle(), move |round| _ = reports.send((address, round))));
+        }
+        let (leader, first) = rounds.recv().await.ok_or("no round")?;
+        assert_eq!((first, rounds.recv().await), (1, Some((leader, 2))));
+
+        sleep(INTERVAL / 2).await;
+        network.crash(leader);
+        let (successor, round) = rounds.recv().await.ok_or("no round")?;
+        assert!(successor != leader && round == 3, "{successor} has run round {round}");
+        Ok(())
+    }
 }
