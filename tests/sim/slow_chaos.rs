@@ -359,6 +359,13 @@ fn a_slow_peer_reports_each_message_that_it_has_missed() {
     assert_eq!(run(1_164).1, Vec::<String>::new());
 }
 
+/// In this run a slow peer notes its first gap before any message of that origin has arrived.
+#[test]
+fn a_gap_below_the_first_one_that_was_noted_is_reported_too() {
+    let _bounds = bounds::draw_except(6_468, &RATE_BOUNDS);
+    assert_eq!(run(6_468).1, Vec::<String>::new());
+}
+
 #[test]
 fn networks_with_limited_links_lose_no_accepted_message() {
     let numbers = numbers(QUICK_RUNS, DEEP_RUNS);

@@ -131,11 +131,19 @@ impl MissedMessages {
         let origin = list.by_tag(&tag).and_then(|index| list.origin(index));
         let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
         let from = self.origins.get(&tag).map_or(dropped_from.min(first).max(1), |it| it.from);
-        let has_gap = from < floor
-            && match origin {
-                Some(origin) => origin.seen.gaps(from, floor - from).next().is_some(),
-                None => self.origins.len() < MAX_UNKNOWN_ORIGINS,
-            };
+        // Earlier messages may have arrived since the first gap was noted. The gaps between them count too.
+        let counted_from =
+            self.origins.get(&tag).and_then(|it| it.reported_from).unwrap_or(from).min(floor);
+        let has_earlier_gap = first < counted_from
+            && origin.is_some_and(|origin| {
+                origin.seen.gaps(first, counted_from - first).next().is_some()
+            });
+        let has_gap = has_earlier_gap
+            || from < floor
+                && match origin {
+                    Some(origin) => origin.seen.gaps(from, floor - from).next().is_some(),
+                    None => self.origins.len() < MAX_UNKNOWN_ORIGINS,
+                };
         if has_gap {
             let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, floor));
             dropped.below = dropped.below.max(floor);
@@ -172,15 +180,18 @@ impl MissedMessages {
             }
             None => end - from,
         };
-        let mut count = 0;
-        match (self.since.and_then(|since| dropped.first_since(since)), dropped.reported_from) {
+        let noticed_first = self.since.and_then(|since| dropped.first_since(since));
+        let first = noticed_first.into_iter().chain(origin.and_then(|it| it.seen.first())).min();
+        let (mut count, mut has_earlier_gaps) = (0, false);
+        match (first, dropped.reported_from) {
             (Some(first), None) => dropped.from = dropped.from.min(first),
-            // A later notice may reach further back than the first report.
+            // A later notice or message may reach further back than the first report.
             (Some(first), Some(reported)) if first < reported && reported <= expected => {
                 count = count_gaps(first, reported);
                 dropped.reported_from = Some(first);
             }
-            _ => {}
+            (Some(first), Some(reported)) => has_earlier_gaps = first < reported,
+            (None, _) => {}
         }
         let end = dropped.below.min(expected).max(dropped.from);
         count += count_gaps(dropped.from, end);
@@ -195,7 +206,7 @@ impl MissedMessages {
                 "its neighbours dropped them before this peer could fetch them",
             );
         }
-        (end < dropped.below).then(|| turn.now + GRACE)
+        (end < dropped.below || has_earlier_gaps).then(|| turn.now + GRACE)
     }
 
     /// Notes a message that cannot be checked. Returns whether it was expected, so that a report is due.
