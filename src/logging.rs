@@ -27,6 +27,8 @@ mod line_format;
 #[cfg(feature = "programs")]
 mod shared;
 
+use library_terms::InLibraryTerms;
+pub(crate) use library_terms::in_library_terms;
 #[cfg(feature = "programs")]
 pub use shared::{
     CONSOLE_LINE_LIMIT, FILE_LINE_LIMIT, LogError, LogHandle, LogOptions, Screen, init,
@@ -59,7 +61,7 @@ pub struct LogCrate;
 impl Sink for LogCrate {
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]) {
         for event in events {
-            record(log::logger(), role, me, at, event);
+            record(log::logger(), (role, me), at, event.severity(), &InLibraryTerms(event));
         }
     }
 }
@@ -75,8 +77,14 @@ pub(crate) fn level_of(severity: Severity) -> log::Level {
 }
 
 /// Passes a record to a logger. Formats nothing if the logger ignores such records.
-fn record(to: &dyn log::Log, role: Role, me: Addr, at: Time, event: &Event) {
-    let level = level_of(event.severity());
+fn record(
+    to: &dyn log::Log,
+    (role, me): (Role, Addr),
+    at: Time,
+    severity: Severity,
+    line: &dyn fmt::Display,
+) {
+    let level = level_of(severity);
     let metadata = log::Metadata::builder().target(TARGET).level(level).build();
     if !to.enabled(&metadata) {
         return;
@@ -88,6 +96,5 @@ fn record(to: &dyn log::Log, role: Role, me: Addr, at: Time, event: &Event) {
     let keys = [(AT, at.micros())];
     let mut record = log::Record::builder();
     record.metadata(metadata).key_values(&keys);
-    let event = library_terms::InLibraryTerms(event);
-    to.log(&record.args(format_args!("{who} {me} {event}")).build());
+    to.log(&record.args(format_args!("{who} {me} {line}")).build());
 }

@@ -27,7 +27,7 @@ const TERMS: [(&str, &str); 14] = [
 ];
 
 /// Replaces those phrases. Each other option, such as `--data-dir`, is a setting of the same name.
-fn translated(text: &str) -> String {
+pub(crate) fn in_library_terms(text: &str) -> String {
     let text = TERMS
         .iter()
         .fold(text.to_owned(), |text, (of_programs, own)| text.replace(of_programs, own));
@@ -47,7 +47,7 @@ impl fmt::Display for InLibraryTerms<'_> {
         for (key, value) in self.0.fields() {
             let value = match (key, value) {
                 ("reason" | "advice", Field::Text(text)) => {
-                    Field::Text(Cow::Owned(translated(&text)))
+                    Field::Text(Cow::Owned(in_library_terms(&text)))
                 }
                 (_, value) => value,
             };

@@ -103,10 +103,10 @@ impl Sink for LogHandle {
     /// Writes all lines in one `write`, unless they need more than a page.
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]) {
         for event in events {
-            super::record(&*self.logger, role, me, at, event);
+            super::record(&*self.logger, (role, me), at, event.severity(), event);
         }
         if let Some(warning) = self.sinks.warning_of_drops() {
-            super::record(&*self.logger, role, me, at, &warning);
+            super::record(&*self.logger, (role, me), at, warning.severity(), &warning);
         }
         self.sinks.write();
     }
