@@ -213,7 +213,7 @@ impl Refused {
             Refused::WrongKey => "no key in common: compare the key files",
             Refused::WrongIdentity => {
                 "another process is known at that address: put its file `identity` back, or for a \
-                 seed write the new one into CONFIG (--print-identity) and send SIGHUP"
+                 seed write the new one into CONFIG (--print-identity) and send SIGHUP, at a quorum of the others"
             }
             Refused::UnknownIdentity => "the seed at that address has to be reached first",
         }
