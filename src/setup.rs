@@ -4,7 +4,6 @@
 mod data;
 mod port;
 
-#[cfg(feature = "durable")]
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use std::sync::Arc;
 use crate::net::secure::NetworkKeys;
 use crate::net::secure::Security;
 use crate::node::own_entry::{Memory, find_myself};
-use crate::node::{EventLog, NodeLog, Peer, Platform, Port, Seed, StartError};
+use crate::node::{EventLog, NodeLog, Peer, Place, Platform, Port, Seed, StartError, Turn};
 use crate::proto::base::address::Addr;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine::config::{InvalidConfig, Membership, PeerConfig, SeedConfig};
@@ -164,14 +163,12 @@ impl Setup {
     ///
     /// As [`Setup::peer`].
     pub async fn peer_with(
-        self,
+        mut self,
         change: impl FnOnce(PeerConfig) -> PeerConfig,
     ) -> Result<Peer, StartError> {
-        let network = self.named_network()?;
         let contacts = self.listed_contacts()?;
-        #[cfg(feature = "durable")]
-        let turn = self.wait_for_data_dir().await;
-        let (port, me) = self.listen(Role::Peer, &network).await?;
+        let (place, _turn) = self.wait_for_place().await;
+        let (mut port, me, network) = self.open_port(Role::Peer, place).await?;
         let membership = match (contacts.is_empty(), network.has_seeds()) {
             (true, true) => Membership::Voted,
             (true, false) => Membership::Open(vec![me]),
@@ -182,10 +179,9 @@ impl Setup {
         config.tags.extend(self.tags.iter().cloned());
         let config = change(config);
         #[cfg(feature = "durable")]
-        if let Some(turn) = turn {
-            return self.start_durable_peer(turn, port, config).await;
+        if let Some(dir) = self.data_dir.clone() {
+            return self.start_durable_peer((dir, _turn), port, config).await;
         }
-        let mut port = port;
         port.security = self.fresh_security(&config.network)?;
         Ok(Peer::start(port, config)?)
     }
@@ -196,20 +192,60 @@ impl Setup {
     /// # Errors
     ///
     /// As [`Setup::peer`]. With keys a seed needs a data directory, because the others refuse a new identity.
-    pub async fn seed(self) -> Result<Seed, StartError> {
-        let network = self.named_network()?;
-        #[cfg(feature = "durable")]
-        if let Some(turn) = self.wait_for_data_dir().await {
-            return self.start_durable_seed(turn, network).await;
-        }
-        if self.has_keys() {
+    pub async fn seed(mut self) -> Result<Seed, StartError> {
+        if self.has_keys() && self.data_path().is_none() && self.platform.place().is_none() {
             return refused(
                 "a seed with keys needs a data_dir, because the others would refuse it after a restart",
             );
         }
-        let (port, me) = self.listen(Role::Seed, &network).await?;
+        let (place, _turn) = self.wait_for_place().await;
+        let (mut port, me, network) = self.open_port(Role::Seed, place).await?;
+        #[cfg(feature = "durable")]
+        if let Some(dir) = self.data_dir.clone() {
+            return self.start_durable_seed((dir, _turn), (port, me), network).await;
+        }
+        port.security = self.fresh_security(&network)?;
         let entry = own_entry(&port, me, &network, &Memory::default()).await?;
         Ok(Seed::start(port, SeedConfig::new(entry, network))?)
+    }
+
+    fn data_path(&self) -> Option<&Path> {
+        #[cfg(feature = "durable")]
+        if let Some(Directory::Path(path)) = &self.data_dir {
+            return Some(path);
+        }
+        None
+    }
+
+    /// Waits until no earlier start or stop is under way with this data directory, or else at this address.
+    async fn wait_for_place(&self) -> (Place, Turn) {
+        let place = self.platform.place().unwrap_or_else(|| match self.data_path() {
+            Some(path) => Place::named(path.display().to_string()),
+            None if self.listen.ends_with(":0") => Place::default(),
+            None => Place::named(self.listen.clone()),
+        });
+        let turn = place.wait_for_turn().await;
+        (place, turn)
+    }
+
+    /// Returns the port, the address to which others connect, and the network.
+    async fn open_port(
+        &mut self,
+        role: Role,
+        place: Place,
+    ) -> Result<(Port, Addr, Network), StartError> {
+        // A mistake in the settings must not reach the disk.
+        self.named_network()?;
+        #[cfg(feature = "durable")]
+        let given_seeds = self.recall_seeds().await?;
+        let network = self.named_network()?;
+        let (mut port, me) = self.listen(role, &network).await?;
+        port.place = Some(place);
+        #[cfg(feature = "durable")]
+        {
+            port.given_seeds = given_seeds;
+        }
+        Ok((port, me, network))
     }
 
     fn named_network(&self) -> Result<Network, StartError> {

@@ -1,7 +1,7 @@
 //! A network for the tests of an application, in memory and in tokio's paused time.
 //!
 //! It runs the real nodes. Only their connections, clock and disk are replaced, so it needs no socket, file or
-//! right. A minute of waiting takes milliseconds. The [guide](crate#testing) has an example.
+//! right. A minute of waiting takes a fraction of a second. The [guide](crate#testing) has an example.
 //!
 //! A test needs tokio's feature `test-util`, and `#[tokio::test(start_paused = true)]`. Without the pause it works
 //! too, in real time.

@@ -20,6 +20,7 @@ use super::inbox::{Hosted, Inbound, Inboxes};
 use super::kept_notes::KeepNotes;
 use super::listener::Port;
 use super::log::NodeLog;
+use super::place::Place;
 use super::platform::Platform;
 use crate::net::secure::Security;
 use crate::proto::base::address::Addr;
@@ -32,7 +33,7 @@ use crate::proto::machine::RequestId;
 use crate::proto::machine::config::InvalidConfig;
 use crate::proto::machine::network::Network;
 #[cfg(feature = "durable")]
-use crate::storage::{SeedNotesFile, StorageError};
+use crate::storage::{GivenSeedsFile, SeedNotesFile, StorageError};
 use crate::task::{self, Task};
 
 /// Fallback error message for when the node's task panicked or was aborted.
@@ -111,6 +112,9 @@ struct Shared<M: Hosted> {
     calls_made: AtomicU64,
     log: NodeLog,
     security: Option<Security>,
+    #[cfg(feature = "durable")]
+    given_seeds: Option<Arc<GivenSeedsFile>>,
+    place: Option<Place>,
     platform: Platform,
     /// The runtime of the node. A caller may be on any thread.
     runtime: runtime::Handle,
@@ -147,6 +151,11 @@ impl<M: Hosted> Handle<M> {
 
     pub(super) fn security(&self) -> Option<&Security> {
         self.shared.security.as_ref()
+    }
+
+    #[cfg(feature = "durable")]
+    pub(super) fn given_seeds(&self) -> Option<Arc<GivenSeedsFile>> {
+        self.shared.given_seeds.clone()
     }
 
     pub(super) fn platform(&self) -> &Platform {
@@ -289,17 +298,6 @@ impl<M: Hosted> Handle<M> {
         }
     }
 
-    /// As [`Handle::ask`], but the host gets the request also if the caller gives up. This is for a method that
-    /// consumes its value, and so cannot be called again.
-    pub(super) async fn ask_in_any_case<T: Send + 'static>(
-        &self,
-        ask: impl FnOnce(&mut M::Waiters, oneshot::Sender<T>) -> Option<M::Command> + Send + 'static,
-    ) -> Result<T, Stopped> {
-        let (answer, answered) = oneshot::channel();
-        self.post(|waiting| ask(waiting, answer));
-        answered.await.map_err(|_| Stopped)
-    }
-
     /// Sends a request, and waits for the answer. `ask` registers the reply channel in `Waiters`,
     /// and returns the command for the machine, if there is one.
     pub(super) async fn ask<T: Send + 'static>(
@@ -379,11 +377,25 @@ impl<M: Hosted> Node<M> {
         port.security = port.security.take().map(Security::for_machine);
         let log = NodeLog::new(port.log.clone(), M::ROLE, address);
         let (security, platform) = (port.security.clone(), port.platform.clone());
+        #[cfg(feature = "durable")]
+        let given_seeds = port.given_seeds.take();
+        let place = port.place.take();
         let (host, inboxes) = Host::start(machine, port, address, log.clone(), network, notes);
         let post_room = Arc::new(Semaphore::new(MAX_POSTED as usize));
         let inbox = inboxes.urgent.clone();
         let (calls_made, runtime) = (AtomicU64::new(0), runtime::Handle::current());
-        let shared = Shared { inboxes, post_room, calls_made, log, security, platform, runtime };
+        let shared = Shared {
+            inboxes,
+            post_room,
+            calls_made,
+            log,
+            security,
+            #[cfg(feature = "durable")]
+            given_seeds,
+            place,
+            platform,
+            runtime,
+        };
         (host, Handle { address, inbox, shared: Arc::new(shared) })
     }
 
@@ -443,9 +455,26 @@ impl<M: Hosted> Node<M> {
     }
 
     /// Sends the stop command, and waits until the node has ended. Returns the reason if it has failed.
-    pub(crate) async fn end(mut self) -> Result<(), String> {
+    pub(crate) async fn end(self) -> Result<(), String> {
         self.handle.post(|waiting| Some(M::stop(waiting)));
-        self.ended().await
+        self.ending(async {}).await
+    }
+
+    /// Waits for the end of a node that is told to stop, and then for `closed`. A task does that, so a start in the same place
+    /// waits too, also if the caller gives up.
+    pub(super) fn ending<F: Future<Output = ()> + Send + 'static>(
+        mut self,
+        closed: F,
+    ) -> impl Future<Output = Result<(), String>> + use<M, F> {
+        let turn = self.handle.shared.place.as_ref().and_then(Place::take_turn);
+        let task = self.handle().spawn(async move {
+            let outcome = self.ended().await;
+            drop(self);
+            closed.await;
+            drop(turn);
+            outcome
+        });
+        async { task.await.unwrap_or_else(|_| Err(ENDED.to_owned())) }
     }
 
     /// Ends the node without notice to others, but with all its writes on disk. Returns what `look` reads
@@ -468,20 +497,16 @@ impl<M: Hosted> Node<M> {
     }
 
     /// As [`kill`](Self::kill), and waits until the port and the data directory are free.
-    pub async fn kill_and_wait(mut self) {
-        let writer = self.heir.ask_for_writer();
+    pub async fn kill_and_wait(self) {
+        let (writer, platform) = (self.heir.ask_for_writer(), self.handle.platform().clone());
         self.task.abort();
-        let platform = self.handle.platform().clone();
-        // This task closes the disk also if the caller gives up.
-        let closed = self.handle.spawn(async move {
+        let closed = async move {
+            // If the host has left no writer, this ends when the node is dropped.
             if let Ok(writer) = writer.await {
                 let _ = platform.unblock(|| drop(writer)).await;
             }
-        });
-        let _ = self.ended().await;
-        // The task above ends with the last `Heir` if the host has left no writer.
-        drop(self);
-        let _ = closed.await;
+        };
+        let _ = self.ending(closed).await;
     }
 
     /// As [`ended`](Self::ended), with an error that `?` converts to any common error type.

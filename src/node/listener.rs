@@ -21,6 +21,7 @@ use super::connection_limits::{Caller, ConnectionCounter, ConnectionSlots};
 use super::event_log::EventLog;
 use super::inbox::{Hosted, Inbound};
 use super::log::{Log, NodeLog};
+use super::place::Place;
 use super::platform::Platform;
 use crate::logging::Sink;
 use crate::net::handshake::{self, AcceptError, Established};
@@ -34,6 +35,8 @@ use crate::proto::machine::event::Severity;
 use crate::proto::machine::log_dedup::LogDedup;
 use crate::proto::machine::network::Network;
 use crate::proto::message::{Greeting, Hello, Purpose};
+#[cfg(feature = "durable")]
+use crate::storage::GivenSeedsFile;
 use crate::task;
 
 /// Maximum number of connections whose hello has not arrived. It is low, because such a connection
@@ -85,6 +88,11 @@ pub struct Port {
     pub(crate) security: Option<Security>,
     pub(crate) log: Log,
     pub(super) most: MaxConnections,
+    /// Keeps the list of `set_seeds`, if the node was started by a `Setup` with a data directory.
+    #[cfg(feature = "durable")]
+    pub(crate) given_seeds: Option<Arc<GivenSeedsFile>>,
+    /// The lock that a `Setup` takes before it starts a node in this place.
+    pub(crate) place: Option<Place>,
 }
 
 impl From<TcpListener> for Port {
@@ -97,7 +105,17 @@ impl From<TcpListener> for Port {
 impl Port {
     pub(crate) fn on(platform: Platform, listener: Listener) -> Self {
         let log = Log { clock: platform.clock(), ..Log::default() };
-        Self { listener, platform, other: None, security: None, log, most: LIMITS }
+        Self {
+            listener,
+            platform,
+            other: None,
+            security: None,
+            log,
+            most: LIMITS,
+            #[cfg(feature = "durable")]
+            given_seeds: None,
+            place: None,
+        }
     }
 
     /// Also adds all lines of the node's log to this event log, from the first line on.
@@ -132,9 +150,9 @@ impl Port {
     /// The same port once more. It stays bound until both are dropped.
     #[cfg(feature = "programs")]
     pub(crate) fn try_clone(&self) -> std::io::Result<Self> {
-        let (listener, platform) = (Listener::Tcp(self.copy_of_socket()?), self.platform.clone());
+        let copy = Self::on(self.platform.clone(), Listener::Tcp(self.copy_of_socket()?));
         let (other, security, log) = (self.other.clone(), self.security.clone(), self.log.clone());
-        Ok(Self { listener, platform, other, security, log, ..*self })
+        Ok(Self { other, security, log, most: self.most, ..copy })
     }
 
     #[cfg(feature = "programs")]
@@ -269,7 +287,7 @@ impl RefusalLog {
 
 /// Accepts connections until the host has ended or the task is aborted.
 pub(super) async fn run<M: Hosted>(
-    Port { mut listener, platform, other, security, log, most }: Port,
+    Port { mut listener, platform, other, security, log, most, .. }: Port,
     me: Addr,
     network: Network,
     inbox: mpsc::Sender<Inbound<M>>,

@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::event_log::EventLog;
 use crate::clock::Clock;
-use crate::logging::{LogCrate, Sink};
+use crate::logging::{LogCrate, Sink, in_library_terms};
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::{Drops, Limit};
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::{Event, Severity};
+use crate::proto::machine::readiness::Readiness;
 use crate::proto::message::Role;
 
 /// The destination of a node's lines. Cheap to clone.
@@ -23,8 +24,8 @@ pub(crate) struct Log {
     pub followed: Option<EventLog>,
     /// Counters of everything that was dropped because of a limit.
     pub dropped: Dropped,
-    /// Whether `gossip received` names the origin. The released event has no field for it, so the line is then a note.
-    pub names_origins: bool,
+    /// Whether the node is that of `seed` or `peer`, and not embedded.
+    pub is_of_program: bool,
     pub clock: Clock,
 }
 
@@ -51,7 +52,7 @@ impl Default for Log {
             sink: Arc::new(LogCrate),
             followed: None,
             dropped: Dropped::default(),
-            names_origins: false,
+            is_of_program: false,
             clock: Clock::start(),
         }
     }
@@ -112,6 +113,14 @@ impl NodeLog {
         self.log.dropped.all()
     }
 
+    /// Gives the reason of a node's readiness in the words of its user.
+    pub fn worded(&self, mut state: Readiness) -> Readiness {
+        if !self.log.is_of_program {
+            state.reason = in_library_terms(&state.reason);
+        }
+        state
+    }
+
     pub fn clock(&self) -> Clock {
         self.log.clock
     }
@@ -145,9 +154,10 @@ impl HostLog {
         self.waiting.push(event);
     }
 
-    /// Adds its origin to the line of the message that has just been received.
+    /// Adds its origin to the line of the message that has just been received, in the programs. The released event
+    /// has no field for it, so the line becomes a note.
     pub(super) fn name_origin(&mut self, origin: Addr) {
-        let line = self.waiting.last_mut().filter(|_| self.to.log.names_origins);
+        let line = self.waiting.last_mut().filter(|_| self.to.log.is_of_program);
         if let Some(line @ Event::GossipReceived { .. }) = line {
             let keys = line.fields().into_iter().map(|(key, value)| (key, value.text()));
             let keys = keys.chain([("origin", origin.to_string())]).collect();

@@ -30,7 +30,7 @@ const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(1);
 /// A [`Stream`] of the members with their tags, this peer included. Cheap to clone.
 ///
 /// Once the peer is [ready](crate::Peer::ready), the value has all members that the peer knows. A member that joins
-/// later appears together with the tags of its start, or after 2 s if it has none.
+/// later appears together with the tags of its start, or after 2 s if none have arrived.
 ///
 /// ```
 #[doc = include_str!("../example_setup.txt")]

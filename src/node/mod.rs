@@ -38,6 +38,7 @@ mod named_contacts;
 pub(crate) mod own_entry;
 mod peer_status;
 mod peer_subscriptions;
+mod place;
 mod platform;
 mod publisher;
 mod queue;
@@ -84,6 +85,7 @@ pub use peer_status::PeerStatus;
 #[cfg(feature = "http")]
 pub(crate) use peer_subscriptions::MemberDiffs;
 pub use peer_subscriptions::{MemberEvents, Messages, TagChanges};
+pub(crate) use place::{Place, Turn};
 pub(crate) use platform::Platform;
 pub use publisher::Publisher;
 #[cfg(feature = "http")]

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
+
 #[cfg(feature = "durable")]
 use super::disk::Disk;
 use super::handle::{Handle, Node, Stopped};
@@ -211,7 +213,8 @@ impl Peer {
     /// With nothing to pass on, or nobody to take it, this takes up to 2 s. Otherwise it goes on while the
     /// transfer makes progress, up to [`PeerConfig::drain_timeout`]. The log warns of data that is left.
     ///
-    /// Once this future has been polled, the peer leaves, also if the future is dropped.
+    /// Once this future has been polled, the peer leaves, also if the future is dropped. A [`Setup`](crate::Setup) with
+    /// the same data directory, or without one at the same address, waits for that.
     pub async fn leave(self) {
         let _ = self.leave_with_report().await;
     }
@@ -230,27 +233,29 @@ impl Peer {
     /// # Errors
     ///
     /// If the peer has failed before the end of the hand-over. The log has the reason.
-    pub async fn leave_with_report(mut self) -> Result<LeaveReport, Stopped> {
-        let report = self.hand_over().await;
-        let _ = self.ended().await;
-        report
+    pub async fn leave_with_report(self) -> Result<LeaveReport, Stopped> {
+        let (report, ended) = self.begin_leave();
+        let _ = ended.await;
+        report.await.map_err(|_| Stopped)
     }
 
     /// As [`Peer::leave`]. The error is that of a disk that has failed meanwhile, and is in the log too.
     #[cfg(feature = "programs")]
-    pub(crate) async fn leave_checked(mut self) -> Result<(), String> {
-        let _ = self.hand_over().await;
-        self.ended().await
+    pub(crate) async fn leave_checked(self) -> Result<(), String> {
+        self.begin_leave().1.await
     }
 
-    async fn hand_over(&self) -> Result<LeaveReport, Stopped> {
+    /// Returns the report of the hand-over, and the end of the peer.
+    fn begin_leave(
+        self,
+    ) -> (oneshot::Receiver<LeaveReport>, impl Future<Output = Result<(), String>>) {
+        let (left, report) = oneshot::channel();
         self.handle.post_room().close();
-        self.handle
-            .ask_in_any_case(|waiting, left| {
-                waiting.left = Some(left);
-                Some(PeerMachine::stop(waiting))
-            })
-            .await
+        self.handle.post(|waiting| {
+            waiting.left = Some(left);
+            Some(PeerMachine::stop(waiting))
+        });
+        (report, self.ending(async {}))
     }
 }
 

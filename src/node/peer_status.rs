@@ -62,7 +62,7 @@ also_on_node!(
         ///
         /// If the peer has stopped.
         pub async fn readiness(&self) -> Result<Readiness, Stopped> {
-            self.look(PeerMachine::readiness).await
+            Ok(self.log().worded(self.look(PeerMachine::readiness).await?))
         }
 
         /// The present state of the peer.

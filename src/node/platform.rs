@@ -12,6 +12,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::AbortHandle;
 
+use super::place::Place;
 use crate::clock::Clock;
 use crate::net::memory::Switch;
 use crate::net::transport::{Listener, Transport};
@@ -29,6 +30,7 @@ pub(crate) struct Platform {
 struct Simulated {
     clock: Clock,
     rng: Mutex<SmallRng>,
+    place: Place,
     /// The host task of the node that was started last.
     running: Mutex<Option<AbortHandle>>,
 }
@@ -42,7 +44,12 @@ impl Platform {
         let rng = Mutex::new(SmallRng::seed_from_u64(rng_seed));
         Self {
             transport: Transport { in_memory: Some((switch, at.ip())), ..Transport::default() },
-            simulated: Some(Arc::new(Simulated { clock, rng, running: Mutex::default() })),
+            simulated: Some(Arc::new(Simulated {
+                clock,
+                rng,
+                place: Place::default(),
+                running: Mutex::default(),
+            })),
         }
     }
 
@@ -50,6 +57,11 @@ impl Platform {
     pub fn for_new_node(&self) -> Self {
         let transport = Transport { traffic: Arc::default(), ..self.transport.clone() };
         Self { transport, ..self.clone() }
+    }
+
+    /// The place of a simulated machine, which has one port and one disk.
+    pub fn place(&self) -> Option<Place> {
+        self.simulated.as_ref().map(|machine| machine.place.clone())
     }
 
     pub fn clock(&self) -> Clock {

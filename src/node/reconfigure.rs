@@ -13,7 +13,7 @@ use crate::proto::machine::network::listed::parse_seed_list;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// They cannot be used, for this reason.
+    /// They cannot be used or stored, for this reason.
     #[error("{0}")]
     Invalid(String),
     /// The node has stopped.
@@ -30,8 +30,9 @@ impl<M: Hosted> Handle<M> {
         self.security().map(Security::identity)
     }
 
-    /// Replaces the list of [`Setup::seeds`](crate::Setup::seeds), in the same form. Use the new list at the next
-    /// start too.
+    /// Replaces the list of [`Setup::seeds`](crate::Setup::seeds), in the same form. With a data directory the new list outlasts a
+    /// restart, unless the list of the `Setup` has changed since. Without one, start with the new list: the seeds take
+    /// an old one for a request to undo the change.
     ///
     /// The seeds agree on a new list once a quorum of them has got it, and peers learn it from them. A seed's new
     /// identity has to be given to a quorum of the other seeds as well.
@@ -48,6 +49,11 @@ impl<M: Hosted> Handle<M> {
         if !self.look(|machine| machine.network().has_seeds()).await? {
             let why = "this network has no seeds; start its nodes with seeds() to get some";
             return Err(ChangeError::Invalid(why.to_owned()));
+        }
+        #[cfg(feature = "durable")]
+        if let Some(file) = self.given_seeds() {
+            let kept = self.unblock(move || file.keep(texts)).await?;
+            kept.map_err(|error| ChangeError::Invalid(error.to_string()))?;
         }
         let written = self.log().clock().wall().millis();
         Ok(self.tell_of_seeds(AboutSeeds::listing(&listed, written)).await?)

@@ -95,11 +95,13 @@ impl Request {
             return Err(RequestError::TooLong(payload.len()));
         }
         self.unanswered.0 = None;
-        let reply = move |_: &mut PeerWaiters, done: oneshot::Sender<()>| {
+        // This method cannot be called again, so the reply is sent also if the caller gives up.
+        let (done, is_done) = oneshot::channel();
+        self.peer.post(move |_| {
             let _ = done.send(());
             Some(CallCommand::Reply { to, payload }.into())
-        };
-        self.peer.ask_in_any_case(reply).await.map_err(|_| RequestError::Stopped)
+        });
+        is_done.await.map_err(|_| RequestError::Stopped)
     }
 }
 

@@ -214,7 +214,7 @@ also_on_node!(
         ///
         /// If the seed has stopped.
         pub async fn readiness(&self) -> Result<Readiness, Stopped> {
-            self.look(SeedMachine::readiness).await
+            Ok(self.log().worded(self.look(SeedMachine::readiness).await?))
         }
 
         /// All records by address, including those of members that are gone.

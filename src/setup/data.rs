@@ -3,59 +3,36 @@
 //! Another thread reads the disk, and only the caller starts the node. So a caller that gives up leaves no node
 //! behind. That thread may still hold the directory for a while, and the next start waits for it.
 
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-
-use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use std::sync::Arc;
 
 use super::{Setup, own_entry};
 use crate::net::secure::Security;
 use crate::node::own_entry::Memory;
-use crate::node::{Disk, Hosted, Loaded, Node, Peer, Port, Seed, StartError};
+use crate::node::{Disk, Hosted, Loaded, Node, Peer, Port, Seed, StartError, Turn};
+use crate::proto::base::address::Addr;
 use crate::proto::machine::config::{PeerConfig, SeedConfig};
 use crate::proto::machine::network::Network;
-use crate::proto::message::Role;
-use crate::storage::{Directory, keep_own_name};
-
-/// The directories from which this process is starting a node.
-static STARTING: Mutex<Vec<(PathBuf, Weak<AsyncMutex<()>>)>> = Mutex::new(Vec::new());
-
-/// The right to start a node from a directory.
-pub(super) struct Turn {
-    dir: Directory,
-    _guard: Option<OwnedMutexGuard<()>>,
-}
-
-fn lock_of(dir: &PathBuf) -> Arc<AsyncMutex<()>> {
-    let mut starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
-    starting.retain(|(_, lock)| lock.strong_count() > 0);
-    let known =
-        starting.iter().filter(|(other, _)| other == dir).find_map(|(_, lock)| lock.upgrade());
-    known.unwrap_or_else(|| {
-        let lock = Arc::default();
-        starting.push((dir.clone(), Arc::downgrade(&lock)));
-        lock
-    })
-}
+use crate::storage::{Directory, GivenSeedsFile, keep_own_name};
 
 impl Setup {
-    /// Waits until no earlier start reads the data directory. None if there is no directory.
-    pub(super) async fn wait_for_data_dir(&self) -> Option<Turn> {
-        let dir = self.data_dir.clone()?;
-        let _guard = match &dir {
-            Directory::Path(path) => Some(lock_of(path).lock_owned().await),
-            Directory::Memory(_) => None,
+    /// Takes the seeds that were given to the last node, if they are newer than these settings. Returns their file.
+    pub(super) async fn recall_seeds(&mut self) -> Result<Option<Arc<GivenSeedsFile>>, StartError> {
+        let (Some(dir), Some(settings)) = (self.data_dir.clone(), self.seeds.clone()) else {
+            return Ok(None);
         };
-        Some(Turn { dir, _guard })
+        let opened = self.platform.unblock(move || GivenSeedsFile::open(&dir, settings));
+        let (file, seeds) = opened.await.map_err(aborted)??;
+        self.seeds = Some(seeds);
+        Ok(Some(Arc::new(file)))
     }
 
     pub(super) async fn start_durable_peer(
         self,
-        turn: Turn,
+        place: (Directory, Turn),
         port: Port,
         config: PeerConfig,
     ) -> Result<Peer, StartError> {
-        self.start_durable(turn, port, |setup, dir| {
+        self.start_durable(place, port, |setup, dir| {
             // Opening the data locks the directory, so that no other node creates an identity there.
             let disk = Disk::open_replica(dir)?;
             let security = setup.stored_security(dir, &config.network)?;
@@ -66,16 +43,16 @@ impl Setup {
 
     pub(super) async fn start_durable_seed(
         self,
-        turn: Turn,
+        place: (Directory, Turn),
+        (port, me): (Port, Addr),
         network: Network,
     ) -> Result<Seed, StartError> {
-        let (port, me) = self.listen(Role::Seed, &network).await?;
-        let dir = turn.dir.clone();
+        let dir = place.0.clone();
         let memory =
             self.platform.unblock(move || Memory::read(Some(&dir))).await.map_err(aborted)??;
         let entry = own_entry(&port, me, &network, &memory).await?;
         let is_new_name = entry != me && memory.former_entry(me) != Some(entry);
-        self.start_durable(turn, port, move |setup, dir| {
+        self.start_durable(place, port, move |setup, dir| {
             let disk = Disk::open_registry(dir)?;
             let security = setup.stored_security(dir, &network)?;
             if is_new_name {
@@ -89,7 +66,7 @@ impl Setup {
 
     async fn start_durable<M: Hosted>(
         self,
-        turn: Turn,
+        (dir, turn): (Directory, Turn),
         mut port: Port,
         load: impl FnOnce(&Self, &Directory) -> Result<(Loaded<M>, Option<Security>), StartError>
         + Send
@@ -98,7 +75,7 @@ impl Setup {
         let platform = self.platform.clone();
         // The turn comes last, so that an abandoned result closes the disk before the turn ends.
         let (loaded, _turn) =
-            platform.unblock(move || (load(&self, &turn.dir), turn)).await.map_err(aborted)?;
+            platform.unblock(move || (load(&self, &dir), turn)).await.map_err(aborted)?;
         let (start, security) = loaded?;
         port.security = security;
         start(port)

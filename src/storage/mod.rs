@@ -4,6 +4,7 @@
 //! commit. A file that is damaged, foreign or in use is refused, and never overwritten. Each writer
 //! has a thread of its own, because the task that runs the protocol must never wait for the disk.
 
+mod given_seeds;
 #[cfg(feature = "encryption")]
 mod identity;
 mod journal;
@@ -28,6 +29,7 @@ use crate::os;
 use crate::proto::machine::{Batch, DiskRoom};
 use redb::{Builder, Database, DatabaseError, ReadableTable, TableDefinition, WriteTransaction};
 
+pub(crate) use given_seeds::GivenSeedsFile;
 #[cfg(feature = "encryption")]
 pub(crate) use identity::open_security;
 #[cfg(feature = "programs")]

@@ -190,6 +190,8 @@ async fn a_cancelled_stop_goes_on() {
             assert!(cancel_at(1, peer.wait()).await.is_none());
             fill_inbox(is_full, || handle.status()).await;
             cancel_at(wait, stop(peer)).await;
+            // The next start waits for that stop.
+            network.peer(1).peer().await.unwrap().kill_and_wait().await;
             sleep(TIMEOUT * 2).await;
             assert!(handle.status().await.is_err(), "wait {wait}, full inbox: {is_full}");
             assert_eq!(observer.status().await.unwrap().members, [observer.address()]);
@@ -203,13 +205,14 @@ async fn a_cancelled_stop_goes_on() {
 }
 
 #[tokio::test]
-async fn a_cancelled_start_leaves_its_port_and_its_directory_to_the_next_one() {
+async fn a_cancelled_start_or_leave_passes_its_port_and_its_directory_to_the_next_one() {
     let (dir, port) = (tempfile::tempdir().unwrap(), Reserved::new());
     let setup = |name| Setup::at(port.addr).keys(fresh_keys()).data_dir(dir.path().join(name));
-    for wait in 1..=4 {
+    for wait in 1..=5 {
         if let Some(peer) = cancel_at(wait, setup("peer").peer()).await {
             peer.unwrap().kill_and_wait().await;
         }
+        cancel_at(wait, setup("peer").peer().await.unwrap().leave()).await;
         setup("peer").peer().await.unwrap().kill_and_wait().await;
         if let Some(seed) = cancel_at(wait, setup("seed").seeds([port.addr]).seed()).await {
             seed.unwrap().kill_and_wait().await;
@@ -253,7 +256,7 @@ fn the_tests_above_know_each_public_async_method_of_a_node() {
     // Each of these is one request that holds nothing, or is a part of a method that is tried.
     let plain = ["configure", "ended", "lost", "member", "records", "topology", "bind"];
     // The files whose types are private.
-    let private = ["host.rs", "kept_", "message_feed.rs", "platform.rs", "latest.rs"];
+    let private = ["host.rs", "kept_", "message_feed.rs", "platform.rs", "place.rs", "latest.rs"];
     sources.retain(|file| !private.iter().any(|part| file.to_string_lossy().contains(part)));
     for file in sources {
         for rest in std::fs::read_to_string(&file).unwrap().split("pub async fn ").skip(1) {

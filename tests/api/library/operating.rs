@@ -1,6 +1,6 @@
 //! What an operator does with the programs, done to embedded nodes: new seeds and keys, late DNS, metrics.
 
-use rumormill::{ChangeError, EventLog, MetricKind};
+use rumormill::{ChangeError, EventLog, MetricKind, Severity};
 
 use super::*;
 
@@ -59,6 +59,43 @@ async fn running_seeds_replace_one_of_them() {
     }
     assert_eq!(seeds[0].set_seeds(list).await, Err(rumormill::Stopped.into()));
     assert!(matches!(peer.set_keys(fresh_keys()), Err(ChangeError::Invalid(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_seed_raises_no_warning_and_a_restart_with_the_old_settings_does_not_undo_that()
+{
+    let (network, log) = (TestNetwork::new(1).with_seeds(3), EventLog::new(Severity::Warn));
+    let mut warnings = log.follow(None);
+    let start = async |setup: Setup| setup.with_log(log.clone()).seed().await.unwrap();
+    let seeds =
+        [start(network.seed(0)).await, start(network.seed(1)).await, start(network.seed(2)).await];
+    has_quorum(&seeds[0]).await;
+    let list = [1, 2, 3].map(|index| network.seed_address(index));
+    for seed in &seeds {
+        seed.set_seeds(list).await.unwrap();
+    }
+    let new = start(network.seed(3).seeds(list)).await;
+    sleep(TIMEOUT).await;
+    let warned = timeout(TIMEOUT, warnings.next()).await.ok().flatten().map(|news| news.items);
+    let warned: Vec<String> =
+        warned.iter().flatten().map(|(_, line)| line.event.to_string()).collect();
+    // The removed seed itself warns that it stops.
+    assert!(warned.iter().all(|line| !line.starts_with("link refused")), "{warned:#?}");
+
+    for index in 0..3 {
+        network.crash(network.seed_address(index));
+        let _ = network.seed(index).seed().await;
+    }
+    sleep(TIMEOUT * 4).await;
+    assert_eq!(new.look(|seed| seed.network().seeds().to_vec()).await.unwrap(), list);
+
+    // Changed settings are a later decision.
+    let shorter = &list[1..];
+    new.set_seeds(shorter).await.unwrap();
+    network.crash(list[1]);
+    start(network.seed(2).seeds(shorter)).await;
+    sleep(TIMEOUT * 4).await;
+    assert_eq!(new.look(|seed| seed.network().seeds().to_vec()).await.unwrap(), shorter);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,53 @@
+//! The seeds that an application has given its running node, in a JSON file in the data directory.
+//!
+//! The programs find such a list in CONFIG at their next start. An application may start with its old settings, and the
+//! seeds would take those for a request to undo the change. So the file also has the settings of that time. As for tags, the
+//! later decision wins: the list of the running node, unless the settings have changed since.
+
+use std::sync::{Mutex, PoisonError};
+
+use serde::{Deserialize, Serialize};
+
+use super::StorageError;
+use super::small_file::{Directory, SmallFile};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Lists {
+    settings: Vec<String>,
+    given: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct GivenSeedsFile {
+    file: Mutex<SmallFile>,
+    settings: Vec<String>,
+}
+
+impl GivenSeedsFile {
+    /// Reads the file, if there is one. Also returns the seeds with which the node starts.
+    pub fn open(
+        dir: &Directory,
+        mut settings: Vec<String>,
+    ) -> Result<(Self, Vec<String>), StorageError> {
+        crate::proto::base::sorted::sort(&mut settings);
+        let file = SmallFile::new(dir, "given-seeds.json");
+        let kept = file
+            .read(|text| serde_json::from_str::<Lists>(text).map_err(|error| error.to_string()))?;
+        let opened = Self { file: Mutex::new(file), settings: settings.clone() };
+        match kept {
+            Some(kept) if kept.settings == settings => return Ok((opened, kept.given)),
+            // A later return to the old settings is a decision of its own.
+            Some(_) => opened.keep(settings.clone())?,
+            None => {}
+        }
+        Ok((opened, settings))
+    }
+
+    /// Stores a list, and returns once it is on disk.
+    pub fn keep(&self, given: Vec<String>) -> Result<(), StorageError> {
+        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let text = serde_json::to_string(&Lists { settings: self.settings.clone(), given });
+        let written = text.map_err(Into::into).and_then(|text| file.replace(&text));
+        written.map_err(|source| StorageError::Disk { file: file.path(), source })
+    }
+}
