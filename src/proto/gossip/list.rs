@@ -79,6 +79,10 @@ impl HeldMessage<'_> {
         self.arrival.signature().is_some()
     }
 
+    pub(super) fn is_checked_only_by_burst(&self) -> bool {
+        self.arrival.header.is_checked_only_by_burst()
+    }
+
     pub fn payload(&self) -> Bytes {
         self.arrival.payload()
     }
@@ -259,6 +263,10 @@ impl MessageList {
         if let Some((origin, burst)) = self.origins.get_mut(index).zip(burst) {
             origin.add_burst(burst);
         }
+    }
+
+    pub(super) fn mark_checked_only_by_burst(&mut self, position: u64) {
+        self.log.mark_checked_only_by_burst(position);
     }
 
     /// Keeps the past of the message at a position.

@@ -41,7 +41,17 @@ pub(super) struct Header {
     pub origin: u16,
     /// Offset within the segment: the log position modulo `SEGMENT`.
     position: u8,
-    signed: bool,
+    signature: OwnSignature,
+}
+
+/// The signature of a message itself, as opposed to that of its burst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OwnSignature {
+    Absent,
+    /// It was checked, or this peer checks none.
+    Trusted,
+    /// Only a burst with the message was checked. A dishonest origin may have put a wrong signature into that.
+    Unchecked,
 }
 
 impl Header {
@@ -55,8 +65,20 @@ impl Header {
             length: u32::try_from(gossip.payload.len()).unwrap_or(u32::MAX),
             origin,
             position: 0,
-            signed: gossip.signature.is_some(),
+            signature: if gossip.signature.is_some() {
+                OwnSignature::Trusted
+            } else {
+                OwnSignature::Absent
+            },
         }
+    }
+
+    fn is_signed(&self) -> bool {
+        self.signature != OwnSignature::Absent
+    }
+
+    pub fn is_checked_only_by_burst(&self) -> bool {
+        self.signature == OwnSignature::Unchecked
     }
 
     fn is_long(&self) -> bool {
@@ -66,7 +88,7 @@ impl Header {
     /// Bytes that the message takes in the shared block.
     fn packed_size(&self) -> usize {
         let payload = if self.is_long() { 0 } else { self.length as usize };
-        payload + if self.signed { SIGNATURE } else { 0 }
+        payload + if self.is_signed() { SIGNATURE } else { 0 }
     }
 }
 
@@ -171,7 +193,7 @@ impl LoggedMessage<'_> {
     }
 
     pub fn signature(&self) -> Option<Box<Signature>> {
-        let bytes = self.shared().last_chunk().filter(|_| self.header.signed);
+        let bytes = self.shared().last_chunk().filter(|_| self.header.is_signed());
         bytes.map(|bytes| Box::new(Signature::from_bytes(bytes)))
     }
 }
@@ -212,6 +234,16 @@ impl MessageLog {
         let segment = self.segments.get(self.segment_of(position)?)?;
         let at = segment.find(position_in_segment(position))?;
         Some(LoggedMessage { header: segment.headers.get(at)?, segment, at })
+    }
+
+    pub fn mark_checked_only_by_burst(&mut self, position: u64) {
+        let segment = self.segment_of(position).and_then(|segment| self.segments.get_mut(segment));
+        if let Some(segment) = segment
+            && let Some(at) = segment.find(position_in_segment(position))
+            && let Some(header) = segment.headers.get_mut(at).filter(|header| header.is_signed())
+        {
+            header.signature = OwnSignature::Unchecked;
+        }
     }
 
     pub fn remove(&mut self, position: u64) {

@@ -772,7 +772,11 @@ impl Plumtree {
         self.send(turn, push, position, gossip);
     }
 
-    /// Sends a held message. One of a burst follows that burst, or has its own signature checked first.
+    /// Sends a held message, after its burst if it has one.
+    ///
+    /// A receiver that does not get the burst checks the message's own signature, and blames this peer if that is wrong.
+    /// So this peer checks it first, unless it has done so. The burst may be gone, for example because the origin has
+    /// sent another one with the same numbers.
     pub(super) fn send(
         &mut self,
         turn: &mut PeerTurn<'_>,
@@ -780,24 +784,22 @@ impl Plumtree {
         position: u64,
         gossip: Gossip,
     ) {
-        if !conns.is_empty()
-            && let Some(entry) = self.list.entry(position)
-            && let Some(burst) = entry.origin.burst_of(entry.id, &gossip)
-        {
-            let mut is_signed = None;
-            conns.retain(|conn| match self.links.get_mut(conn).filter(|link| link.takes_bursts) {
-                Some(Link { bursts: [_, sent], .. }) => {
-                    if !sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, burst)) {
-                        turn.send(
-                            *conn,
-                            Envelope::Burst(Arc::clone(sent.insert(Arc::clone(burst)))),
-                        );
+        if let Some(entry) = self.list.entry(position).filter(|_| !conns.is_empty()) {
+            let (burst, mut is_signed) = (entry.origin.burst_of(entry.id, &gossip), None);
+            conns.retain(|conn| {
+                match burst.zip(self.links.get_mut(conn).filter(|link| link.takes_bursts)) {
+                    Some((burst, Link { bursts: [_, sent], .. })) => {
+                        if !sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, burst)) {
+                            *sent = Some(Arc::clone(burst));
+                            turn.send(*conn, Envelope::Burst(Arc::clone(burst)));
+                        }
+                        true
                     }
-                    true
+                    None if !entry.is_checked_only_by_burst() => true,
+                    None => *is_signed.get_or_insert_with(|| {
+                        self.author.is_signed_alone(&gossip, entry.id, entry.origin.identity)
+                    }),
                 }
-                None => *is_signed.get_or_insert_with(|| {
-                    self.author.is_signed_alone(&gossip, entry.id, entry.origin.identity)
-                }),
             });
         }
         if conns.is_empty() {
@@ -923,12 +925,13 @@ impl Plumtree {
             (link.map_or(0, |link| link.former), link.and_then(|it| it.bursts[0].as_ref()));
         let is_member = |peer: &Addr, incarnation| census.is_member(peer, incarnation);
         // Set once a signature is checked, to the burst if that had it.
-        let mut checked = None;
+        let (mut checked, mut has_known_burst) = (None, false);
         let offer = self.list.offer_checked(turn.now, &gossip, is_member, |id, origin| {
             let identity = origin.and_then(|origin| origin.identity);
             let is_former =
                 identity.is_none() && census.is_former_incarnation(&gossip.origin, gossip.life);
             if origin.is_some_and(|origin| origin.burst_of(id, &gossip).is_some()) {
+                has_known_burst = true;
                 return Ok(identity);
             }
             // Rate-limit only links that sent many unverifiable old messages. The budget is shared,
@@ -950,9 +953,12 @@ impl Plumtree {
             Offer::New(position) => {
                 self.clear_missing(&gossip, position);
                 self.counters.received += 1;
-                checked
-                    .into_iter()
-                    .for_each(|burst| self.list.count_check(turn.now, &gossip, burst));
+                if has_known_burst || matches!(checked, Some(Some(_))) {
+                    self.list.mark_checked_only_by_burst(position);
+                }
+                if let Some(burst) = checked {
+                    self.list.count_check(turn.now, &gossip, burst);
+                }
                 self.arrived(turn, Some(Remote { conn, addr: peer }), (&gossip, past), position);
                 self.pass_on(turn, Some(conn), gossip, position);
             }

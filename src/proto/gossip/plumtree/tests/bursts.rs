@@ -140,6 +140,39 @@ fn a_peer_of_an_earlier_release_gets_no_message_with_a_wrong_signature_of_its_ow
     assert_eq!((relay.pushed(NEW), relay.pushed(OLD), checks), (3, 2, 4));
 }
 
+/// The receiver would blame the relay.
+#[test]
+fn a_message_with_a_wrong_signature_of_its_own_is_not_sent_once_another_burst_hides_its_own() {
+    let mut messages = published(4).split_off(1);
+    gossip_of(&mut messages[2]).signature = Some(Box::new(Signature::from_bytes(&[0; 64])));
+    let stamps: Vec<Stamp> = messages
+        .iter_mut()
+        .map(gossip_of)
+        .map(|it| stamp(&message_id(it), it.signature.as_deref()))
+        .collect();
+    let burst = |first, stamps: &[Stamp]| {
+        let signed = peer(1, &[]).0.plumtree.author.sign_burst(first, stamps.to_vec());
+        Envelope::Burst(signed.unwrap().into())
+    };
+    // The second burst overlaps the first, and has another stamp for the third message.
+    let (first, overlapping) = (burst(1, &stamps[..3]), burst(3, &[[0; 16], stamps[3]]));
+    let mut frames = [vec![first], messages].concat();
+    frames.insert(4, overlapping);
+    let (mut relay, _) = relay(&[NEW], frames);
+    assert_eq!(relay.pushed(NEW), 4);
+
+    // A neighbour requests all four messages again.
+    relay.said.clear();
+    let positions: Vec<u64> = relay.plumtree.list.iter().map(|(position, _)| position).collect();
+    for position in positions {
+        relay.act(|plumtree, turn| {
+            let gossip = plumtree.list.entry(position).unwrap().outgoing(turn.now);
+            plumtree.send(turn, vec![NEW], position, gossip);
+        });
+    }
+    assert_eq!(relay.pushed(NEW), 3);
+}
+
 #[test]
 fn a_peer_of_an_earlier_release_is_pushed_no_more_than_it_accepts() {
     let (mut origin, _) = peer(1, &[NEW, OLD]);
