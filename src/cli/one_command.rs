@@ -32,16 +32,27 @@ enum Sent {
     Write(Value),
 }
 
-/// Reads a value from stdin.
-fn input() -> Result<String, Failure> {
-    let (mut text, most) = (String::new(), MAX_VALUE as u64);
-    match io::stdin().take(most + 1).read_to_string(&mut text) {
-        Ok(length) if length <= MAX_VALUE => Ok(text),
-        Ok(_) => Err(Failure::mistake(ValueError::TooLong.to_string())),
-        Err(error) => Err(Failure::mistake(format!(
-            "cannot read the value: {error}; encode binary data, as with base64"
-        ))),
+/// Reads a value from stdin. A text keeps each byte, and JSON may begin with a byte order mark.
+fn input(is_text: bool) -> Result<String, Failure> {
+    const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+    let (mut bytes, limit) = (Vec::new(), BYTE_ORDER_MARK.len() + MAX_VALUE + 1);
+    let read = io::stdin().take(limit as u64).read_to_end(&mut bytes);
+    read.map_err(|error| Failure::mistake(format!("cannot read the value: {error}")))?;
+    let bytes = match bytes.strip_prefix(BYTE_ORDER_MARK) {
+        Some(json) if !is_text => json,
+        _ => &bytes,
+    };
+    // The length comes first, because the limit may have cut a character in two.
+    if bytes.len() > MAX_VALUE {
+        return Err(Failure::mistake(ValueError::TooLong.to_string()));
     }
+    let text = str::from_utf8(bytes).map_err(|_| {
+        Failure::mistake(
+            "cannot read the value: it is not valid UTF-8; encode binary data, as with base64"
+                .to_owned(),
+        )
+    })?;
+    Ok(text.to_owned())
 }
 
 /// The command that the arguments give, with its options.
@@ -53,7 +64,7 @@ pub(super) fn command_of(
         && put == "put"
         && !value.is_empty()
     {
-        let value = if value == ["-"] { input()? } else { value.join(" ") };
+        let value = if value == ["-"] { input(*text)? } else { value.join(" ") };
         let json = if *text { Value::from(value).to_string() } else { value };
         warning = console::respelling(&format!("put key {json}"));
         words = vec![put.clone(), key.clone(), json];
