@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::config::fleet_args::{EVENT_VARIABLE, Program};
+use crate::config::fleet_args::EVENT_VARIABLE;
 
 /// The end of the name of the variable with the handler's address.
 pub(super) const DETAIL: &str = "CHECK";
@@ -25,13 +25,9 @@ pub(super) fn variable() -> String {
 pub(super) struct InputCheck(TcpListener);
 
 impl InputCheck {
-    /// Listens if the command is `lock`, perhaps behind another program such as `timeout` or `sh -c`.
-    pub async fn for_command(Program { words }: &Program) -> io::Result<Option<Self>> {
-        let has_lock = |word: &str| word.split_whitespace().any(|word| word == "lock");
-        if !words.iter().any(|word| has_lock(&word.to_string_lossy())) {
-            return Ok(None);
-        }
-        Ok(Some(Self(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?)))
+    /// Listens for any command, because `lock` may be deep inside a script. None on a machine without loopback.
+    pub async fn start() -> Option<Self> {
+        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.ok().map(Self)
     }
 
     pub fn address(&self) -> io::Result<String> {

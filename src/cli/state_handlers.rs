@@ -96,7 +96,7 @@ async fn run_once(
         }
     };
     let input = state.input.as_bytes();
-    let Some(check) = InputCheck::for_command(&run.program).await? else {
+    let Some(check) = InputCheck::start().await else {
         return job::run(&run.program, &Event { kind, details: &[detail] }, input).await;
     };
     let address = check.address()?;
