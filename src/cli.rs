@@ -152,7 +152,7 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
         args.extend(implied_by_environment()?);
     }
     spellings::expand_port_option(args)?;
-    spellings::join_peers(args);
+    spellings::join_peers(args, &PeerOptions::command());
     spellings::split_address(args, &PeerOptions::command());
     let options =
         parse_node(args.drain(..), |it: &mut PeerOptions| (&mut it.args.common, &mut it.node))?;
@@ -247,8 +247,7 @@ fn attach(args: Vec<OsString>) -> Result<(), ExitReason> {
         AttachSyntax::Console => attached(&parse(args)?).map_err(ExitReason::of_failure),
         AttachSyntax::Lock => {
             let lock: LockArgs = parse(args.clone())?;
-            let client = client_of(&lock.attach, lock.http_token_file.as_deref());
-            lock::run(&lock, &args, client.map_err(ExitReason::of_failure)?)
+            lock::run(&lock, &args, || client_of(&lock.attach, lock.http_token_file.as_deref()))
         }
         AttachSyntax::Fleet => {
             let has_command = args.iter().any(|arg| arg == "--")
@@ -353,23 +352,12 @@ fn maelstrom_node(args: Vec<OsString>) -> Result<(), ExitReason> {
     })
 }
 
-/// Reloads CONFIG and the key file while the seed waits for its host name to resolve. An invalid
-/// file leaves the old settings in place.
-fn reread(
-    options: &SeedOptions,
-    config: &mut SeedConfig,
-    keys: &mut Option<NetworkKeys>,
-    voice: &NodeLog,
-) {
-    if let Some(file) = &options.args.common.key_file
+/// Reloads the key file of a node that has not started yet. An invalid file leaves the old keys in place.
+fn reread_keys(common: &Common, keys: &mut Option<NetworkKeys>, voice: &NodeLog) {
+    if let Some(file) = &common.key_file
         && let Some(read) = signals::reread_keys(file, voice)
     {
         *keys = Some(read);
-    }
-    let read = options.resolve();
-    signals::log_config(read.as_ref().map(|read| read.network.seeds()), voice);
-    if let Ok(read) = read {
-        *config = read;
     }
 }
 
@@ -404,11 +392,12 @@ async fn seed(
     log: LogHandle,
 ) -> Result<(), ExitReason> {
     let (args, advertise) = (&options.args, &options.node.advertise);
-    let (listen, seeds) = (args.common.listen(), config.network.seeds().len());
-    let starting = Starting { role: Role::Seed, me: config.me, seeds, has_console: false };
-    let (mut startup, port) =
-        Startup::begin(&args.common, bind(&args.common, listen).await?, starting, gate, &log)
+    let listener =
+        bind(args.common.listen(), own_address::needs_ipv6(advertise, config.network.seeds()))
             .await?;
+    let (listen, seeds) = (listener.local_addr()?, config.network.seeds().len());
+    let starting = Starting { role: Role::Seed, me: config.me, seeds, has_console: false };
+    let (mut startup, port) = Startup::begin(&args.common, listener, starting, gate, &log).await?;
     // The second address is the one that DNS has given the name, unless the disk has it.
     let (entry, looked_up) = loop {
         let find = async {
@@ -434,7 +423,12 @@ async fn seed(
         tokio::select! {
             asked = signals.asked(&log, &startup.log) => match asked {
                 SignalRequest::Stop => return Ok(()),
-                SignalRequest::Reread => reread(options, &mut config, &mut keys, &startup.log),
+                SignalRequest::Reread => {
+                    reread_keys(&args.common, &mut keys, &startup.log);
+                    let read = options.resolve();
+                    signals::log_config(read.as_ref().map(|read| read.network.seeds()), &startup.log);
+                    config = read.unwrap_or(config);
+                }
             },
             found = find => break found?,
         }
@@ -443,7 +437,7 @@ async fn seed(
     let (dir, has_key) = (args.common.state_dir("seed", args.common.port), keys.is_some());
     startup.known_as(config.me, dir.is_some());
     if let Some(dir) = &dir {
-        data_dir::warn_of_former(dir, "seed", listen, &startup.log);
+        data_dir::warn_of_former(dir, "seed", args.common.listen(), &startup.log);
     }
     // Opening the store locks it, so that no other process creates an identity there.
     let mut store = dir.as_deref().map(OpenStore::open).transpose()?;
@@ -502,24 +496,36 @@ async fn seed(
 async fn peer(
     options: &PeerOptions,
     mut config: PeerConfig,
-    keys: Option<NetworkKeys>,
+    mut keys: Option<NetworkKeys>,
     gate: Gate,
     mut commands: Option<Commands>,
     mut signals: Signals,
     log: LogHandle,
 ) -> Result<(), ExitReason> {
     let (args, advertise) = (&options.args, &options.node.advertise);
-    let listener = bind_peer(&args.common, advertise, &config).await?;
+    let contacts = |network: &Network| args.peers.clone().unwrap_or(network.seeds().to_vec());
+    let needs_ipv6 = own_address::needs_ipv6(advertise, &contacts(&config.network));
+    let listener = bind_peer(&args.common, advertise, &config, needs_ipv6).await?;
     let listen = listener.local_addr()?;
     let (me, seeds) = (advertise.address(listen), config.network.seeds().len());
     let starting = Starting { role: Role::Peer, me, seeds, has_console: commands.is_some() };
     let (mut startup, port) = Startup::begin(&args.common, listener, starting, gate, &log).await?;
-    let contacts = |network: &Network| args.peers.clone().unwrap_or(network.seeds().to_vec());
-    let first_contacts = contacts(&config.network);
-    config.me = tokio::select! {
-        biased;
-        me = own_address::find(advertise, listen, &first_contacts, &startup) => me?,
-        () = signals.stop_requested(&log, &startup.log) => return Ok(()),
+    config.me = loop {
+        let listed = contacts(&config.network);
+        let asked = tokio::select! {
+            biased;
+            me = own_address::find(advertise, listen, &listed, &startup) => break me?,
+            asked = signals.asked(&log, &startup.log) => asked,
+        };
+        if asked == SignalRequest::Stop {
+            return Ok(());
+        }
+        reread_keys(&args.common, &mut keys, &startup.log);
+        if args.config.is_some() {
+            let read = options.resolve();
+            signals::log_config(read.as_ref().map(|read| read.network.seeds()), &startup.log);
+            config = read.unwrap_or(config);
+        }
     };
     args.check_address(&config.network, config.me).map_err(ExitReason::usage)?;
     let dir = args.common.state_dir("peer", listen.port());
@@ -606,10 +612,11 @@ async fn bind_peer(
     common: &Common,
     advertise: &Advertise,
     config: &PeerConfig,
+    needs_ipv6: bool,
 ) -> Result<TcpListener, ExitReason> {
     let mut of_seeds = Vec::new(); // kept bound, so that the next bind picks another port
     loop {
-        let listener = bind(common, common.listen()).await?;
+        let listener = bind(common.listen(), needs_ipv6).await?;
         let me = advertise.address(listener.local_addr()?);
         let is_chosen = common.port != 0 || advertise.port.is_some();
         if is_chosen || !may_list(&config.network, me) {

@@ -49,11 +49,20 @@ const LATE_ANSWER: Duration = Duration::from_secs(60);
 const UNKNOWN_FINISHED: &str = "unknown query parameter \"finished\"";
 
 /// Runs the command under the lock. `words` are the arguments of this process.
-pub(super) fn run(args: &LockArgs, words: &[OsString], client: Client) -> Result<(), ExitReason> {
+///
+/// Only the guard makes the `client`, because the token may come from a pipe, which can be read once.
+pub(super) fn run(
+    args: &LockArgs,
+    words: &[OsString],
+    client: impl FnOnce() -> Result<Client, Failure>,
+) -> Result<(), ExitReason> {
     exit_with(async {
         match args.guard_of {
             None => wait_for_guard(words).await,
-            Some(parent) => guard(args, Guard::new(parent)?, client).await,
+            Some(parent) => {
+                let this = Guard::new(parent)?;
+                guard(args, this, client().map_err(ExitReason::of_failure)?).await
+            }
         }
     })
 }

@@ -30,6 +30,16 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// An address that only a default route leads to (RFC 5737). No packet is sent to it.
 const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), 9);
 
+/// Whether the others reach this node over IPv6, as far as that can be known before its port is bound.
+pub(super) fn needs_ipv6(advertise: &Advertise, contacts: &[Addr]) -> bool {
+    if let Some(ip) = advertise.ip() {
+        return ip.is_ipv6();
+    }
+    let are_all_ipv6 = |ips: Vec<IpAddr>| !ips.is_empty() && ips.iter().all(IpAddr::is_ipv6);
+    let listed = contacts.iter().filter_map(Addr::socket).map(|at| at.ip());
+    are_all_ipv6(listed.collect()) || are_all_ipv6(interfaces::addresses())
+}
+
 /// Returns the address to which others connect, and waits while there is none. `contacts` are the seeds,
 /// or the peers in the settings.
 pub(super) async fn find(
@@ -45,7 +55,8 @@ pub(super) async fn find(
             Host::Ip(_) => return Ok(advertise.address(listen)),
             Host::Auto if !listen.ip().is_unspecified() => Ok(listen.ip()),
             Host::Auto => of_routes(listen.ip(), port, contacts).await.ok_or_else(|| {
-                "no route leads to a listed node; check the network and DNS, or name an IP with --advertise".to_owned()
+                let family = if listen.is_ipv4() { " over IPv4; for IPv6 listen on ::, otherwise" } else { ";" };
+                format!("no route leads to a listed node{family} check the network and DNS, or name an IP with --advertise")
             }),
             Host::Name(name) => {
                 // A seed that CONFIG lists by this name is dialled by it, and waits for it without a limit.
@@ -83,10 +94,11 @@ pub(super) async fn find(
 
 /// Whether `me` was looked up, and is an address that this machine may lose.
 pub(super) fn may_change(advertise: &Advertise, listen: SocketAddr, me: Addr) -> bool {
-    advertise.ip().is_none() && listen.ip().is_unspecified() && is_of_machine(me.ip())
+    let is_own = !me.ip().is_loopback() && interfaces::is_own((me.ip(), me.port()).into());
+    advertise.ip().is_none() && listen.ip().is_unspecified() && is_own
 }
 
-/// Waits until this machine has lost the address `me`, and has another one to advertise.
+/// Waits until the address `me` no longer works on this machine, and has another one to advertise.
 pub(super) async fn changed(
     advertise: &Advertise,
     listen: SocketAddr,
@@ -106,8 +118,11 @@ pub(super) async fn changed(
     }
 }
 
+/// Whether this machine has an address, and still uses it. It keeps a deprecated one for hours after its network has
+/// got another prefix.
 fn is_of_machine(ip: IpAddr) -> bool {
-    !ip.is_loopback() && interfaces::is_own((ip, ANYWHERE.port()).into())
+    let is_deprecated = os::ipv6_addresses().iter().any(|it| it.ip == ip && it.is_deprecated);
+    !ip.is_loopback() && !is_deprecated && interfaces::is_own((ip, ANYWHERE.port()).into())
 }
 
 fn warn_of_loopback(name: &str, ip: IpAddr, startup: &Startup) {
@@ -148,13 +163,14 @@ async fn of_routes(listen: IpAddr, port: u16, contacts: &[Addr]) -> Option<IpAdd
     // A list that names this process has the address to use.
     let (own, others): (Vec<_>, Vec<_>) =
         targets.into_iter().partition(|to| to.port() == port && interfaces::is_own(*to));
-    let targets = [own, others].concat();
-    let sources: Vec<_> = targets.iter().filter_map(|to| source_for(*to)).collect();
-    let reaches_all = unresolved == 0 && sources.len() == targets.len();
+    let routed: Vec<_> = others.iter().filter_map(|to| source_for(*to)).collect();
+    let reaches_all = unresolved == 0 && routed.len() == others.len();
+    let sources = own.iter().map(SocketAddr::ip).chain(routed).collect();
     let own = interfaces::addresses();
     let chosen =
         Routes { sources, reaches_all, own, default: source_for(ANYWHERE) }.choose(listen)?;
-    Some(lasting(chosen, &os::ipv6_addresses()))
+    let in_use = os::ipv6_addresses().into_iter().filter(|it| !it.is_deprecated);
+    Some(lasting(chosen, &in_use.map(|it| (it.ip, it.is_temporary)).collect::<Vec<_>>()))
 }
 
 /// Replaces a temporary IPv6 address (RFC 8981), which ends within days, by a lasting one of its subnet.

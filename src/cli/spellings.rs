@@ -24,8 +24,8 @@ fn split_port(text: &str) -> Option<(&str, &str)> {
         .then_some((host, port))
 }
 
-/// Replaces `IP:PORT` by `IP PORT`, if it is the first argument that belongs to no option of `command`.
-pub(super) fn split_address(args: &mut Vec<OsString>, command: &Command) {
+/// The position of the first argument that belongs to no option of `command`. It may be behind the last one.
+fn first_positional(args: &[OsString], command: &Command) -> usize {
     let takes_next = |word: &str| {
         let option = command.get_arguments().find(|it| it.get_long() == word.strip_prefix("--"));
         option.is_some_and(|it| it.get_action().takes_values() && !it.is_require_equals_set())
@@ -35,19 +35,33 @@ pub(super) fn split_address(args: &mut Vec<OsString>, command: &Command) {
     {
         at += 1 + usize::from(takes_next(word));
     }
+    at
+}
+
+/// Replaces `IP:PORT` by `IP PORT`, if it is the first argument that belongs to no option of `command`.
+pub(super) fn split_address(args: &mut Vec<OsString>, command: &Command) {
+    let at = first_positional(args, command);
     if let Some((host, port)) = args.get(at).and_then(|arg| split_port(arg.to_str()?)) {
         let parts = [host.into(), port.into()];
         args.splice(at..=at, parts);
     }
 }
 
-/// Replaces `--peers A B` by `--peers A,B`.
-pub(super) fn join_peers(args: &mut Vec<OsString>) {
+/// Replaces `--peers A B` by `--peers A,B`. If no other argument is the peer's own address, the last of them is.
+pub(super) fn join_peers(args: &mut Vec<OsString>, command: &Command) {
     let is_address = |arg: &OsString| {
         arg.to_str().is_some_and(|it| Addr::listed(it.trim_end_matches(',')).is_ok())
     };
     let Some(first) = args.iter().position(|arg| arg == "--peers").map(|at| at + 1) else { return };
-    while args.get(first + 1).is_some_and(is_address) {
+    let mut further = args.iter().skip(first + 1).take_while(|arg| is_address(arg)).count();
+    if further > 0 {
+        let mut others = args.clone();
+        others.drain(first + 1..=first + further);
+        if first_positional(&others, command) >= others.len() {
+            further -= 1;
+        }
+    }
+    for _ in 0..further {
         let next = args.remove(first + 1);
         let parts =
             [&args[first], &next].map(|it| it.to_string_lossy().trim_end_matches(',').to_owned());
@@ -92,12 +106,18 @@ mod tests {
                 "--ephemeral --http 127.0.0.1:1 --links=3 --console 127.0.0.1:2 c",
                 "--ephemeral --http 127.0.0.1:1 --links=3 --console 127.0.0.1 2 c",
             ),
+            ("--peers a:1 127.0.0.1:2", "--peers a:1 127.0.0.1 2"),
+            ("--peers a:1 b:2 127.0.0.1:3 --http d:4", "--peers a:1,b:2 127.0.0.1 3 --http d:4"),
+            (
+                "--peers a:1 127.0.0.1:2 --ephemeral 127.0.0.1:3",
+                "--peers a:1,127.0.0.1:2 --ephemeral 127.0.0.1 3",
+            ),
             ("--peers a:1 127.0.0.1 6000", "--peers a:1 127.0.0.1 6000"),
         ] {
             let words =
                 |line| format!("peer {line}").split(' ').map(OsString::from).collect::<Vec<_>>();
             let mut args = words(given);
-            join_peers(&mut args);
+            join_peers(&mut args, &PeerOptions::command());
             split_address(&mut args, &PeerOptions::command());
             assert_eq!(args, words(usual));
         }

@@ -78,7 +78,10 @@ impl Startup {
                 (port, Some((at, Source::Shared(streams))))
             }
             Some(at) => {
-                let http = bind(common, at).await?;
+                let has_both_families = common.ip.is_ipv4() && listener.local_addr()?.is_ipv6();
+                let http =
+                    bind(at, has_both_families || common.advertise.is_some_and(|ip| ip.is_ipv6()))
+                        .await?;
                 (Port::from(listener), Some((http.local_addr()?, Source::Own(http))))
             }
         };
@@ -198,11 +201,11 @@ impl Api {
     }
 }
 
-/// Listens at an address of the options. With an advertised IPv6 address, `0.0.0.0` stands for the
+/// Listens at an address of the options. If the node `needs_ipv6`, `0.0.0.0` stands for the
 /// addresses of both families. So one command line serves every network, and keeps its data directory.
-pub(super) async fn bind(common: &Common, listen: SocketAddr) -> Result<TcpListener, ExitReason> {
+pub(super) async fn bind(listen: SocketAddr, needs_ipv6: bool) -> Result<TcpListener, ExitReason> {
     if listen.ip() == Ipv4Addr::UNSPECIFIED
-        && common.advertise.is_some_and(|ip| ip.is_ipv6())
+        && needs_ipv6
         && let Ok(listener) = node::bind_both_families(listen.port())
     {
         return Ok(listener);

@@ -29,5 +29,6 @@ pub fn source_for(to: SocketAddr) -> Option<IpAddr> {
 
 /// Whether an address is one of this machine.
 pub fn is_own(at: SocketAddr) -> bool {
-    at.ip().is_loopback() || source_for(at) == Some(at.ip())
+    // A second IPv4 address in one subnet is never the source. A sandbox may forbid the list.
+    at.ip().is_loopback() || source_for(at) == Some(at.ip()) || addresses().contains(&at.ip())
 }

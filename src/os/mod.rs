@@ -44,3 +44,12 @@ pub use {
         outlives_terminal, receive_interrupts, receive_resizes, restore_terminal, terminal_modes,
     },
 };
+
+/// An IPv6 address of this machine.
+pub struct OwnIpv6 {
+    pub ip: std::net::Ipv6Addr,
+    /// Whether it ends within days (RFC 8981).
+    pub is_temporary: bool,
+    /// Whether the system no longer opens connections from it.
+    pub is_deprecated: bool,
+}

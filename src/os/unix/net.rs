@@ -75,10 +75,10 @@ pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
     Ok(addresses.collect())
 }
 
-/// The IPv6 addresses of this machine that can be used, each with whether it is temporary. Only Linux has
-/// this list.
-pub fn ipv6_addresses() -> Vec<(std::net::Ipv6Addr, bool)> {
+/// The IPv6 addresses of this machine that can be used. Only Linux has this list.
+pub fn ipv6_addresses() -> Vec<crate::os::OwnIpv6> {
     const TEMPORARY: u32 = 0x01;
+    const DEPRECATED: u32 = 0x20;
     /// A duplicate was found, or the check for one is under way.
     const UNUSABLE: u32 = 0x08 | 0x40;
     let text = std::fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
@@ -86,7 +86,12 @@ pub fn ipv6_addresses() -> Vec<(std::net::Ipv6Addr, bool)> {
         let mut fields = line.split_whitespace();
         let ip = u128::from_str_radix(fields.next()?, 16).ok()?;
         let flags = u32::from_str_radix(fields.nth(3)?, 16).ok()?;
-        (flags & UNUSABLE == 0).then_some((ip.into(), flags & TEMPORARY != 0))
+        let (is_temporary, is_deprecated) = (flags & TEMPORARY != 0, flags & DEPRECATED != 0);
+        (flags & UNUSABLE == 0).then_some(crate::os::OwnIpv6 {
+            ip: ip.into(),
+            is_temporary,
+            is_deprecated,
+        })
     };
     text.lines().filter_map(entry).collect()
 }

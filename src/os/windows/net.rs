@@ -30,7 +30,7 @@ pub fn is_lookup_temporary(error: &io::Error) -> bool {
     error.raw_os_error() == Some(WSATRY_AGAIN)
 }
 
-pub fn ipv6_addresses() -> Vec<(std::net::Ipv6Addr, bool)> {
+pub fn ipv6_addresses() -> Vec<crate::os::OwnIpv6> {
     Vec::new()
 }
 

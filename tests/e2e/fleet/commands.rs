@@ -267,3 +267,51 @@ fn a_text_file_makes_the_round_trip_and_a_respelt_number_is_reported() {
     fleet.until_file("seen", |seen| seen == text);
     assert!(fleet.attach(&peer, "put version 1.10").2.contains("1.10 is stored as 1.1"));
 }
+
+#[test]
+fn lock_takes_its_token_from_a_pipe() {
+    require!(Program("bash"));
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let line =
+        lock(&peer).replace(" lock ", " --http-token-file <(echo 0123456789abcdef0123) lock ");
+    let mut command = fleet.sandbox.sh("exec bash -c \"$LINE\"");
+    assert_eq!(
+        command.env("LINE", format!("{line} sh -c 'exit 7'")).status().unwrap().code(),
+        Some(7)
+    );
+}
+
+#[test]
+fn a_lock_inside_the_script_of_a_handler_runs_nothing_for_an_outdated_state() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    fleet.attach(&peer, "put v 1");
+    let token =
+        peer.ask("PUT /claims/job?wait=1m&ttl=1m", &serde_json::Value::Null).1["token"].clone();
+    let script = format!("echo > began; {} sh -c 'cat >> runs'", lock(&peer));
+    fs::write(fleet.sandbox.path("deploy"), script).unwrap();
+    let _handler = fleet.handler(&peer, "log", "on key v -- sh deploy");
+    fleet.until_file("began", |_| true);
+    fleet.attach(&peer, "put v 2");
+    peer.ask(&format!("DELETE /claims/job?token={token}"), &serde_json::Value::Null);
+    assert_eq!(fleet.until_file("runs", |text| !text.is_empty()), "2");
+}
+
+#[test]
+fn a_value_from_stdin_may_have_a_byte_order_mark_and_a_long_one_is_called_too_long() {
+    let fleet = Fleet::new();
+    let peer = fleet.start("");
+    let put = |bytes: &[u8]| {
+        fs::write(fleet.sandbox.path("value"), bytes).unwrap();
+        fleet.attach(&peer, "put v - < value").2
+    };
+    put("\u{feff}[1]".as_bytes());
+    assert_eq!(peer.get("/kvs/v")["value"], serde_json::json!([1]));
+    // The limit falls inside a character in at least one of these.
+    for start in ["", "a"] {
+        let error = put(format!("{start}{}", "ä".repeat(1 << 20)).as_bytes());
+        assert!(error.contains("long") && !error.contains("UTF-8"), "{error}");
+    }
+    assert!(put(b"\xff").contains("UTF-8"));
+}

@@ -10,6 +10,7 @@ mod disks;
 mod follow;
 mod hangup;
 mod names;
+mod own_address;
 mod restarts;
 mod signals;
 mod starting;
