@@ -14,3 +14,4 @@ mod own_address;
 mod restarts;
 mod signals;
 mod starting;
+mod tutorial;
