@@ -7,7 +7,8 @@
 //! | `client`, `net`, `node`, `proto` | the released names and functions of these modules |
 //!
 //! A module re-exports its released names with a single `pub use crate::compat::…::*`. The codec uses
-//! `version_10`. No other code uses anything here; `tests/api/architecture.rs` checks it.
+//! `version_10`. No other code imports anything from here; `tests/api/architecture.rs` checks it. But `node` relies on
+//! the `From` conversions of `PeerCommand` and `CallError`, which need no import.
 
 #[cfg(feature = "client")]
 mod client;

@@ -44,8 +44,8 @@ pub struct Network {
     pub every: u64,
     sent: SortedMap<(usize, usize), u64>,
     pub groups: Option<Groups>,
-    /// Positions of the nodes in a ring in which each one reaches only the nearest: together with
-    /// itself a majority.
+    /// Positions of the nodes in a ring in which each one reaches only the nearest quarter on
+    /// each side. For some sizes that is no majority.
     ring: Option<Vec<usize>>,
     pub rng: SmallRng,
     /// Messages between nodes.
