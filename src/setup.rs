@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::net::secure::NetworkKeys;
 use crate::net::secure::Security;
 use crate::node::own_entry::{Memory, find_myself};
-use crate::node::{EventLog, NodeLog, Peer, Place, Platform, Port, Seed, StartError, Turn};
+use crate::node::{EventLog, NodeLog, Peer, Place, PlaceGuard, Platform, Port, Seed, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::kv::store::MAX_KEY;
 use crate::proto::machine::config::{InvalidConfig, Membership, PeerConfig, SeedConfig};
@@ -167,7 +167,7 @@ impl Setup {
         change: impl FnOnce(PeerConfig) -> PeerConfig,
     ) -> Result<Peer, StartError> {
         let contacts = self.listed_contacts()?;
-        let (place, _turn) = self.wait_for_place().await;
+        let (place, _guard) = self.wait_for_place().await;
         let (mut port, me, network) = self.open_port(Role::Peer, place).await?;
         let membership = match (contacts.is_empty(), network.has_seeds()) {
             (true, true) => Membership::Voted,
@@ -180,7 +180,7 @@ impl Setup {
         let config = change(config);
         #[cfg(feature = "durable")]
         if let Some(dir) = self.data_dir.clone() {
-            return self.start_durable_peer((dir, _turn), port, config).await;
+            return self.start_durable_peer((dir, _guard), port, config).await;
         }
         port.security = self.fresh_security(&config.network)?;
         Ok(Peer::start(port, config)?)
@@ -198,11 +198,11 @@ impl Setup {
                 "a seed with keys needs a data_dir, because the others would refuse it after a restart",
             );
         }
-        let (place, _turn) = self.wait_for_place().await;
+        let (place, _guard) = self.wait_for_place().await;
         let (mut port, me, network) = self.open_port(Role::Seed, place).await?;
         #[cfg(feature = "durable")]
         if let Some(dir) = self.data_dir.clone() {
-            return self.start_durable_seed((dir, _turn), (port, me), network).await;
+            return self.start_durable_seed((dir, _guard), (port, me), network).await;
         }
         port.security = self.fresh_security(&network)?;
         let entry = own_entry(&port, me, &network, &Memory::default()).await?;
@@ -218,14 +218,14 @@ impl Setup {
     }
 
     /// Waits until no earlier start or stop is under way with this data directory, or else at this address.
-    async fn wait_for_place(&self) -> (Place, Turn) {
+    async fn wait_for_place(&self) -> (Place, PlaceGuard) {
         let place = self.platform.place().unwrap_or_else(|| match self.data_path() {
             Some(path) => Place::named(path.display().to_string()),
             None if self.listen.ends_with(":0") => Place::default(),
             None => Place::named(self.listen.clone()),
         });
-        let turn = place.wait_for_turn().await;
-        (place, turn)
+        let guard = place.lock().await;
+        (place, guard)
     }
 
     /// Returns the port, the address to which others connect, and the network.

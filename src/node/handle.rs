@@ -466,12 +466,12 @@ impl<M: Hosted> Node<M> {
         mut self,
         closed: F,
     ) -> impl Future<Output = Result<(), String>> + use<M, F> {
-        let turn = self.handle.shared.place.as_ref().and_then(Place::take_turn);
+        let guard = self.handle.shared.place.as_ref().and_then(Place::try_lock);
         let task = self.handle().spawn(async move {
             let outcome = self.ended().await;
             drop(self);
             closed.await;
-            drop(turn);
+            drop(guard);
             outcome
         });
         async { task.await.unwrap_or_else(|_| Err(ENDED.to_owned())) }

@@ -85,7 +85,7 @@ pub use peer_status::PeerStatus;
 #[cfg(feature = "http")]
 pub(crate) use peer_subscriptions::MemberDiffs;
 pub use peer_subscriptions::{MemberEvents, Messages, TagChanges};
-pub(crate) use place::{Place, Turn};
+pub(crate) use place::{Place, PlaceGuard};
 pub(crate) use platform::Platform;
 pub use publisher::Publisher;
 #[cfg(feature = "http")]

@@ -14,7 +14,7 @@ static PLACES: Mutex<Vec<(String, Weak<AsyncMutex<()>>)>> = Mutex::new(Vec::new(
 pub(crate) struct Place(Arc<AsyncMutex<()>>);
 
 /// Other starts wait until this is dropped.
-pub(crate) type Turn = OwnedMutexGuard<()>;
+pub(crate) type PlaceGuard = OwnedMutexGuard<()>;
 
 impl Place {
     pub fn named(name: String) -> Self {
@@ -29,12 +29,12 @@ impl Place {
         }))
     }
 
-    pub async fn wait_for_turn(&self) -> Turn {
+    pub async fn lock(&self) -> PlaceGuard {
         Arc::clone(&self.0).lock_owned().await
     }
 
-    /// None while a start has the turn. That start finds the place taken, and fails.
-    pub fn take_turn(&self) -> Option<Turn> {
+    /// None while a start has the lock. That start finds the place taken, and fails.
+    pub fn try_lock(&self) -> Option<PlaceGuard> {
         Arc::clone(&self.0).try_lock_owned().ok()
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{Setup, own_entry};
 use crate::net::secure::Security;
 use crate::node::own_entry::Memory;
-use crate::node::{Disk, Hosted, Loaded, Node, Peer, Port, Seed, StartError, Turn};
+use crate::node::{Disk, Hosted, Loaded, Node, Peer, PlaceGuard, Port, Seed, StartError};
 use crate::proto::base::address::Addr;
 use crate::proto::machine::config::{PeerConfig, SeedConfig};
 use crate::proto::machine::network::Network;
@@ -28,7 +28,7 @@ impl Setup {
 
     pub(super) async fn start_durable_peer(
         self,
-        place: (Directory, Turn),
+        place: (Directory, PlaceGuard),
         port: Port,
         config: PeerConfig,
     ) -> Result<Peer, StartError> {
@@ -43,7 +43,7 @@ impl Setup {
 
     pub(super) async fn start_durable_seed(
         self,
-        place: (Directory, Turn),
+        place: (Directory, PlaceGuard),
         (port, me): (Port, Addr),
         network: Network,
     ) -> Result<Seed, StartError> {
@@ -66,16 +66,16 @@ impl Setup {
 
     async fn start_durable<M: Hosted>(
         self,
-        (dir, turn): (Directory, Turn),
+        (dir, guard): (Directory, PlaceGuard),
         mut port: Port,
         load: impl FnOnce(&Self, &Directory) -> Result<(Loaded<M>, Option<Security>), StartError>
         + Send
         + 'static,
     ) -> Result<Node<M>, StartError> {
         let platform = self.platform.clone();
-        // The turn comes last, so that an abandoned result closes the disk before the turn ends.
-        let (loaded, _turn) =
-            platform.unblock(move || (load(&self, &dir), turn)).await.map_err(aborted)?;
+        // The guard comes last, so that an abandoned result closes the disk before the next start begins.
+        let (loaded, _guard) =
+            platform.unblock(move || (load(&self, &dir), guard)).await.map_err(aborted)?;
         let (start, security) = loaded?;
         port.security = security;
         start(port)
