@@ -529,7 +529,7 @@ impl DataState {
             Authority::Seeds if !around.knows_others => return false,
             Authority::Seeds | Authority::Peers => {}
         }
-        if self.awaits_first_links(cx, starting) {
+        if self.awaits_founding(cx) || self.awaits_first_links(cx, starting) {
             return false;
         }
         let synced = || self.reports.iter().filter(|(_, report)| report.kind == ReportKind::Synced);
@@ -557,6 +557,17 @@ impl DataState {
             }
             _ => false,
         }
+    }
+
+    /// Whether a synced neighbour has not named its network yet, as it does with its list. No time limit ends this
+    /// wait, because this peer would found a second network.
+    fn awaits_founding(&self, cx: &Context) -> bool {
+        cx.authority() == Authority::Peers
+            && cx.lineage.foundings().next().is_none()
+            && cx.neighbours.iter().any(|(peer, link)| {
+                cx.connections.speaks(link.conn, VERSION_12)
+                    && self.reports.get(peer).is_some_and(|it| it.kind == ReportKind::Synced)
+            })
     }
 
     /// Whether the first links are still being opened, or their reports are due. They make questions needless.

@@ -1,12 +1,13 @@
 //! Membership without seeds, input by input. The tests act as the other peers.
 
 use super::*;
-use crate::proto::base::protocol_version::VERSION_10;
+use crate::proto::base::protocol_version::{VERSION_10, VERSION_12};
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::machine::commands::{MemberEvent, ToHost};
 use crate::proto::machine::config::Membership;
 use crate::proto::machine::interface::OpenFailure;
 use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
+use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
 use crate::proto::message::lineage::{Founding, Introduction, Origin};
 use crate::proto::message::{
     Answer, Detection, Envelope, Greeting, Members, Message, Response, StoreSync,
@@ -466,6 +467,22 @@ fn peers_of_earlier_releases_and_members_behind_them_are_no_strangers() {
     assert!(stage.probed(3, 9, None), "an earlier release names no network");
     assert!(stage.probed(2, 9, of_other()), "this run is a member");
     assert!(!stage.probed(2, 10, of_other()), "only its address is known");
+}
+
+#[test]
+fn a_newcomer_founds_no_network_while_the_list_of_a_synced_neighbour_is_late() {
+    let mut stage = stage(&[]);
+    let link = stage.link_in(VERSION_12, 1);
+    let replica = ReplicaState::Synced(VersionVector::new());
+    stage.hear(link, Custody::State(PeerState { is_stopping: false, replica }));
+    stage.pass(Duration::from_secs(4));
+    assert_eq!(stage.peer.cx.lineage.foundings().count(), 0);
+    let (records, context) = (vec![told(1, 1, Status::Alive)], VersionVector::new());
+    let (list, founding) =
+        (Members::Peers { records, context, caught_up: true }, Founding { at: 1, by: addr(1) });
+    stage.hear(link, Envelope::members(list, vec![founding]));
+    assert!(stage.peer.data.is_synced());
+    assert!(stage.peer.cx.lineage.foundings().eq([founding]));
 }
 
 #[test]
