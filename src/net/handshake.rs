@@ -1,5 +1,5 @@
-//! The handshake that opens a link. One side sends a hello ([`greet`]), and the other side answers
-//! ([`read_greeting`]). Both have deadlines. So an unauthenticated caller can tie up only limited time and
+//! The handshake that opens a link. One side sends a hello (`greet`), and the other side answers
+//! (`read_greeting`). Both have deadlines. So an unauthenticated caller can tie up only limited time and
 //! memory.
 //!
 //! Dial errors feed failure detection, so they claim only what is certain. If nothing listens on
@@ -181,7 +181,7 @@ fn other_protocol(bytes: &[u8]) -> Option<&'static str> {
 }
 
 /// Whether a connection on a shared port speaks the link protocol. A hello is short, so its length
-/// prefix starts with 0. A silent connection also counts as a link, so that [`read_greeting`] reports the
+/// prefix starts with 0. A silent connection also counts as a link, so that `read_greeting` reports the
 /// error.
 pub async fn is_link(stream: &TcpStream) -> bool {
     let mut first = [0; 1];
