@@ -505,8 +505,9 @@ impl DataState {
         }
         if is_lacking && status != Some(Status::Left) {
             starting.abandoned.merge(&report.writes);
-            // A peer that has no member list yet knows no status.
-            if status != Some(Status::Alive) && cx.authority() == Authority::Peers {
+            // A member that the list shows running is asked again. A peer that has no list yet knows no such member.
+            let is_listed = status == Some(Status::Alive) && cx.has_seen(&peer);
+            if !is_listed && cx.authority() == Authority::Peers {
                 starting.contacts.await_lost(peer);
             }
         }

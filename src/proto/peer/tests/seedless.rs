@@ -10,7 +10,7 @@ use crate::proto::machine::operator::{OperatorCommand, OperatorReply};
 use crate::proto::message::custody::{Custody, PeerState, ReplicaState};
 use crate::proto::message::lineage::{Founding, Introduction, Origin};
 use crate::proto::message::{
-    Answer, Detection, Envelope, Greeting, Members, Message, Response, StoreSync,
+    Answer, Detection, Envelope, Greeting, Members, Message, Parting, Response, StoreSync,
 };
 
 /// Peer 5 in a network without seeds.
@@ -483,6 +483,18 @@ fn a_newcomer_founds_no_network_while_the_list_of_a_synced_neighbour_is_late() {
     stage.hear(link, Envelope::members(list, vec![founding]));
     assert!(stage.peer.data.is_synced());
     assert!(stage.peer.cx.lineage.foundings().eq([founding]));
+}
+
+#[test]
+fn a_newcomer_waits_for_the_writes_of_a_contact_whose_link_ends_before_its_list() {
+    let mut stage = stage(&[1]);
+    let link = stage.link_in(VERSION_12, 1);
+    let replica = ReplicaState::Synced([("127.0.0.1:6001@1".into(), 3)].into_iter().collect());
+    stage.hear(link, Custody::State(PeerState { is_stopping: false, replica }));
+    stage.pass(Duration::from_secs(2));
+    stage.hear(link, Message::Parting(Parting::Unlink));
+    stage.pass(Duration::from_secs(2));
+    assert!(!stage.peer.data.is_synced());
 }
 
 #[test]
