@@ -4,6 +4,7 @@
 mod data;
 mod port;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -53,6 +54,10 @@ pub struct Setup {
     log: Option<EventLog>,
     pub(crate) platform: Platform,
 }
+
+// Release 0.1.2 has these traits. Only the machine of a test shares state, and that is behind locks.
+impl UnwindSafe for Setup {}
+impl RefUnwindSafe for Setup {}
 
 fn texts(all: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
     all.into_iter().map(|it| it.to_string()).collect()

@@ -944,3 +944,9 @@ fn traits() {
         let _ = || machine.wake_at();
     }
 }
+
+/// The compiler checks this. A new field can take such a trait away unnoticed.
+const _: () = {
+    const fn may_cross_a_panic<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    may_cross_a_panic::<rumormill::Setup>();
+};
