@@ -61,15 +61,9 @@ impl Ord for Addr {
             |addr: &SocketAddrV4| u64::from(addr.ip().to_bits()) << 16 | u64::from(addr.port());
         match (&self.0, &other.0) {
             (SocketAddr::V4(one), SocketAddr::V4(other)) => number(one).cmp(&number(other)),
-            (one, other) => compare_any(one, other),
+            (one, other) => one.cmp(other),
         }
     }
-}
-
-/// Stays out of line, so that the comparison of IPv4 addresses is small enough to be inlined.
-#[inline(never)]
-fn compare_any(one: &SocketAddr, other: &SocketAddr) -> Ordering {
-    one.cmp(other)
 }
 
 impl PartialOrd for Addr {
