@@ -32,7 +32,7 @@ use crate::proto::seed::SeedMachine;
 pub struct Metric {
     /// The name, without the prefix `rumormill_` and without the `_total` of a counter.
     pub name: &'static str,
-    /// What it measures.
+    /// A short description of the metric.
     pub help: &'static str,
     /// Whether it only rises.
     pub kind: MetricKind,

@@ -1,4 +1,4 @@
-//! What a node takes from its machine, apart from the disk: connections, clock, random numbers and threads.
+//! The connections, clock, random numbers and threads of a node. Its disk is in `disk`.
 //!
 //! The network of a test ([`crate::testing`]) replaces them, so that a run depends on its number alone. For the
 //! same reason nothing in a host may depend on the order of a hash map, an unbiased `select!` or a tokio `watch`

@@ -1,4 +1,4 @@
-//! What an operator does with the programs, done to embedded nodes: new seeds and keys, late DNS, metrics.
+//! Embedded nodes take new seeds and keys, wait for DNS, and give their metrics, as the programs do.
 
 use rumormill::{ChangeError, EventLog, MetricKind, Severity};
 
