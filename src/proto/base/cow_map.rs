@@ -177,6 +177,40 @@ impl<K: Clone + Ord, V: Clone> CowMap<K, V> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
     }
 
+    /// The entries that differ from those of an `earlier` copy, in ascending order: each key with its earlier and its
+    /// present value. The chunks that both still share are skipped.
+    pub fn changes_since<'a>(&'a self, earlier: &'a Self) -> Vec<(K, Option<&'a V>, Option<&'a V>)>
+    where
+        V: Eq,
+    {
+        let (mut old, mut new, mut changes) = (Cursor::default(), Cursor::default(), Vec::new());
+        loop {
+            if let (Some(one), Some(other)) =
+                (earlier.chunks.get(old.chunk), self.chunks.get(new.chunk))
+                && (old.index, new.index) == (0, 0)
+                && Arc::ptr_eq(one, other)
+            {
+                (old.chunk, new.chunk) = (old.chunk + 1, new.chunk + 1);
+                continue;
+            }
+            let (key, order) = match (earlier.at(old), self.at(new)) {
+                (None, None) => return changes,
+                (Some((key, _)), None) => (key, Ordering::Less),
+                (None, Some((key, _))) => (key, Ordering::Greater),
+                (Some((one, _)), Some((other, _))) => match one.cmp(other) {
+                    Ordering::Less => (one, Ordering::Less),
+                    order => (other, order),
+                },
+            };
+            let before = if order.is_le() { earlier.advance(&mut old) } else { None };
+            let after = if order.is_ge() { self.advance(&mut new) } else { None };
+            let (before, after) = (before.map(|(_, value)| value), after.map(|(_, value)| value));
+            if before != after {
+                changes.push((key.clone(), before, after));
+            }
+        }
+    }
+
     pub fn keys(&self) -> impl Iterator<Item = K> {
         self.iter().map(|(key, _)| key.clone())
     }
@@ -271,6 +305,11 @@ mod tests {
                 }
             }
             copies.push((sorted, map));
+            for ((earlier, old), (later, new)) in copies.iter().zip(copies.iter().skip(1)) {
+                let all = (0..400).map(|key| (key, old.get(&key), new.get(&key)));
+                let changes: Vec<_> = all.filter(|(_, before, after)| before != after).collect();
+                prop_assert_eq!(later.changes_since(earlier), changes);
+            }
             for (sorted, map) in copies {
                 prop_assert!(sorted.is_sound());
                 prop_assert!(sorted.iter().eq(map.iter()));

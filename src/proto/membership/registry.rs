@@ -400,6 +400,11 @@ impl Registry {
         Ranking { of: self, indices: self.0.derived.ranking.get_or_init(sorted) }
     }
 
+    /// The records, as a map that is cheap to copy and to compare with a copy.
+    pub(crate) fn records(&self) -> &CowMap<Addr, Record> {
+        &self.0.all
+    }
+
     /// Number of members.
     pub fn size(&self) -> usize {
         self.0.alive

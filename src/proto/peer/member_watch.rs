@@ -7,17 +7,22 @@ use std::sync::Arc;
 
 use super::context::Context;
 use super::failure_detector::FailureDetector;
+use super::membership::member_list::MemberList;
 use super::tag_table::TagTable;
 use crate::proto::base::address::Addr;
+use crate::proto::base::cow_map::CowMap;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::proto::base::time::Time;
 use crate::proto::machine::commands::ToHost;
 use crate::proto::machine::members::{MemberDiff, MemberState};
-use crate::proto::membership::registry::{Registry, Status};
+use crate::proto::membership::registry::{Record, Registry, Status};
 
 #[derive(Debug, Default)]
 pub(super) struct MemberWatch {
-    reported: SortedMap<Addr, MemberState>,
+    /// The records of the last report. They share their memory with the list of members.
+    records: CowMap<Addr, Record>,
+    /// The rest of the last report, for the members that have tags or are suspected. Their records are left out.
+    others: SortedMap<Addr, MemberState>,
     /// The revision of the list of members at the last report. None before the first comparison, which
     /// reports nothing.
     revision: Option<u64>,
@@ -35,66 +40,74 @@ impl MemberWatch {
         detector: &FailureDetector,
         started: Time,
     ) {
-        let (mut changed, revision) = (tags.take_changed(), cx.members.revision());
-        let last_revision = self.revision.replace(revision);
-        if last_revision != Some(revision) {
-            self.add_changed_records(&cx.members, &mut changed);
-        }
+        let mut touched = tags.take_changed();
         if !detector.suspects().eq(&self.suspects) {
-            changed.extend(self.suspects.drain(..));
+            touched.extend(self.suspects.drain(..));
             self.suspects.extend(detector.suspects());
-            changed.extend(&self.suspects);
+            touched.extend(&self.suspects);
         }
-        for address in changed {
-            let after = state_of(&address, &cx.members, tags, detector);
-            let before = match after == MemberState::default() {
-                true => self.reported.remove(&address),
-                false => self.reported.insert(address, after.clone()),
+        let is_first = self.revision.is_none();
+        for (address, (earlier, record)) in self.changed_records(&cx.members, touched) {
+            let others =
+                state_without_record(&address, record.as_ref(), &cx.members, tags, detector);
+            let earlier_others = if others == MemberState::default() {
+                self.others.remove(&address)
+            } else {
+                self.others.insert(address, others.clone())
             };
-            let (before, is_own) = (before.unwrap_or_default(), address == cx.me());
+            let before = MemberState { record: earlier, ..earlier_others.unwrap_or_default() };
+            let after = MemberState { record, ..others };
+            let is_own = address == cx.me();
             let stays = before.alive().is_some() && after.alive().is_some();
             let is_own_start = is_own && (stays || !self.was_listed);
             self.was_listed |=
-                is_own && after.alive().is_some_and(|it| it.incarnation >= started.millis());
-            if before != after && last_revision.is_some() {
+                is_own && after.alive().is_some_and(|own| own.incarnation >= started.millis());
+            if before != after && !is_first {
                 let diff = MemberDiff { address, before, after, is_own_start };
                 cx.turn().reply(ToHost::Member(Arc::new(diff)));
             }
         }
     }
 
-    /// Finds the addresses whose records differ from the reported ones, in one pass over both lists.
-    fn add_changed_records(&self, members: &Registry, changed: &mut SortedSet<Addr>) {
-        let reported = self.reported.iter().filter_map(|(at, it)| Some((at, it.record.as_ref()?)));
-        let mut reported = reported.peekable();
-        for (address, record) in members.iter() {
-            while let Some((dropped, _)) = reported.next_if(|(at, _)| *at < address) {
-                changed.insert(*dropped);
-            }
-            if reported.next_if(|(at, _)| *at == address).is_none_or(|(_, old)| old != record) {
-                changed.insert(*address);
+    /// The reported and the present record of each address whose record has changed, and of the `touched` ones.
+    fn changed_records(
+        &mut self,
+        members: &MemberList,
+        touched: SortedSet<Addr>,
+    ) -> SortedMap<Addr, (Option<Record>, Option<Record>)> {
+        let mut changed = SortedMap::new();
+        if self.revision.replace(members.revision()) != Some(members.revision()) {
+            let reported = std::mem::replace(&mut self.records, members.records().clone());
+            for (address, before, after) in self.records.changes_since(&reported) {
+                changed.insert(address, (before.cloned(), after.cloned()));
             }
         }
-        changed.extend(reported.map(|(dropped, _)| dropped));
+        for address in touched {
+            if !changed.contains_key(&address) {
+                let record = members.get(&address).cloned();
+                changed.insert(address, (record.clone(), record));
+            }
+        }
+        changed
     }
 }
 
-fn state_of(
+fn state_without_record(
     address: &Addr,
+    record: Option<&Record>,
     members: &Registry,
     tags: &TagTable,
     detector: &FailureDetector,
 ) -> MemberState {
-    let record = members.get(address);
-    let is_former = record.is_some_and(|record| record.status != Status::Alive);
+    let status = record.map(|record| record.status);
+    let former_tags = match status {
+        Some(Status::Left | Status::Dead) => tags.last_of(members, address),
+        Some(Status::Alive) | None => None,
+    };
     MemberState {
-        record: record.cloned(),
-        is_suspected: members.alive(address).is_some() && detector.is_suspected(address),
+        record: None,
+        is_suspected: status == Some(Status::Alive) && detector.is_suspected(address),
         tags: tags.of(members, address).cloned().unwrap_or_default(),
-        former_tags: tags
-            .last_of(members, address)
-            .filter(|_| is_former)
-            .cloned()
-            .unwrap_or_default(),
+        former_tags: former_tags.cloned().unwrap_or_default(),
     }
 }
