@@ -173,7 +173,10 @@ fn is_since_12(envelope: &Envelope) -> bool {
 fn is_since_13(envelope: &Envelope) -> bool {
     matches!(
         envelope,
-        Envelope::Progress(Progress::Anchors(_)) | Envelope::Needs(_) | Envelope::Ordered(_)
+        Envelope::Progress(Progress::Anchors(_))
+            | Envelope::Needs(_)
+            | Envelope::Ordered(_)
+            | Envelope::ListLookup(_)
     )
 }
 

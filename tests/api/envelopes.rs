@@ -25,7 +25,7 @@ use rumormill::proto::message::lineage::{Founding, Introduction, Origin};
 use rumormill::proto::message::needs::{Need, NeedyMember};
 use rumormill::proto::message::order::{Cargo, Notice, Ordered};
 use rumormill::proto::message::progress::{AnchorChain, Progress};
-use rumormill::proto::message::seed_lists::{Intent, ListNews};
+use rumormill::proto::message::seed_lists::{Intent, ListLookup, ListNews};
 use rumormill::proto::message::signal::{Answer, Evicted, Exchange, Intake, Offer, Signal};
 use rumormill::proto::message::tags::TagSync;
 use rumormill::proto::message::{Broadcast, Envelope, Greeting, Hello, Members, Response, Tags};
@@ -103,6 +103,8 @@ kinds! {
     "ListNews::Intent" Envelope::ListNews(ListNews::Intent(_)),
     "ListNews::Earlier" Envelope::ListNews(ListNews::Earlier { .. }),
     "ListNews::Addresses" Envelope::ListNews(ListNews::Addresses(_)),
+    "ListLookup::Request" Envelope::ListLookup(ListLookup::Request { .. }),
+    "ListLookup::Lists" Envelope::ListLookup(ListLookup::Lists(_)),
     "Inquiry::Question" Envelope::Inquiry(Inquiry::Question { .. }),
     "Inquiry::Answer" Envelope::Inquiry(Inquiry::Answer { .. }),
     "EarlierRun" Envelope::EarlierRun { .. },
@@ -195,6 +197,8 @@ fn of_version_13() -> Vec<Envelope> {
         Ordered::AskStart([7; 8]).into(),
         Ordered::Start([7; 8], 3).into(),
         Ordered::Moving(vec![Notice { cargo: Cargo::Message([7; 8], 3), hops: 1 }]).into(),
+        ListLookup::Request { known: 1 }.into(),
+        ListLookup::Lists(vec![SeedList::first([addr(5000)])]).into(),
     ]
 }
 

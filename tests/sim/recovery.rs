@@ -400,8 +400,13 @@ impl Site {
 
     // CONFIG.
 
-    /// Gives all seeds a new CONFIG, by SIGHUP or by a restart. The peers keep their old one.
     fn change_seeds(&mut self, wanted: &[NodeId]) {
+        self.request_seeds(wanted);
+        self.heals("an edit of CONFIG");
+    }
+
+    /// Gives all seeds a new CONFIG, by SIGHUP or by a restart. The peers keep their old one.
+    fn request_seeds(&mut self, wanted: &[NodeId]) {
         let before = std::mem::replace(&mut self.seeds, wanted.to_vec());
         let added: Vec<NodeId> = wanted.iter().copied().filter(|id| !before.contains(id)).collect();
         added.iter().chain(&before).for_each(|id| self.write_config(*id));
@@ -420,7 +425,6 @@ impl Site {
                 self.pause(0..1_500);
             }
         }
-        self.heals("an edit of CONFIG");
     }
 
     fn edit_config(&mut self) {
@@ -510,6 +514,40 @@ fn a_peer_with_its_old_config_finds_seeds_that_were_all_replaced() {
         [[1, 2, 3], [2, 3, 4], [3, 4, 5]].iter().for_each(|seeds| site.change_seeds(seeds));
         site.restart(site.peers[0]);
         site.heals("a restart");
+    });
+}
+
+#[test]
+fn a_rollout_of_the_seeds_that_waits_for_readiness_costs_no_lock() {
+    for_all(numbers(20, 100), |number| {
+        let mut site = Site::new(number, true, &[0, 1, 2]);
+        site.use_default_timing();
+        site.roll_seeds(1_000..20_000);
+    });
+}
+
+#[test]
+fn a_peer_that_slept_while_all_seeds_were_replaced_learns_the_list_from_the_members() {
+    both(|number| {
+        let mut site = Site::new(number, number % 4 < 2, &[0, 1, 2]);
+        let sleeper = site.peers.remove(0);
+        site.world.hang(sleeper);
+        // Otherwise the lists would wait in its connections.
+        site.world.break_links_of(sleeper);
+        for seeds in [[1, 2, 3], [2, 3, 4], [3, 4, 5]] {
+            site.request_seeds(&seeds);
+            site.wait("an edit of CONFIG", |site| site.without_the_list());
+        }
+        site.world.resume(sleeper);
+        site.wait("the sleep", |site| {
+            let peer = site.world.nodes[sleeper].peer()?;
+            let has_list = peer.network().seeds() == site.network(&site.seeds).seeds();
+            (!has_list).then(|| "it has the old list".to_owned())
+        });
+        // The seeds have rightly declared it dead, so it needs a new incarnation first.
+        site.pass(secs(10));
+        site.peers.insert(0, sleeper);
+        site.heals("the sleep");
     });
 }
 

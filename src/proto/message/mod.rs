@@ -57,7 +57,7 @@ use self::order::Ordered;
 pub use self::peer::{Calls, Detection, Members, Parting};
 use self::progress::Progress;
 pub use self::seed::{Council, Reconfiguration, Records, Round, ToPeer, ToSeed};
-use self::seed_lists::ListNews;
+use self::seed_lists::{ListLookup, ListNews};
 use self::signal::{Exchange, Signal};
 use self::tags::TagSync;
 pub use self::tags::Tags;
@@ -125,6 +125,8 @@ pub enum Envelope {
     Needs(Vec<NeedyMember>),
     /// Keeps deliveries in order. Since protocol version 13.
     Ordered(Box<Ordered>),
+    /// Brings the seed list in force to a peer that has missed it. Since protocol version 13.
+    ListLookup(ListLookup),
 }
 
 /// The messages of protocol version 10. Each variant holds those of one conversation.
@@ -191,6 +193,7 @@ into_envelope! {
         Reconfiguration Claims Calls Tags;
     Base(Message) Flow(Signal) Exchange(Exchange) ToClaimant(ToClaimant) Call(Call)
         Inquiry(Inquiry) Custody(Custody) Progress(Progress) TagSync(TagSync) ListNews(ListNews)
+        ListLookup(ListLookup)
 }
 
 impl From<Ordered> for Envelope {
@@ -297,6 +300,7 @@ impl Envelope {
             Self::Call(_)
             | Self::TagSync(_)
             | Self::Burst(_)
+            | Self::ListLookup(_)
             | Self::SyncDeclined
             | Self::Expiring(..) => false,
         }

@@ -18,6 +18,15 @@ pub enum ListNews {
     Addresses(Vec<(Addr, Addr)>),
 }
 
+/// A peer that reaches no quorum of its seeds requests the lists of a member. Since protocol version 13.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ListLookup {
+    /// The number of the list that the sender has.
+    Request { known: u64 },
+    /// The lists of the member. Empty unless it has a later one, and is connected with a quorum of those seeds.
+    Lists(Vec<SeedList>),
+}
+
 /// What a seed wants to be in force.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Intent {

@@ -35,6 +35,8 @@ pub(super) enum Session {
     QuestionSent { to: Addr, command: RequestId },
     /// Another peer opened the connection to request this peer's data.
     QuestionReceived { from: Addr, since: Time },
+    /// This peer has requested the seed lists of the member `to`.
+    ListsRequested { to: Addr, since: Time },
     /// This peer's program sends direct requests to that member.
     CallsSent(Addr),
     /// The program at `from` sends direct requests. Their time limits have ended by `since`.
@@ -53,6 +55,7 @@ impl Session {
             | Session::NoticeReceived { from: addr, .. }
             | Session::Sync { peer: addr, .. }
             | Session::QuestionSent { to: addr, .. }
+            | Session::ListsRequested { to: addr, .. }
             | Session::QuestionReceived { from: addr, .. } => Some(addr),
         }
     }
@@ -64,6 +67,7 @@ impl Session {
             Session::NoticeSent { since, .. }
             | Session::NoticeReceived { since, .. }
             | Session::QuestionReceived { since, .. }
+            | Session::ListsRequested { since, .. }
             | Session::CallsReceived { since, .. }
             | Session::Sync { since, opened_here: false, .. } => Some(since),
             _ => None,
@@ -86,6 +90,8 @@ pub(super) enum Dial {
     Sync(Addr),
     /// The connection will carry a request for the other peer's data.
     Question { to: Addr, command: RequestId },
+    /// The connection will carry a request for the other peer's seed lists.
+    Lists(Addr),
     /// The connection will carry direct requests.
     Calls(Addr),
     /// A probe of a host name, to learn the address of the peer that runs there.
@@ -110,6 +116,7 @@ impl Dial {
             | Dial::Notice { to, .. }
             | Dial::Sync(to)
             | Dial::Question { to, .. }
+            | Dial::Lists(to)
             | Dial::Calls(to)
             | Dial::Search(to)
             | Dial::Back(to)

@@ -4,6 +4,7 @@ use super::connections::{Dial, Handshake, Session};
 use super::context::Authority;
 use super::failure_detector::inquiries;
 use super::membership::reachability::Reachability;
+use super::membership::seed_client::list_lookup;
 use super::membership::strangers;
 use super::sync_rounds::SyncRounds;
 use super::{PeerMachine, inspect, sync_rounds};
@@ -21,7 +22,7 @@ use crate::proto::message::Envelope::Base;
 use crate::proto::message::custody::Custody;
 use crate::proto::message::inquiry::Inquiry;
 use crate::proto::message::order::Ordered;
-use crate::proto::message::seed_lists::ListNews;
+use crate::proto::message::seed_lists::{ListLookup, ListNews};
 use crate::proto::message::signal::Signal;
 use crate::proto::message::{
     AntiEntropy, Breach, Broadcast, Detection, Envelope, Greeting, Hello, Inspection, Message,
@@ -276,6 +277,10 @@ impl PeerMachine {
             Dial::Question { to, command } => {
                 self.inspector.dial_ended(cx, conn, to, command, result);
             }
+            Dial::Lists(to) if result.is_ok() => {
+                list_lookup::request(cx, Remote { conn, addr: to })
+            }
+            Dial::Lists(_) => {}
             Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),
             Dial::Name(name) => self.seedless.name_answered(cx, name, result),
             Dial::Search(_) => result.iter().for_each(|welcome| self.seedless.found(cx, welcome)),
@@ -358,6 +363,16 @@ impl PeerMachine {
             }
             (Session::QuestionSent { to, .. }, Envelope::Custody(Custody::State(state))) => {
                 self.state_received(to, &state)
+            }
+            (
+                Session::QuestionReceived { .. },
+                Envelope::ListLookup(ListLookup::Request { known }),
+            ) => {
+                list_lookup::answer(cx, self.seeds.connections(), conn, known);
+                Ok(())
+            }
+            (Session::ListsRequested { .. }, Envelope::ListLookup(ListLookup::Lists(lists))) => {
+                self.seeds.member_lists_received(cx, conn, &lists)
             }
             (_, Envelope::Call(call)) => {
                 self.ordered_received(conn, session, Ordered::Call(call, VersionVector::new()))
@@ -490,6 +505,7 @@ impl PeerMachine {
             | Envelope::Numbered(_)
             | Envelope::KeyProof(_)
             | Envelope::ListNews(_)
+            | Envelope::ListLookup(_)
             | Envelope::Expiring(..)
             | Envelope::SyncDeclined
             | Envelope::Call(_) => return Err(Breach),
@@ -517,7 +533,8 @@ impl PeerMachine {
             Some(
                 Session::NoticeSent { .. }
                 | Session::NoticeReceived { .. }
-                | Session::QuestionReceived { .. },
+                | Session::QuestionReceived { .. }
+                | Session::ListsRequested { .. },
             )
             | None => {}
         }

@@ -117,7 +117,7 @@ impl Contact {
 
 fn warn(cx: &mut Context, silent: Silent) {
     let (what, advice) = match silent {
-        // All seeds may have been replaced while this peer slept. Then it needs a new CONFIG.
+        // All seeds and all members that this peer knows may have been replaced. Then it needs a new CONFIG.
         Silent::Everything => (
             "cut off from the network",
             "no seed and no neighbour answers; if other seeds are in force by now, write them into \

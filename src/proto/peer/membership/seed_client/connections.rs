@@ -14,8 +14,8 @@ use crate::proto::peer::context::Context;
 /// Silence after an urgent message at which a seed is pinged, and further silence at which the
 /// connection is replaced. After a cut, TCP would repeat the lost bytes only seconds later.
 const UNANSWERED: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
-/// Time without a quorum of seeds after which a warning is logged. A seed restarts in less.
-const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
+/// Time without a quorum of seeds after which a peer warns, and requests the lists of other members. A seed restarts in less.
+pub(super) const WITHOUT_QUORUM: Duration = Duration::from_secs(5);
 const NO_QUORUM_ADVICE: &str = "start those seeds; if they are lost, write the present seeds and any new \
                                 identities into CONFIG, and send SIGHUP";
 

@@ -14,7 +14,7 @@ use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::machine::event::Severity;
-use crate::proto::machine::network::chain::Backing;
+use crate::proto::machine::network::chain::{Backing, Checked};
 use crate::proto::machine::network::{BEHIND_ADVICE, Network};
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::seed_lists::ListNews;
@@ -143,6 +143,29 @@ impl SeedLists {
         {
             return;
         }
+        self.adopt(cx, checked);
+    }
+
+    /// Adopts those lists of another member that count. Over encrypted links each needs the signatures of a quorum.
+    /// Over plain links nothing is signed, and it is enough that the lists continue the own one.
+    pub(super) fn follow_member(&mut self, cx: &mut Context, lists: &[SeedList]) {
+        let network = &cx.config.network;
+        if network.is_assumed() {
+            return;
+        }
+        let is_trusted =
+            self.signing.is_none() && lists.iter().any(|list| list.is_same(network.list()));
+        let backing = Backing {
+            signer: self.signing.as_deref(),
+            has_sent: &|_, _| false,
+            is_trusted: &|_| is_trusted,
+        };
+        let checked = network.check(lists, &backing);
+        self.adopt(cx, checked);
+    }
+
+    /// Puts the last of these lists in force.
+    fn adopt(&mut self, cx: &mut Context, checked: Checked) {
         let network = cx.config.network_mut();
         let (before, aside) = (network.seeds().to_vec(), network.latest_lists().pop());
         checked.identities.into_iter().for_each(|(seed, identity)| network.meet(seed, identity));

@@ -7,10 +7,12 @@
 //! | `registration` | the registration, and the leave |
 //! | `polling` | polls for changes of the members, and reports the links |
 //! | `lists` | which list of seeds is followed |
+//! | `list_lookup` | requests the lists from other members, if the seeds do not answer |
 //!
 //! `quorum_view` evaluates the seeds' reports about members.
 
 mod connections;
+pub mod list_lookup;
 mod lists;
 mod polling;
 mod registration;
@@ -34,9 +36,10 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
-use crate::proto::machine::network::notes::SeedNotes;
-use crate::proto::machine::{OpenError, OpenResult, Remote};
+use crate::proto::machine::network::notes::{MAX_TAUGHT, SeedNotes};
+use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::Status;
+use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::{Breach, Envelope, Message, Records, Refused, ToPeer, ToSeed};
 use crate::proto::peer::context::{Context, may_exceed};
 use crate::proto::peer::event::PeerEvent;
@@ -243,6 +246,7 @@ impl SeedClient {
             SeedRequest::Refresh(_) => {
                 self.follow_remaining(cx);
                 self.polling.failed(cx, &self.requests.connections);
+                list_lookup::dial_member(cx, &self.requests.connections);
             }
         }
     }
@@ -505,6 +509,24 @@ impl SeedClient {
             self.lists.follow_remaining(cx, connections);
         }
         self.lists.reconsider(cx, connections);
+    }
+
+    /// Handles the answer to a request of [`list_lookup`]. Too many lists are a breach.
+    pub fn member_lists_received(
+        &mut self,
+        cx: &mut Context,
+        conn: Conn,
+        lists: &[SeedList],
+    ) -> Result<(), Breach> {
+        if lists.iter().map(|list| list.seeds.len().max(1)).sum::<usize>() > MAX_TAUGHT {
+            return Err(Breach);
+        }
+        cx.connections.remove(conn);
+        cx.turn().close(conn);
+        if self.connections().connected() < cx.quorum() {
+            self.lists.follow_member(cx, lists);
+        }
+        Ok(())
     }
 
     /// Handles a CONFIG that was read again. A peer with a quorum of seeds only compares it with

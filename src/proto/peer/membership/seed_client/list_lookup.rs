@@ -1,0 +1,52 @@
+//! Requests the seed lists from other members, while this peer reaches no quorum of its seeds.
+//!
+//! All seeds that this peer knows may have been replaced while it slept or was cut off. The members that it knows
+//! have followed each step. `lists` decides whether their answer counts.
+
+use rand::RngExt;
+
+use super::connections::{SeedConnections, WITHOUT_QUORUM};
+use crate::proto::machine::{Conn, Remote};
+use crate::proto::message::Purpose;
+use crate::proto::message::seed_lists::ListLookup;
+use crate::proto::peer::connections::{Dial, Session};
+use crate::proto::peer::context::Context;
+
+/// Maximum number of requests that wait for an answer. A member before protocol version 13 gives none.
+const MAX_OPEN: usize = 3;
+
+/// Dials a random member, after a poll of a seed has failed. So the requests are as rare as the polls.
+pub(super) fn dial_member(cx: &mut Context, connections: &SeedConnections) {
+    let open = cx.connections.matching(|session| matches!(session, Session::ListsRequested { .. }));
+    let is_due = connections.without_quorum_for(cx.now()) >= WITHOUT_QUORUM;
+    if !is_due || open.len() >= MAX_OPEN || cx.config.network.is_assumed() || cx.members.size() == 0
+    {
+        return;
+    }
+    let rank = cx.rng.random_range(0..cx.members.size());
+    let member = cx.members.ranking().get(rank).map(|(_, member)| member);
+    if let Some(member) = member
+        && member != cx.me()
+        && !cx.connections.is_dialling(Dial::Lists(member))
+    {
+        cx.dial(member, Purpose::Ask, Dial::Lists(member));
+    }
+}
+
+/// Sends the request over a connection that has just opened.
+pub fn request(cx: &mut Context, Remote { conn, addr: to }: Remote) {
+    let (since, known) = (cx.now(), cx.config.network.told_number());
+    cx.connections.insert_short(since, conn, Session::ListsRequested { to, since });
+    cx.turn().send(conn, ListLookup::Request { known });
+}
+
+/// Answers a request. A list whose seeds this peer does not reach is not passed on, because an operator may have
+/// given that list up.
+pub fn answer(cx: &mut Context, connections: &SeedConnections, conn: Conn, known: u64) {
+    let network = &cx.config.network;
+    let is_useful = network.told_number() > known && connections.connected() >= cx.quorum();
+    let lists = if is_useful { network.latest_lists() } else { Vec::new() };
+    cx.turn().send(conn, ListLookup::Lists(lists));
+    cx.connections.remove(conn);
+    cx.turn().close(conn);
+}
