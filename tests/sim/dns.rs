@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rumormill::proto::base::address::Addr;
-use rumormill::proto::base::sorted::SortedMap;
+use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 
 use super::node::{NodeId, State};
 use super::world::World;
@@ -16,6 +16,8 @@ const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 pub struct Dns {
     pub of_seeds: SortedMap<Addr, Addr>,
     pub of_peers: SortedMap<Addr, Addr>,
+    /// Addresses whose machines are gone, as those of deleted pods. A dial there gets no answer.
+    pub silent: SortedSet<Addr>,
 }
 
 impl World {

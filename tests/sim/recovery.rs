@@ -4,6 +4,7 @@
 //! No healthy member may vanish from any peer's list. Within 30 s after a trouble, a new peer has joined,
 //! and each peer has got a lock. Odd numbers have a key.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -12,7 +13,7 @@ use rand::{RngExt, SeedableRng};
 use rumormill::proto::base::address::Addr;
 use rumormill::proto::base::sorted::{SortedMap, SortedSet};
 use rumormill::proto::machine::claims::{ClaimRequest, ClaimTerm};
-use rumormill::proto::machine::config::SeedConfig;
+use rumormill::proto::machine::config::{PeerConfig, SeedConfig};
 use rumormill::proto::machine::network::Network;
 
 use super::chaos::{fast_config, for_all, must_cover, numbers, peer_addr};
@@ -80,6 +81,21 @@ impl Site {
         site
     }
 
+    /// Restarts all nodes with the time limits that users have. The others are shorter.
+    fn use_default_timing(&mut self) {
+        for id in [self.seeds.clone(), self.peers.clone()].concat() {
+            match &mut self.world.nodes[id].kind {
+                Kind::Seed(config) => *config = SeedConfig::new(config.me, config.network.clone()),
+                Kind::Peer(config) => {
+                    *config = PeerConfig::new(config.me, config.network.clone()).gossip_count(0)
+                }
+                Kind::Script => {}
+            }
+            self.restart(id);
+        }
+        self.heals("a restart");
+    }
+
     fn network(&self, seeds: &[NodeId]) -> Network {
         Network::new("simulated", seeds.iter().map(|id| self.world.nodes[*id].addr))
     }
@@ -143,7 +159,7 @@ impl Site {
         }
     }
 
-    fn pause(&mut self, millis: std::ops::Range<u64>) {
+    fn pause(&mut self, millis: Range<u64>) {
         let time = Duration::from_millis(self.rng.random_range(millis));
         self.pass(time);
     }
@@ -270,22 +286,26 @@ impl Site {
         self.heals("swapped addresses");
     }
 
-    /// Each seed restarts at a new IP, once the one before it is ready. The DNS of the peers lags.
-    fn roll_seeds(&mut self) {
+    /// Each seed restarts at a new IP as soon as the one before it is ready, as in a rollout of Kubernetes. Its old
+    /// address stays silent, and the DNS of the peers lags. A lock with the default lease is kept.
+    fn roll_seeds(&mut self, downtime: Range<u64>) {
         let lock = (self.seeds.len() >= 3).then(|| self.hold(secs(5)));
         for id in self.seeds.clone() {
             self.used += 1;
+            self.world.dns.silent.insert(self.homes[id]);
             self.move_seed(id, ([10, 0, 2, self.used], 5000).into());
+            self.pause(downtime.clone());
             self.world.start(id);
             self.update_dns(false);
             self.wait("a move", |site| {
                 let is_ready = site.world.nodes[id].seed()?.readiness().ready;
                 (!is_ready).then(|| format!("seed {id} is not ready"))
             });
-            self.pause(200..2_000);
         }
         self.pass(secs(10));
-        lock.into_iter().for_each(|lock| self.release(lock));
+        if let Some(lock) = lock {
+            self.release(lock);
+        }
         self.update_dns(true);
         self.heals("late DNS");
     }
@@ -461,7 +481,7 @@ fn run(number: u64) -> Tally {
         site.pause(0..3_000);
         match site.rng.random_range(0..11) {
             0 if has_names && site.seeds.len() > 1 => site.swap_addresses(),
-            1 if has_names => site.roll_seeds(),
+            1 if has_names => site.roll_seeds(0..2_000),
             2 if has_names => site.lose_dns(),
             3 => site.reuse_address(),
             4 | 5 => site.restore(&backup),

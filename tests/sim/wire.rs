@@ -192,6 +192,7 @@ impl World {
         }
         let target = self.places.get(&to).copied();
         if target.is_some_and(|target| self.conditions.is_cut(id, target))
+            || self.dns.silent.contains(&to)
             || (self.conditions.undialling >> (id % 64)) & 1 == 1
             || self.is_handshake_lost()
         {

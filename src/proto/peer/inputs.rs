@@ -309,7 +309,7 @@ impl PeerMachine {
                 self.seeds.received(cx, seed, message)
             }
             (Session::Seed(_), Envelope::ListNews(ListNews::Addresses(addresses))) => {
-                self.seeds.lists.addresses_received(cx, &addresses);
+                self.seeds.addresses_received(cx, &addresses);
                 Ok(())
             }
             (Session::Seed(seed), Envelope::ToClaimant(message)) => {

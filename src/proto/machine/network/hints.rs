@@ -24,22 +24,34 @@ impl Network {
 
     /// Notes where this process has reached a seed. Returns whether that is news.
     pub(crate) fn add_reached(&mut self, seed: Addr, at: Addr) -> bool {
-        self.change_hint(seed, |hint| *hint = Hint { reached: Some(at), reported: None })
+        let before = self.reached_at(&seed);
+        self.change_hint(seed, |hint| *hint = Hint { reached: Some(at), reported: None });
+        self.reached_at(&seed) != before
     }
 
     /// Notes where a seed has reached others. Over encrypted links only pinned seeds count, or the sender
-    /// could choose the process that is pinned.
-    pub(crate) fn add_reported(&mut self, addresses: &[(Addr, Addr)], is_signing: bool) {
+    /// could choose the process that is pinned. Returns the seeds that have a new address.
+    pub(crate) fn add_reported(
+        &mut self,
+        addresses: &[(Addr, Addr)],
+        is_signing: bool,
+    ) -> Vec<Addr> {
+        let mut moved = Vec::new();
         for &(seed, at) in addresses {
             let is_known = self.is_named(&seed) && (!is_signing || self.pin_of(&seed).is_some());
-            if is_known && at.is_for_peers() {
-                self.change_hint(seed, |it| {
-                    it.reported = Some(at).filter(|_| it.reached != Some(at))
-                });
+            if !is_known || !at.is_for_peers() {
+                continue;
+            }
+            let reported = (self.reached_at(&seed) != Some(at)).then_some(at);
+            let has_changed = self.change_hint(seed, |hint| hint.reported = reported);
+            if has_changed && reported.is_some() {
+                moved.push(seed);
             }
         }
+        moved
     }
 
+    /// Returns whether the hint has changed.
     fn change_hint(&mut self, seed: Addr, change: impl FnOnce(&mut Hint)) -> bool {
         if !seed.is_of_name() {
             return false;
@@ -52,6 +64,6 @@ impl Network {
         let before = *hint;
         change(hint);
         *self.revision += u64::from(*hint != before);
-        hint.reached != before.reached
+        *hint != before
     }
 }

@@ -38,6 +38,17 @@ struct KnownSeed {
     refusal: Option<String>,
 }
 
+impl KnownSeed {
+    /// The time limit doubles after each timeout, up to four times its usual value. Otherwise a thousand peers could
+    /// keep a busy seed from ever answering in time.
+    fn dial(&mut self, cx: &mut Context, seed: Addr) {
+        let usual = cx.config.detection.probe_timeout;
+        let least = backoff((usual, usual.saturating_mul(4)), self.timeouts);
+        self.dialling =
+            Some(cx.dial_for_at_least(seed, Purpose::Membership, Dial::Seed(seed), least));
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct SeedConnections {
     seeds: SortedMap<Addr, KnownSeed>,
@@ -124,12 +135,19 @@ impl SeedConnections {
         }
         known.queue.push(message.into());
         if known.dialling.is_none() {
-            // Double the dial timeout after each timeout, up to four times its usual value.
-            // Otherwise a thousand peers could keep a busy seed from ever answering in time.
-            let usual = cx.config.detection.probe_timeout;
-            let least = backoff((usual, usual.saturating_mul(4)), known.timeouts);
-            let dial = Dial::Seed(seed);
-            known.dialling = Some(cx.dial_for_at_least(seed, Purpose::Membership, dial, least));
+            known.dial(cx, seed);
+        }
+    }
+
+    /// Replaces a dial that is under way, because the seed has a new address. The old one may stay silent up to the
+    /// time limit.
+    pub(super) fn dial_anew(&mut self, cx: &mut Context, seed: Addr) {
+        let Some(known) = self.seeds.get_mut(&seed) else { return };
+        known.timeouts = 0;
+        if let Some(conn) = known.dialling {
+            cx.connections.end_dial(conn);
+            cx.turn().close(conn);
+            known.dial(cx, seed);
         }
     }
 

@@ -89,9 +89,13 @@ impl SeedLists {
         cx.config.network_mut().add_reached(seed, at);
     }
 
-    /// Handles a seed's report of where it reaches the others.
-    pub fn addresses_received(&self, cx: &mut Context, addresses: &[(Addr, Addr)]) {
-        cx.config.network_mut().add_reported(addresses, self.signing.is_some());
+    /// Handles a seed's report of where it reaches the others. Returns the seeds that have a new address.
+    pub(super) fn addresses_received(
+        &self,
+        cx: &mut Context,
+        addresses: &[(Addr, Addr)],
+    ) -> Vec<Addr> {
+        cx.config.network_mut().add_reported(addresses, self.signing.is_some())
     }
 
     /// Handles a seed that refuses this peer's list. A peer that was accepted ignores that, or one seed

@@ -214,6 +214,14 @@ impl SeedClient {
         }
     }
 
+    /// Handles a seed's report of where it reaches the others. A seed that has moved is dialled at once, because a
+    /// rollout stops the next seed as soon as that one is ready.
+    pub fn addresses_received(&mut self, cx: &mut Context, addresses: &[(Addr, Addr)]) {
+        for seed in self.lists.addresses_received(cx, addresses) {
+            self.requests.connections.dial_anew(cx, seed);
+        }
+    }
+
     /// Handles the loss of a connection to a seed.
     pub fn connection_lost(&mut self, cx: &mut Context, seed: Remote) {
         if self.requests.connections.lost(cx, seed) {
