@@ -94,8 +94,8 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     warn_of_variables("seed");
     finish(
         "seed",
-        parse_node(args, |it: &mut SeedOptions| (&mut it.args.common, &mut it.node)).and_then(
-            |mut options| {
+        parse_node(args, |options: &mut SeedOptions| (&mut options.args.common, &mut options.node))
+            .and_then(|mut options| {
                 // Printing the identity opens no port, so it needs no key.
                 options.args.common.insecure |= options.args.print_identity;
                 let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
@@ -112,8 +112,7 @@ pub fn seed_main_from(args: impl IntoIterator<Item = OsString>) -> ExitCode {
                 run(&args.common, Screen::Stdout, |signals, log| {
                     seed(&options, config, &memory, keys, gate, signals, log)
                 })
-            },
-        ),
+            }),
     )
 }
 
@@ -154,8 +153,9 @@ fn peer_of(args: &mut Vec<OsString>) -> Result<(), ExitReason> {
     spellings::expand_port_option(args)?;
     spellings::join_peers(args, &PeerOptions::command());
     spellings::split_address(args, &PeerOptions::command());
-    let options =
-        parse_node(args.drain(..), |it: &mut PeerOptions| (&mut it.args.common, &mut it.node))?;
+    let options = parse_node(args.drain(..), |options: &mut PeerOptions| {
+        (&mut options.args.common, &mut options.node)
+    })?;
     let (args, config) = (&options.args, options.resolve().map_err(ExitReason::usage)?);
     let keys = args.common.keys().map_err(ExitReason::usage)?;
     let gate = gate(&args.common, &options.node)?;
@@ -406,7 +406,7 @@ async fn seed(
             }
             let me = own_address::find(advertise, listen, config.network.seeds(), &startup).await?;
             check_listed(options, &config, memory, me)?;
-            let former = memory.former_entry(me).filter(|_| !config.forces_new_network);
+            let former = if config.forces_new_network { None } else { memory.former_entry(me) };
             let (transport, show_wait) = (&port.platform.transport, |why: &str| startup.waits(why));
             let listed = own_entry::find_myself(
                 transport,
@@ -418,7 +418,8 @@ async fn seed(
             )
             .await;
             let entry = listed.map_err(|why| ExitReason::usage(in_file(&why, &args.config)))?;
-            Ok::<_, ExitReason>((entry, Some(me).filter(|_| entry != me && Some(entry) != former)))
+            let is_new_name = entry != me && Some(entry) != former;
+            Ok::<_, ExitReason>((entry, is_new_name.then_some(me)))
         };
         tokio::select! {
             asked = signals.asked(&log, &startup.log) => match asked {
@@ -467,7 +468,8 @@ async fn seed(
             startup.sinks.followed.clone().map(|log| http::seed_routes(seed.handle(), log));
         startup.runs(seed.handle(), routes, service_status::of_seed);
         // With a key, the other seeds have pinned this one under the name with which it has a quorum.
-        let may_change = async || !has_key || handle.status().await.is_ok_and(|it| !it.has_quorum);
+        let may_change =
+            async || !has_key || handle.status().await.is_ok_and(|status| !status.has_quorum);
         let corrected = async {
             let Some(me) = looked_up else { return std::future::pending().await };
             own_entry::corrected_name((me, config.me), &config.network, may_change).await
@@ -544,7 +546,9 @@ async fn peer(
         }
         let (me, contacts) = (config.me, contacts(&config.network));
         let mut peer = match replica {
-            Some(it) => node::Peer::start_durable(port, config.clone(), it).map_err(not_started)?,
+            Some(durable) => {
+                node::Peer::start_durable(port, config.clone(), durable).map_err(not_started)?
+            }
             None => node::Peer::start_with(port, config.clone(), belongings)
                 .map_err(ExitReason::usage)?,
         };
@@ -587,7 +591,7 @@ async fn peer(
         };
         port = startup.moves(to, "this machine has lost the address of the peer")?;
         let has_dir = dir.is_some();
-        let taken = peer.halt(move |it| (!has_dir).then(|| Belongings::of(it, me))).await;
+        let taken = peer.halt(move |machine| (!has_dir).then(|| Belongings::of(machine, me))).await;
         belongings = taken.map_err(ExitReason::running)?.flatten().unwrap_or_default();
         config = options.resolve().unwrap_or(config);
         config.me = to;

@@ -60,7 +60,7 @@ impl UnwindSafe for Setup {}
 impl RefUnwindSafe for Setup {}
 
 fn texts(all: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
-    all.into_iter().map(|it| it.to_string()).collect()
+    all.into_iter().map(|item| item.to_string()).collect()
 }
 
 fn refused<T>(why: impl Into<String>) -> Result<T, StartError> {

@@ -30,10 +30,14 @@ pub(super) fn warn_of_former(dir: &Path, program: &str, listen: SocketAddr, log:
 /// The most recently changed of those directories whose node does not run.
 pub(super) fn former(dir: &Path, program: &str, listen: SocketAddr) -> Option<PathBuf> {
     // `--print-identity` makes a directory without a database.
-    let is_database = |file: fs::DirEntry| file.path().extension().is_some_and(|it| it == "redb");
+    let is_database =
+        |file: fs::DirEntry| file.path().extension().is_some_and(|ending| ending == "redb");
     let has_data = fs::read_dir(dir).into_iter().flatten().flatten().any(is_database);
+    if has_data {
+        return None;
+    }
     let (start, end) = (format!("{program}-"), format!("-{}", listen.port()));
-    let all = fs::read_dir(dir.parent().filter(|_| !has_data)?).ok()?.flatten();
+    let all = fs::read_dir(dir.parent()?).ok()?.flatten();
     let stopped = all.filter(|entry| entry.path() != dir).filter_map(|entry| {
         let name = entry.file_name();
         let ip = name.to_str()?.strip_prefix(&start)?.strip_suffix(&end)?;

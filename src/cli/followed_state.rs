@@ -91,11 +91,13 @@ impl Subject<'_> {
             match (self, kind.as_str()) {
                 // A list follows each gap.
                 (Self::Members(_), "missed") => {}
-                (Self::Members(filter), _) => streamed.send_modify(|it| it.apply(filter, event)),
+                (Self::Members(filter), _) => {
+                    streamed.send_modify(|state| state.apply(filter, event))
+                }
                 // Only `synced` has metadata that covers the changes in the gap.
                 (Self::Key(_), "missed") => feed.begin_anew(),
                 (Self::Key(key), "") if event["key"] != **key => {}
-                (Self::Key(_), _) => streamed.send_modify(|it| it.last = event),
+                (Self::Key(_), _) => streamed.send_modify(|state| state.last = event),
             }
         }
     }
@@ -143,7 +145,8 @@ async fn versions_of(key: &str, client: &mut Client) -> Result<Option<Value>, Cl
 fn latest(key: &str, versions: &Value) -> State {
     let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
     let chosen = versions.first().map(|version| &version["value"]);
-    let conflict = chosen.filter(|_| versions.len() > 1).map(|chosen| {
+    let among_siblings = if versions.len() > 1 { chosen } else { None };
+    let conflict = among_siblings.map(|chosen| {
         let short = |value: &Value| format!("{:.60}", value.to_string());
         let all: Vec<String> = versions.iter().map(|version| short(&version["value"])).collect();
         format!(

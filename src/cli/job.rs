@@ -64,7 +64,7 @@ impl Job {
     pub async fn finish(mut self, input: &[u8], limit: usize) -> io::Result<Vec<u8>> {
         let stdin = self.guard.stdin.take().map(ChildStdin::from_std).transpose()?;
         let stdout = self.guard.stdout.take().map(ChildStdout::from_std).transpose()?;
-        let (mut stdout, mut output) = (stdout.map(|it| it.take(limit as u64 + 1)), Vec::new());
+        let (mut stdout, mut output) = (stdout.map(|pipe| pipe.take(limit as u64 + 1)), Vec::new());
         let mut read = async |output: &mut Vec<u8>| {
             if let Some(stdout) = &mut stdout {
                 while stdout.read_buf(output).await? > 0 {}

@@ -78,8 +78,8 @@ async fn wait_for_guard(words: &[OsString]) -> Result<u8, ExitReason> {
     loop {
         guard.reap();
         // A guard that was killed has left the command behind.
-        if let Some(code) =
-            guard.code.filter(|_| !(guard.was_killed && guard.signal_all(Signal::Kill)))
+        if let Some(code) = guard.code
+            && !(guard.was_killed && guard.signal_all(Signal::Kill))
         {
             if is_interrupted && code == INTERRUPTED {
                 interrupts.end_process();
@@ -177,12 +177,12 @@ async fn guard(args: &LockArgs, mut guard: Guard, mut client: Client) -> Result<
         let _ = timeout(limit, ask(&mut client, "DELETE", "", !was_revoked)).await;
     }
     let _ = socket.shutdown(Shutdown::Both);
-    match grant.loss.filter(|_| was_revoked) {
-        Some(why) => Err(ExitReason::running(format!(
+    match grant.loss {
+        Some(why) if was_revoked => Err(ExitReason::running(format!(
             "the command was ended, because {:?} is lost: {why}",
             args.name
         ))),
-        None => Ok(code),
+        _ => Ok(code),
     }
 }
 

@@ -70,7 +70,9 @@ pub(super) fn command_of(
         words = vec![put.clone(), key.clone(), json];
     }
     let command = Command::of_words(&words).map_err(Failure::mistake)?;
-    warning.iter().for_each(|it| warn("peer", it));
+    if let Some(text) = &warning {
+        warn("peer", text);
+    }
     match command {
         Command::Get(key) if args.versions => Ok(Command::Versions(key)),
         _ if args.versions => Err(Failure::mistake("--versions goes only with get KEY")),
@@ -86,8 +88,10 @@ pub(super) fn command_of(
 
 /// Prints the first value of a key: a text as it is, and anything else as JSON.
 pub(super) async fn print_raw(mut client: Client, key: &str) -> Result<(), Failure> {
-    let found =
-        client.ask("GET", &path_of(key), &Value::Null).await.map_err(|it| Failure::from(&it))?;
+    let found = client
+        .ask("GET", &path_of(key), &Value::Null)
+        .await
+        .map_err(|error| Failure::from(&error))?;
     let text = found["value"].as_str().map_or_else(|| found["value"].to_string(), str::to_owned);
     match io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {

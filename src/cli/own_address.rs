@@ -60,7 +60,7 @@ pub(super) async fn find(
             }),
             Host::Name(name) => {
                 // A seed that CONFIG lists by this name is dialled by it, and waits for it without a limit.
-                let is_listed = Addr::named(name, port).is_ok_and(|it| contacts.contains(&it));
+                let is_listed = Addr::named(name, port).is_ok_and(|named| contacts.contains(&named));
                 match of_name(name, listen.ip()).await {
                     Ok(ip) => {
                         if ip.is_loopback() && listen.ip().is_unspecified() && !is_listed {
@@ -121,7 +121,7 @@ pub(super) async fn changed(
 /// Whether this machine has an address, and still uses it. It keeps a deprecated one for hours after its network has
 /// got another prefix.
 fn is_of_machine(ip: IpAddr) -> bool {
-    let is_deprecated = os::ipv6_addresses().iter().any(|it| it.ip == ip && it.is_deprecated);
+    let is_deprecated = os::ipv6_addresses().iter().any(|own| own.ip == ip && own.is_deprecated);
     !ip.is_loopback() && !is_deprecated && interfaces::is_own((ip, ANYWHERE.port()).into())
 }
 
@@ -169,8 +169,8 @@ async fn of_routes(listen: IpAddr, port: u16, contacts: &[Addr]) -> Option<IpAdd
     let own = interfaces::addresses();
     let chosen =
         Routes { sources, reaches_all, own, default: source_for(ANYWHERE) }.choose(listen)?;
-    let in_use = os::ipv6_addresses().into_iter().filter(|it| !it.is_deprecated);
-    Some(lasting(chosen, &in_use.map(|it| (it.ip, it.is_temporary)).collect::<Vec<_>>()))
+    let in_use = os::ipv6_addresses().into_iter().filter(|own| !own.is_deprecated);
+    Some(lasting(chosen, &in_use.map(|own| (own.ip, own.is_temporary)).collect::<Vec<_>>()))
 }
 
 /// Replaces a temporary IPv6 address (RFC 8981), which ends within days, by a lasting one of its subnet.
@@ -179,7 +179,11 @@ fn lasting(ip: IpAddr, all: &[(Ipv6Addr, bool)]) -> IpAddr {
     let IpAddr::V6(chosen) = ip else { return ip };
     let is_beside = |other: &Ipv6Addr| other.to_bits() >> 64 == chosen.to_bits() >> 64;
     let other = all.iter().find(|(other, is_temporary)| !is_temporary && is_beside(other));
-    other.filter(|_| all.contains(&(chosen, true))).map_or(ip, |(other, _)| (*other).into())
+    let is_temporary = all.contains(&(chosen, true));
+    match other {
+        Some((lasting, _)) if is_temporary => (*lasting).into(),
+        _ => ip,
+    }
 }
 
 /// The addresses from which this machine connects.
@@ -200,10 +204,13 @@ impl Routes {
     fn choose(mut self, listen: IpAddr) -> Option<IpAddr> {
         self.sources.retain(|ip| is_usable(*ip, listen));
         self.own.retain(|ip| is_usable(*ip, listen));
-        let only = self.own.first().filter(|_| self.own.len() == 1);
-        let otherwise = match self.reaches_all {
-            true => self.default.as_ref().or(only).or(self.sources.first()),
-            false => only.filter(|_| self.default.is_some()),
+        let only = if self.own.len() == 1 { self.own.first() } else { None };
+        let otherwise = if self.reaches_all {
+            self.default.as_ref().or(only).or(self.sources.first())
+        } else if self.default.is_some() {
+            only
+        } else {
+            None
         };
         self.sources.iter().find(|ip| !ip.is_loopback()).or(otherwise).copied()
     }

@@ -51,7 +51,9 @@ pub(super) async fn report<F: Future<Output = Option<Readiness>>>(read: impl Fn(
             notify(&[&status]);
         }
         (reported, was_ready) = (why, was_ready || is_ready);
-        if let Some(interval) = ping_interval.filter(|_| next_ping <= Instant::now()) {
+        if let Some(interval) = ping_interval
+            && next_ping <= Instant::now()
+        {
             next_ping = Instant::now() + interval;
             notify(&["WATCHDOG=1"]);
         }

@@ -27,11 +27,15 @@ fn split_port(text: &str) -> Option<(&str, &str)> {
 /// The position of the first argument that belongs to no option of `command`. It may be behind the last one.
 fn first_positional(args: &[OsString], command: &Command) -> usize {
     let takes_next = |word: &str| {
-        let option = command.get_arguments().find(|it| it.get_long() == word.strip_prefix("--"));
-        option.is_some_and(|it| it.get_action().takes_values() && !it.is_require_equals_set())
+        let option =
+            command.get_arguments().find(|known| known.get_long() == word.strip_prefix("--"));
+        option.is_some_and(|known| {
+            known.get_action().takes_values() && !known.is_require_equals_set()
+        })
     };
     let mut at = 1;
-    while let Some(word) = args.get(at).and_then(|it| it.to_str()).filter(|it| it.starts_with("--"))
+    while let Some(word) =
+        args.get(at).and_then(|arg| arg.to_str()).filter(|arg| arg.starts_with("--"))
     {
         at += 1 + usize::from(takes_next(word));
     }
@@ -50,7 +54,7 @@ pub(super) fn split_address(args: &mut Vec<OsString>, command: &Command) {
 /// Replaces `--peers A B` by `--peers A,B`. If no other argument is the peer's own address, the last of them is.
 pub(super) fn join_peers(args: &mut Vec<OsString>, command: &Command) {
     let is_address = |arg: &OsString| {
-        arg.to_str().is_some_and(|it| Addr::listed(it.trim_end_matches(',')).is_ok())
+        arg.to_str().is_some_and(|text| Addr::listed(text.trim_end_matches(',')).is_ok())
     };
     let Some(first) = args.iter().position(|arg| arg == "--peers").map(|at| at + 1) else { return };
     let mut further = args.iter().skip(first + 1).take_while(|arg| is_address(arg)).count();
@@ -63,8 +67,8 @@ pub(super) fn join_peers(args: &mut Vec<OsString>, command: &Command) {
     }
     for _ in 0..further {
         let next = args.remove(first + 1);
-        let parts =
-            [&args[first], &next].map(|it| it.to_string_lossy().trim_end_matches(',').to_owned());
+        let parts = [&args[first], &next]
+            .map(|part| part.to_string_lossy().trim_end_matches(',').to_owned());
         args[first] = parts.join(",").into();
     }
 }

@@ -47,7 +47,7 @@ async fn converge(
         (None, None, 0);
     loop {
         tokio::select! {
-            _ = changes.changed() => if let Some(period) = run.quiet_period.filter(|_| last.is_some()) {
+            _ = changes.changed() => if let Some(period) = run.quiet_period && last.is_some() {
                 let quiet = async { while timeout(period, changes.changed()).await.is_ok() {} };
                 let _ = timeout(period * MAX_QUIET_PERIODS, quiet).await;
             },
@@ -61,7 +61,9 @@ async fn converge(
             }
             sleep(RETRY).await;
         };
-        if let Some(conflict) = state.conflict.as_ref().filter(|_| last.as_ref() != Some(&state)) {
+        if let Some(conflict) = state.conflict.as_ref()
+            && last.as_ref() != Some(&state)
+        {
             warn("peer", conflict);
         }
         // A failed run may have done half of its work, so an earlier success does not count after it.

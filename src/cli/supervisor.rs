@@ -126,9 +126,9 @@ impl Guard {
         rules: &Rules,
         permit: &mut impl Permit,
     ) -> End {
-        let Some((program, arguments)) = words.split_first().filter(|_| !self.parent.has_ended())
-        else {
-            return End { code: HUNG_UP, was_revoked: false };
+        let (program, arguments) = match words.split_first() {
+            Some(command) if !self.parent.has_ended() => command,
+            _ => return End { code: HUNG_UP, was_revoked: false },
         };
         let mut command = Command::new(program);
         command.args(arguments).envs(variables.iter().cloned());

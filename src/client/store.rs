@@ -471,11 +471,11 @@ impl Client {
             body.insert(METADATA.to_owned(), self.seen.clone());
         }
         let body = if body.is_empty() { String::new() } else { Value::Object(body).to_string() };
-        let (query, delay) = match self.copies.filter(|_| method != Method::GET) {
-            Some((copies, within)) => {
+        let (query, delay) = match self.copies {
+            Some((copies, within)) if method != Method::GET => {
                 (format!("?copies={copies}&timeout={}ms", within.as_millis()), within)
             }
-            None => Default::default(),
+            _ => Default::default(),
         };
         let path = &format!("{path}{query}");
         self.servers.delay = delay;

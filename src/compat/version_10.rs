@@ -420,7 +420,9 @@ fn read_members(mut message: Members) -> Envelope {
 }
 
 fn write_members(mut message: Members, foundings: &[Founding]) -> Members {
-    let record = |it: &Founding| (it.by, Record::plain(Incarnation::MAX, Status::Left, it.at, []));
+    let record = |founding: &Founding| {
+        (founding.by, Record::plain(Incarnation::MAX, Status::Left, founding.at, []))
+    };
     if let Some(records) = records_of(&mut message) {
         records.extend(foundings.iter().map(record));
     }

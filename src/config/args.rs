@@ -484,9 +484,9 @@ impl PeerArgs {
 
     /// Refuses the address of a seed.
     pub(crate) fn check_address(&self, network: &Network, me: Addr) -> Result<(), ArgsError> {
-        match self.config.clone().filter(|_| network.seeds().contains(&me)) {
-            Some(config) => Err(ArgsError::IsSeed { config, me }),
-            None => Ok(()),
+        match self.config.clone() {
+            Some(config) if network.seeds().contains(&me) => Err(ArgsError::IsSeed { config, me }),
+            _ => Ok(()),
         }
     }
 

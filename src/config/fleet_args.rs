@@ -110,10 +110,10 @@ pub(crate) struct StateRun {
 
 /// The key that one argument names: the content of a JSON string, or else the argument itself.
 pub(crate) fn key_of_word(word: &str) -> String {
-    serde_json::from_str(word)
-        .ok()
-        .filter(|_| word.starts_with('"'))
-        .unwrap_or_else(|| word.to_owned())
+    match serde_json::from_str(word) {
+        Ok(text) if word.starts_with('"') => text,
+        _ => word.to_owned(),
+    }
 }
 
 fn key(word: &str) -> Result<String, StoreError> {
@@ -229,7 +229,7 @@ impl FleetCommand {
         Line::try_parse_from(words).map(|line| line.command).map_err(|error| {
             let text = error.to_string();
             let cause: Vec<&str> =
-                text.lines().take_while(|it| !it.is_empty()).map(str::trim).collect();
+                text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
             format!("{}; try help", cause.join(" ").trim_start_matches("error: "))
         })
     }
@@ -252,7 +252,7 @@ impl AttachSyntax {
         let mut with_value: Vec<&str> = with_value.filter_map(clap::Arg::get_long).collect();
         with_value.push("topic");
         let own =
-            args.iter().skip(1).map(|word| word.to_string_lossy()).take_while(|it| it != "--");
+            args.iter().skip(1).map(|word| word.to_string_lossy()).take_while(|word| word != "--");
         let has_topic = own.clone().any(|word| word == "--topic" || word.starts_with("--topic="));
         let mut words = own;
         while let Some(word) = words.next() {

@@ -352,7 +352,11 @@ fn aligned(lines: &[Vec<String>]) -> String {
     let columns = lines.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = lines.iter().filter_map(|line| line.get(column));
-        cells.map(|cell| cell.chars().count()).filter(|it| *it <= MAX_COLUMN).max().unwrap_or(0)
+        cells
+            .map(|cell| cell.chars().count())
+            .filter(|width| *width <= MAX_COLUMN)
+            .max()
+            .unwrap_or(0)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let line = |cells: &Vec<String>| {
@@ -424,7 +428,9 @@ pub fn topology(topology: Value) -> Output {
 
 /// Formats a line of the log from a stream of events.
 pub fn event(event: Value) -> Output {
-    if let Some(missed) = event.get("missed").filter(|_| event.get("event").is_none()) {
+    if let Some(missed) = event.get("missed")
+        && event.get("event").is_none()
+    {
         let count = missed.as_u64().map_or("some".to_owned(), |count| count.to_string());
         return Output::data(event, format!("({count} lines were missed)"));
     }

@@ -223,8 +223,8 @@ fn address_of(command: &str, text: &str) -> Result<Addr, String> {
 /// A warning if the JSON of a line `put KEY JSON` has a number that is stored in another spelling.
 pub(crate) fn respelling(line: &str) -> Option<String> {
     let (key, mut rest) = key_of(line.trim().strip_prefix("put")?).ok()?;
-    while let Some(start) =
-        rest.find(|c: char| c == '"' || c == '-' || c.is_ascii_digit()).filter(|_| key != "--text")
+    while key != "--text"
+        && let Some(start) = rest.find(|c: char| c == '"' || c == '-' || c.is_ascii_digit())
     {
         rest = &rest[start..];
         let mut values = serde_json::Deserializer::from_str(rest).into_iter::<Value>();

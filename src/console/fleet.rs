@@ -87,7 +87,7 @@ pub fn failure_of(error: &ClientError) -> Failure {
     let is_unknown = |reason: &str| {
         ["no such path", "this path does not take", "unknown query parameter"]
             .iter()
-            .any(|it| reason.starts_with(it))
+            .any(|start| reason.starts_with(start))
             || reason.ends_with("ask a peer")
     };
     match error {

@@ -161,7 +161,9 @@ impl Console {
     /// Waits for `quit` or the end of the input. A console that has panicked leaves its peer running.
     pub async fn ended(&mut self) {
         if (&mut self.ended).await.is_err() {
-            self.modes.iter().for_each(os::restore_terminal);
+            if let Some(modes) = &self.modes {
+                os::restore_terminal(modes);
+            }
             std::future::pending().await
         }
     }

@@ -41,7 +41,7 @@ fn wish(headers: &HeaderMap, kind: &str) -> Wish {
         let mut parts = split(range, ';');
         let name = parts.next()?;
         let mut names = (0..).zip(["*/*", &family, kind]);
-        let (precision, _) = names.find(|(_, it)| name.eq_ignore_ascii_case(it))?;
+        let (precision, _) = names.find(|(_, known)| name.eq_ignore_ascii_case(known))?;
         let weight = parts.find_map(|part| part.strip_prefix(['q', 'Q'])?.strip_prefix('='));
         let weight = weight.and_then(|weight| weight.parse::<f32>().ok()).unwrap_or(1.0);
         Some((precision, (weight.clamp(0.0, 1.0) * 1_000.0).round() as u16, Reverse(position)))

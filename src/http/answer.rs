@@ -277,7 +277,10 @@ pub fn flag_of(parameters: &mut SortedMap<String, String>, name: &str) -> Result
 
 /// The path below which a program serves the routes, without a final slash.
 pub fn prefix_of(request: &Request) -> &str {
-    request.extensions().get::<NestedPath>().map_or("", |it| it.as_str().trim_end_matches('/'))
+    request
+        .extensions()
+        .get::<NestedPath>()
+        .map_or("", |nested| nested.as_str().trim_end_matches('/'))
 }
 
 /// Answers `GET /openapi.json`.

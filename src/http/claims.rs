@@ -117,7 +117,7 @@ async fn claims(State(peer): State<PeerHandle>) -> Served {
 }
 
 fn holder_json(claim: Option<&NamedClaim>) -> Value {
-    json!({ "holder": claim.map(|it| it.holder), "token": claim.map(|it| it.token) })
+    json!({ "holder": claim.map(|held| held.holder), "token": claim.map(|held| held.token) })
 }
 
 /// Answers with the holder of a name, or with a stream of its holders.

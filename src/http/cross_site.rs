@@ -34,7 +34,7 @@ pub fn check_name(headers: &HeaderMap, names: &[String]) -> Result<(), ApiError>
                 .iter()
                 .map(String::as_str)
                 .chain(["localhost"])
-                .any(|it| name.eq_ignore_ascii_case(it))
+                .any(|known| name.eq_ignore_ascii_case(known))
                 || bare.unwrap_or(name).parse::<IpAddr>().is_ok()
         })
     };
@@ -66,7 +66,7 @@ pub fn check_site(request: &Request) -> Result<(), ApiError> {
         && [FETCH_SITE, header::ORIGIN].iter().all(|name| !headers.contains_key(name))
         && !headers
             .get(header::AUTHORIZATION)
-            .is_some_and(|it| it.as_bytes().starts_with(b"Bearer"));
+            .is_some_and(|value| value.as_bytes().starts_with(b"Bearer"));
     let takes_a_query =
         *request.method() == Method::GET && request.uri().path().starts_with("/queries/");
     if takes_a_query && (is_unexplained || says(&FETCH_MODE, &["navigate"])) {

@@ -58,7 +58,9 @@ fn asked_of(uri: &Uri) -> Result<ListQuery, ApiError> {
     }
     let prefix = parameters.remove("prefix").unwrap_or_default();
     let other = parameters.keys().next().map(String::as_str).or(values.then_some("values"));
-    if let Some(name) = other.filter(|_| watch) {
+    if let Some(name) = other
+        && watch
+    {
         return Err(bad(format!("{name} does not go with watch=true")));
     }
     let limit = parameters.remove("limit").map(|limit| {

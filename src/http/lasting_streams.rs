@@ -73,7 +73,8 @@ async fn route(api: &CurrentRoutes, request: Request) -> Response {
 }
 
 fn accepts_only_events(Parts { method, uri, headers, .. }: &Parts) -> bool {
-    let is_watch = uri.query().is_some_and(|query| query.split('&').any(|it| it == "watch=true"));
+    let is_watch =
+        uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
     *method == Method::GET
         && (is_watch || uri.path() == "/events" || uri.path().starts_with("/queries/"))
         && accept::names(headers, EVENTS)

@@ -99,7 +99,7 @@ async fn record(mut diffs: MemberDiffs, changes: Recent<MemberChange>) -> Option
         let next = updates.iter().map(|(address, (due, _))| (*due, *address)).min();
         let diff = tokio::select! {
             diff = diffs.next() => diff?,
-            () = sleep_until(next.map_or_else(Instant::now, |it| it.0)), if next.is_some() => {
+            () = sleep_until(next.map_or_else(Instant::now, |(due, _)| due)), if next.is_some() => {
                 add(updates.remove(&next?.1)?.1);
                 continue;
             }
@@ -108,7 +108,7 @@ async fn record(mut diffs: MemberDiffs, changes: Recent<MemberChange>) -> Option
             Ok(None) => {}
             Ok(Some(change)) => match (change.kind, updates.remove(&change.address)) {
                 (UPDATE, held) => {
-                    let due = held.map_or_else(|| Instant::now() + UPDATE_DELAY, |it| it.0);
+                    let due = held.map_or_else(|| Instant::now() + UPDATE_DELAY, |(due, _)| due);
                     updates.insert(change.address, (due, change));
                 }
                 _ => add(change),

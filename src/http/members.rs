@@ -99,11 +99,15 @@ async fn members(
     let _charge = reserve_list(&peer).await?;
     let members = selection.members(&peer).await?;
     if is_for_prometheus {
-        return Ok(ok(&members.iter().filter_map(|it| target(it, port.as_deref())).collect()));
+        return Ok(ok(&members
+            .iter()
+            .filter_map(|member| target(member, port.as_deref()))
+            .collect()));
     }
     let mut list = list(&members);
     let links = peer.look(views::links).await?;
-    let listed = links.iter().filter(|link| members.iter().any(|it| it.address == link.address));
+    let listed =
+        links.iter().filter(|link| members.iter().any(|member| member.address == link.address));
     let round_trips = listed.map(|link| (link.address.to_string(), json!(json::round_trip(link))));
     list["round_trips_us"] = Value::Object(round_trips.collect());
     Ok(ok(&list))
@@ -144,7 +148,7 @@ fn labels(tags: &TagMap) -> Map<String, Value> {
         .filter_map(|(name, value)| Some((label(name), labels.insert(label(name), json!(value))?)));
     for (label, value) in displaced.collect::<Vec<_>>() {
         let free =
-            (2..).map(|number| format!("{label}_{number}")).find(|it| !labels.contains_key(it));
+            (2..).map(|number| format!("{label}_{number}")).find(|free| !labels.contains_key(free));
         labels.extend(free.map(|free| (free, value)));
     }
     labels
@@ -178,7 +182,7 @@ async fn watch(
                 continue;
             }
             for (number, change) in
-                items.iter().filter(|(_, it)| it.sides().any(|it| selection.has(it)))
+                items.iter().filter(|(_, item)| item.sides().any(|side| selection.has(side)))
             {
                 client.send(numbered(*number, &change.to_json())).await?;
             }

@@ -53,7 +53,7 @@ fn of_clients() -> impl Iterator<Item = Metric> {
     let help = "HTTP clients that were refused or disconnected because of the load, by reason";
     let refused = Overload::LABELS.map(|(why, label)| (label, BUDGET.refusals(why)));
     let refused = MetricKind::Counter.family(("clients_refused", help, "reason"), refused);
-    memory.into_iter().map(|it| MetricKind::Gauge.metric(it)).chain(refused)
+    memory.into_iter().map(|row| MetricKind::Gauge.metric(row)).chain(refused)
 }
 
 /// Answers a scrape.

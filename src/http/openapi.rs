@@ -104,9 +104,9 @@ pub fn allowed(path: &str) -> Option<String> {
     // A path such as `/kvs/import` also names a key.
     let fitting = OPERATIONS.iter().filter(|(pattern, _)| fits(pattern));
     let methods: SortedSet<&str> =
-        fitting.flat_map(|(_, it)| it.keys().map(String::as_str)).collect();
+        fitting.flat_map(|(_, operations)| operations.keys().map(String::as_str)).collect();
     let methods: Vec<_> =
-        methods.iter().map(|it| if *it == "GET" { "GET,HEAD" } else { it }).collect();
+        methods.iter().map(|method| if *method == "GET" { "GET,HEAD" } else { method }).collect();
     (!methods.is_empty()).then(|| methods.join(","))
 }
 

@@ -76,7 +76,8 @@ fn name_of(name: Name) -> Result<String, ApiError> {
 
 fn timeout_of(uri: &Uri) -> Result<Duration, ApiError> {
     let Some(text) = parameters_of(uri)?.remove("timeout") else { return Ok(DEFAULT_TIMEOUT) };
-    let timeout = parse_duration(&text).ok().filter(|it| !it.is_zero() && *it <= MAX_QUERY_TIMEOUT);
+    let timeout =
+        parse_duration(&text).ok().filter(|limit| !limit.is_zero() && *limit <= MAX_QUERY_TIMEOUT);
     timeout.ok_or_else(|| bad("timeout is a time of up to 1h, such as 500ms or 10s"))
 }
 

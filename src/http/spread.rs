@@ -101,7 +101,7 @@ pub async fn answer(
     let of = members.len();
     let asked: Vec<Addr> = members
         .into_iter()
-        .filter(|it| only.is_none_or(|only| only == *it))
+        .filter(|member| only.is_none_or(|only| only == *member))
         .take(MAX_ASKED)
         .collect();
     let told = ask_all(&peer, asked, id).await;

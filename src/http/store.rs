@@ -53,7 +53,7 @@ pub fn routes() -> Router<Arc<StoreRoutes>> {
         .route("/kvs/{*key}", key)
         .route("/replica/kvs/{*key}", put(relayed_write).merge(delete(relayed_delete)))
         .route_layer(from_fn(move |request, next| {
-            with_metadata(request, |it| unconditional(it, next))
+            with_metadata(request, |request| unconditional(request, next))
         }))
 }
 

@@ -41,7 +41,9 @@ impl TagFilter {
     }
 
     pub fn matches(&self, tags: &TagMap) -> bool {
-        self.0.iter().all(|(name, value)| tags.get(name.as_str()).is_some_and(|it| **it == **value))
+        self.0
+            .iter()
+            .all(|(name, value)| tags.get(name.as_str()).is_some_and(|set| **set == **value))
     }
 }
 
@@ -83,7 +85,8 @@ async fn merge(State(peer): State<PeerHandle>, uri: Uri, body: Bytes) -> Served 
     }
     patch.iter().try_for_each(|(name, value)| check(name, value.as_deref()))?;
     let ttl = parameters_of(&uri)?.remove("ttl").map(|text| {
-        let ttl = json::parse_duration(&text).ok().filter(|it| !it.is_zero() && *it <= MAX_TAG_TTL);
+        let ttl =
+            json::parse_duration(&text).ok().filter(|ttl| !ttl.is_zero() && *ttl <= MAX_TAG_TTL);
         ttl.ok_or_else(|| bad("ttl is a time of up to 30 days, such as 10s"))
     });
     edit(&peer, TagEdit::Patch { patch, ttl: ttl.transpose()? }).await

@@ -83,7 +83,7 @@ impl LineWriter for File {
     }
 
     fn revive(&mut self, path: &Path) {
-        if self.metadata().is_ok_and(|it| os::is_deleted(&it))
+        if self.metadata().is_ok_and(|metadata| os::is_deleted(&metadata))
             && let Ok(new) = append(path)
         {
             *self = new;

@@ -239,7 +239,7 @@ impl Route {
             // Give up on the oldest missing bodies.
             heard.up_to = heard.beyond.pop_first().unwrap_or(heard.up_to);
         }
-        self.gap = self.gap.or(Some((now, 0))).filter(|_| !self.heard.beyond.is_empty());
+        self.gap = if self.heard.beyond.is_empty() { None } else { self.gap.or(Some((now, 0))) };
         if self.is_careful(now) {
             self.confirm_by(now + RECOVERY_ACK_DELAY);
         } else if self.gap.is_some() {

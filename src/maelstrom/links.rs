@@ -170,10 +170,8 @@ impl NodeLinks {
         match effect {
             Effect::Open { conn, to, hello, within } => {
                 let mut bytes = Vec::new();
-                let name = self.names.get(&to).cloned();
-                let Some(name) = name.filter(|_| {
-                    codec::encode_greeting(&hello, VersionRange::ours(), &mut bytes).is_ok()
-                }) else {
+                let encoded = codec::encode_greeting(&hello, VersionRange::ours(), &mut bytes);
+                let (Some(name), Ok(_)) = (self.names.get(&to).cloned(), encoded) else {
                     return Some(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
                 };
                 let within = self.delivery.reply_timeout(now, &name, within);
@@ -311,7 +309,9 @@ impl NodeLinks {
         self.last = over.is_none().then_some(from);
         // Record sightings only from a directly reachable sender, since it may have to act as a
         // relay.
-        if let Some(sightings) = self.sightings.as_mut().filter(|_| over.is_none()) {
+        if let Some(sightings) = self.sightings.as_mut()
+            && over.is_none()
+        {
             let origins = self.names.keys().copied().zip(body.held.iter().copied());
             for sighting in origins.filter(|(origin, _)| *origin != self.me && *origin != from) {
                 sightings.are_elsewhere(now, sighting, src);

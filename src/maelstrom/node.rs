@@ -620,7 +620,10 @@ impl Outbox {
     /// Returns the command that publishes the first payload. Call `answered` before calling this
     /// again.
     pub fn next(&self, now: Time) -> Option<Input<ToPeerMachine>> {
-        let payload = self.payloads.front().filter(|_| self.pauses_until <= now)?;
+        if now < self.pauses_until {
+            return None;
+        }
+        let payload = self.payloads.front()?;
         Some(Input::Command(PeerCommand::Publish { token: 0, payload: payload.clone() }.into()))
     }
 

@@ -220,7 +220,10 @@ fn put_envelope(
         put::<Message>(&*message.ok_or(EncodeError::Version(version))?, buffer)?;
     }
     // In version 9, a value expires only when the replica that wrote it deletes it.
-    ttls.filter(|_| version >= VERSION_10).map_or(Ok(()), |(_, ttls)| put(&ttls, buffer))
+    match ttls {
+        Some((_, ttls)) if version >= VERSION_10 => put(&ttls, buffer),
+        _ => Ok(()),
+    }
 }
 
 /// Decodes the message in a frame, in the form that it has in this version. `sender` is the process at

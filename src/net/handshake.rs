@@ -440,7 +440,7 @@ async fn dial_until_answered(
             Err(DialError::Final(OpenError::Refused(Refusal {
                 reason: Refused::WrongKey,
                 ..
-            }))) if terms.security.is_some_and(|it| key + 1 < it.key_count()) => {
+            }))) if terms.security.is_some_and(|keys| key + 1 < keys.key_count()) => {
                 key += 1;
             }
             Err(DialError::Final(error)) => return Err(error.into()),

@@ -88,10 +88,10 @@ pub(super) async fn connect(
         os::delay_acks(&socket);
     }
     let connecting = socket.connect(to);
-    match local_refusal.filter(|_| interfaces::is_own(to)) {
-        Some(limit) => {
+    match local_refusal {
+        Some(limit) if interfaces::is_own(to) => {
             timeout(limit, connecting).await.map_err(|_| io::ErrorKind::ConnectionRefused)?
         }
-        None => connecting.await,
+        _ => connecting.await,
     }
 }

@@ -92,7 +92,10 @@ impl Backlog for MessageBacklog {
     type Out = Received;
 
     fn push(&mut self, (delivery, at, is_incomplete): Self::In) {
-        if self.since.is_some_and(|it| at.since(it) < Duration::from_millis(delivery.gossip.age)) {
+        if self
+            .since
+            .is_some_and(|since| at.since(since) < Duration::from_millis(delivery.gossip.age))
+        {
             return;
         }
         let bytes = self.bytes + delivery.gossip.payload.len();
@@ -171,7 +174,10 @@ impl Change for Arc<MemberDiff> {
 
     fn bytes(&self) -> usize {
         let states = [&self.before, &self.after];
-        states.map(|it| CHANGE_BYTES + bytes_of(&it.tags) + bytes_of(&it.former_tags)).iter().sum()
+        states
+            .map(|state| CHANGE_BYTES + bytes_of(&state.tags) + bytes_of(&state.former_tags))
+            .iter()
+            .sum()
     }
 }
 

@@ -225,8 +225,9 @@ impl<M: Hosted> Handle<M> {
 
     /// The part of [`Handle::look`] that is compiled once for all closures.
     async fn look_boxed<T: 'static>(&self, look: BoxedLook<M>) -> Result<T, Stopped> {
-        let seen =
-            self.call(|answer| Inbound::Look(Box::new(|it, now| _ = answer.send(look(it, now)))));
+        let seen = self.call(|answer| {
+            Inbound::Look(Box::new(|machine, now| _ = answer.send(look(machine, now))))
+        });
         seen.await?.downcast().map(|seen| *seen).map_err(|_| Stopped)
     }
 
@@ -277,7 +278,8 @@ impl<M: Hosted> Handle<M> {
         self.call(|answer| {
             let mut answer = Some(answer);
             Inbound::Until(Box::new(move |machine| {
-                if let Some(answer) = answer.take_if(|it| it.is_closed() || holds(machine)) {
+                if let Some(answer) = answer.take_if(|caller| caller.is_closed() || holds(machine))
+                {
                     let _ = answer.send(());
                 }
                 answer.is_none()
@@ -414,7 +416,7 @@ impl<M: Hosted> Node<M> {
         notes: Option<SeedNotesFile>,
         start: impl FnOnce(DiskReports) -> Result<Box<dyn DiskWriter<M::Change>>, StorageError>,
     ) -> Result<Self, StorageError> {
-        let notes = notes.map(|mut file| -> KeepNotes { Box::new(move |it| file.keep(it)) });
+        let notes = notes.map(|mut file| -> KeepNotes { Box::new(move |notes| file.keep(notes)) });
         let (mut host, handle) = Self::prepare(machine, port, me, network, notes);
         let (durable, failed) = (handle.inbox.clone(), handle.inbox.clone());
         let writer = start((

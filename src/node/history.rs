@@ -42,7 +42,7 @@ impl History {
         let (list, deliveries) = (machine.rumors().list(), machine.rumors().deliveries());
         let (mut publishers, mut earlier) = (SortedSet::new(), Vec::new());
         for (message, is_incomplete) in
-            deliveries.numbers().filter_map(|it| deliveries.get(list, it))
+            deliveries.numbers().filter_map(|number| deliveries.get(list, number))
         {
             let origin = message.origin;
             let is_own =

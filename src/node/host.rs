@@ -141,7 +141,7 @@ impl<M: Hosted> Host<M> {
             bulk_inbox,
             listener: listener.abort_handle(),
             listener_task: Some(listener),
-            _key_changes: security.as_ref().map(|it| key_changes::follow(it, sender.clone())),
+            _key_changes: security.as_ref().map(|keys| key_changes::follow(keys, sender.clone())),
             notes: NotesKeeper::start(platform.clone(), security.clone(), notes),
             conns: Conns::new(sender.clone(), platform.transport.clone(), security, most),
             platform,
@@ -300,7 +300,7 @@ impl<M: Hosted> Host<M> {
     /// Handles a batch of inputs, then flushes the log. So log lines are written before the send
     /// queues are flushed or any other effect becomes visible. Returns whether bulk work may be left.
     fn turn(&mut self, now: Time, batch: &mut Vec<Inbound<M>>) -> bool {
-        let room = self.writer.as_ref().map_or(DiskRoom::UNLIMITED, |it| it.room());
+        let room = self.writer.as_ref().map_or(DiskRoom::UNLIMITED, |writer| writer.room());
         self.handle(now, Input::DiskRoom(room));
         for inbound in batch.drain(..) {
             self.on_inbound(now, inbound);
@@ -375,7 +375,9 @@ impl<M: Hosted> Host<M> {
                 });
                 if let Some(input) = self.conns.dialled(conn, result) {
                     self.handle(now, input);
-                    if let Some(reached) = reached.filter(|_| self.conns.is_open(conn)) {
+                    if let Some(reached) = reached
+                        && self.conns.is_open(conn)
+                    {
                         self.handle(now, Input::Command(reached.into()));
                     }
                     self.take_over(conn);
@@ -778,12 +780,15 @@ impl<M: Hosted> Conns<M> {
             return self.send_as_it_is(log, conns, message);
         }
         conns.iter().try_for_each(|conn| {
-            let link = self.open.get_mut(conn).filter(|it| it.version >= VERSION_12);
-            let short = link.and_then(|it| it.numbers.get_or_insert_default().0.shorten(message));
+            let link = self.open.get_mut(conn).filter(|link| link.version >= VERSION_12);
+            let short =
+                link.and_then(|link| link.numbers.get_or_insert_default().0.shorten(message));
             self.send_as_it_is(log, &[*conn], short.as_ref().unwrap_or(message)).inspect_err(|_| {
-                self.open.get_mut(conn).into_iter().flat_map(|it| &mut it.numbers).for_each(|it| {
-                    it.0 = Numbering::default();
-                });
+                self.open.get_mut(conn).into_iter().flat_map(|link| &mut link.numbers).for_each(
+                    |numbers| {
+                        numbers.0 = Numbering::default();
+                    },
+                );
             })
         })
     }

@@ -37,7 +37,9 @@ impl NotesKeeper {
         }
         let keep = move |notes: &SeedNotes| {
             // After a crash between the two, CONFIG counts as edited again, and sets the same pins.
-            security.iter().try_for_each(|it| it.keep_seeds(&notes.identities))?;
+            if let Some(security) = &security {
+                security.keep_seeds(&notes.identities)?;
+            }
             file.iter_mut().try_for_each(|keep| keep(notes))
         };
         let (latest, changes) = watch::channel(SeedNotes::default());

@@ -157,8 +157,9 @@ impl HostLog {
     /// Adds its origin to the line of the message that has just been received, in the programs. The released event
     /// has no field for it, so the line becomes a note.
     pub(super) fn name_origin(&mut self, origin: Addr) {
-        let line = self.waiting.last_mut().filter(|_| self.to.log.is_of_program);
-        if let Some(line @ Event::GossipReceived { .. }) = line {
+        if self.to.log.is_of_program
+            && let Some(line @ Event::GossipReceived { .. }) = self.waiting.last_mut()
+        {
             let keys = line.fields().into_iter().map(|(key, value)| (key, value.text()));
             let keys = keys.chain([("origin", origin.to_string())]).collect();
             *line = Event::Note { severity: line.severity(), what: "gossip received", keys };

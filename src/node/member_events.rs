@@ -8,6 +8,7 @@ use crate::proto::membership::registry::Status;
 pub fn events_of(diff: &MemberDiff) -> impl Iterator<Item = MemberEvent> {
     let MemberDiff { address, before, after, is_own_start } = diff;
     let membership = match (before.alive(), &after.record) {
+        _ if *is_own_start => None,
         (Some(old), Some(new)) if old.same_transition(new) => None,
         (_, Some(new)) if new.status == Status::Alive => {
             Some(MemberEvent::Joined(*address, new.incarnation))
@@ -22,5 +23,5 @@ pub fn events_of(diff: &MemberDiff) -> impl Iterator<Item = MemberEvent> {
         (true, false) => after.alive().map(|_| MemberEvent::Refuted(*address)),
         _ => None,
     };
-    membership.filter(|_| !is_own_start).into_iter().chain(suspicion)
+    membership.into_iter().chain(suspicion)
 }

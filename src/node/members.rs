@@ -174,8 +174,8 @@ impl MemberValue {
             .is_none_or(|old| old.incarnation != incarnation && !before.tags.is_empty());
         if expects_tags {
             self.started(now, *address, incarnation, after.tags.clone());
-        } else if let Some((_, awaited)) =
-            self.awaited.get_mut(address).filter(|_| after.tags.is_empty())
+        } else if let Some((_, awaited)) = self.awaited.get_mut(address)
+            && after.tags.is_empty()
         {
             *awaited = incarnation;
         } else {

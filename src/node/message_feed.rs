@@ -127,9 +127,9 @@ impl Reader {
         let (cursor, counts_from, is_lost) = match start {
             Start::Now => (fresh, next, false),
             Start::Oldest => (oldest, next, false),
-            Start::After(Some(it)) if it.run == run && it.position <= next => {
-                let position = it.position;
-                (it, position, false)
+            Start::After(Some(last)) if last.run == run && last.position <= next => {
+                let position = last.position;
+                (last, position, false)
             }
             Start::After(Some(Cursor { began, read, .. })) => {
                 let (began, read_before) = (began.min(now), read.clone());
@@ -150,7 +150,7 @@ impl Reader {
             WasRead::Unknown => message.published_by_age() >= *reached,
         };
         let has_topic =
-            |wanted: &str| topic_of(&message.payload()).is_some_and(|it| it.0 == wanted);
+            |wanted: &str| topic_of(&message.payload()).is_some_and(|(topic, _)| topic == wanted);
         is_new && self.topic.as_deref().is_none_or(has_topic)
     }
 

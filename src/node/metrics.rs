@@ -225,7 +225,8 @@ fn complete<M: Hosted>(
 ) -> Vec<Metric> {
     use MetricKind::{Counter, Gauge};
 
-    let (obstacle, traffic) = (obstacle.map(|it| it.kind), &node.platform().transport.traffic);
+    let (obstacle, traffic) =
+        (obstacle.map(|obstacle| obstacle.kind), &node.platform().transport.traffic);
     gauges.push(("ready", "Whether the node is ready", obstacle.is_none().into()));
     counters.extend([
         (
@@ -244,8 +245,8 @@ fn complete<M: Hosted>(
             traffic.received.load(Ordering::Relaxed),
         ),
     ]);
-    let mut all: Vec<Metric> = gauges.into_iter().map(|it| Gauge.metric(it)).collect();
-    all.extend(counters.into_iter().map(|it| Counter.metric(it)));
+    let mut all: Vec<Metric> = gauges.into_iter().map(|row| Gauge.metric(row)).collect();
+    all.extend(counters.into_iter().map(|row| Counter.metric(row)));
     all.extend(Gauge.family(
         ("not_ready", "1 for the reason for which the node is not ready", "reason"),
         ObstacleKind::LABELS.map(|(kind, label)| (label, u64::from(obstacle == Some(kind)))),

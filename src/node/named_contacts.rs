@@ -27,7 +27,7 @@ async fn follow(peer: Handle<PeerMachine>, name: Addr) -> Result<(), Stopped> {
     loop {
         // A name server that is down changes nothing.
         let found = peer.platform().transport.look_up(name).await;
-        let addresses = found.ok().map(|it| it.into_iter().map(Addr::from).collect());
+        let addresses = found.ok().map(|sockets| sockets.into_iter().map(Addr::from).collect());
         let resolved = addresses.map(|addresses| ToPeerMachine::Resolved { name, addresses });
         peer.tell(|_| resolved).await?;
         tokio::time::sleep(backoff(LOOK_AGAIN, round)).await;

@@ -103,7 +103,9 @@ impl Platform {
 
     /// Ends the node of a simulated machine at once.
     pub fn crash(&self) {
-        if let Some(host) = self.simulated.as_ref().and_then(|it| lock(&it.running).take()) {
+        if let Some(host) =
+            self.simulated.as_ref().and_then(|simulated| lock(&simulated.running).take())
+        {
             host.abort();
         }
     }

@@ -131,8 +131,10 @@ impl Publisher {
 
 /// The bytes that a payload takes of `MAX_POSTED`.
 fn room_for(payload: &Bytes) -> Result<u32, PublishError> {
-    let bytes = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= MAX_PAYLOAD);
-    Ok(POSTED_BYTES + bytes.ok_or(PublishError::TooLong(payload.len()))?)
+    match u32::try_from(payload.len()) {
+        Ok(bytes) if payload.len() <= MAX_PAYLOAD => Ok(POSTED_BYTES + bytes),
+        _ => Err(PublishError::TooLong(payload.len())),
+    }
 }
 
 impl PeerHandle {

@@ -154,7 +154,9 @@ impl Stream for Requests {
             };
             let is_open = || {
                 let peer = peer.clone();
-                async move { peer.look(move |it| it.is_reply_awaited(reply_to)).await == Ok(true) }
+                async move {
+                    peer.look(move |machine| machine.is_reply_awaited(reply_to)).await == Ok(true)
+                }
             };
             let waited = arrived.elapsed();
             let is_awaited = waited < reply_to.limit
@@ -186,7 +188,8 @@ impl Drop for Requests {
     fn drop(&mut self) {
         self.queue.close();
         let unread = std::iter::from_fn(|| self.queue.try_recv().ok());
-        let requests = self.first.take().into_iter().chain(unread).map(|it| it.reply_to).collect();
+        let requests =
+            self.first.take().into_iter().chain(unread).map(|request| request.reply_to).collect();
         let refuse = CallCommand::Refuse { requests, why: Undelivered::NotServed };
         self.peer.post(|_| Some(refuse.into()));
     }

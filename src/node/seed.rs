@@ -107,7 +107,9 @@ fn machine(
 ) -> SeedMachine {
     let machine = SeedMachine::new(config, platform.random());
     match security {
-        Some(it) => machine.signing(Arc::new(it.clone()), []).recalling(notes, it.known_seeds()),
+        Some(keys) => {
+            machine.signing(Arc::new(keys.clone()), []).recalling(notes, keys.known_seeds())
+        }
         None => machine.recalling(notes, []),
     }
 }
@@ -165,7 +167,7 @@ impl Seed {
     ) -> Result<Loaded<SeedMachine>, StartError> {
         let RegistryState { standing, founders, records, lists, claims, last_holders } = state;
         // A seed that CONFIG no longer lists is needed to agree on its own removal.
-        let last = lists.lists.last().filter(|_| !config.forces_new_network);
+        let last = if config.forces_new_network { None } else { lists.lists.last() };
         match config.check() {
             Err(InvalidConfig::NotASeed(me)) if last.is_some_and(|list| list.contains(&me)) => {}
             checked => checked?,

@@ -98,9 +98,9 @@ impl TagEdit {
                 for (name, value) in patch {
                     tags.remove(&name);
                     ends.remove(&name);
-                    ends.extend(
-                        ttl.filter(|_| value.is_some()).map(|ttl| (name.clone(), now + ttl)),
-                    );
+                    if let (Some(ttl), Some(_)) = (ttl, &value) {
+                        ends.insert(name.clone(), now + ttl);
+                    }
                     tags.extend(value.map(|value| (name, value)));
                 }
             }

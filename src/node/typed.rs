@@ -110,7 +110,7 @@ impl Store {
 
     async fn first_value(&self, key: &Arc<str>) -> Result<Option<Value>, StoreError> {
         let found = self.find(Arc::clone(key), None).await?;
-        Ok(found.and_then(|found| found.versions.into_iter().next()).map(|it| it.value))
+        Ok(found.and_then(|found| found.versions.into_iter().next()).map(|version| version.value))
     }
 
     async fn watch(
@@ -176,7 +176,7 @@ impl Watch {
                 let value = self.store.first_value(&key).await?;
                 self.stale.remove(&key);
                 let item = Some(value.as_ref().map(Value::cid))
-                    .filter(|it| it.is_some() || !self.is_prefix);
+                    .filter(|value| value.is_some() || !self.is_prefix);
                 let before = match item {
                     Some(item) => self.shown.insert(Arc::clone(&key), item),
                     None => self.shown.remove(&key),
@@ -225,7 +225,7 @@ impl<T: DeserializeOwned> Stream for Values<T> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let typed = |(key, value): Current| {
-            Ok((Arc::clone(&key), value.map(|it| read(&key, &it)).transpose()?))
+            Ok((Arc::clone(&key), value.map(|stored| read(&key, &stored)).transpose()?))
         };
         Poll::Ready(ready!(self.0.poll_recv(cx)).map(|item| item.and_then(typed)))
     }

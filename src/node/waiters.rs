@@ -203,7 +203,11 @@ impl Hosted for PeerMachine {
                 }
             }
             ToHost::Copied { request, copies } => answer(&mut waiting.copied, log, request, copies),
-            ToHost::Left(report) => _ = waiting.left.take().map(|left| left.send(report)),
+            ToHost::Left(report) => {
+                if let Some(left) = waiting.left.take() {
+                    let _ = left.send(report);
+                }
+            }
             ToHost::DeliveriesAt(now) => {
                 waiting.deliveries_at = now;
                 #[cfg(feature = "durable")]

@@ -20,8 +20,9 @@ struct WithoutPayloads;
 
 impl Sink for WithoutPayloads {
     fn write(&self, role: Role, me: Addr, at: Time, events: &[Event]) {
-        let has_payload =
-            |it: &Event| matches!(it, Event::GossipSent { .. } | Event::GossipReceived { .. });
+        let has_payload = |event: &Event| {
+            matches!(event, Event::GossipSent { .. } | Event::GossipReceived { .. })
+        };
         for events in events.split(has_payload) {
             LogCrate.write(role, me, at, events);
         }

@@ -53,7 +53,7 @@ pub fn open_secret(dir: &Path) -> Result<Secret, StorageError> {
 }
 
 fn read_secret(dir: impl Into<Directory>) -> Result<Option<Secret>, StorageError> {
-    SmallFile::new(dir, SECRET).read(|text| Secret::parse(text).map_err(|it| it.to_string()))
+    SmallFile::new(dir, SECRET).read(|text| Secret::parse(text).map_err(|error| error.to_string()))
 }
 
 /// As [`open_secret`], also in memory.

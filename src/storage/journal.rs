@@ -91,7 +91,9 @@ impl Journal {
         let is_new = !path.try_exists()?;
         let mut options = OpenOptions::new();
         let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
-        if let Some(dir) = path.parent().filter(|_| is_new) {
+        if let Some(dir) = path.parent()
+            && is_new
+        {
             // The name of a new file is durable only once its directory is synced.
             sync_dir(dir)?;
         }
@@ -103,7 +105,7 @@ impl Journal {
         if is_foreign && content.len() > FILE_HEADER {
             return Err(invalid("it belongs to another database, or to a newer copy of this one"));
         }
-        let body = content.get(header.len()..).filter(|_| !is_foreign).unwrap_or_default();
+        let body = if is_foreign { &[] } else { content.get(header.len()..).unwrap_or_default() };
         let mut journal =
             Self { file, path: path.to_owned(), epoch, has_header, length: 0, last: known };
         let mut replay = journal.read(body)?;
@@ -130,7 +132,8 @@ impl Journal {
             }
         }
         let missing = self.last.saturating_add(1);
-        if (0..rest.len()).any(|at| rest.get(at..).is_some_and(|it| self.proves(it, missing))) {
+        if (0..rest.len()).any(|at| rest.get(at..).is_some_and(|later| self.proves(later, missing)))
+        {
             let at = header_of(self.epoch).len() + body.len() - rest.len();
             return Err(invalid(&format!(
                 "the record at byte {at} is bad, and intact ones behind it show that it was confirmed"
@@ -144,7 +147,9 @@ impl Journal {
     fn proves(&self, bytes: &[u8], missing: u64) -> bool {
         let number = bytes.get(4..).and_then(<[u8]>::first_chunk).copied().map(u64::from_le_bytes);
         number.and_then(|number| number.checked_sub(missing)).is_some_and(|gap| gap < MAX_GAP)
-            && self.take(bytes).is_some_and(|(number, it, _)| it.is_some() || number > missing)
+            && self
+                .take(bytes)
+                .is_some_and(|(number, entry, _)| entry.is_some() || number > missing)
     }
 
     /// Parses the first record or mark. None if it is not intact, as after a crash in mid-write.

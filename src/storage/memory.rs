@@ -75,7 +75,8 @@ impl MemoryDisk {
         };
         let apply = |content: &mut Content, batch: Vec<SeedWrite>| {
             let changes: Vec<&SeedWrite> = batch.iter().collect();
-            let written = content.registry.as_ref().map(|it| registry::write(it, &changes));
+            let written =
+                content.registry.as_ref().map(|database| registry::write(database, &changes));
             debug_assert!(matches!(written, Some(Ok(()))), "memory does not fail: {written:?}");
         };
         Ok((registry::read_all(database, file)?, MemoryWriter { disk: self.clone(), apply }))

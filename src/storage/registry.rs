@@ -470,8 +470,10 @@ fn encode(record: &Record) -> Vec<u8> {
     for voter in &record.voters {
         bytes.extend_from_slice(&voter.to_le_bytes());
     }
-    for signature in record.signatures.iter().filter(|_| is_signed) {
-        bytes.extend_from_slice(&signature.to_bytes());
+    if is_signed {
+        for signature in &record.signatures {
+            bytes.extend_from_slice(&signature.to_bytes());
+        }
     }
     bytes
 }

@@ -83,7 +83,8 @@ impl OpenReplica {
         let path = dir.join(JOURNAL);
         let (journal, pending, warning) = read_journal(&path, &meta)
             .map_err(|error| classify_error(&path, redb::Error::Io(error)))?;
-        let read = database.get().and_then(|it| database::read_all(it, &pending, &meta.timeline));
+        let read =
+            database.get().and_then(|opened| database::read_all(opened, &pending, &meta.timeline));
         let damaged = |what| StorageError::Damaged { file: file.clone(), what };
         let (store, content) = read.map_err(wrong)?.map_err(damaged)?;
         let (files, journal) = ((database, file.clone()), (journal, pending));

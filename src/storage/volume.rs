@@ -54,7 +54,7 @@ impl Volume {
             self.reserve = file.ok();
         }
         let metadata = self.reserve.as_ref().and_then(|file| file.metadata().ok());
-        self.reserved = metadata.map_or(0, |it| it.len());
+        self.reserved = metadata.map_or(0, |metadata| metadata.len());
     }
 
     /// Measures the free space. A volume that does not report its size counts as endless.
@@ -112,7 +112,8 @@ impl Volume {
     }
 
     fn shrink(&mut self, to: u64) {
-        if to < self.reserved && self.reserve.as_ref().is_some_and(|it| it.set_len(to).is_ok()) {
+        if to < self.reserved && self.reserve.as_ref().is_some_and(|file| file.set_len(to).is_ok())
+        {
             self.reserved = to;
             self.measure();
         }

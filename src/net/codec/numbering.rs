@@ -60,7 +60,7 @@ impl Numbering {
             _ => None,
         };
         if lane.bytes > MAX_NAMES.0
-            || context.is_some_and(|it| lane.numbers.len() > 2 * it.len() + MAX_UNUSED)
+            || context.is_some_and(|context| lane.numbers.len() > 2 * context.len() + MAX_UNUSED)
         {
             *lane = Sent::default();
         }
@@ -71,7 +71,7 @@ impl Numbering {
                     NumberedMessage::Write(lane.write(write).into(), sync.ttls())
                 }
                 StoreSync::Writes(writes) => NumberedMessage::Writes(
-                    writes.iter().map(|it| lane.write(it)).collect(),
+                    writes.iter().map(|write| lane.write(write)).collect(),
                     sync.ttls(),
                 ),
                 StoreSync::Context { context, answer } => {

@@ -34,8 +34,8 @@ impl<M: Hosted> Host<M> {
     pub(super) fn prove_keys(&mut self, mut conns: Vec<Conn>) {
         let Some(security) = self.conns.security.clone() else { return };
         for conn in &conns {
-            let admission = self.conns.open.get(conn).and_then(|it| it.admission.as_ref());
-            if let Some(proof) = admission.and_then(|it| it.own_proof(&security)) {
+            let admission = self.conns.open.get(conn).and_then(|link| link.admission.as_ref());
+            if let Some(proof) = admission.and_then(|admission| admission.own_proof(&security)) {
                 self.send(&[*conn], &Envelope::KeyProof(proof));
             }
         }
@@ -50,7 +50,8 @@ impl<M: Hosted> Host<M> {
     }
 
     pub(super) fn keys_proved(&mut self, conn: Conn, proof: &[[u8; 16]]) {
-        if let Some(admission) = self.conns.open.get_mut(&conn).and_then(|it| it.admission.as_mut())
+        if let Some(admission) =
+            self.conns.open.get_mut(&conn).and_then(|link| link.admission.as_mut())
         {
             admission.proved(proof);
         }
@@ -65,7 +66,9 @@ impl<M: Hosted> Host<M> {
     }
 
     fn lacks_key(&self, conn: Conn) -> bool {
-        let admission = self.conns.open.get(&conn).and_then(|it| it.admission.as_ref());
-        admission.zip(self.conns.security.as_ref()).is_some_and(|(it, keys)| !it.holds(keys))
+        let admission = self.conns.open.get(&conn).and_then(|link| link.admission.as_ref());
+        admission
+            .zip(self.conns.security.as_ref())
+            .is_some_and(|(admission, keys)| !admission.holds(keys))
     }
 }

@@ -78,7 +78,8 @@ pub fn give_to_owner_of(dir: &Path, path: &Path) -> io::Result<()> {
 /// The step that gives this process access to a path, if another user has caused the error. That user owns the
 /// path, or the closest directory above it that this process can see.
 pub fn access_advice(path: &Path, error: &io::Error) -> Option<String> {
-    let (path, found) = path.ancestors().find_map(|it| Some((it, fs::metadata(it).ok()?)))?;
+    let (path, found) =
+        path.ancestors().find_map(|above| Some((above, fs::metadata(above).ok()?)))?;
     let (owner, user, shown) = (found.uid(), geteuid(), path.display());
     let step = match found.is_dir() {
         true => format!(

@@ -38,7 +38,7 @@ pub fn file_name(text: &str) -> String {
 /// volume does not report its size.
 #[allow(clippy::useless_conversion)] // the types differ between systems
 pub fn space_of(dir: &Path) -> Option<(u64, u64)> {
-    let found = nix::sys::statvfs::statvfs(dir).ok().filter(|it| it.blocks() > 0)?;
+    let found = nix::sys::statvfs::statvfs(dir).ok().filter(|volume| volume.blocks() > 0)?;
     let bytes = |blocks| u64::from(blocks).saturating_mul(found.fragment_size().into());
     Some((bytes(found.blocks()), bytes(found.blocks_available())))
 }

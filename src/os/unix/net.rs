@@ -69,8 +69,8 @@ pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
     });
     let addresses = up.filter_map(|interface| {
         let address = interface.address?;
-        let v4 = address.as_sockaddr_in().map(|it| it.ip().into());
-        v4.or_else(|| address.as_sockaddr_in6().map(|it| it.ip().into()))
+        let v4 = address.as_sockaddr_in().map(|socket| socket.ip().into());
+        v4.or_else(|| address.as_sockaddr_in6().map(|socket| socket.ip().into()))
     });
     Ok(addresses.collect())
 }

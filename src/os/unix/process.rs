@@ -58,7 +58,8 @@ impl Interrupts {
         if is_ignored(Signal::Interrupt) == Some(true) {
             return Ok(Self(received));
         }
-        let receive = move || while next_interrupt().is_ok_and(|it| sender.send(it).is_ok()) {};
+        let receive =
+            move || while next_interrupt().is_ok_and(|interrupt| sender.send(interrupt).is_ok()) {};
         std::thread::Builder::new().name("interrupts".to_owned()).spawn(receive)?;
         Ok(Self(received))
     }
@@ -85,7 +86,7 @@ fn next_interrupt() -> nix::Result<Signal> {
     let source = SignalFd::with_flags(&UnixSignal::SIGINT.into(), SfdFlags::SFD_CLOEXEC)?;
     loop {
         match source.read_signal() {
-            Ok(Some(it)) if it.ssi_code == nix::libc::SI_KERNEL => {
+            Ok(Some(signal)) if signal.ssi_code == nix::libc::SI_KERNEL => {
                 return Ok(Signal::TerminalInterrupt);
             }
             Err(Errno::EINTR) => {}
@@ -100,7 +101,7 @@ fn next_interrupt() -> nix::Result<Signal> {
     use nix::unistd::{getpgrp, tcgetpgrp};
     SigSet::from(UnixSignal::SIGINT).wait()?;
     let is_in_front =
-        std::fs::File::open("/dev/tty").is_ok_and(|it| tcgetpgrp(&it) == Ok(getpgrp()));
+        std::fs::File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(&terminal) == Ok(getpgrp()));
     Ok(if is_in_front { Signal::TerminalInterrupt } else { Signal::Interrupt })
 }
 
@@ -182,7 +183,7 @@ pub fn collect_children() -> bool {
             Ok(Some((pid, status))) => (Pid::from_raw(pid.as_raw_pid()), status),
             none => return none.err() != Some(rustix::io::Errno::CHILD),
         };
-        match started.iter_mut().find(|it| it.end.is_none() && it.pid == pid) {
+        match started.iter_mut().find(|child| child.end.is_none() && child.pid == pid) {
             Some(child) if !status.stopped() => child.end = Some(status),
             Some(Started { is_guard: true, .. }) => _ = kill(pid, UnixSignal::SIGCONT),
             _ => {}
@@ -239,7 +240,9 @@ impl Descendants {
     /// Collects the processes that have ended. Returns whether this process has any child left.
     pub fn reap(&mut self) -> bool {
         let is_any_left = collect_children();
-        if let Some(end) = started().iter().find(|it| it.pid == self.child).and_then(|it| it.end) {
+        if let Some(end) =
+            started().iter().find(|child| child.pid == self.child).and_then(|child| child.end)
+        {
             self.was_killed = end.signaled();
             let code = end.exit_status().or(end.terminating_signal().map(|signal| 128 + signal));
             self.code = Some(code.and_then(|code| code.try_into().ok()).unwrap_or(u8::MAX));
@@ -299,7 +302,7 @@ impl Descendants {
 
 impl Drop for Descendants {
     fn drop(&mut self) {
-        started().retain(|it| it.pid != self.child);
+        started().retain(|child| child.pid != self.child);
     }
 }
 

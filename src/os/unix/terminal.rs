@@ -48,7 +48,8 @@ impl SignalListener {
 
 /// For stdin, stdout and stderr: whether it is the controlling terminal.
 pub fn controlling_streams() -> [bool; 3] {
-    [tcgetpgrp(io::stdin()), tcgetpgrp(io::stdout()), tcgetpgrp(io::stderr())].map(|it| it.is_ok())
+    [tcgetpgrp(io::stdin()), tcgetpgrp(io::stdout()), tcgetpgrp(io::stderr())]
+        .map(|group| group.is_ok())
 }
 
 /// Whether this process was started to outlive its terminal, as by `nohup`. A handler of SIGHUP hides

@@ -36,7 +36,7 @@ pub fn file_name(text: &str) -> String {
 }
 
 pub fn space_of(dir: &Path) -> Option<(u64, u64)> {
-    let found = fs4::statvfs(dir).ok().filter(|it| it.total_space() > 0)?;
+    let found = fs4::statvfs(dir).ok().filter(|volume| volume.total_space() > 0)?;
     Some((found.total_space(), found.available_space()))
 }
 

@@ -36,7 +36,10 @@ pub fn ipv6_addresses() -> Vec<crate::os::OwnIpv6> {
 
 pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
     let all = if_addrs::get_if_addrs()?.into_iter();
-    Ok(all.filter(|it| it.is_oper_up() && !it.is_loopback()).map(|it| it.ip()).collect())
+    Ok(all
+        .filter(|interface| interface.is_oper_up() && !interface.is_loopback())
+        .map(|interface| interface.ip())
+        .collect())
 }
 
 /// Windows gives up after five retransmissions, which take some seconds.

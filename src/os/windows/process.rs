@@ -41,7 +41,9 @@ impl ProcessGroup {
     }
 
     fn is_empty(&self) -> bool {
-        self.0.as_ref().is_none_or(|job| job.query_process_id_list().is_ok_and(|it| it.is_empty()))
+        self.0.as_ref().is_none_or(|job| {
+            job.query_process_id_list().is_ok_and(|processes| processes.is_empty())
+        })
     }
 }
 
@@ -128,7 +130,7 @@ impl Descendants {
     pub fn reap(&mut self) -> bool {
         if let (None, Ok(Some(status))) = (self.code, self.child.try_wait()) {
             // A process that ends with its job may have the code 0.
-            let code = status.code().filter(|_| self.group.0.is_some());
+            let code = if self.group.0.is_some() { status.code() } else { None };
             self.code = Some(code.and_then(|code| code.try_into().ok()).unwrap_or(u8::MAX));
         }
         self.code.is_none() || !self.group.is_empty()

@@ -176,7 +176,7 @@ impl Addr {
     fn key(&self) -> Option<[u8; 8]> {
         let IpAddr::V6(ip) = self.0.ip() else { return None };
         let (prefix, key) = ip.octets().split_first_chunk().map(|(p, k)| (*p, k.try_into()))?;
-        key.ok().filter(|_| prefix == OF_NAMES)
+        if prefix == OF_NAMES { key.ok() } else { None }
     }
 
     /// The address to connect to. None if a host name has to be resolved first.

@@ -436,7 +436,10 @@ impl Seen {
                     let (first, last) = run.split_once(RANGE_SIGN).unwrap_or((run, run));
                     let first =
                         first.parse::<u64>().ok().filter(|first| (1..=count).contains(first));
-                    let first = first.filter(|_| last.parse() == Ok(count)).ok_or_else(no_count)?;
+                    let first = first.ok_or_else(no_count)?;
+                    if last.parse() != Ok(count) {
+                        return Err(no_count());
+                    }
                     let room = (MAX_SHOWN - seen.extra.len()) as u64;
                     if count - first >= room {
                         return Err(MetadataError::TooMany);

@@ -88,7 +88,9 @@ impl Plumtree {
                 self.downlink.add(now, since.unwrap_or(now).min(fetch.since), fetch.bytes);
             }
         }
-        self.downlink.get().into_iter().for_each(|rate| self.uplink.set_own_rate(rate));
+        if let Some(rate) = self.downlink.get() {
+            self.uplink.set_own_rate(rate);
+        }
     }
 
     fn on_offer(
@@ -129,7 +131,9 @@ impl Plumtree {
         }
         wanted.retain(|number| self.record_fetch(turn, conn, (*tag, *number), serial));
         declined.iter().for_each(|number| self.add_announcer(conn, (*tag, *number)));
-        if let Some(link) = self.links.get_mut(&conn).filter(|_| !wanted.is_empty()) {
+        if let Some(link) = self.links.get_mut(&conn)
+            && !wanted.is_empty()
+        {
             link.inflow.fetches.push_back(fetch);
         }
         let (wanted, declined, intake) = (gather(wanted), gather(declined), self.intake(now));
@@ -151,17 +155,19 @@ impl Plumtree {
         for (other, link) in self.links.iter().filter(|(_, link)| link.is_fetching(now)) {
             let fetches = &link.inflow.fetches;
             let limit = LONG_FETCH + self.uplink.round_trips(*other);
-            let is_long = fetches.front().is_some_and(|it| now.since(it.since) > limit);
+            let is_long = fetches.front().is_some_and(|fetch| now.since(fetch.since) > limit);
             long += usize::from(is_long && !link.inflow.is_much_slower_than(&offering.inflow));
-            size = fetches.iter().fold(size, |sum, it| (sum.0 + it.count, sum.1 + it.bytes));
+            size = fetches
+                .iter()
+                .fold(size, |(count, bytes), fetch| (count + fetch.count, bytes + fetch.bytes));
             if *other == conn && fetches.len() >= MAX_FETCHES_OF_LINK {
                 return false;
             }
         }
         // The messages would be refused if their origin went over its rate here.
         let origin = self.list.by_tag(&first.0).and_then(|index| self.list.origin(index));
-        let is_over_rate =
-            origin.is_some_and(|it| self.list.is_over_publish_rate(now, &(it.addr, it.life)));
+        let is_over_rate = origin
+            .is_some_and(|origin| self.list.is_over_publish_rate(now, &(origin.addr, origin.life)));
         long < MAX_LONG_FETCHES && !is_over_rate && self.has_room(now, first, size)
     }
 }

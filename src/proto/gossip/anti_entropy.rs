@@ -196,8 +196,10 @@ impl Plumtree {
             let (to, salt) = (ranges.round, ranges.salt);
             self.send_step(turn, conn, Ranges { to, round: 0, salt, floor: 0, parts: reply });
         }
-        let bytes =
-            lacking.iter().filter_map(|position| self.list.entry(*position)).map(|it| it.bytes());
+        let bytes = lacking
+            .iter()
+            .filter_map(|position| self.list.entry(*position))
+            .map(|entry| entry.bytes());
         let was_sent =
             |position: &u64| self.links.get(&conn).is_some_and(|link| link.sent.get(*position));
         // Other neighbours may find the same messages missing, and the receiver may have dropped those

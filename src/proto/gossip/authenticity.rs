@@ -202,7 +202,9 @@ impl Author {
         let Some(signature) = gossip.signature.as_deref() else { return Err(Rejection::Forged) };
         let (peer, incarnation, network) = (&gossip.origin, gossip.life, &self.network.name);
         let (statement, signature) = match burst {
-            Some(it) => (burst::statement(network, it.first, &it.stamps), &it.signature),
+            Some(burst) => {
+                (burst::statement(network, burst.first, &burst.stamps), &burst.signature)
+            }
             None => (statement(network, id), signature),
         };
         let mut can_be =

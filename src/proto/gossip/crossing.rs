@@ -71,7 +71,10 @@ impl Plumtree {
 
     /// How long offers over a link are put off in favour of the tree. None if they are not.
     pub(crate) fn patience(&self, conn: Conn) -> Option<Duration> {
-        let link = self.links.get(&conn).filter(|_| self.uplink.is_far(conn))?;
+        if !self.uplink.is_far(conn) {
+            return None;
+        }
+        let link = self.links.get(&conn)?;
         let longest = self.uplink.longest_round_trip();
         (!link.inflow.is_stream && !link.edge.wants_push).then(|| PATIENCE.0 + longest * PATIENCE.1)
     }

@@ -57,7 +57,8 @@ impl Plumtree {
 
     /// Opens all messages that other members still accept.
     pub(crate) fn begin_hand_over(&mut self, now: Time) {
-        let young = self.list.iter().filter(|(_, it)| !MessageList::is_near_age_limit(now, it));
+        let young =
+            self.list.iter().filter(|(_, entry)| !MessageList::is_near_age_limit(now, entry));
         self.handed.open = Some(young.map(|(position, _)| position).collect());
     }
 
@@ -92,7 +93,7 @@ impl Plumtree {
             let origin = index.and_then(|index| self.list.origin(index));
             let floor = index.map_or(0, |index| self.list.floor_of(index));
             let numbers = runs.iter().flat_map(|(first, many)| *first..first + many);
-            let is_new = |number: &u64| origin.is_none_or(|it| !it.seen.contains(*number));
+            let is_new = |number: &u64| origin.is_none_or(|origin| !origin.seen.contains(*number));
             (*tag, gather(numbers.filter(|number| *number >= floor).filter(is_new)))
         });
         Ok(lacking.filter(|(_, runs)| !runs.is_empty()).collect())

@@ -133,7 +133,10 @@ impl Plumtree {
         let dropped = self.missing.range((tag, 0)..(tag, floor)).map(|(name, _)| *name);
         for name in dropped.collect::<Vec<_>>() {
             let Some(missing) = self.missing.get_mut(&name) else { continue };
-            let Some(at) = missing.announcers.iter().position(|it| *it == conn) else { continue };
+            let Some(at) = missing.announcers.iter().position(|announcer| *announcer == conn)
+            else {
+                continue;
+            };
             missing.announcers.remove(at);
             missing.requests -= usize::from(at < missing.requests);
             if missing.source.is_some_and(|(source, _)| source == conn) {
@@ -171,7 +174,8 @@ impl Plumtree {
         let link = self.links.get(&conn)?;
         let is_under_way = match serial {
             Some(serial) => {
-                link.is_fetching(now) && link.inflow.fetches.iter().any(|it| it.serial == serial)
+                link.is_fetching(now)
+                    && link.inflow.fetches.iter().any(|fetch| fetch.serial == serial)
             }
             None => now < link.inflow.arriving + ARRIVAL_GAP,
         };
@@ -289,7 +293,8 @@ impl Plumtree {
             }
             let Some(index) = self.list.by_tag(tag) else { continue };
             is_too_fast |= self.uplink.has(conn)
-                && link.is_some_and(|it| it.is_too_fast(turn.now, self.list.origin(index), true));
+                && link
+                    .is_some_and(|link| link.is_too_fast(turn.now, self.list.origin(index), true));
             if runs.first().is_some_and(|(first, _)| *first < self.list.floor_of(index))
                 && self.uplink.has(conn)
                 && let Some(evicted) = self.list.evicted_of(turn.now, index)
@@ -338,7 +343,7 @@ impl Plumtree {
             let has_room =
                 !Bound::Answered.is_reached(sent, MAX_ANSWER_MESSAGES) && bytes < MAX_ANSWER_BYTES;
             let link =
-                self.links.get_mut(&conn).filter(|it| has_room && !it.backpressure.congested);
+                self.links.get_mut(&conn).filter(|link| has_room && !link.backpressure.congested);
             let Some(link) = link else { break };
             let Some(entry) = self.list.entry(*position) else { continue };
             if link.sent.get(*position) && !lost {

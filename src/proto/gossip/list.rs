@@ -422,8 +422,9 @@ impl MessageList {
 
     /// Drops a message for lack of room.
     fn evict_at(&mut self, position: u64) {
-        let facts =
-            self.entry(position).map(|it| (it.origin_index(), it.number(), it.published_by_age()));
+        let facts = self
+            .entry(position)
+            .map(|entry| (entry.origin_index(), entry.number(), entry.published_by_age()));
         if let Some((index, number, published)) = facts
             && let Some(origin) = self.origins.get_mut(index)
         {
@@ -559,8 +560,10 @@ impl MessageList {
         let held = self.origin(index).map_or((0, 0), |origin| (origin.held.len(), origin.bytes));
         let (mut count, mut bytes) = (held.0 + count, held.1 + bytes);
         self.positions_in(index, 0, u64::MAX).map_while(move |position| {
-            let is_over = count > MAX_MESSAGES_OF_PEER || bytes > MAX_BYTES_OF_PEER;
-            let entry = self.entry(position).filter(|_| is_over)?;
+            if count <= MAX_MESSAGES_OF_PEER && bytes <= MAX_BYTES_OF_PEER {
+                return None;
+            }
+            let entry = self.entry(position)?;
             (count, bytes) = (count - 1, bytes - entry.cost());
             Some((position, entry.number()))
         })
@@ -573,7 +576,9 @@ impl MessageList {
             return origin.held.len().saturating_sub(later.unwrap_or(usize::MAX));
         }
         origin.held.partition_point(|held| {
-            self.log.get(self.log.full_position(*held)).is_none_or(|it| it.header.number < number)
+            self.log
+                .get(self.log.full_position(*held))
+                .is_none_or(|logged| logged.header.number < number)
         })
     }
 

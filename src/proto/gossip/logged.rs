@@ -48,9 +48,10 @@ impl Logged {
 
     /// The messages that this run and the earlier ones have logged, as lines of text.
     pub fn to_text(&self, now: Time, list: &MessageList) -> String {
-        let earlier = self.runs.iter().flatten().filter(|_| now.since(self.started) < FETCH_TIME);
-        let mut runs: Vec<(Tag, u64, u64)> =
-            earlier.map(|((tag, first), end)| (*tag, *first, *end)).collect();
+        let mut runs: Vec<(Tag, u64, u64)> = Vec::new();
+        if now.since(self.started) < FETCH_TIME {
+            runs.extend(self.runs.iter().flatten().map(|((tag, first), end)| (*tag, *first, *end)));
+        }
         for (tag, of) in list.numbers() {
             runs.extend(
                 of.into_iter().map(|(first, many)| (tag, first, first.saturating_add(many))),

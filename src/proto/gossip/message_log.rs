@@ -175,7 +175,10 @@ impl LoggedMessage<'_> {
     }
 
     fn long(&self) -> Option<&Bytes> {
-        self.segment.long.get(self.segment.payload_of(self.at).1).filter(|_| self.header.is_long())
+        if !self.header.is_long() {
+            return None;
+        }
+        self.segment.long.get(self.segment.payload_of(self.at).1)
     }
 
     pub fn payload(&self) -> Bytes {
@@ -193,8 +196,10 @@ impl LoggedMessage<'_> {
     }
 
     pub fn signature(&self) -> Option<Box<Signature>> {
-        let bytes = self.shared().last_chunk().filter(|_| self.header.is_signed());
-        bytes.map(|bytes| Box::new(Signature::from_bytes(bytes)))
+        if !self.header.is_signed() {
+            return None;
+        }
+        Some(Box::new(Signature::from_bytes(self.shared().last_chunk()?)))
     }
 }
 

@@ -130,10 +130,10 @@ impl MissedMessages {
     ) -> Option<Time> {
         let origin = list.by_tag(&tag).and_then(|index| list.origin(index));
         let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
-        let from = self.origins.get(&tag).map_or(dropped_from.min(first).max(1), |it| it.from);
+        let from = self.origins.get(&tag).map_or(dropped_from.min(first).max(1), |gap| gap.from);
         // Earlier messages may have arrived since the first gap was noted. The gaps between them count too.
         let counted_from =
-            self.origins.get(&tag).and_then(|it| it.reported_from).unwrap_or(from).min(floor);
+            self.origins.get(&tag).and_then(|gap| gap.reported_from).unwrap_or(from).min(floor);
         let has_earlier_gap = first < counted_from
             && origin.is_some_and(|origin| {
                 origin.seen.gaps(first, counted_from - first).next().is_some()
@@ -181,7 +181,8 @@ impl MissedMessages {
             None => end - from,
         };
         let noticed_first = self.since.and_then(|since| dropped.first_since(since));
-        let first = noticed_first.into_iter().chain(origin.and_then(|it| it.seen.first())).min();
+        let first =
+            noticed_first.into_iter().chain(origin.and_then(|origin| origin.seen.first())).min();
         let (mut count, mut has_earlier_gaps) = (0, false);
         match (first, dropped.reported_from) {
             (Some(first), None) => dropped.from = dropped.from.min(first),
@@ -227,9 +228,9 @@ impl MissedMessages {
 
     /// Forgets the origins that have been reported on, and that neither the list nor a neighbour knows.
     pub fn forget_old(&mut self, now: Time, list: &MessageList) {
-        self.origins.retain(|tag, it| {
-            let is_noticed = it.notice.as_ref().is_some_and(|(_, at)| now.since(*at) < MAX_AGE);
-            list.by_tag(tag).is_some() || it.from < it.below || is_noticed
+        self.origins.retain(|tag, gap| {
+            let is_noticed = gap.notice.as_ref().is_some_and(|(_, at)| now.since(*at) < MAX_AGE);
+            list.by_tag(tag).is_some() || gap.from < gap.below || is_noticed
         });
     }
 }

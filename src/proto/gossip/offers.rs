@@ -130,7 +130,7 @@ impl Plumtree {
     fn backlogs(&self, links: &[&Link]) -> SortedMap<Tag, (u64, (usize, usize))> {
         let mut lowest: SortedMap<Tag, u64> = SortedMap::new();
         for (tag, next) in links.iter().flat_map(|link| link.owed.due_origins()) {
-            lowest.entry(tag).and_modify(|it| *it = next.min(*it)).or_insert(next);
+            lowest.entry(tag).and_modify(|known| *known = next.min(*known)).or_insert(next);
         }
         let sized = |(tag, next)| Some((tag, (next, self.list.held_from(&tag, next)?)));
         lowest.into_iter().filter_map(sized).collect()
@@ -148,11 +148,11 @@ impl Plumtree {
         let drops_owed = |size, links: &[&Link]| {
             let mut dropped = self.list.dropped_for(&tag, size);
             dropped.any(|(position, lower)| {
-                lower < number && links.iter().any(|it| it.is_due(position))
+                lower < number && links.iter().any(|other| other.is_due(position))
             })
         };
         let moving: Vec<&Link> =
-            links.iter().copied().filter(|it| it.owed.has_moved(&tag)).collect();
+            links.iter().copied().filter(|link| link.owed.has_moved(&tag)).collect();
         if drops_owed((count, bytes), &links)
             || !moving.is_empty() && drops_owed((count + MARGIN.0, bytes + MARGIN.1), &moving)
         {
@@ -191,7 +191,7 @@ impl Plumtree {
             let pace = self.uplink.pace(now);
             // A guest may be gone before the message has arrived.
             let mut fast =
-                self.links.iter().filter(|(conn, it)| !it.guest && !pace.is_slow(**conn));
+                self.links.iter().filter(|(conn, link)| !link.guest && !pace.is_slow(**conn));
             !fast.any(|(_, link)| link.known.get(position))
         }
     }

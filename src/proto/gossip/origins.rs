@@ -204,8 +204,8 @@ impl OriginState {
 
     /// Forgets the bursts that end below a number.
     pub(super) fn forget_bursts(&mut self, below: u64) {
-        let is_over = |(first, it): (&u64, &Arc<Burst>)| {
-            first.saturating_add(it.stamps.len() as u64) <= below
+        let is_over = |(first, burst): (&u64, &Arc<Burst>)| {
+            first.saturating_add(burst.stamps.len() as u64) <= below
         };
         while self.bursts.len() > self.held.len() / 2 + 2
             || self.bursts.first_key_value().is_some_and(is_over)
@@ -449,7 +449,9 @@ impl OriginTable {
 
     /// Counts a message of this size that is dropped.
     pub fn count_dropped(&mut self, origin_index: usize, bytes: usize) {
-        self.get_mut(origin_index).into_iter().for_each(|origin| origin.bytes -= bytes);
+        if let Some(origin) = self.get_mut(origin_index) {
+            origin.bytes -= bytes;
+        }
         let addr = self.get(origin_index).map(|origin| origin.addr);
         if let Some(peer) = addr.and_then(|addr| self.peers.get_mut(&addr)) {
             peer.held.0 -= 1;
@@ -469,7 +471,8 @@ impl OriginTable {
     pub fn oldest_of_peer(&self, origin_index: usize) -> Option<u32> {
         let peer = self.peers.get(&self.get(origin_index)?.addr)?;
         let origins = peer.origin_indices.iter().filter_map(|origin_index| self.get(*origin_index));
-        let first = origins.filter(|it| !it.held.is_empty()).min_by_key(|it| it.life)?;
+        let first =
+            origins.filter(|origin| !origin.held.is_empty()).min_by_key(|origin| origin.life)?;
         first.held.front().copied()
     }
 

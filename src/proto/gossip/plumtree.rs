@@ -165,7 +165,8 @@ impl Link {
     /// Whether the other side is of an earlier release, and might refuse the messages of an origin
     /// because of their rate. It takes offers at its own pace.
     pub fn is_too_fast(&self, now: Time, origin: Option<&OriginState>, takes_offers: bool) -> bool {
-        !self.takes_bursts && origin.is_some_and(|it| it.is_too_fast_for_earlier(now, takes_offers))
+        !self.takes_bursts
+            && origin.is_some_and(|origin| origin.is_too_fast_for_earlier(now, takes_offers))
     }
 
     /// Records that the other side has every message before this log position.
@@ -571,7 +572,9 @@ impl Plumtree {
     }
 
     pub(crate) fn set_round_trip(&mut self, conn: Conn, round_trip: RoundTrip) {
-        round_trip.least().into_iter().for_each(|least| self.uplink.set_round_trip(conn, least));
+        if let Some(least) = round_trip.least() {
+            self.uplink.set_round_trip(conn, least);
+        }
         self.links.entry(conn).and_modify(|link| link.round_trip = round_trip.smoothed());
     }
 
@@ -713,8 +716,11 @@ impl Plumtree {
         let stamp = |(position, gossip): &(u64, Gossip)| {
             Some(stamp(self.list.entry(*position)?.id, gossip.signature.as_deref()))
         };
-        let stamps =
-            messages.iter().map(stamp).collect::<Option<Vec<_>>>().filter(|it| it.len() > 1);
+        let stamps = messages
+            .iter()
+            .map(stamp)
+            .collect::<Option<Vec<_>>>()
+            .filter(|stamps| stamps.len() > 1);
         let burst = stamps.and_then(|stamps| self.author.sign_burst(first.number, stamps));
         // The receivers count this check too.
         self.list.count_check(turn.now, first, burst.map(Arc::new));
@@ -784,7 +790,9 @@ impl Plumtree {
         position: u64,
         gossip: Gossip,
     ) {
-        if let Some(entry) = self.list.entry(position).filter(|_| !conns.is_empty()) {
+        if let Some(entry) = self.list.entry(position)
+            && !conns.is_empty()
+        {
             let (burst, mut is_signed) = (entry.origin.burst_of(entry.id, &gossip), None);
             conns.retain(|conn| {
                 match burst.zip(self.links.get_mut(conn).filter(|link| link.takes_bursts)) {
@@ -922,7 +930,7 @@ impl Plumtree {
         let (author, early) = (&self.author, &self.unverified);
         let link = self.links.get(&conn);
         let (former, burst) =
-            (link.map_or(0, |link| link.former), link.and_then(|it| it.bursts[0].as_ref()));
+            (link.map_or(0, |link| link.former), link.and_then(|link| link.bursts[0].as_ref()));
         let is_member = |peer: &Addr, incarnation| census.is_member(peer, incarnation);
         // Set once a signature is checked, to the burst if that had it.
         let (mut checked, mut has_known_burst) = (None, false);
@@ -939,10 +947,10 @@ impl Plumtree {
             if is_former && former > MAX_FORGED && early.is_over_budget(turn.now) {
                 return Err(Rejection::Flood);
             }
-            let has_it = |it: &Stamp| *it == stamp(id, gossip.signature.as_deref());
+            let has_it = |listed: &Stamp| *listed == stamp(id, gossip.signature.as_deref());
             let burst = burst.filter(|burst| burst.stamp_of(gossip.number).is_some_and(has_it));
             checked = author.is_checking().then(|| burst.cloned());
-            author.check((&gossip, burst.map(|it| &**it)), id, identity, census)
+            author.check((&gossip, burst.map(|burst| &**burst)), id, identity, census)
         });
         if let (Offer::New(position) | Offer::Known(position), Some(link)) =
             (offer, self.links.get_mut(&conn))

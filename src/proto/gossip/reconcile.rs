@@ -59,7 +59,10 @@ pub fn answer(index: &mut IdIndex, salt: Salt, parts: &Parts) -> Findings {
     for (prefix, theirs) in &parts.splits {
         let ours = index.prints(*prefix, salt);
         for (nibble, (ours, theirs)) in ours.iter().zip(theirs).enumerate() {
-            let Some(below) = prefix.below(nibble).filter(|_| ours != theirs) else { continue };
+            if ours == theirs {
+                continue;
+            }
+            let Some(below) = prefix.below(nibble) else { continue };
             if *theirs == Print::default() {
                 // The other side holds nothing in this range, so it lacks everything that this peer
                 // holds there. No further step is needed.

@@ -176,7 +176,10 @@ impl Outflow {
     /// at `rate` is limited by its receiver, and leaves the uplink to others.
     fn load(&self, now: Time, rate: u64) -> Option<(u64, Time)> {
         // Most offers to another region are put off.
-        let offer = self.offer.filter(|_| !self.is_far).map(|(bytes, at)| (bytes, at + OFFER_HOLD));
+        let offer = match self.offer {
+            Some((bytes, at)) if !self.is_far => Some((bytes, at + OFFER_HOLD)),
+            _ => None,
+        };
         let transfer = self.marks.iter().find(|mark| mark.was_offered).map(|mark| {
             let expected = duration_of(self.under_way(), rate).mul_f64(1.5);
             (self.under_way(), mark.at.max(self.last_receipt) + expected + OFFER_HOLD)

@@ -145,7 +145,7 @@ impl DurableQueue {
     pub fn has_messages_for(&self, link: Conn) -> bool {
         self.deferred
             .iter()
-            .any(|(_, it)| matches!(it, DeferredAction::Send(conns, _) if *conns == [link]))
+            .any(|(_, action)| matches!(action, DeferredAction::Send(conns, _) if *conns == [link]))
     }
 
     /// Whether the disk has room for changes of this many bytes that a client requests.

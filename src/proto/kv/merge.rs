@@ -81,7 +81,8 @@ impl Merge {
             return Err(WriteError::Metadata);
         }
         merged.raise_deletes();
-        merged.raise_lamport(seals.iter().map(|it| it.lamport).fold(snapshot.lamport, u64::max));
+        merged
+            .raise_lamport(seals.iter().map(|seal| seal.lamport).fold(snapshot.lamport, u64::max));
         merged.clear_log();
         Ok(Self {
             merged,
@@ -152,7 +153,8 @@ impl Merge {
             };
             let mut news: Arc<[Version]> = news.unwrap_or_default();
             let is_in_order = self.news.front().is_none_or(|(next, _)| key < next);
-            let is_whole = |it: &Version| theirs.contains(&it.dot) && theirs.includes(&it.past);
+            let is_whole =
+                |version: &Version| theirs.contains(&version.dot) && theirs.includes(&version.past);
             if !is_in_order || !news.iter().all(is_whole) {
                 return Err(WriteError::Metadata);
             }

@@ -121,7 +121,7 @@ impl Bounds {
             [first, .., last] => {
                 entry_bytes(&first.replica, &[first.count, last.count, last.count])
             }
-            _ => run.iter().map(|it| entry_bytes(&it.replica, &[it.count, it.count])).sum(),
+            _ => run.iter().map(|dot| entry_bytes(&dot.replica, &[dot.count, dot.count])).sum(),
         });
         let entries = bytes_of(&seen.clock).chain(bytes_of(&seen.floor)).chain(singles);
         let is_short = seen.extra.len() <= self.writes && is_within(entries, self.short);
@@ -237,8 +237,9 @@ fn to_text(bytes: &[u8]) -> String {
 fn from_text(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     for chunk in text.as_bytes().chunks(8) {
-        let digit =
-            |all: u64, digit| Some(all << 5 | DIGITS.iter().position(|it| it == digit)? as u64);
+        let digit = |all: u64, digit| {
+            Some(all << 5 | DIGITS.iter().position(|known| known == digit)? as u64)
+        };
         let bits = chunk.iter().rev().try_fold(0, digit)?;
         bytes.extend(bits.to_le_bytes().into_iter().take(5 * chunk.len() / 8));
     }

@@ -284,7 +284,7 @@ impl StoreState {
         };
         let all = seen.clock.iter().map(run).chain(std::mem::take(&mut seen.extra));
         let mut all: Vec<(usize, Dot)> = all.map(|dot| (rank(&dot), dot)).collect();
-        sort_by_key(&mut all, |it| Reverse(it.clone()));
+        sort_by_key(&mut all, |entry| Reverse(entry.clone()));
         if self.bounds.flaw == StoreFlaw::ForgetsNewest {
             all.reverse();
         }

@@ -240,7 +240,7 @@ impl SnapshotTransfers {
 
     /// Whether `step` has work to do.
     pub fn is_busy(&self) -> bool {
-        !self.garbage.is_empty() || self.serving.values().any(|it| it.requested.is_some())
+        !self.garbage.is_empty() || self.serving.values().any(|served| served.requested.is_some())
     }
 
     /// Continues the requested parts, and frees some garbage. Returns the parts that are complete.
@@ -416,7 +416,9 @@ impl SnapshotTransfers {
             return PartOutcome::More(StoreSync::SnapshotAsk { round: fetching.round, seen: None });
         }
         let whole = self.fetching.take();
-        whole.map_or(PartOutcome::Ignored, |it| PartOutcome::Complete(it.snapshot, it.entries))
+        whole.map_or(PartOutcome::Ignored, |whole| {
+            PartOutcome::Complete(whole.snapshot, whole.entries)
+        })
     }
 }
 
@@ -580,7 +582,7 @@ impl SnapshotServe {
     fn add_version(&mut self, part: &mut Snapshot, size: &mut usize, now: Time) -> bool {
         let (mut cursor, index) = self.next;
         let Some((key, versions)) = self.table.versions().advance(&mut cursor) else { return true };
-        let is_new = |it: &&Version| !self.is_known(&it.dot.replica, it.dot.count);
+        let is_new = |version: &&Version| !self.is_known(&version.dot.replica, version.dot.count);
         if let Some(version) = versions.get(index).filter(is_new) {
             let bytes = key.len() + version.size();
             // A frame holds one value of any length, or many small ones.

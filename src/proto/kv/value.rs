@@ -95,7 +95,7 @@ impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { text, cid, lifetime, .. } = self;
         if serializer.is_human_readable() {
-            let (ttl, deadline) = (lifetime.as_ref().map(|it| it.ttl), self.deadline());
+            let (ttl, deadline) = (lifetime.as_ref().map(|lifetime| lifetime.ttl), self.deadline());
             ValueOnDisk { text: text.clone(), cid: *cid, ttl, deadline }.serialize(serializer)
         } else {
             (text, cid).serialize(serializer)
@@ -196,8 +196,10 @@ impl Value {
     /// its replica. The replacement is the JSON that clients of that replica were shown. If that is
     /// not valid JSON, it is the text itself.
     pub(super) fn make_readable(&mut self) {
-        let text = std::str::from_utf8(&self.text).ok().filter(|text| text.contains(RAW));
-        let Some(text) = text.filter(|_| self.check().is_err()) else { return };
+        let Ok(text) = std::str::from_utf8(&self.text) else { return };
+        if !text.contains(RAW) || self.check().is_ok() {
+            return;
+        }
         let Ok(Literal(json)) = serde_json::from_str(text) else { return };
         let readable = read(&self.text).unwrap_or_else(|_| text.into());
         if cid(&json).is_ok_and(|cid| cid == self.cid)
@@ -249,7 +251,7 @@ impl Value {
 
     /// The time after which the value expires. None if it never does.
     pub fn ttl(&self) -> Option<Duration> {
-        self.lifetime.as_ref().map(|it| Duration::from_millis(it.ttl.get()))
+        self.lifetime.as_ref().map(|lifetime| Duration::from_millis(lifetime.ttl.get()))
     }
 
     /// The part of the time to live that was left when the value was read from the store, at least

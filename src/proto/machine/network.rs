@@ -176,7 +176,8 @@ impl Network {
 
     /// The lists that are or were in force, oldest first.
     fn known_lists(&self) -> impl DoubleEndedIterator<Item = &SeedList> {
-        self.lists.values().map(|(list, _)| list).filter(|_| !self.assumed)
+        let lists = (!self.assumed).then(|| self.lists.values());
+        lists.into_iter().flatten().map(|(list, _)| list)
     }
 
     /// The time of the list that has brought the seeds in force. A new identity does not count.

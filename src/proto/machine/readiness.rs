@@ -67,7 +67,7 @@ impl Readiness {
         let ready = obstacle.is_none();
         Self {
             ready,
-            reason: obstacle.map_or_else(|| state.to_owned(), |it| it.words),
+            reason: obstacle.map_or_else(|| state.to_owned(), |obstacle| obstacle.words),
             seeds_reachable,
             of,
         }

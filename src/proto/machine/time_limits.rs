@@ -99,7 +99,10 @@ impl TimeLimits {
 
     /// The allowance for a process. One that was never measured counts as the nearest one.
     pub fn allowance(&self, to: &Addr) -> Duration {
-        self.round_trip(to).map_or_else(|| self.least_allowance(), |it| self.allowance_of(Some(it)))
+        match self.round_trip(to) {
+            None => self.least_allowance(),
+            known => self.allowance_of(known),
+        }
     }
 
     /// The limit of a dial. It is long now and then, if the address is silent at an unknown distance.

@@ -152,7 +152,8 @@ impl SeedList {
     pub(crate) fn decided_identities(&self, before: &SeedList) -> Vec<(Addr, Identity)> {
         let (renews, follows) = (self.renews(before), self.follows(before));
         let is_decided = |seed: &Addr| renews || follows && !before.contains(seed);
-        let decided = self.identities.iter().filter(|(it, _)| self.contains(it) && is_decided(it));
+        let decided =
+            self.identities.iter().filter(|(seed, _)| self.contains(seed) && is_decided(seed));
         decided.map(|(seed, identity)| (*seed, *identity)).collect()
     }
 

@@ -23,8 +23,9 @@ pub struct Burst {
 
 pub(crate) fn stamp(id: &MessageId, signature: Option<&Signature>) -> Stamp {
     let signature = signature.map(Signature::to_bytes);
-    let hash =
-        Sha256::new().chain_update(id.0).chain_update(signature.as_ref().map_or(&[][..], |it| it));
+    let hash = Sha256::new()
+        .chain_update(id.0)
+        .chain_update(signature.as_ref().map_or(&[][..], |bytes| bytes));
     hash.finalize().first_chunk().copied().unwrap_or_default()
 }
 

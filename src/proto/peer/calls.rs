@@ -177,7 +177,8 @@ impl DirectCalls {
     /// Returns the connection for a request to this member, and opens one if necessary.
     fn route(&mut self, cx: &mut Context, to: Addr) -> Conn {
         // After a suspension of this process, a request may come before the overdue timer.
-        let is_fresh = |conn: &&Conn| self.opened.get(conn).is_some_and(|it| cx.now() < it.until);
+        let is_fresh =
+            |conn: &&Conn| self.opened.get(conn).is_some_and(|opened| cx.now() < opened.until);
         if let Some(conn) = self.routes.get(&to).filter(is_fresh) {
             return *conn;
         }
@@ -272,8 +273,10 @@ impl DirectCalls {
         let (Call::Reply { number, .. } | Call::Dropped { number }) = call else {
             return Err(Breach);
         };
-        let pending =
-            self.pending.get_mut(&number).filter(|it| it.conn == Some(conn) && !it.is_answered);
+        let pending = self
+            .pending
+            .get_mut(&number)
+            .filter(|call| call.conn == Some(conn) && !call.is_answered);
         Ok(pending.map(|pending| {
             pending.is_answered = true;
             ReceivedCall {
@@ -369,7 +372,7 @@ impl DirectCalls {
         }
         cx.turn().reply(CallReply::Ended { request, result, is_incomplete });
         // The connection may be ready to be closed now.
-        if conn.and_then(|conn| self.opened.get(&conn)).is_some_and(|it| it.has_abandoned) {
+        if conn.and_then(|conn| self.opened.get(&conn)).is_some_and(|opened| opened.has_abandoned) {
             self.alarm.set_earlier(cx.now() + SOON);
         }
     }
@@ -418,7 +421,8 @@ impl DirectCalls {
     /// it. Such a connection may be stuck. And its end shows the other peer that the requests are void.
     fn replace_abandoned(&mut self, cx: &mut Context) {
         let abandoned = self.opened.iter().filter(|(_, opened)| opened.has_abandoned);
-        let abandoned: Vec<_> = abandoned.map(|(conn, it)| (*conn, it.to, it.since)).collect();
+        let abandoned: Vec<_> =
+            abandoned.map(|(conn, opened)| (*conn, opened.to, opened.since)).collect();
         let busy = if abandoned.is_empty() { SortedSet::new() } else { self.busy() };
         for (conn, to, since) in abandoned {
             let to_member = || self.opened.values().filter(|other| other.to == to).count();
@@ -442,13 +446,13 @@ impl DirectCalls {
             cx.turn().timed_out("reply");
         }
         self.abandon_all(cx, "no answer in time", |call| call.deadline <= now);
-        while let Some((&idle, _)) = self.opened.iter().find(|(_, it)| it.until <= now) {
+        while let Some((&idle, _)) = self.opened.iter().find(|(_, opened)| opened.until <= now) {
             self.close(cx, idle);
         }
         self.replace_abandoned(cx);
         self.outbox.retry(cx);
         let deadlines = self.pending.values().map(|call| call.deadline);
-        if let Some(next) = deadlines.chain(self.opened.values().map(|it| it.until)).min() {
+        if let Some(next) = deadlines.chain(self.opened.values().map(|opened| opened.until)).min() {
             self.alarm.set_earlier(next);
         }
     }

@@ -109,7 +109,9 @@ impl Copies {
     fn forget_oldest(&mut self, cx: &Context) {
         let former = || self.held.iter().filter(|(peer, _)| !cx.neighbours.contains_key(*peer));
         let oldest = former().min_by_key(|(_, held)| held.reported).map(|(peer, _)| *peer);
-        if let Some(oldest) = oldest.filter(|_| former().count() > MAX_FORMER) {
+        if let Some(oldest) = oldest
+            && former().count() > MAX_FORMER
+        {
             self.held.remove(&oldest);
         }
     }

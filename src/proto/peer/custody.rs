@@ -116,9 +116,10 @@ impl PeerMachine {
                 self.cx.turn().send(conn, Custody::Answer { serial, lacking });
             }
             Custody::Answer { serial, lacking } => {
-                let answered = |it: &mut HandOver, cx: &mut Context, own: &mut Holdings<'_>| {
-                    it.answered(cx, own, link, serial, &lacking)
-                };
+                let answered =
+                    |hand_over: &mut HandOver, cx: &mut Context, own: &mut Holdings<'_>| {
+                        hand_over.answered(cx, own, link, serial, &lacking)
+                    };
                 return self.with_hand_over(answered).unwrap_or(Ok(()));
             }
             Custody::AwaitCopy(dot) | Custody::Copied(dot) if !dot.is_sane() => return Err(Breach),
@@ -231,7 +232,9 @@ impl PeerMachine {
 
     /// Reports the result of the hand-over, and announces the leave.
     pub(super) fn leave(&mut self, is_cut_off: bool) {
-        let Some(report) = self.with_hand_over(|it, cx, own| it.end(cx, own)) else { return };
+        let Some(report) = self.with_hand_over(|hand_over, cx, own| hand_over.end(cx, own)) else {
+            return;
+        };
         self.hand_over = None;
         let cx = &mut self.cx;
         self.copies.stop(cx, self.replica.store());

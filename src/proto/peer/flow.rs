@@ -27,7 +27,7 @@ impl PeerMachine {
     /// The longest round trip to a neighbour, without waits in queues.
     #[doc(hidden)]
     pub fn longest_distance(&self) -> Option<Duration> {
-        self.cx.neighbours.values().filter_map(|it| it.round_trip()).max()
+        self.cx.neighbours.values().filter_map(|neighbour| neighbour.round_trip()).max()
     }
 
     /// Whether a payload of this length would be published now.
@@ -54,7 +54,7 @@ impl PeerMachine {
             Signal::Busy => self.pings.mark_busy(conn),
             Signal::RoundTrip(least) => {
                 let least = least.min(self.cx.config.detection.suspect_timeout);
-                self.update_round_trip(link, |it| it.set(least));
+                self.update_round_trip(link, |measured| measured.set(least));
                 // A quicker answer corrects it.
                 ping(&mut self.cx, vec![conn]);
             }
@@ -74,7 +74,8 @@ impl PeerMachine {
         let now = self.cx.now();
         let is_quiet = self.pings.is_quiet(now, link.conn, took);
         self.gossip.ping_answered(now, link.conn, took);
-        let longer = self.update_round_trip(link, |it| it.add(now, took, is_quiet)).flatten();
+        let longer =
+            self.update_round_trip(link, |measured| measured.add(now, took, is_quiet)).flatten();
         // The other side may never be quiet enough to find that out.
         if let Some(least) = longer
             && self.cx.connections.speaks(link.conn, VERSION_12)

@@ -200,15 +200,18 @@ impl HandOver {
 
     fn ask(&mut self, cx: &mut Context, own: &mut Holdings<'_>, conn: Conn) {
         let last = self.questions.get(&conn);
-        if last.is_some_and(|it| !it.is_answered && cx.now().since(it.at) < ASK_AGAIN) {
+        if last.is_some_and(|question| {
+            !question.is_answered && cx.now().since(question.at) < ASK_AGAIN
+        }) {
             return;
         }
         let (asked, messages) = own.gossip.open_messages();
         // A repeated question keeps its number, because the answer to the first one may be on its way.
-        let question = last.copied().filter(|it| !it.is_answered).unwrap_or_else(|| {
-            self.serial += 1;
-            Question { serial: self.serial, messages: asked, at: cx.now(), is_answered: false }
-        });
+        let question =
+            last.copied().filter(|question| !question.is_answered).unwrap_or_else(|| {
+                self.serial += 1;
+                Question { serial: self.serial, messages: asked, at: cx.now(), is_answered: false }
+            });
         self.questions.insert(conn, Question { at: cx.now(), ..question });
         if cx.connections.speaks(conn, VERSION_12) {
             cx.turn().send(conn, Custody::Question { serial: question.serial, messages });
@@ -228,7 +231,9 @@ impl HandOver {
         serial: u64,
         lacking: &MessageNumbers,
     ) -> Result<(), Breach> {
-        if let Some(question) = self.questions.get(&link.conn).filter(|it| it.serial == serial) {
+        if let Some(question) =
+            self.questions.get(&link.conn).filter(|question| question.serial == serial)
+        {
             let (mut turn, census) = cx.census();
             own.gossip.pass_on_lacking(
                 &mut turn,

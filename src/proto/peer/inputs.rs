@@ -94,7 +94,9 @@ impl PeerMachine {
                 return self.cx.turn().respond(conn, Response::Stranger(origin));
             }
             let me = self.cx.me();
-            if hello.from != me && hello.introduction.as_ref().is_none_or(|it| it.is_sent_to(me)) {
+            if hello.from != me
+                && hello.introduction.as_ref().is_none_or(|caller| caller.is_sent_to(me))
+            {
                 self.reachability.reset(self.cx.now());
                 self.seedless.address_reached(&mut self.cx);
             }
@@ -283,7 +285,11 @@ impl PeerMachine {
             Dial::Lists(_) => {}
             Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),
             Dial::Name(name) => self.seedless.name_answered(cx, name, result),
-            Dial::Search(_) => result.iter().for_each(|welcome| self.seedless.found(cx, welcome)),
+            Dial::Search(_) => {
+                if let Ok(welcome) = &result {
+                    self.seedless.found(cx, welcome);
+                }
+            }
             Dial::Back(peer) => Reachability::probe_ended(cx, peer, &result),
             Dial::Inquiry { peer, seed } => inquiries::probe_ended(cx, seed, peer, &result),
         }
@@ -485,7 +491,9 @@ impl PeerMachine {
                 self.tags.pong_received(cx.now(), conn);
                 if let Some(sample) = self.pings.round_trip(cx, number) {
                     self.round_trip_measured(link, sample);
-                    self.with_hand_over(|it, cx, own| it.ping_answered(cx, own, link, sample));
+                    self.with_hand_over(|hand_over, cx, own| {
+                        hand_over.ping_answered(cx, own, link, sample)
+                    });
                 }
             }
             Base(

@@ -475,7 +475,9 @@ impl PeerMachine {
     /// Takes the result of [`logged_text`](Self::logged_text) from the last run, if there is one.
     #[cfg_attr(not(feature = "durable"), allow(dead_code))]
     pub(crate) fn with_logged(mut self, text: Option<&str>) -> Self {
-        text.into_iter().for_each(|text| self.gossip.read_logged(text));
+        if let Some(text) = text {
+            self.gossip.read_logged(text);
+        }
         self
     }
 

@@ -28,7 +28,8 @@ impl PeerStates {
 
     /// The neighbours that are not known to stop.
     pub fn staying(&self, cx: &Context) -> Vec<Remote> {
-        let links = cx.neighbours.iter().map(|(addr, it)| Remote { conn: it.conn, addr: *addr });
+        let links =
+            cx.neighbours.iter().map(|(addr, link)| Remote { conn: link.conn, addr: *addr });
         links.filter(|link| !self.is_stopping(link.conn)).collect()
     }
 

@@ -63,9 +63,11 @@ impl Pings {
     /// Pings the neighbours that are due, and schedules the next round. A peer that `is_busy` pings all, because
     /// the others cannot tell its queues from a distance.
     pub fn wake(&mut self, cx: &mut Context, is_busy: bool) {
-        let doubts = cx.neighbours.values().filter_map(|it| it.measured.doubt());
-        self.measures =
-            doubts.max().filter(|_| cx.is_scale_free()).map(|it| cx.now() + it.min(MAX_DOUBT) * 3);
+        let doubts = cx.neighbours.values().filter_map(|neighbour| neighbour.measured.doubt());
+        self.measures = match doubts.max() {
+            Some(doubt) if cx.is_scale_free() => Some(cx.now() + doubt.min(MAX_DOUBT) * 3),
+            _ => None,
+        };
         self.next_round.set(cx.now() + cx.config.detection.ping_interval);
         if cx.is_scale_free() {
             ping_neighbours(cx, is_busy);
@@ -85,7 +87,8 @@ impl Pings {
 
     /// Pings a neighbour again at once while its distance is not known.
     pub fn round_trip_measured(&self, cx: &mut Context, link: Remote) {
-        let is_unknown = cx.neighbours.get(&link.addr).is_some_and(|it| it.round_trip().is_none());
+        let is_unknown =
+            cx.neighbours.get(&link.addr).is_some_and(|neighbour| neighbour.round_trip().is_none());
         if is_unknown && cx.is_scale_free() {
             ping(cx, vec![link.conn]);
         }
@@ -97,8 +100,9 @@ impl Pings {
         let is_over = |until: &mut Time| *until <= cx.now() || !gossip.uplink.is_busy();
         if self.measures.take_if(is_over).is_some() && !gossip.is_busy(cx.now()) {
             self.quiet_ping = Some(cx.now());
-            let doubted = cx.neighbours.values().filter(|it| it.measured.doubt().is_some());
-            ping(cx, doubted.map(|it| it.conn).collect());
+            let doubted =
+                cx.neighbours.values().filter(|neighbour| neighbour.measured.doubt().is_some());
+            ping(cx, doubted.map(|neighbour| neighbour.conn).collect());
         }
         self.measures
     }

@@ -105,8 +105,8 @@ impl PeerMachine {
 
             // This peer itself.
             PeerEvent::Accused { conn, by, incarnation } => {
-                let by = by.filter(|_| incarnation == cx.own.incarnation());
-                let has_raised = by.is_some_and(|by| self.lifecycle.defend(cx, by));
+                let has_raised = incarnation == cx.own.incarnation()
+                    && by.is_some_and(|by| self.lifecycle.defend(cx, by));
                 cx.report(PeerEvent::Defended { conn, has_raised });
             }
             PeerEvent::Defended { conn, has_raised } => {
@@ -143,7 +143,9 @@ impl PeerMachine {
                 self.detector.member_renewed(cx, member);
             }
             PeerEvent::MemberGone { peer, record, seed } => {
-                if let Some(seed) = seed.filter(|_| record.status == Status::Dead) {
+                if let Some(seed) = seed
+                    && record.status == Status::Dead
+                {
                     self.detector.log_death(cx, seed, peer, &record);
                 }
                 self.detector.member_gone(&peer, record.incarnation);

@@ -43,7 +43,9 @@ impl PeerMachine {
                 ObstacleKind::Refused,
                 format!("refused by {contact}: {}", reason.words()),
             )
-        } else if let Some(rejection) = self.seeds.rejection(cx).filter(|_| !is_open) {
+        } else if let Some(rejection) = self.seeds.rejection(cx)
+            && !is_open
+        {
             Obstacle::new(
                 ObstacleKind::Refused,
                 format!("refused by a quorum of seeds: {rejection}"),

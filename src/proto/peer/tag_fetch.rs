@@ -133,7 +133,7 @@ impl TagFetch {
         let deadlines = self
             .awaited
             .values()
-            .flat_map(|link| [1, PATIENCE].map(|it| link.since + timeout * it));
+            .flat_map(|link| [1, PATIENCE].map(|times| link.since + timeout * times));
         let deadlines = deadlines.chain(end);
         if let Some(next) = deadlines.filter(|at| *at > now).min() {
             self.next_check.set(next);

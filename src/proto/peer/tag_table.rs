@@ -116,7 +116,8 @@ impl TagTable {
 
     /// The tags of a member's present run, or those with which it has left or died.
     pub fn last_of(&self, members: &Registry, member: &Addr) -> Option<&TagMap> {
-        let Some(record) = members.get(member).filter(|it| it.status != Status::Alive) else {
+        let Some(record) = members.get(member).filter(|record| record.status != Status::Alive)
+        else {
             return self.of(members, member);
         };
         let (incarnation, tags) = self.former.get(member)?;
@@ -319,16 +320,18 @@ impl TagTable {
         match message {
             TagSync::Have(mut changes) if changes.len() <= PER_MESSAGE => {
                 changes.retain(|(member, number)| {
-                    self.members.get(member).is_none_or(|it| it.number < *number)
+                    self.members.get(member).is_none_or(|known| known.number < *number)
                 });
                 if !changes.is_empty() {
-                    cx.turn()
-                        .send(conn, TagSync::Want(changes.into_iter().map(|it| it.0).collect()));
+                    cx.turn().send(
+                        conn,
+                        TagSync::Want(changes.into_iter().map(|(member, _)| member).collect()),
+                    );
                 }
             }
             TagSync::Want(members) if members.len() <= PER_MESSAGE => {
                 let tagged: Vec<_> =
-                    members.iter().filter_map(|it| self.members.get(it)).cloned().collect();
+                    members.iter().filter_map(|member| self.members.get(member)).cloned().collect();
                 if !tagged.is_empty() {
                     cx.turn().send(conn, self.message_of(tagged));
                 }
@@ -375,7 +378,7 @@ impl TagTable {
         let all = self.members.range((after, Bound::Unbounded)).chain(&self.members);
         let mut wanted = all.take(self.members.len()).filter(|(member, _)| is_wanted(member));
         let sent: Vec<TaggedMember> =
-            wanted.by_ref().take(AT_ONCE).map(|(_, it)| it.clone()).collect();
+            wanted.by_ref().take(AT_ONCE).map(|(_, tagged)| tagged.clone()).collect();
         let is_whole = wanted.next().is_none();
         self.last_sent = sent.last().map(|tagged| tagged.member);
         for tagged in frames(sent, PER_MESSAGE, |_| 1) {
@@ -489,7 +492,8 @@ fn part_of(member: &Addr, parts: usize) -> usize {
 /// same, because the member replaces it at all peers only after it has received it.
 fn is_outdated(members: &Registry, tagged: &TaggedMember) -> bool {
     let record = members.get(&tagged.member);
-    record.is_some_and(|it| it.incarnation.saturating_sub(tagged.incarnation) > RESTART_RISE)
+    record
+        .is_some_and(|record| record.incarnation.saturating_sub(tagged.incarnation) > RESTART_RISE)
 }
 
 /// The FNV-1a hash of an entry (<http://www.isthe.com/chongo/tech/comp/fnv/>). All builds have to

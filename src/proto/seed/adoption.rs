@@ -47,12 +47,12 @@ impl Adoption {
         let (network, signer) = (cx.electorate.network(), cx.electorate.signer());
         let (ours, waiting) = (network.list(), self.waiting.lists.last());
         let Some(newest) = lists.last() else { return false };
-        if waiting.is_some_and(|it| it.is_same(newest)) {
+        if waiting.is_some_and(|list| list.is_same(newest)) {
             *self.last_sent = cx.turn.now;
             return false;
         }
         // The operator may have decided against these lists, and changed the seeds since.
-        let is_newer = newest.number > waiting.map_or(network.told_number(), |it| it.number)
+        let is_newer = newest.number > waiting.map_or(network.told_number(), |list| list.number)
             && (newest.since >= network.seeds_since() || newest.seeds == ours.seeds);
         let seeds: usize = lists.iter().map(|list| list.seeds.len()).sum();
         if !is_newer || seeds > MAX_TAUGHT || !self.checks.allows(cx.turn.now, CHECKS_A_MINUTE) {
@@ -173,7 +173,8 @@ pub(super) fn earlier_received(
     holder: Addr,
     (founders, lists): (Vec<u64>, Vec<SeedList>),
 ) {
-    let Some(theirs) = lists.last().filter(|it| it.is_well_formed() && it.contains(&holder)) else {
+    let Some(theirs) = lists.last().filter(|list| list.is_well_formed() && list.contains(&holder))
+    else {
         return;
     };
     let is_named =

@@ -216,7 +216,8 @@ impl Bootstrap {
             return BootstrapStep::Wait;
         }
         let count = |wanted: &[BootstrapStage]| {
-            let is = |other: &&SeedStage| other.reported.is_some_and(|it| wanted.contains(&it));
+            let is =
+                |other: &&SeedStage| other.reported.is_some_and(|stage| wanted.contains(&stage));
             others.iter().filter(is).count()
         };
         let (voting, founding) = (BootstrapStage::Voting, BootstrapStage::Founding);

@@ -363,9 +363,9 @@ impl DeathDetector {
                     failures: 0,
                     has_closed: true,
                 };
-                self.probes
-                    .waiting
-                    .extend(due.into_iter().filter(|_| cx.voting.may_vote).map(suspect));
+                if cx.voting.may_vote {
+                    self.probes.waiting.extend(due.into_iter().map(suspect));
+                }
                 cx.events.push(SeedEvent::ProbesWaiting);
             }
             Some((_, Wake::Inquiries)) => self.inquiries.wake(cx),
@@ -516,7 +516,9 @@ impl DeathDetector {
         let of = Place::of(cx);
         let (messages, neighbours) = (last_messages(cx), |peer: &Addr| links.neighbours(peer));
         let silent = self.absences.silent(cx.turn.now, cx.registry, messages, neighbours, of);
-        self.probes.silent.extend(silent.into_iter().map(|it| (it.peer, it.incarnation)));
+        self.probes
+            .silent
+            .extend(silent.into_iter().map(|member| (member.peer, member.incarnation)));
         cx.events.push(SeedEvent::ProbesWaiting);
     }
 

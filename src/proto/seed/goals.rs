@@ -74,7 +74,8 @@ impl Goals {
         let heard = self.sharing(cx, |_| true);
         let is_unheard = |seed| cx.connections.list_at(&seed).is_some() && !heard.contains(&seed);
         let own = intent_of(cx).identities;
-        let mut sharing = self.sharing(cx, |it| own.iter().all(|pin| it.identities.contains(pin)));
+        let mut sharing =
+            self.sharing(cx, |intent| own.iter().all(|pin| intent.identities.contains(pin)));
         // Peers can verify only the identities that they know. So those have to be a quorum, if they can.
         if network.seeds().len() - renewed.len() >= network.quorum() {
             sharing.retain(|seed| !renewed.contains(seed));

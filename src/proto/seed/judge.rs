@@ -323,7 +323,9 @@ impl Judge {
             };
             if let Some(OpenVote { change, ballots, .. }) = key.and_then(|key| self.remove(&key)) {
                 cx.turn.over_limit(Limit::Judgements, Some(change.peer));
-                conn.into_iter().for_each(|conn| cx.turn.close(conn));
+                if let Some(conn) = conn {
+                    cx.turn.close(conn);
+                }
                 self.vote(cx, &change, ballots, Err(objection));
                 cx.events.push(SeedEvent::VoteProbeEnded);
                 return;

@@ -457,7 +457,9 @@ impl SeedParts {
         if !self.lists.awaits_list(cx.electorate) {
             let comparison = self.sync.first_comparison(cx, &self.bootstrap);
             cx.turn.send(conn, comparison);
-            own_intent(cx).into_iter().for_each(|intent| cx.turn.send(conn, intent));
+            if let Some(intent) = own_intent(cx) {
+                cx.turn.send(conn, intent);
+            }
         }
         for frame in self.links.all() {
             cx.turn.send(conn, Council::LinkReports(frame));
@@ -781,7 +783,7 @@ impl SeedParts {
                 if let Some(decision) = &decision {
                     self.history.add(Decision::clone(decision));
                 }
-                let is_own = ballot.is_some_and(|it| it.proposer == cx.electorate.me());
+                let is_own = ballot.is_some_and(|ballot| ballot.proposer == cx.electorate.me());
                 // The seed that has sent the record has it on disk, too.
                 self.add_record(cx, peer, record.clone(), if is_own { 1 } else { 2 });
                 if let Some(ballot) = ballot {
@@ -919,7 +921,9 @@ impl SeedParts {
         if !self.lists.awaits_list(cx.electorate) {
             let comparison = self.sync.first_comparison(cx, &self.bootstrap);
             cx.broadcast(comparison);
-            own_intent(cx).into_iter().for_each(|intent| cx.broadcast(intent));
+            if let Some(intent) = own_intent(cx) {
+                cx.broadcast(intent);
+            }
         }
     }
 
@@ -930,7 +934,9 @@ impl SeedParts {
         if !self.lists.awaits_list(cx.electorate) {
             let comparison = self.sync.next_comparison(cx, &self.bootstrap);
             cx.broadcast(comparison);
-            own_intent(cx).into_iter().for_each(|intent| cx.broadcast(intent));
+            if let Some(intent) = own_intent(cx) {
+                cx.broadcast(intent);
+            }
         }
         for frame in self.links.take_unsent() {
             cx.broadcast(Council::LinkReports(frame));

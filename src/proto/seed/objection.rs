@@ -32,7 +32,7 @@ pub(super) fn judge_answer(
     }
     // Another process may have taken over the address of a member. Then the answer does not show
     // that the member runs.
-    let owner = registry.alive(&change.peer).filter(|_| change.kind != ChangeKind::Join);
+    let owner = if change.kind == ChangeKind::Join { None } else { registry.alive(&change.peer) };
     let answer = result.as_ref().ok().filter(|welcome| {
         welcome.is_of(Role::Peer, change.peer)
             && owner.is_none_or(|record| record.can_be(welcome.identity))

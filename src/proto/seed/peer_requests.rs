@@ -297,7 +297,7 @@ impl PeerRequests {
             Known::Updates(number, sum) => {
                 let is_wrong =
                     number == self.sent.last && self.changed.is_empty() && sum != cx.registry.sum();
-                self.sent.after(number).filter(|_| !is_wrong)
+                if is_wrong { None } else { self.sent.after(number) }
             }
             Known::Digest(digest) => self.after_digest(digest, cx.registry),
         };
@@ -402,7 +402,9 @@ fn leave(
     incarnation: Incarnation,
 ) {
     let known = cx.registry.get(&peer);
-    if known.is_some_and(|it| it.incarnation >= incarnation && it.status != Status::Alive) {
+    if known
+        .is_some_and(|record| record.incarnation >= incarnation && record.status != Status::Alive)
+    {
         cx.events.push(SeedEvent::AlreadyCommitted { request, kind: ChangeKind::Leave, peer });
         return;
     }

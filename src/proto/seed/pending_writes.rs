@@ -143,7 +143,7 @@ impl PendingWrites {
             return;
         }
         self.has_retired =
-            writes.iter().any(|it| matches!(it, PendingWrite::Retire { stop: true }));
+            writes.iter().any(|write| matches!(write, PendingWrite::Retire { stop: true }));
         self.last_batch += 1;
         turn.persist(self.last_batch, writes.iter().filter_map(PendingWrite::keep).collect());
         self.batches.insert(self.last_batch, writes);

@@ -78,7 +78,7 @@ impl ProbeQueue {
             return None;
         }
         let oldest = self.under_way.first_key_value().map(|(_, began)| *began + PROBE_GIVES_WAY);
-        Some(oldest.filter(|_| self.under_way.len() >= MAX_PROBES).unwrap_or_default())
+        if self.under_way.len() >= MAX_PROBES { oldest } else { Some(Time::default()) }
     }
 
     pub fn next(&mut self, now: Time) -> Option<NextProbe> {

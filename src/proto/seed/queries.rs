@@ -37,7 +37,10 @@ impl SeedMachine {
     /// so far.
     pub fn proposals(&self) -> impl Iterator<Item = Decision> {
         let me = self.electorate.me();
-        self.parts.proposals.ballots().map(move |it| it.decision(Time::default(), me, false))
+        self.parts
+            .proposals
+            .ballots()
+            .map(move |ballot| ballot.decision(Time::default(), me, false))
     }
 
     /// Returns the time since which the history of a member is complete.

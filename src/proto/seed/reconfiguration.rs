@@ -107,7 +107,7 @@ impl SeedListChanges {
     /// Sets the state that was on disk.
     pub fn recover(&mut self, kept: &KeptLists) {
         self.paxos.recover(kept.vow.clone());
-        let removed = kept.config.filter(|it| it & REMOVED != 0 && kept.lists.is_empty());
+        let removed = kept.config.filter(|written| written & REMOVED != 0 && kept.lists.is_empty());
         self.was_removed = removed == Some(self.written | REMOVED);
         self.may_return = removed.is_some() && !self.was_removed;
     }
@@ -153,7 +153,9 @@ impl SeedListChanges {
         }
         self.persist_config(cx);
         self.connect(cx);
-        own_intent(cx).into_iter().for_each(|intent| cx.broadcast(intent));
+        if let Some(intent) = own_intent(cx) {
+            cx.broadcast(intent);
+        }
         self.check_config(cx);
     }
 
@@ -196,7 +198,7 @@ impl SeedListChanges {
         let (now, course) = (cx.turn.now, course_of(cx));
         let is_unshared =
             course == Course::Far && !self.goals.is_config_shared(cx) && !is_alone(cx);
-        *self.unshared_since = self.unshared_since.or(Some(now)).filter(|_| is_unshared);
+        *self.unshared_since = if is_unshared { self.unshared_since.or(Some(now)) } else { None };
         let advice = if course.is_request() && self.was_left_alone(now) {
             "no quorum of the seeds in force answers: start the old seeds once with this CONFIG, or remove \
              the data directory to begin afresh; --force-new-network keeps the members"
@@ -247,7 +249,8 @@ impl SeedListChanges {
     /// Whether this process is a seed, or has accepted a list that makes it one. Such a list may be
     /// in force already, and then the other seeds rely on this one.
     pub fn may_be_seed(&self, electorate: &Electorate) -> bool {
-        let accepted = self.paxos.accepted_list().filter(|_| self.is_under_way(electorate));
+        let accepted =
+            if self.is_under_way(electorate) { self.paxos.accepted_list() } else { None };
         electorate.is_listed() || accepted.is_some_and(|list| list.contains(&electorate.me()))
     }
 
@@ -507,7 +510,7 @@ impl SeedListChanges {
             return;
         }
         // Finish an already accepted list first, since it may have been chosen. CONFIG comes next.
-        let accepted = self.paxos.accepted_list().filter(|it| succeeds(it, network.list()));
+        let accepted = self.paxos.accepted_list().filter(|list| succeeds(list, network.list()));
         let accepted = accepted.map(|list| list.seeds.clone());
         let Some(seeds) = accepted.or_else(|| self.goals.next(cx, course_of(cx))) else { return };
         let next = cx.electorate.next_list(cx.turn.wall().millis(), seeds);
@@ -787,7 +790,7 @@ pub(super) fn send_lists(cx: &mut SeedContext<'_>, conn: Conn, hello: &Hello) {
     }
     let connected = network.seeds().iter().filter(|seed| cx.connections.list_at(seed).is_some());
     let addresses: Vec<_> =
-        connected.filter_map(|it| Some((*it, network.reached_at(it)?))).collect();
+        connected.filter_map(|seed| Some((*seed, network.reached_at(seed)?))).collect();
     if !addresses.is_empty() {
         cx.turn.send(conn, ListNews::Addresses(addresses));
     }

@@ -557,7 +557,9 @@ impl RegistrySync {
     }
 
     fn finish_removal(&mut self, cx: &mut SeedContext<'_>) {
-        if let Some(Removal { lives, .. }) = self.removal.take_if(|it| it.waiting.is_empty()) {
+        if let Some(Removal { lives, .. }) =
+            self.removal.take_if(|removal| removal.waiting.is_empty())
+        {
             let keys = vec![("records", lives.len().to_string())];
             cx.turn.note(Severity::Info, "long gone members dropped", keys);
             cx.broadcast(Council::Forget(lives.clone()));
@@ -584,7 +586,7 @@ fn send_records(
     let frames = frames::<_, Vec<_>>(records, most, |_| 1);
     for (records, more) in with_more(frames) {
         let wanted = if more { Vec::new() } else { std::mem::take(&mut wanted) };
-        let done = done.filter(|_| !more);
+        let done = if more { None } else { done };
         if !records.is_empty() || !wanted.is_empty() || done.is_some() {
             cx.send(seed, Council::Records { records, wanted, done });
         }
@@ -620,13 +622,13 @@ fn answer_known(cx: &mut SeedContext<'_>, ballot: BallotId, peer: &Addr, record:
 fn vouchers_needed(cx: &SeedContext<'_>, quorum: usize) -> usize {
     let stages = cx.connections.stages();
     let reported: Option<Vec<BootstrapStage>> = stages.iter().map(|other| other.reported).collect();
-    match reported.filter(|_| cx.voting.stage != BootstrapStage::Voting) {
-        Some(reported) => {
+    match reported {
+        Some(reported) if cx.voting.stage != BootstrapStage::Voting => {
             let with_disks =
                 reported.iter().filter(|other| **other == BootstrapStage::Voting).count();
             with_disks.clamp(1, quorum)
         }
-        None => quorum,
+        _ => quorum,
     }
 }
 

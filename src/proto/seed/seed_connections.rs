@@ -512,7 +512,11 @@ impl SeedConnections {
     pub fn follow_pins(&mut self, turn: &mut SeedTurn<'_>, network: &mut Network) {
         let mut refused = Vec::new();
         for (addr, seed) in &self.seeds {
-            refused.extend(seed.conn.filter(|_| !network.answered(*addr, seed.identity)));
+            if let Some(conn) = seed.conn
+                && !network.answered(*addr, seed.identity)
+            {
+                refused.push(conn);
+            }
             let calls = seed.calls.iter().filter(|(_, identity)| !network.can_be(addr, **identity));
             refused.extend(calls.map(|(conn, _)| *conn));
         }
@@ -611,7 +615,9 @@ impl SeedConnections {
 
     /// Handles the report of another seed about its disk.
     pub fn disk_reported(&mut self, seed: &Addr, is_stalled: bool) {
-        self.seeds.entry(*seed).and_modify(|seed| seed.stalled = seed.conn.filter(|_| is_stalled));
+        if let Some(seed) = self.seeds.get_mut(seed) {
+            seed.stalled = if is_stalled { seed.conn } else { None };
+        }
     }
 
     /// Number of seeds connected in both directions, this one included.
@@ -674,7 +680,9 @@ impl SeedConnections {
 
     /// Whether some other seed has neither reported its state nor failed to answer.
     pub fn awaits_first_answer(&self) -> bool {
-        self.seeds.values().any(|it| it.is_seed && it.failures == 0 && it.stage.is_none())
+        self.seeds
+            .values()
+            .any(|other| other.is_seed && other.failures == 0 && other.stage.is_none())
     }
 
     /// Whether a seed has reported its state over the present connection.

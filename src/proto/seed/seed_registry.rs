@@ -216,9 +216,11 @@ impl SeedRegistry {
         let is_member = self.registry.alive(&change.peer).is_some_and(|record| {
             record.incarnation == change.incarnation && change.kind == ChangeKind::Dead
         });
-        match self.registry.moved_to(&change.peer).filter(|_| is_member) {
-            Some(home) => Change { kind: ChangeKind::Leave, reporters: vec![home], ..change },
-            None => change,
+        match self.registry.moved_to(&change.peer) {
+            Some(home) if is_member => {
+                Change { kind: ChangeKind::Leave, reporters: vec![home], ..change }
+            }
+            _ => change,
         }
     }
 

@@ -83,7 +83,8 @@ impl Timeline {
         for Version { value, at, .. } in versions {
             let Some(ttl) = value.ttl() else { continue };
             let undated = || self.begin.shifted(self.offset).max(*at) + ttl;
-            let deadline = value.deadline().map_or_else(undated, |it| it.shifted(self.offset));
+            let deadline =
+                value.deadline().map_or_else(undated, |deadline| deadline.shifted(self.offset));
             value.set_deadline(deadline.min(now + ttl));
         }
     }

@@ -132,7 +132,8 @@ pub(super) struct Keys {
 
 /// Approximate bytes of a key in the database, whose pages may be half empty.
 fn bytes_of(key: &str, versions: &[Version]) -> u64 {
-    let values: usize = versions.iter().map(|it| VERSION_BYTES + it.value.text().len()).sum();
+    let values: usize =
+        versions.iter().map(|version| VERSION_BYTES + version.value.text().len()).sum();
     2 * (key.len() + values) as u64
 }
 
@@ -299,8 +300,8 @@ impl Pending {
                 Entry::Key(key) => self.set(key),
                 Entry::Piece(keys) if keys.is_empty() => self.abandon_snapshot(),
                 Entry::Piece(keys) => {
-                    let kept = keys.iter().filter(|it| !it.versions.is_empty());
-                    let bytes = kept.map(|it| bytes_of(&it.key, &it.versions)).sum();
+                    let kept = keys.iter().filter(|entry| !entry.versions.is_empty());
+                    let bytes = kept.map(|entry| bytes_of(&entry.key, &entry.versions)).sum();
                     self.pieces.push_back(Piece {
                         place: (place, index),
                         bytes,
@@ -335,7 +336,7 @@ impl Pending {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a record has changed"));
         };
         let is_current =
-            |it: &KeyEntry| self.newer.get(&it.key).is_none_or(|at| *at <= piece.snapshot);
+            |entry: &KeyEntry| self.newer.get(&entry.key).is_none_or(|at| *at <= piece.snapshot);
         keys.into_iter().filter(is_current).for_each(|key| self.keys.set(key.restored()));
         Ok(true)
     }

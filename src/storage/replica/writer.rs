@@ -296,7 +296,7 @@ impl ReplicaWriter {
         }
         let keys = entries.iter().map(Entry::keys).sum();
         let has_piece =
-            entries.iter().any(|it| matches!(it, Entry::Piece(keys) if !keys.is_empty()));
+            entries.iter().any(|entry| matches!(entry, Entry::Piece(keys) if !keys.is_empty()));
         self.pending.add(entries, self.journal.last_place(record.len()));
         if is_stranded && !has_piece && !self.pending.is_in_snapshot() {
             // The database may still have free pages.
@@ -475,7 +475,9 @@ impl ReplicaWriter {
         if result.as_ref().is_err_and(is_full) {
             let has_reserve = self.volume.has_reserve();
             self.survive(result)?;
-            self.next_compaction = self.next_compaction.filter(|_| has_reserve);
+            if !has_reserve {
+                self.next_compaction = None;
+            }
             self.failed_compaction = Some(self.volume.usable());
         }
         Ok(())

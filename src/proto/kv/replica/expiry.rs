@@ -104,7 +104,8 @@ impl Replication {
         for (key, versions) in before.iter() {
             let mut versions = versions.to_vec();
             let values = versions.iter_mut().map(|version| &mut version.value);
-            let undated = values.filter(|it| it.ttl().is_some() && it.deadline().is_none());
+            let undated =
+                values.filter(|value| value.ttl().is_some() && value.deadline().is_none());
             if undated.map(|value| value.import(turn.now)).count() > 0 {
                 Arc::make_mut(&mut self.store.table).set(key, versions);
                 keys.push(key.clone());
@@ -127,8 +128,8 @@ impl Replication {
             }
             // The version is missing if this replica has deleted it too.
             let version = self.store.get(&write.key).iter().find(|version| version.dot == *dot);
-            let is_expired =
-                version.is_none_or(|it| it.value.deadline().is_some_and(|at| at <= now + GRACE));
+            let is_expired = version
+                .is_none_or(|version| version.value.deadline().is_some_and(|at| at <= now + GRACE));
             if is_expired && (delay(by, writer), by) < (delay(me, writer), me) {
                 self.expiries.deleted_elsewhere.insert(writer.clone(), now);
             }
@@ -158,7 +159,7 @@ impl Replication {
     /// it fires in vain once.
     pub(super) fn schedule_expiry_of(&mut self, writes: &[Arc<Write>]) {
         let expires =
-            |write: &&Arc<Write>| write.value.as_ref().is_some_and(|it| it.ttl().is_some());
+            |write: &&Arc<Write>| write.value.as_ref().is_some_and(|value| value.ttl().is_some());
         let next = writes
             .iter()
             .filter(expires)
@@ -265,8 +266,13 @@ impl Replication {
             return false;
         };
         let delay = delay(self.store.name(), writer);
-        let deadlines =
-            self.store.table.deadlines().get(writer).into_iter().flat_map(|it| it.iter());
+        let deadlines = self
+            .store
+            .table
+            .deadlines()
+            .get(writer)
+            .into_iter()
+            .flat_map(|deadlines| deadlines.iter());
         let due = deadlines.take_while(|((deadline, _), _)| *deadline + delay <= turn.now);
         let due = due
             .take(most.saturating_sub(writes.len()))

@@ -199,7 +199,9 @@ impl Replication {
         }
         let is_large = writes.iter().map(|write| write.size()).sum::<usize>() >= LARGE;
         for (conn, feed) in links.iter_mut().filter(|(conn, _)| Some(**conn) != from) {
-            if let Some(queue) = feed.stream.as_mut().filter(|_| !feed.is_behind) {
+            if let Some(queue) = feed.stream.as_mut()
+                && !feed.is_behind
+            {
                 queue.extend(&writes);
                 streams.insert(*conn);
                 if queue.bytes <= MAX_STREAM_QUEUE || !feed.drop_queue() {
@@ -253,7 +255,7 @@ impl Replication {
     pub(crate) fn creditors(&self) -> impl Iterator<Item = (Lane, Conn, Time)> {
         self.feeds.creditors.iter().filter_map(|conn| {
             // The answer to an offer would request the writes of the stream again.
-            let feed = self.feeds.links.get(conn).filter(|it| !it.has_queue())?;
+            let feed = self.feeds.links.get(conn).filter(|feed| !feed.has_queue())?;
             Some((Lane::Writes, *conn, feed.next_offer))
         })
     }

@@ -140,7 +140,7 @@ impl Replication {
     }
 
     fn continue_merge(&mut self, turn: &mut PeerTurn<'_>, paths: &Paths) -> Result<(), Breach> {
-        let is_due = |it: &mut Merging| self.durability.is_durable(it.piece.unwrap_or(0));
+        let is_due = |merging: &mut Merging| self.durability.is_durable(merging.piece.unwrap_or(0));
         let Some(mut merging) = self.jobs.merging.take_if(is_due) else { return Ok(()) };
         self.last_part = turn.now;
         let mut keys = Vec::new();
@@ -155,8 +155,7 @@ impl Replication {
         let change =
             |key: &Arc<str>| StoreChange::Versions(key.clone(), merging.merge.get(key).into());
         let changes: Vec<StoreChange> = keys.iter().map(change).collect();
-        let is_kept =
-            |it: &&StoreChange| matches!(it, StoreChange::Versions(_, of) if !of.is_empty());
+        let is_kept = |change: &&StoreChange| matches!(change, StoreChange::Versions(_, of) if !of.is_empty());
         let added: usize = changes.iter().filter(is_kept).map(StoreChange::size).sum();
         if added > 0 && !self.durability.has_room_for_replica(added) {
             turn.over_limit(Limit::Unwritten, None);

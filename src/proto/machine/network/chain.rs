@@ -42,7 +42,8 @@ impl Network {
             }
             number = list.number;
             // A list has the hash of the one before it. So it also proves that one.
-            if passed.last().is_some_and(|it| it.statement(&self.name).0 != list.before) {
+            if passed.last().is_some_and(|previous| previous.statement(&self.name).0 != list.before)
+            {
                 passed.clear();
             }
             let is_backed = |by| self.is_backed(list, by, &checked.identities, backing);
@@ -83,13 +84,15 @@ impl Network {
     ) -> bool {
         let statement = list.statement(&self.name);
         let has_signed = |seed: &Addr| {
-            let decided = decided.iter().rev().find(|(of, _)| of == seed).map(|(_, it)| it);
+            let decided =
+                decided.iter().rev().find(|(of, _)| of == seed).map(|(_, identity)| identity);
             let mut identities = decided.into_iter().chain(self.identities_of(seed));
             backing.signer.zip(list.accepts.get(seed)).is_some_and(|(signer, signature)| {
                 identities.any(|who| signer.has_signed(who, &statement, signature))
             })
         };
-        let backers = by.seeds.iter().filter(|it| (backing.has_sent)(it, list) || has_signed(it));
+        let backers =
+            by.seeds.iter().filter(|seed| (backing.has_sent)(seed, list) || has_signed(seed));
         backers.take(by.quorum()).count() == by.quorum()
     }
 
@@ -104,7 +107,9 @@ impl Network {
     /// Whether one of the `sent` lists has other seeds than this process's, and the next list has its hash.
     /// `newer` are the lists that are about to be adopted.
     pub(crate) fn is_disproved_by(&self, sent: &[SeedList], newer: &[SeedList]) -> bool {
-        let differs = |it: &&SeedList| self.list_of(it.number).is_some_and(|own| !own.is_same(it));
+        let differs = |theirs: &&SeedList| {
+            self.list_of(theirs.number).is_some_and(|own| !own.is_same(theirs))
+        };
         sent.iter().filter(|list| !self.assumed && differs(list)).any(|list| {
             let next = newer.first().filter(|next| next.number == list.number + 1);
             let next = self.list_of(list.number + 1).or(next);

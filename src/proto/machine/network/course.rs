@@ -44,7 +44,8 @@ pub(super) fn decide<'a>(
     let mut lists = lists.rev().peekable();
     let Some(&in_force) = lists.peek() else { return (Course::InForce, read_at) };
     let read_at = read_at.min(in_force.number);
-    let was_reached = lists.take_while(|it| it.number >= read_at).any(|it| it.seeds == present);
+    let was_reached =
+        lists.take_while(|list| list.number >= read_at).any(|list| list.seeds == present);
     let removed = in_force.difference(present).removed.len();
     // An old file may start a further seed, but it replaces none.
     let only_adds_itself =

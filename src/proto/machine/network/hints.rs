@@ -14,7 +14,7 @@ impl Network {
     #[doc(hidden)]
     pub fn hints(&self, seed: &Addr) -> Vec<SocketAddr> {
         let Hint { reached, reported } = self.hints.get(seed).copied().unwrap_or_default();
-        let reported = reported.filter(|it| Some(*it) != reached);
+        let reported = reported.filter(|at| Some(*at) != reached);
         reached.into_iter().chain(reported).filter_map(|at| at.socket()).collect()
     }
 

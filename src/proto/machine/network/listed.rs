@@ -9,8 +9,10 @@ pub(crate) type Listed = (Addr, Option<Identity>);
 
 /// Parses one line: a seed's address, optionally followed by its identity.
 pub(crate) fn parse_seed(entry: &str) -> Result<Listed, &'static str> {
-    let mut words =
-        entry.split(|c: char| c.is_whitespace() || c == ',').filter(|it| !it.is_empty()).peekable();
+    let mut words = entry
+        .split(|c: char| c.is_whitespace() || c == ',')
+        .filter(|word| !word.is_empty())
+        .peekable();
     let host = words.next().unwrap_or_default();
     // The port may follow after a space or a comma.
     let address = match words.next_if(|word| word.len() <= 5 && word.parse::<u32>().is_ok()) {

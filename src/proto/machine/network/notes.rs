@@ -42,7 +42,8 @@ impl Network {
 
     #[doc(hidden)]
     pub fn notes(&self) -> SeedNotes {
-        let others = self.identities.keys().filter(|it| self.own.is_none_or(|(me, _)| me != **it));
+        let others =
+            self.identities.keys().filter(|seed| self.own.is_none_or(|(me, _)| me != **seed));
         SeedNotes {
             network: self.name.clone(),
             config: self.config.clone(),
@@ -54,8 +55,11 @@ impl Network {
 
     /// The latest lists of this process, oldest first. Those that are set aside count.
     pub(crate) fn latest_lists(&self) -> Vec<SeedList> {
-        let mut lists = self.aside.clone();
-        lists.extend(self.known_lists().filter(|_| self.aside.is_empty()).cloned());
+        let mut lists = if self.aside.is_empty() {
+            self.known_lists().cloned().collect()
+        } else {
+            self.aside.clone()
+        };
         let mut seeds: usize = lists.iter().map(|list| list.seeds.len()).sum();
         lists.retain(|list| {
             let fits = seeds <= MAX_TAUGHT;
@@ -76,7 +80,7 @@ impl Network {
         pins.into_iter().for_each(|(seed, identity)| self.meet(seed, identity));
         let mut notes = notes.filter(|notes| notes.network == self.name).unwrap_or_default();
         let is_known = |seeds: &[Addr]| seeds == present.seeds;
-        if !is_known(&notes.config.seeds) && !notes.lists.iter().any(|it| is_known(&it.seeds)) {
+        if !is_known(&notes.config.seeds) && !notes.lists.iter().any(|list| is_known(&list.seeds)) {
             notes.lists.clear();
         }
         self.config = notes.config;
@@ -95,7 +99,7 @@ impl Network {
     ) {
         let last = std::mem::take(&mut self.config);
         let identities = identities.unwrap_or_else(|| last.identities.clone());
-        for (seed, identity) in identities.iter().filter(|it| !last.identities.contains(it)) {
+        for (seed, identity) in identities.iter().filter(|pin| !last.identities.contains(pin)) {
             self.meet(*seed, *identity);
         }
         let before = (!last.seeds.is_empty()).then_some((&last.seeds[..], last.read_at));

@@ -57,7 +57,7 @@ impl Network {
     pub(crate) fn can_be(&self, seed: &Addr, identity: Option<Identity>) -> bool {
         let is_in_config = self.config.identities.iter().any(|(named, _)| named == seed);
         let binds = self.list().contains(seed) || is_in_config;
-        let pin = self.pin_of(seed).filter(|_| binds);
+        let pin = if binds { self.pin_of(seed) } else { None };
         pin.zip(identity).is_none_or(|(pin, identity)| {
             pin == identity || self.config.identities.contains(&(*seed, identity))
         })
@@ -67,7 +67,10 @@ impl Network {
     /// such a process is pinned, because any member could call in a seed's name.
     pub(crate) fn answered(&mut self, seed: Addr, identity: Option<Identity>) -> bool {
         let can_be = self.can_be(&seed, identity);
-        if let Some(identity) = identity.filter(|_| can_be && self.is_named(&seed)) {
+        if let Some(identity) = identity
+            && can_be
+            && self.is_named(&seed)
+        {
             self.meet(seed, identity);
         }
         can_be
@@ -82,7 +85,9 @@ impl Network {
         close: impl FnOnce(),
     ) -> OpenResult {
         match answer {
-            Ok(it) if it.is_of(Role::Seed, seed) && !self.answered(seed, it.identity) => {
+            Ok(welcome)
+                if welcome.is_of(Role::Seed, seed) && !self.answered(seed, welcome.identity) =>
+            {
                 close();
                 let reason = Refused::WrongIdentity;
                 Err(OpenError::Refused(Refusal { reason, others: Vec::new() }))

@@ -220,7 +220,9 @@ impl Lease {
             sort(&mut times);
             times.into_iter().nth_back(cx.quorum().saturating_sub(1))
         };
-        let (Some(sent), Some(until)) = (of_quorum(|it| it.0), of_quorum(|it| it.1)) else {
+        let (Some(sent), Some(until)) =
+            (of_quorum(|(sent, _)| *sent), of_quorum(|(_, until)| *until))
+        else {
             return false;
         };
         self.is_try = false;

@@ -45,7 +45,8 @@ impl Lookup {
     fn claims(&self, cx: &Context, flaw: ClaimFlaw) -> (Vec<NamedClaim>, bool) {
         let silent = cx.config.network.seeds().len().saturating_sub(self.reports.len());
         let mut tally: SortedMap<_, (usize, bool, &NamedClaim)> = SortedMap::new();
-        for ReportedVote { claim, is_renewed } in self.reports.values().flat_map(|it| &it.1) {
+        for ReportedVote { claim, is_renewed } in self.reports.values().flat_map(|(_, votes)| votes)
+        {
             let key = (&claim.name, claim.token, claim.holder);
             let votes = tally.entry(key).or_insert((0, false, claim));
             (votes.0, votes.1) = (votes.0 + 1, votes.1 || *is_renewed);
@@ -78,7 +79,7 @@ impl Lookup {
             return (self.deadline <= now).then_some(Err(ClaimError::NoQuorum));
         }
         let (claims, is_open) = self.claims(cx, flaw);
-        self.open_since = self.open_since.or(Some(now)).filter(|_| is_open);
+        self.open_since = if is_open { self.open_since.or(Some(now)) } else { None };
         self.open_since.is_none_or(|since| since + DISAGREEMENT <= now).then_some(Ok(claims))
     }
 
@@ -151,7 +152,7 @@ impl Lookups {
         while let Some((_, number)) = self.timers.due(now) {
             let Some(lookup) = self.open.get_mut(&number) else { continue };
             if let Some(claims) = lookup.result(cx, flaw) {
-                let first = |claims: &Vec<NamedClaim>| claims.first().map(|it| it.token);
+                let first = |claims: &Vec<NamedClaim>| claims.first().map(|claim| claim.token);
                 let news = Some(claims.as_ref().map(first).map_err(Clone::clone));
                 if std::mem::replace(&mut lookup.reported, news.clone()) != news {
                     cx.turn().reply(ClaimReply::Found { request: lookup.command, claims });

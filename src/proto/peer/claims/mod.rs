@@ -217,27 +217,31 @@ impl PeerClaims {
             }
             ToClaimant::Unready { .. } => {}
             ToClaimant::Line { name, ticket, state } => {
-                self.change(cx, &name, |it, cx, _| it.line_answered(cx, seed, ticket, state));
+                self.change(cx, &name, |claims, cx, _| {
+                    claims.line_answered(cx, seed, ticket, state)
+                });
             }
             ToClaimant::Vote { name, token, sent, vote } => {
-                self.change(cx, &name, |it, cx, common| {
-                    it.voted(cx, common, seed, token, sent, vote)
+                self.change(cx, &name, |claims, cx, common| {
+                    claims.voted(cx, common, seed, token, sent, vote)
                 });
             }
             ToClaimant::VoteAfter { last, .. } if !last.is_sane() => {}
             ToClaimant::VoteAfter { name, token, sent, last } => {
-                self.change(cx, &name, |it, cx, common| {
-                    it.note_last_holders(seed, token, *last);
-                    it.voted(cx, common, seed, token, sent, ClaimVote::Granted);
+                self.change(cx, &name, |claims, cx, common| {
+                    claims.note_last_holders(seed, token, *last);
+                    claims.voted(cx, common, seed, token, sent, ClaimVote::Granted);
                 });
             }
             ToClaimant::NotFree { name, token } => {
-                self.change(cx, &name, |it, cx, _| it.not_free(cx, seed, token));
+                self.change(cx, &name, |claims, cx, _| claims.not_free(cx, seed, token));
             }
             ToClaimant::Released { name, token } => {
                 self.common.releases.acknowledged(cx, seed, (name, token));
             }
-            ToClaimant::Free { name, .. } => self.change(cx, &name, |it, _, _| it.ask_anew(now)),
+            ToClaimant::Free { name, .. } => {
+                self.change(cx, &name, |claims, _, _| claims.ask_anew(now))
+            }
         }
         self.wake(cx);
     }
@@ -247,7 +251,7 @@ impl PeerClaims {
         if let Some(report) = self.lookups.reported(now, seed, report)
             && let Some(name) = report.name()
         {
-            self.change(cx, name, |it, _, common| it.reported(now, common, seed, &report));
+            self.change(cx, name, |claims, _, common| claims.reported(now, common, seed, &report));
         }
     }
 

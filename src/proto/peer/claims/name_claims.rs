@@ -347,7 +347,9 @@ impl NameClaims {
         if let Some(held) = self.held.as_mut().filter(|held| held.votes.token == token) {
             held.is_asking = false;
             held.votes.inheritance.wait_ended(cx, outcome, store);
-        } else if let Some(attempt) = self.attempt.as_mut().filter(|it| it.lease.token == token) {
+        } else if let Some(attempt) =
+            self.attempt.as_mut().filter(|attempt| attempt.lease.token == token)
+        {
             attempt.lease.inheritance.wait_ended(cx, outcome, store);
             // The votes may no longer cover the time to live.
             attempt.lease.hurry(cx.now());
@@ -471,7 +473,9 @@ impl NameClaims {
         if let ClaimVote::Low(least) = vote {
             common.last_token = common.last_token.max(least.saturating_sub(1));
         }
-        if let Some(held) = self.held.as_mut().filter(|it| it.votes.token == token && !it.is_lost) {
+        if let Some(held) =
+            self.held.as_mut().filter(|held| held.votes.token == token && !held.is_lost)
+        {
             let before = held.valid_until();
             if held.votes.count(cx, seed, sent, vote) && !held.renewals.is_empty() {
                 held.votes.hurry(cx.now());
@@ -486,7 +490,9 @@ impl NameClaims {
                 held.report_validity(cx, &self.name);
                 self.give_up(cx, common, LOST);
             }
-        } else if let Some(attempt) = self.attempt.as_mut().filter(|it| it.lease.token == token) {
+        } else if let Some(attempt) =
+            self.attempt.as_mut().filter(|attempt| attempt.lease.token == token)
+        {
             if attempt.lease.count(cx, seed, sent, vote) && !attempt.awaits_writes() {
                 attempt.lease.hurry(cx.now());
             }
@@ -496,7 +502,8 @@ impl NameClaims {
 
     /// Notes what a seed has sent with its vote.
     pub fn note_last_holders(&mut self, seed: Addr, token: FencingToken, last: LastHolders) {
-        let is_open = |it: &&mut Attempt| it.lease.token == token && !it.lease.was_valid();
+        let is_open =
+            |attempt: &&mut Attempt| attempt.lease.token == token && !attempt.lease.was_valid();
         if let Some(attempt) = self.attempt.as_mut().filter(is_open) {
             attempt.lease.last_holders.insert(seed, last);
         }
@@ -504,7 +511,8 @@ impl NameClaims {
 
     /// Handles a seed that has refused a try.
     pub fn not_free(&mut self, cx: &Context, seed: Addr, token: FencingToken) {
-        let is_its_try = |it: &&mut Attempt| it.lease.token == token && it.lease.is_try;
+        let is_its_try =
+            |attempt: &&mut Attempt| attempt.lease.token == token && attempt.lease.is_try;
         if let Some(attempt) = self.attempt.as_mut().filter(is_its_try) {
             attempt.lease.refuse(seed);
             attempt.count_refusals(cx, self.failures);
@@ -546,7 +554,7 @@ impl NameClaims {
         let now = cx.now();
         let obstacle = match &self.held {
             Some(_) => Some(ClaimError::Held { by: cx.me() }),
-            None if self.attempt.as_ref().is_some_and(|it| it.has_waited) => {
+            None if self.attempt.as_ref().is_some_and(|attempt| attempt.has_waited) => {
                 Some(ClaimError::Held { by: cx.me() })
             }
             // The attempt may still succeed.
@@ -625,7 +633,7 @@ impl NameClaims {
             || attempt.lease.is_outdated(cx)
             || attempt.lease.has_lapsed(now)
             // Seeds of earlier releases do not answer a try.
-            || attempt.lease.is_try && first.ticket.is_some_and(|it| self.ticket.turn(cx, it).is_some())
+            || attempt.lease.is_try && first.ticket.is_some_and(|ticket| self.ticket.turn(cx, ticket).is_some())
         {
             common.withdraw(cx, &self.name, &attempt.lease);
             if self.attempt.take_if(|attempt| attempt.lease.is_try).is_some() {

@@ -87,13 +87,14 @@ impl OwnTicket {
         });
         let turns: Vec<u64> = turns.collect();
         let has_turn = self.ticket == Some(ticket) && turns.len() >= cx.quorum();
-        turns.into_iter().max().filter(|_| has_turn)
+        if has_turn { turns.into_iter().max() } else { None }
     }
 
     /// Why the name cannot be granted now, whatever the remaining seeds answer.
     pub fn obstacle(&self, cx: &Context) -> Option<ClaimError> {
         let spare = cx.config.network.seeds().len() - cx.quorum();
-        let count = |is: fn(LineState) -> bool| self.states(cx).filter(|(_, it)| is(*it)).count();
+        let count =
+            |is: fn(LineState) -> bool| self.states(cx).filter(|(_, state)| is(*state)).count();
         let is_refused = count(|state| matches!(state, LineState::Voted { .. })) > spare
             || count(|state| state == LineState::Full) > spare;
         Some(self.refusal(cx)).filter(|error| is_refused && *error != ClaimError::NoQuorum)
@@ -109,7 +110,10 @@ impl OwnTicket {
             _ => None,
         });
         let reason = reasons.max_by_key(|(weight, _)| *weight).map(|(_, reason)| reason);
-        reason.filter(|_| self.reached(cx).count() >= cx.quorum()).unwrap_or(ClaimError::NoQuorum)
+        match reason {
+            Some(reason) if self.reached(cx).count() >= cx.quorum() => reason,
+            _ => ClaimError::NoQuorum,
+        }
     }
 
     /// Brings the seeds' lines up to date, and returns the time at which that is due again. `ticket` is
@@ -136,9 +140,9 @@ impl OwnTicket {
         let (now, interval) = (cx.now(), if is_hurried { HURRIED } else { REPEAT });
         let is_free = |state| matches!(state, LineState::Turn { .. } | LineState::Behind { .. });
         let free: Vec<Addr> =
-            self.states(cx).filter(|(_, it)| is_free(*it)).map(|it| it.0).collect();
+            self.states(cx).filter(|(_, state)| is_free(*state)).map(|(seed, _)| seed).collect();
         let is_stuck = (1..cx.quorum()).contains(&free.len());
-        self.stuck_since = self.stuck_since.or(Some(now)).filter(|_| is_stuck);
+        self.stuck_since = if is_stuck { self.stuck_since.or(Some(now)) } else { None };
         let steps_aside = self.stuck_since.map(|since| since + STUCK + cx.quorum_allowance() / 2);
         let is_aside = steps_aside.is_some_and(|at| at <= now);
         let has_quorum = self.reached(cx).count() >= cx.quorum();
@@ -154,7 +158,10 @@ impl OwnTicket {
                 send(cx, seed, wait(ticket, stands));
             }
         }
-        let sent = *self.sent.insert(self.sent.filter(|_| !is_due).unwrap_or(now));
+        if is_due {
+            self.sent = Some(now);
+        }
+        let sent = *self.sent.get_or_insert(now);
         let silences = self.heard.iter().map(|(seed, at)| silent_at(cx, seed, *at));
         silences.chain(steps_aside).chain([sent + interval]).filter(|at| now < *at).min()
     }

@@ -567,7 +567,10 @@ impl DataState {
             && cx.lineage.foundings().next().is_none()
             && cx.neighbours.iter().any(|(peer, link)| {
                 cx.connections.speaks(link.conn, VERSION_12)
-                    && self.reports.get(peer).is_some_and(|it| it.kind == ReportKind::Synced)
+                    && self
+                        .reports
+                        .get(peer)
+                        .is_some_and(|report| report.kind == ReportKind::Synced)
             })
     }
 

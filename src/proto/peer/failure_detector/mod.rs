@@ -422,7 +422,7 @@ impl FailureDetector {
         // A member may be out of descriptors, or behind a firewall that passes only open connections.
         let recently = cx.config.detection.suspect_timeout / 2;
         let is_heard =
-            cx.neighbours.get(&peer).is_some_and(|it| cx.now().since(it.heard) < recently);
+            cx.neighbours.get(&peer).is_some_and(|link| cx.now().since(link.heard) < recently);
         let rests = self.rests.get(&peer).is_some_and(|(_, until)| cx.now() < *until);
         if self.is_departing(cx, &peer) || is_heard || rests && !asked {
             return false;
@@ -479,8 +479,8 @@ impl FailureDetector {
     /// End of the startup grace period of a peer that has never been seen. None if there is no such
     /// period, or it is over.
     fn may_start_until(&self, cx: &Context, peer: &Addr, record: &Record) -> Option<Time> {
-        let since = self.expected.get(peer).filter(|_| record.incarnation == 0)?;
-        Some(*since + cx.config.detection.suspect_timeout).filter(|until| cx.now() < *until)
+        let until = *self.expected.get(peer)? + cx.config.detection.suspect_timeout;
+        (record.incarnation == 0 && cx.now() < until).then_some(until)
     }
 
     /// Sends suspect notices to neighbours, to the suspect, and to a few random members.

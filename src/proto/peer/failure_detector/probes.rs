@@ -222,7 +222,10 @@ impl Probes {
 
     /// Handles the end of a probe. Returns its result, if it has one.
     pub fn ended(&mut self, cx: &mut Context, conn: Conn, result: OpenResult) -> Option<Outcome> {
-        let probe = self.under_way.remove(&conn).filter(|_| !cx.own.is_leaving())?;
+        let probe = self.under_way.remove(&conn)?;
+        if cx.own.is_leaving() {
+            return None;
+        }
         let peer = probe.peer;
         let error = match result {
             Ok(welcome) => {

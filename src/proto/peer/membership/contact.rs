@@ -110,7 +110,9 @@ impl Contact {
             let again =
                 (self.silent.is_none() && self.heard + quiet <= now).then(|| now + PING_AGAIN);
             let next = limits.iter().map(|(at, _)| *at).filter(|at| now < *at).chain(again).min();
-            next.into_iter().for_each(|next| self.next_check.set(next));
+            if let Some(next) = next {
+                self.next_check.set(next);
+            }
         }
     }
 }

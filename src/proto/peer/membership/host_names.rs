@@ -65,7 +65,9 @@ impl HostNames {
         self.found.extend(new.iter().map(|at| (*at, None)));
         self.untried.extend(&new);
         self.resolved.insert(name, addresses);
-        let stays = |at: &Addr| at.is_of_name() || self.resolved.values().any(|it| it.contains(at));
+        let stays = |at: &Addr| {
+            at.is_of_name() || self.resolved.values().any(|addresses| addresses.contains(at))
+        };
         self.found.retain(|at, _| stays(at));
         self.untried.retain(stays);
         !new.is_empty()

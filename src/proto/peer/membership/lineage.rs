@@ -40,7 +40,9 @@ impl Lineage {
     pub(super) fn add(&mut self, founding: Founding) -> bool {
         let is_new = self.foundings.insert(founding);
         let middle = self.foundings().nth(MAX_FOUNDINGS / 2);
-        if let Some(middle) = middle.filter(|_| self.foundings.len() > MAX_FOUNDINGS) {
+        if let Some(middle) = middle
+            && self.foundings.len() > MAX_FOUNDINGS
+        {
             self.foundings.remove(&middle);
         }
         is_new && self.foundings.contains(&founding)
@@ -102,7 +104,7 @@ impl Lineage {
     pub(super) fn renew_invitations(&mut self, members: &Registry) {
         let gone = self.met.iter().filter(|(peer, _)| members.alive(peer).is_none());
         let gone: Vec<_> = gone
-            .map(|(peer, met)| (*peer, members.get(peer).map_or(*met, |it| it.incarnation)))
+            .map(|(peer, met)| (*peer, members.get(peer).map_or(*met, |record| record.incarnation)))
             .collect();
         gone.into_iter().for_each(|(peer, incarnation)| self.invite(peer, incarnation));
     }
@@ -110,12 +112,14 @@ impl Lineage {
     /// The state that outlasts a restart with data, as lines of text. It has the present members, and
     /// as many of the latest former ones as fit.
     pub fn to_text(&self, members: &Registry) -> String {
-        let ranks = members.iter().map(|(peer, it)| (it.status == Status::Alive, it.at, *peer));
+        let ranks =
+            members.iter().map(|(peer, record)| (record.status == Status::Alive, record.at, *peer));
         let mut ranks: Vec<_> = ranks.collect();
         sort(&mut ranks);
         let known = ranks.into_iter().rev().take(MAX_REMEMBERED).map(|(_, _, peer)| peer);
         let known: SortedSet<Addr> = known.collect();
-        let foundings = self.foundings().map(|it| format!("founded {} {}\n", it.by, it.at));
+        let foundings =
+            self.foundings().map(|founding| format!("founded {} {}\n", founding.by, founding.at));
         let met = self.met.iter().map(|(peer, incarnation)| format!("met {peer} {incarnation}\n"));
         foundings.chain(met).chain(known.iter().map(|peer| format!("knew {peer}\n"))).collect()
     }

@@ -69,7 +69,7 @@ impl Reachability {
     /// Reports a failed probe to the neighbour that has requested it. A probe that arrives needs no
     /// report.
     pub fn probe_ended(cx: &mut Context, peer: Addr, result: &OpenResult) {
-        let neighbour = cx.neighbours.get(&peer).map(|it| (it.conn, it.incarnation));
+        let neighbour = cx.neighbours.get(&peer).map(|link| (link.conn, link.incarnation));
         if let (Err(error), Some((conn, incarnation))) = (result, neighbour)
             && !error.proves_nothing()
         {

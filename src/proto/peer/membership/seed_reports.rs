@@ -216,7 +216,7 @@ impl SeedViews {
             record.status == Status::Alive && accepted.get(peer).is_none_or(is_former)
         };
         let mut reports = self.of.values().flat_map(|view| view.differs.iter());
-        reports.any(|(peer, record)| record.as_ref().is_some_and(|it| is_lacking(peer, it)))
+        reports.any(|(peer, record)| record.as_ref().is_some_and(|record| is_lacking(peer, record)))
     }
 
     /// Finds an accepted or reported record that is equal to this one.
@@ -343,7 +343,7 @@ impl SeedViews {
         let supported = reported.iter().copied().flatten().filter(is_supported);
         if let Some(best) = supported.max_by(|one, other| one.precedence(other)) {
             let is_earlier = |known: &Record| {
-                let is_alive = [known, best].map(|it| it.status == Status::Alive);
+                let is_alive = [known, best].map(|record| record.status == Status::Alive);
                 is_alive.contains(&true) && best.precedence(known) == Ordering::Less
             };
             return match known {
@@ -353,7 +353,10 @@ impl SeedViews {
             };
         }
         let denied = reported.iter().filter(|record| record.is_none()).count();
-        match known.filter(|_| denied + self.quorum > self.seeds) {
+        if denied + self.quorum <= self.seeds {
+            return Verdict::Keep;
+        }
+        match known {
             Some(known) if known.status == Status::Alive => Verdict::Forgotten(None),
             Some(_) => Verdict::Drop,
             None => Verdict::Keep,
@@ -365,7 +368,7 @@ impl SeedViews {
         let Verdict::Forgotten(theirs) = self.verdict(members, &peer) else {
             return Changes::default();
         };
-        let verdict = match (theirs.filter(|it| it.status == Status::Alive), result) {
+        let verdict = match (theirs.filter(|record| record.status == Status::Alive), result) {
             (Some(theirs), Probed::Answered(own)) if own == theirs.incarnation => {
                 Verdict::Accept(theirs)
             }
@@ -459,8 +462,8 @@ impl SeedViews {
             };
             previous_identities.extend(before.as_ref().and_then(|before| {
                 let now = now.as_ref().and_then(|record| record.identity);
-                let identity = before.identity.filter(|_| before.identity != now)?;
-                Some((peer, before.incarnation, identity))
+                let identity = before.identity?;
+                (Some(identity) != now).then_some((peer, before.incarnation, identity))
             }));
             changes.push((peer, before, now));
         }

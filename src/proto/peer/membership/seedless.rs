@@ -323,14 +323,18 @@ impl Seedless {
                 continue;
             }
             let is_earlier = |known: &&Record| (1..record.incarnation).contains(&known.incarnation);
-            if let Some(earlier) = cx.members.get(&peer).filter(is_earlier).filter(|_| peer == from)
+            if let Some(earlier) = cx.members.get(&peer).filter(is_earlier)
+                && peer == from
             {
                 let ended = earlier.ended_before(cx.wall(), cx.config.detection.suspect_timeout);
                 cx.turn().send(conn, Envelope::EarlierRun { ended });
             }
             let alive = cx.members.alive(&peer);
             let alive = alive.filter(|known| known.incarnation <= record.incarnation);
-            if let (Status::Dead, Some(known)) = (record.status, alive.filter(|_| peer != from)) {
+            if let Some(known) = alive
+                && record.status == Status::Dead
+                && peer != from
+            {
                 // Accept only that this incarnation existed. Its death must be confirmed by this
                 // peer's own probe, unless the member itself reports it.
                 let at = known.at;
@@ -549,7 +553,8 @@ impl Seedless {
             return;
         }
         self.drop_long_gone(cx.now(), cx.members.edit());
-        let is_lost = |peer: &&Addr| cx.members.alive(peer).is_none_or(|it| it.incarnation == 0);
+        let is_lost =
+            |peer: &&Addr| cx.members.alive(peer).is_none_or(|record| record.incarnation == 0);
         let mut lost: Vec<Addr> = self.contacts.iter().filter(is_lost).copied().collect();
         lost.extend(self.names.lost(&cx.members));
         let recent = self.gone.iter().filter(|(peer, since)| {

@@ -100,7 +100,7 @@ impl Strangers {
             Origin::Founded { founding, known } => (Some(*founding), known),
         };
         let is_ours = |address: &Addr| {
-            let is_taken = self.apart.get(address).is_some_and(|it| it.founding != founding);
+            let is_taken = self.apart.get(address).is_some_and(|apart| apart.founding != founding);
             (last_run(cx, address).is_some() || is_named(address))
                 && (!is_taken || *address == peer)
         };
@@ -140,12 +140,13 @@ impl Strangers {
         has_other_settings: bool,
     ) {
         let (now, is_blank) = (cx.now(), founding.is_none() && !has_other_settings);
-        let warning = match self.apart.get(&peer).map_or(Warning::Joining(now), |it| it.warning) {
-            Warning::Joining(since) if !is_blank || now.since(since) >= JOINING_TIME => {
-                Warning::Due(now + WARN_AFTER)
-            }
-            warning => warning,
-        };
+        let warning =
+            match self.apart.get(&peer).map_or(Warning::Joining(now), |apart| apart.warning) {
+                Warning::Joining(since) if !is_blank || now.since(since) >= JOINING_TIME => {
+                    Warning::Due(now + WARN_AFTER)
+                }
+                warning => warning,
+            };
         let last_run = last_run(cx, &peer);
         self.apart.insert(peer, Apart { last_run, founding, has_other_settings, warning });
     }
@@ -157,7 +158,7 @@ impl Strangers {
 
     /// The addresses at which another network has answered last.
     pub fn apart(&self, cx: &Context) -> impl Iterator<Item = &Addr> {
-        let apart = self.apart.iter().filter(|(peer, it)| it.last_run == last_run(cx, peer));
+        let apart = self.apart.iter().filter(|(peer, apart)| apart.last_run == last_run(cx, peer));
         apart.map(|(peer, _)| peer)
     }
 
@@ -187,10 +188,11 @@ impl Strangers {
     /// Adopts the foundings that a neighbour has sent, and forwards the new ones.
     pub(super) fn learn(&mut self, cx: &mut Context, conn: Conn, foundings: Vec<Founding>) {
         let theirs: SortedSet<Founding> =
-            foundings.into_iter().filter(|it| it.by.is_for_peers()).collect();
+            foundings.into_iter().filter(|founding| founding.by.is_for_peers()).collect();
         let had_network = cx.lineage.foundings().next().is_some();
-        let mut new: Vec<Founding> = theirs.into_iter().filter(|it| cx.lineage.add(*it)).collect();
-        new.retain(|it| cx.lineage.foundings().any(|kept| kept == *it));
+        let mut new: Vec<Founding> =
+            theirs.into_iter().filter(|founding| cx.lineage.add(*founding)).collect();
+        new.retain(|founding| cx.lineage.foundings().any(|kept| kept == *founding));
         if new.is_empty() {
             return;
         }
@@ -215,8 +217,8 @@ impl Strangers {
         if std::mem::take(&mut self.has_joined) && self.past.is_none() {
             let writers = ours.flat_map(VersionVector::iter).map(|(replica, _)| replica.clone());
             let until = cx.now() + cx.config.detection.suspect_timeout;
-            self.past =
-                Some((writers.collect::<SortedSet<_>>(), until)).filter(|it| !it.0.is_empty());
+            self.past = Some((writers.collect::<SortedSet<_>>(), until))
+                .filter(|(writers, _)| !writers.is_empty());
         }
     }
 
@@ -276,11 +278,11 @@ pub(super) fn origin(
     let mut listed = SortedSet::new();
     let all = [me].into_iter().chain(named).chain(members);
     let known: Vec<Addr> = all.filter(|peer| listed.insert(*peer)).take(MAX_KNOWN).collect();
-    match cx.lineage.foundings().next().filter(|_| has_past) {
-        Some(founding) => Some(Origin::Founded { founding, known }),
-        None if known == [me] => None,
-        None if is_waiting => Some(Origin::Undecided),
-        None => Some(Origin::Blank { known }),
+    match cx.lineage.foundings().next() {
+        Some(founding) if has_past => Some(Origin::Founded { founding, known }),
+        _ if known == [me] => None,
+        _ if is_waiting => Some(Origin::Undecided),
+        _ => Some(Origin::Blank { known }),
     }
 }
 

@@ -161,8 +161,9 @@ impl Overlay {
                 && cx.members.get(peer).is_none()
         });
         let longest = unregistered.min_by_key(|(_, neighbour)| neighbour.unregistered_since);
-        let Some(peer) = longest.map(|(peer, _)| *peer).filter(|_| is_present) else {
-            return false;
+        let peer = match longest {
+            Some((peer, _)) if is_present => *peer,
+            _ => return false,
         };
         self.unlink(cx, peer);
         true
@@ -477,7 +478,8 @@ impl Overlay {
     /// least that degree.
     fn wanted(&self, cx: &Context) -> usize {
         let members = &cx.members;
-        let opened = cx.neighbours.values().filter(|it| it.opened_here && !it.is_near_link).count();
+        let opened =
+            cx.neighbours.values().filter(|link| link.opened_here && !link.is_near_link).count();
         let mine = seniority(members, &cx.me());
         let is_older = |(peer, neighbour): (&Addr, &Neighbour)| {
             !neighbour.is_hanging && seniority(members, peer) < mine

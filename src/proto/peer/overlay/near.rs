@@ -47,7 +47,7 @@ fn older_neighbours(cx: &Context) -> impl Iterator<Item = (&Addr, &Neighbour)> {
     let mine = seniority(&cx.members, &cx.me());
     cx.neighbours
         .iter()
-        .filter(move |(peer, it)| !it.is_hanging && seniority(&cx.members, peer) < mine)
+        .filter(move |(peer, link)| !link.is_hanging && seniority(&cx.members, peer) < mine)
 }
 
 /// A near link that is no longer needed, because another older neighbour is about as near.
@@ -135,7 +135,10 @@ impl NearSearch {
     /// Handles the end of a probe. `answered` is its member, if that has answered and may be linked.
     pub fn probe_ended(&mut self, cx: &mut Context, answered: Option<Addr>) {
         self.probes = self.probes.saturating_sub(1);
-        if let Some(peer) = answered.filter(|_| self.found.is_none() && probe_time(cx).is_some()) {
+        if let Some(peer) = answered
+            && self.found.is_none()
+            && probe_time(cx).is_some()
+        {
             self.candidates.clear();
             self.found = Some(peer);
             cx.dial(peer, Purpose::Link, Dial::Link(peer));

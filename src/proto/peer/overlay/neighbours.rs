@@ -48,7 +48,7 @@ impl Neighbours {
     pub fn far_links(&self) -> Vec<Conn> {
         let nearest = self.values().filter_map(Neighbour::round_trip).min().unwrap_or_default();
         let far =
-            self.values().filter(|it| it.round_trip().is_some_and(|own| is_far(own, nearest)));
+            self.values().filter(|link| link.round_trip().is_some_and(|own| is_far(own, nearest)));
         far.map(|neighbour| neighbour.conn).collect()
     }
 

@@ -89,7 +89,9 @@ impl Lines {
     /// Whether a peer waits for the name over another connection than this one.
     pub fn has_other_waiters(&self, name: &str, conn: Conn) -> bool {
         let line = self.lines.get(name);
-        line.is_some_and(|it| it.ranks.keys().chain(&it.without_ticket).any(|other| *other != conn))
+        line.is_some_and(|line| {
+            line.ranks.keys().chain(&line.without_ticket).any(|other| *other != conn)
+        })
     }
 
     /// Changes a line. `change` may add an entry only if its second argument is true.
@@ -171,8 +173,10 @@ impl Lines {
             let has_vote =
                 |rank: &Rank| matches!(state, LineState::Voted { by, .. } if by == rank.1);
             let ended = before.filter(|rank| line.order.contains_key(rank) && !has_vote(rank));
-            let changed = [ended, called].into_iter().flatten().filter(|_| before != called);
-            for rank in changed.filter(|rank| Some(*rank) != asking).chain(asking) {
+            let changed = if before == called { [None, None] } else { [ended, called] };
+            for rank in
+                changed.into_iter().flatten().filter(|rank| Some(*rank) != asking).chain(asking)
+            {
                 let state = match called {
                     _ if !is_free || called == Some(rank) => state,
                     // Without a first waiter, `rank` itself has stepped aside.

@@ -192,7 +192,7 @@ impl NameVotes {
         // A peer has one claim of a name at a time, so its later one replaces an earlier one. An
         // adopted vote for a candidate that has lost does not keep the holder from this vote.
         let is_rival = |vote: &&Vote| !is_callers(vote) && flaws.0 != Flaw::TwoHolders;
-        let adopted = self.adopted.iter().filter(|_| !is_known_holder);
+        let adopted = if is_known_holder { &[] } else { self.adopted.as_slice() };
         if let Some(rival) = self.own.iter().chain(adopted).find(is_rival) {
             return Decision::Answer(ClaimVote::Held { by: rival.holder, token: rival.token });
         }

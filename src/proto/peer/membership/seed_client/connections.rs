@@ -225,12 +225,14 @@ impl SeedConnections {
     /// Closes the connections to seeds that are no longer in force.
     pub(super) fn drop_replaced(&mut self, cx: &mut Context) {
         self.seeds.retain(|seed, known| {
-            let stays = cx.config.network.seeds().contains(seed);
-            for conn in known.conn.into_iter().chain(known.dialling).filter(|_| !stays) {
+            if cx.config.network.seeds().contains(seed) {
+                return true;
+            }
+            for conn in known.conn.into_iter().chain(known.dialling) {
                 cx.connections.remove(conn);
                 cx.turn().close(conn);
             }
-            stays
+            false
         });
         self.count(cx);
     }
@@ -239,8 +241,8 @@ impl SeedConnections {
     fn count(&mut self, cx: &mut Context) {
         let has_quorum = self.connected() >= cx.quorum();
         cx.own.update_seed_quorum(cx.now(), has_quorum);
-        let since = self.without_quorum_since.or(Some(cx.now()));
-        self.without_quorum_since = since.filter(|_| !has_quorum);
+        self.without_quorum_since =
+            if has_quorum { None } else { self.without_quorum_since.or(Some(cx.now())) };
     }
 
     /// Logs a warning once a minute while this peer reaches no quorum of seeds.

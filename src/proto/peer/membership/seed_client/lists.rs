@@ -77,7 +77,11 @@ impl SeedLists {
     /// forgotten some, and none can be behind the first.
     pub(super) fn known_of(&self, network: &Network, seed: &Addr, is_connected: bool) -> u64 {
         let own = network.told_number();
-        self.last_list_of(seed).filter(|_| is_connected).unwrap_or(u64::from(own == 1)).min(own)
+        match self.last_list_of(seed) {
+            Some(theirs) if is_connected => theirs.min(own),
+            _ if own == 1 => 1,
+            _ => 0,
+        }
     }
 
     /// Begins anew with a seed, because it may have started with other data.
@@ -129,7 +133,7 @@ impl SeedLists {
     fn follow(&mut self, cx: &mut Context, seed: Addr, trusted: Option<u64>) {
         let has_sent = |by: &Addr, list: &SeedList| {
             let mut sent = self.sent.get(by).into_iter().flatten();
-            sent.any(|it| it.is_same(list) && it.identities == list.identities)
+            sent.any(|theirs| theirs.is_same(list) && theirs.identities == list.identities)
         };
         let is_trusted = |list: &SeedList| trusted >= Some(list.number);
         let backing = Backing {
@@ -178,7 +182,7 @@ impl SeedLists {
         }
         self.sent.iter().for_each(|(seed, lists)| network.add_signatures(*seed, lists));
         self.sent.retain(|seed, _| network.seeds().contains(seed));
-        if network.has_lists_aside() && aside.is_some_and(|it| it.is_same(network.list())) {
+        if network.has_lists_aside() && aside.is_some_and(|last| last.is_same(network.list())) {
             // The seeds of CONFIG have led back to the same list.
             network.forget_lists_aside();
             self.tries_config = false;
@@ -199,7 +203,9 @@ impl SeedLists {
         let last_of = |seed: &Addr| self.sent.get(seed)?.last();
         if let Some(seed) = connections.first_connected()
             && let Some(list) = last_of(&seed)
-            && connections.all_connected().all(|it| last_of(it).is_some_and(|it| it.is_same(list)))
+            && connections
+                .all_connected()
+                .all(|seed| last_of(seed).is_some_and(|last| last.is_same(list)))
             && (self.signing.is_none() || self.are_seeds_lost(cx.now(), connections))
         {
             self.follow(cx, seed, Some(list.number));
@@ -246,7 +252,8 @@ impl SeedLists {
             cx.config.network_mut().forget_lists_aside();
         } else if self.tries_config && now >= self.trial_ends {
             // The last word of a seed that is gone would lead back to its list.
-            self.sent.retain(|seed, _| connections.all_connected().any(|it| it == seed));
+            self.sent
+                .retain(|seed, _| connections.all_connected().any(|connected| connected == seed));
             match cx.config.network_mut() {
                 network if network.has_lists_aside() => network.return_to_lists(),
                 network => {
@@ -281,11 +288,14 @@ impl SeedLists {
         let (now, network) = (cx.now(), &cx.config.network);
         let contradicts = |seed: &&Addr| {
             let last = self.sent.get(*seed).and_then(|lists| lists.last());
-            last.is_some_and(|it| it.number <= network.told_number() && !it.is_same(network.list()))
+            last.is_some_and(|last| {
+                last.number <= network.told_number() && !last.is_same(network.list())
+            })
         };
         let is_contradicted =
             connections.all_connected().filter(contradicts).count() >= cx.quorum();
-        self.contradicted_since = self.contradicted_since.or(Some(now)).filter(|_| is_contradicted);
+        self.contradicted_since =
+            if is_contradicted { self.contradicted_since.or(Some(now)) } else { None };
         if self.contradicted_since.take_if(|since| now.since(*since) >= TEACHING_TIME).is_some() {
             let seeds = network.seeds().to_vec();
             let keys = vec![("number", network.told_number().to_string())];

@@ -274,8 +274,8 @@ impl SeedClient {
 
     /// Gives a seed that has answered a poll what it has forgotten.
     pub fn poll_answered(&mut self, cx: &mut Context, seed: Addr) {
-        if let Some(newest) =
-            self.lists.last_list_of(&seed).filter(|it| *it < cx.config.network.told_number())
+        if let Some(newest) = self.lists.last_list_of(&seed)
+            && newest < cx.config.network.told_number()
         {
             lists::teach(cx, &mut self.requests.connections, seed, newest);
         }

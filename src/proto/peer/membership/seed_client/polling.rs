@@ -203,8 +203,10 @@ impl Polling {
         seed: Addr,
         list: u64,
     ) {
-        let progress = self.seeds.get(&seed).filter(|_| requests.connections.is_connected(&seed));
-        match progress.and_then(|it| Some((it.news?, view.sum_of(&cx.members, &seed)?))) {
+        let progress =
+            if requests.connections.is_connected(&seed) { self.seeds.get(&seed) } else { None };
+        match progress.and_then(|progress| Some((progress.news?, view.sum_of(&cx.members, &seed)?)))
+        {
             Some((news, sum)) => {
                 let message = |request| ToSeed::Since { request, news, sum, list };
                 requests.send(cx, seed, SeedRequest::Refresh(None), message);
@@ -232,7 +234,7 @@ impl Polling {
     /// Notes the number of the last news that the answer to a request has included.
     pub(super) fn told(&mut self, seed: &Addr, request: u64, news: u64) {
         if let Some(progress) =
-            self.seeds.get_mut(seed).filter(|it| it.list_answered == Some(request))
+            self.seeds.get_mut(seed).filter(|progress| progress.list_answered == Some(request))
         {
             progress.news = Some(news);
         }
