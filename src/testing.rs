@@ -7,13 +7,14 @@
 //! too, in real time.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use crate::clock::Clock;
 use crate::net::memory::Switch;
 use crate::node::{Platform, Seed, StartError};
 use crate::proto::base::address::Addr;
+use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::time::Time;
 use crate::setup::Setup;
@@ -216,7 +217,7 @@ impl TestNetwork {
     }
 
     fn machines(&self) -> MutexGuard<'_, SortedMap<Addr, Machine>> {
-        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.machines)
     }
 
     fn new_machine(&self, node: Addr) -> Machine {

@@ -3,8 +3,9 @@
 //! rustyline has a printer for that. But with it, rustyline 18 stops reading after the first of
 //! several keys that arrive together, as pasted ones do. The fix in rustyline 19 needs Rust 1.95.
 
+use crate::proto::base::mutex::lock;
 use std::io::{self, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use unicode_width::UnicodeWidthChar;
 
@@ -24,7 +25,7 @@ struct Edited {
 static EDITED: Mutex<Option<Edited>> = Mutex::new(None);
 
 fn edited() -> MutexGuard<'static, Option<Edited>> {
-    EDITED.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&EDITED)
 }
 
 /// Notes the line that the editor is about to show.

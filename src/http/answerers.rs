@@ -1,7 +1,7 @@
 //! The programs that answer queries at this peer. Each gets its queries as a stream of events, and
 //! sends each answer as a request of its own.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use axum::body::Bytes;
 use axum::http::StatusCode;
@@ -16,6 +16,7 @@ use super::request_body::without_mark;
 use super::sse::Event;
 use crate::json::marked;
 use crate::node::{PeerHandle, Request, Requests, Stopped, random_seed};
+use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
 use crate::task;
 
@@ -97,7 +98,7 @@ pub struct Answerers {
 impl Answerers {
     fn lock(&self) -> MutexGuard<'_, Programs> {
         // Poisoning is safe to ignore, because no update under this lock can panic halfway.
-        self.programs.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.programs)
     }
 
     /// Answers with the stream of the queries of this name. It ends when `reader` shows that the program

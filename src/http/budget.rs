@@ -6,9 +6,10 @@
 //! From three quarters of the budget on, it is *short*. Then new work waits, and clients that do not read their answers
 //! are disconnected. The last quarter is for work that has begun, so that this work can end and free its share.
 
+use crate::proto::base::mutex::lock;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -136,7 +137,7 @@ impl Budget {
 
     fn shared(&self) -> MutexGuard<'_, HashMap<Place, Weak<SharedText>>> {
         // No update under this lock can panic halfway.
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shared)
     }
 
     pub fn count_refusal(&self, why: Overload) {

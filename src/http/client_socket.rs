@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::Shutdown;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::os;
+use crate::proto::base::mutex::lock;
 
 /// Time after which a connection is closed whose client reads nothing of its answer. The answer may
 /// contain the whole store.
@@ -46,7 +47,7 @@ impl ClientSocket {
     }
 
     fn lock(&self) -> MutexGuard<'_, Socket> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Lets the current runtime watch the socket. The one that has done so until now may be too busy. No other task may

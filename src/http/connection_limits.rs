@@ -7,13 +7,14 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio_util::sync::CancellationToken;
 
 use super::budget::{BUDGET, Charge};
 use super::lanes::Lane;
 use crate::os;
+use crate::proto::base::mutex::lock;
 
 /// Maximum number of connections. Each takes a descriptor and some memory, and clients keep them
 /// open for later requests.
@@ -114,7 +115,7 @@ impl ConnectionLimits {
 
     fn lock(&self) -> MutexGuard<'_, OpenConnections> {
         // No thread can panic in the middle of a change while it has the lock.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.open)
     }
 
     fn tick(&self) -> u64 {

@@ -5,12 +5,13 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, SystemTime};
 
 use super::answer::{ApiError, reserve};
 use super::budget::{BUDGET, Charge, MAX_CLIENT_BYTES, Overload};
 use crate::node::PeerHandle;
+use crate::proto::base::mutex::lock;
 use crate::proto::base::version_vector::Seen;
 use crate::proto::kv::view::View;
 use crate::proto::peer::PeerMachine;
@@ -46,7 +47,7 @@ impl OpenView {
 
 impl OpenViews {
     fn lock(&self) -> MutexGuard<'_, VecDeque<Weak<OpenView>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Takes a view that has everything in `seen`, once the budget has room.

@@ -12,6 +12,7 @@ use std::{io, thread};
 
 use super::file::LogFile;
 use crate::os;
+use crate::proto::base::mutex::lock;
 
 /// Maximum bytes of the lines that wait for the file.
 const MAX_QUEUED: usize = 4 << 20;
@@ -80,7 +81,7 @@ impl FileQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Leaves room to the data in this directory, if it is on the volume of the log.

@@ -5,7 +5,7 @@
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::io::ReadBuf;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until};
 
+use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
 use crate::task;
 
@@ -65,7 +66,7 @@ pub(crate) type Accepted = (Reader, Writer, SocketAddr);
 
 impl Switch {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.state)
     }
 
     pub fn change_routes(&self, change: impl FnOnce(&mut Routes)) {

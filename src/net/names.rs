@@ -6,13 +6,14 @@
 //! ever finish.
 
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
 use crate::proto::base::address::Addr;
+use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::OpenError;
 
@@ -60,7 +61,7 @@ impl Lookups {
         // If this future is cancelled, the result is kept for the next dial.
         let found = answer.wait_for(Option::is_some).await;
         let found = found.ok().and_then(|found| found.clone());
-        self.of.lock().unwrap_or_else(PoisonError::into_inner).remove(&to);
+        lock(&self.of).remove(&to);
         let (_, addresses) = found.ok_or(OpenError::Local)?;
         if addresses.is_empty() { Err(OpenError::Unresolved) } else { Ok(addresses) }
     }
@@ -68,7 +69,7 @@ impl Lookups {
     /// Begins to look up a name, or joins a lookup in progress.
     fn begin(&self, to: Addr) -> Result<watch::Receiver<Option<LookupResult>>, OpenError> {
         let name = to.name().ok_or(OpenError::Unresolved)?;
-        let mut lookups = self.of.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lookups = lock(&self.of);
         let is_of_use = |answer: &watch::Receiver<Option<LookupResult>>| {
             answer.borrow().as_ref().is_none_or(|(at, _)| at.elapsed() < MAX_ANSWER_AGE)
         };

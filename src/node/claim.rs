@@ -1,6 +1,6 @@
 //! A name that a program holds: leader election and locks (docs/design/claims.md).
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
@@ -13,6 +13,7 @@ use super::latest;
 use super::peer::{Peer, PeerHandle};
 use super::store::Store;
 use super::waiters::PeerWaiters;
+use crate::proto::base::mutex::lock;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{
     ClaimCommand, ClaimError, ClaimRequest, ClaimTerm, DEFAULT_LEASE, HeldName, LastHolder,
@@ -71,11 +72,11 @@ impl CancelOnDrop {
     }
 
     fn disarm(&self) -> Option<Arc<OnceLock<RequestId>>> {
-        self.command.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.command).take()
     }
 
     fn is_armed(&self) -> bool {
-        self.command.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        lock(&self.command).is_some()
     }
 
     fn cancel(&self) {

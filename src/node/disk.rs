@@ -1,10 +1,11 @@
 //! The disk of a node as its host uses it: a data directory, or the memory that stands for one in a test.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 
+use crate::proto::base::mutex::lock;
 use crate::proto::machine::{Batch, DiskRoom};
 #[cfg(feature = "durable")]
 pub(crate) use durable::{Disk, DiskReports};
@@ -42,13 +43,13 @@ type AnyWriter = Box<dyn Send>;
 impl Heir {
     pub fn ask_for_writer(&self) -> oneshot::Receiver<AnyWriter> {
         let (heir, writer) = oneshot::channel();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(heir);
+        *lock(&self.0) = Some(heir);
         writer
     }
 
     /// Passes the writer on if somebody has asked for it, and otherwise drops it.
     pub fn leave(&self, writer: AnyWriter) {
-        if let Some(heir) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(heir) = lock(&self.0).take() {
             let _ = heir.send(writer);
         }
     }

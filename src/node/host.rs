@@ -784,11 +784,11 @@ impl<M: Hosted> Conns<M> {
             let short =
                 link.and_then(|link| link.numbers.get_or_insert_default().0.shorten(message));
             self.send_as_it_is(log, &[*conn], short.as_ref().unwrap_or(message)).inspect_err(|_| {
-                self.open.get_mut(conn).into_iter().flat_map(|link| &mut link.numbers).for_each(
-                    |numbers| {
-                        numbers.0 = Numbering::default();
-                    },
-                );
+                if let Some(numbers) =
+                    self.open.get_mut(conn).and_then(|link| link.numbers.as_mut())
+                {
+                    numbers.0 = Numbering::default();
+                }
             })
         })
     }

@@ -1,12 +1,13 @@
 //! Keeps the numbers of the messages that a peer has logged on disk, so that its next run does not log them again.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::handle::{Handle, Stopped};
+use crate::proto::base::mutex::lock;
 use crate::proto::peer::PeerMachine;
 use crate::storage::{Directory, SmallFile};
 
@@ -32,7 +33,7 @@ impl LoggedFile {
 
     /// Replaces the file. A failure only repeats lines, and a failing disk is reported elsewhere.
     pub fn write(&self, text: &str, is_last: bool) {
-        let mut kept = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = lock(&self.file);
         let Some(file) = &*kept else { return };
         let _ = file.replace_unsynced(text);
         if is_last {

@@ -4,9 +4,10 @@
 //! a `Stream` has to.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
+use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
 
 #[derive(Debug)]
@@ -21,10 +22,6 @@ struct State<T> {
 }
 
 type Shared<T> = Arc<Mutex<State<T>>>;
-
-fn lock<T>(shared: &Shared<T>) -> MutexGuard<'_, State<T>> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn wake_all<T>(mut state: MutexGuard<'_, State<T>>) {
     let waiting = std::mem::take(&mut state.waiting);

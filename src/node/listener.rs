@@ -8,7 +8,7 @@
 //! its hello, whose first byte is 0. No text protocol begins with that byte.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
@@ -30,6 +30,7 @@ use crate::net::stream::Stream;
 use crate::net::transport::Listener;
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::Limit;
+use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::log_dedup::LogDedup;
@@ -187,10 +188,6 @@ impl Port {
             }
         })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Failed attempts to accept.

@@ -4,13 +4,14 @@
 //! log get the line. This module also counts everything that is dropped because of a limit. Most of
 //! these cases get no line of their own.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::event_log::EventLog;
 use crate::clock::Clock;
 use crate::logging::{LogCrate, Sink, in_library_terms};
 use crate::proto::base::address::Addr;
 use crate::proto::base::limits::{Drops, Limit};
+use crate::proto::base::mutex::lock;
 use crate::proto::base::time::Time;
 use crate::proto::machine::event::{Event, Severity};
 use crate::proto::machine::readiness::Readiness;
@@ -36,12 +37,12 @@ pub(crate) struct Dropped(Arc<Mutex<Drops>>);
 impl Dropped {
     /// Counts the event and returns it, unless it is throttled. See [`Event::counted`].
     fn count(&self, now: Time, event: &Event) -> Option<Event> {
-        event.clone().counted(now, &mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        event.clone().counted(now, &mut lock(&self.0))
     }
 
     /// Number of things dropped of each kind.
     pub fn all(&self) -> Vec<(Limit, u64)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).all().collect()
+        lock(&self.0).all().collect()
     }
 }
 

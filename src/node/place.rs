@@ -2,7 +2,8 @@
 //!
 //! Both go on for a while, and hold the data directory or the port meanwhile.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use crate::proto::base::mutex::lock;
+use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
@@ -18,7 +19,7 @@ pub(crate) type PlaceGuard = OwnedMutexGuard<()>;
 
 impl Place {
     pub fn named(name: String) -> Self {
-        let mut places = PLACES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = lock(&PLACES);
         places.retain(|(_, lock)| lock.strong_count() > 0);
         let known =
             places.iter().filter(|(other, _)| *other == name).find_map(|(_, lock)| lock.upgrade());

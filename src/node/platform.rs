@@ -6,7 +6,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -16,6 +16,7 @@ use super::place::Place;
 use crate::clock::Clock;
 use crate::net::memory::Switch;
 use crate::net::transport::{Listener, Transport};
+use crate::proto::base::mutex::lock;
 use crate::task::{self, Aborted};
 
 /// The default is the real machine. Cheap to clone.
@@ -33,10 +34,6 @@ struct Simulated {
     place: Place,
     /// The host task of the node that was started last.
     running: Mutex<Option<AbortHandle>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Platform {

@@ -6,10 +6,11 @@
 //! different, random number. So if a follower resumes at another replica or after a restart, it is
 //! notified that it may have missed items.
 
+use crate::proto::base::mutex::lock;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -53,11 +54,6 @@ impl<T> RecentItems<T> {
         }
         (batch, bytes)
     }
-}
-
-fn lock<T>(kept: &Mutex<RecentItems<T>>) -> MutexGuard<'_, RecentItems<T>> {
-    // Poisoning is safe to ignore, because no update under this lock can panic halfway.
-    kept.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The latest items. Cheap to clone.

@@ -5,16 +5,12 @@
 
 use std::fmt;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Waker, ready};
 
 use super::backlog::Backlog;
+use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Poisoning is safe to ignore, because no update under these locks can panic halfway.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The state that the host shares with one subscriber.
 #[derive(Default)]

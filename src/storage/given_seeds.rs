@@ -4,7 +4,8 @@
 //! seeds would take those for a request to undo the change. So the file also has the settings of that time. As for tags, the
 //! later decision wins: the list of the running node, unless the settings have changed since.
 
-use std::sync::{Mutex, PoisonError};
+use crate::proto::base::mutex::lock;
+use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +46,7 @@ impl GivenSeedsFile {
 
     /// Stores a list, and returns once it is on disk.
     pub fn keep(&self, given: Vec<String>) -> Result<(), StorageError> {
-        let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = lock(&self.file);
         let text = serde_json::to_string(&Lists { settings: self.settings.clone(), given });
         let written = text.map_err(Into::into).and_then(|text| file.replace(&text));
         written.map_err(|source| StorageError::Disk { file: file.path(), source })

@@ -5,13 +5,14 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use redb::Database;
 use redb::backends::InMemoryBackend;
 
 use super::registry::{self, RegistryState};
 use super::{StorageError, classify_error, upgrade};
+use crate::proto::base::mutex::lock;
 use crate::proto::base::replica_name::Replica;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::base::version_vector::VersionVector;
@@ -51,7 +52,7 @@ impl<C> fmt::Debug for MemoryWriter<C> {
 
 impl MemoryDisk {
     fn content(&self) -> MutexGuard<'_, Content> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn read(&self, name: &str) -> Option<String> {

@@ -21,11 +21,12 @@ mod volume;
 
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::{fs, io};
 
 use crate::os;
+use crate::proto::base::mutex::lock;
 use crate::proto::machine::{Batch, DiskRoom};
 use redb::{Builder, Database, DatabaseError, ReadableTable, TableDefinition, WriteTransaction};
 
@@ -353,11 +354,11 @@ impl SharedRoom {
     }
 
     fn get(&self) -> DiskRoom {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.0)
     }
 
     fn set(&self, room: DiskRoom) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = room;
+        *lock(&self.0) = room;
     }
 }
 

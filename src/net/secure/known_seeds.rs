@@ -1,10 +1,11 @@
 //! The identities of the seeds, pinned by CONFIG or on first use.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::{fmt, io};
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
+use crate::proto::base::mutex::lock;
 use crate::proto::base::sorted::SortedMap;
 use crate::proto::machine::network::Network;
 
@@ -66,7 +67,7 @@ impl KnownSeeds {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, KnownIdentities> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// The identity of the seed at this address, if it is known.

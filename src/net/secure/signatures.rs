@@ -9,7 +9,7 @@
 //! public, so the time of a check reveals no secret.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use curve25519_dalek::constants::ED25519_BASEPOINT_POINT;
 use curve25519_dalek::{EdwardsPoint, Scalar};
@@ -17,6 +17,7 @@ use ed25519_dalek::VerifyingKey;
 use sha2::{Digest, Sha512};
 
 use crate::proto::base::identity::Identity;
+use crate::proto::base::mutex::lock;
 use crate::proto::base::signature::{Signature, Statement};
 
 /// Maximum number of keys with a table for checking signatures, at 80 KiB each. Checks of further
@@ -37,7 +38,7 @@ static BASE: LazyLock<Multiples> = LazyLock::new(|| Multiples::of(ED25519_BASEPO
 /// rejected.
 pub(super) fn has_signed(who: &Identity, statement: &Statement, signature: &Signature) -> bool {
     let signature = ed25519_dalek::Signature::from_bytes(&signature.to_bytes());
-    let table = TABLES.lock().unwrap_or_else(PoisonError::into_inner).count_check(who);
+    let table = lock(&TABLES).count_check(who);
     match table {
         Some(table) => check_with(&table, who, statement, &signature),
         None => key_of(who).is_some_and(|key| key.verify_strict(&statement.0, &signature).is_ok()),

@@ -11,6 +11,7 @@ pub mod hex;
 pub mod identity;
 pub(super) mod ignored_in_eq;
 pub mod limits;
+pub(crate) mod mutex;
 #[cfg(feature = "planted")]
 pub mod planted;
 #[cfg(not(feature = "planted"))]

@@ -1,10 +1,11 @@
 //! One list of members for many peers in a process, so that a simulation can hold them all.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::seed_reports::{Changes, SeedReport, SeedViews};
 use crate::proto::base::address::Addr;
+use crate::proto::base::mutex::lock;
 use crate::proto::membership::registry::Registry;
 
 /// Maximum number of state transitions cached by [`SharedMembers`]. While thousands of peers join,
@@ -43,7 +44,7 @@ impl SharedMembers {
         seed: Addr,
         report: &SeedReport,
     ) -> Arc<Changes> {
-        let mut steps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut steps = lock(&self.0);
         // Views are compared by pointer. Each peer allocates its own initial, empty view, so empty
         // views are compared by value.
         let is_same_view = |one: &Arc<SeedViews>, other: &Arc<SeedViews>| {
