@@ -44,6 +44,7 @@ pub struct Metric {
 
 /// How the value of a [`Metric`] changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum MetricKind {
     /// It counts from the start of the node.
     Counter,
