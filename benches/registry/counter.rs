@@ -11,11 +11,11 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::client::Client;
-use crate::handovers::{Lock, PeerProcess, TIME, ask};
+use crate::contention::{Lock, PeerProcess, TIME, ask};
 use crate::seeds::Seeds;
 use crate::{etcd, show};
 
-/// Number of clients, as in the benchmark of handovers. Each has its own peer, or one of etcd's three members.
+/// Number of clients, as in the benchmark of contention. Each has its own peer, or one of etcd's three members.
 const CLIENTS: usize = 8;
 /// The ratio to etcd's steps a second that rumormill aims at.
 const GOAL: f64 = 3.0;

@@ -6,7 +6,7 @@
 //! - `-- crowd [TIMES]` measures only the thousand peers, with the processor time that they and the
 //!   seeds use.
 //! - `-- claims [ROUNDS]` measures how soon a name is held, beside registrations.
-//! - `-- handovers [TIMES]` measures rivals that take one name in a loop, beside etcd's lock.
+//! - `-- contention [TIMES]` measures rivals that take one name in a loop, beside etcd's lock.
 //! - `-- counter [TIMES]` measures a counter under a lock, beside the same at etcd.
 //! - `-- encrypted [TIMES]` compares a thousand peers over encrypted links with plain ones.
 //!
@@ -23,9 +23,9 @@ mod claims;
 #[allow(dead_code)] // benches/store uses the rest
 #[path = "../store/client.rs"]
 mod client;
+mod contention;
 mod counter;
 mod etcd;
-mod handovers;
 mod large;
 #[allow(dead_code)] // benches/scale uses the rest
 mod seeds;
@@ -72,9 +72,9 @@ fn main() {
         let rounds = args.get(1).and_then(|arg| arg.parse().ok()).unwrap_or(500);
         return claims::figures(&Runtime::new().unwrap(), rounds);
     }
-    if args.first().is_some_and(|arg| arg == "handovers") {
+    if args.first().is_some_and(|arg| arg == "contention") {
         let times = args.get(1).and_then(|arg| arg.parse().ok()).unwrap_or(5);
-        return handovers::figures(&Runtime::new().unwrap(), times);
+        return contention::figures(&Runtime::new().unwrap(), times);
     }
     if args.first().is_some_and(|arg| arg == "counter") {
         let times = args.get(1).and_then(|arg| arg.parse().ok()).unwrap_or(5);
@@ -86,7 +86,7 @@ fn main() {
         // `cargo test --benches` and name filters end up here. There is nothing to do.
         Some(Err(_)) => {
             return println!(
-                "usage: cargo bench --bench registry [-- ROUNDS | claims [ROUNDS] | handovers [TIMES] | counter [TIMES] | crowd [TIMES] | encrypted [TIMES]]"
+                "usage: cargo bench --bench registry [-- ROUNDS | claims [ROUNDS] | contention [TIMES] | counter [TIMES] | crowd [TIMES] | encrypted [TIMES]]"
             );
         }
     };

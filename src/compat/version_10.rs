@@ -77,7 +77,7 @@ pub(crate) fn into_message(envelope: Envelope) -> Option<Message> {
     }
 }
 
-// Flow control. A signal is a `Have` whose entries have no runs. Their tags are its fields.
+// Flow control. A signal is a `Have` whose entries have no runs. Their origin tags are its fields.
 
 /// The first field of a signal. Its last byte is the kind.
 const SIGNAL: u64 = u64::from_be_bytes(*b"signal:\0");
@@ -97,7 +97,7 @@ fn read_signal(have: &[(Tag, Runs)]) -> Option<Signal> {
         RECEIPT => Signal::Receipt(words.next()?, read_intake(words)?),
         OFFER => Signal::Offer(Offer {
             tag: words.next()?.to_be_bytes(),
-            floor: words.next()?,
+            held_from: words.next()?,
             dropped_from: words.next()?,
             bytes: words.next()?,
             runs: read_runs(words)?,
@@ -135,8 +135,8 @@ fn write_signal(signal: &Signal) -> Option<Broadcast> {
         Signal::Receipt(total, Intake { rate, is_backlogged }) => {
             vec![RECEIPT, total, rate, is_backlogged.into()]
         }
-        Signal::Offer(Offer { tag, floor, dropped_from, bytes, ref runs }) => {
-            [vec![OFFER, word(tag), floor, dropped_from, bytes], words_of(runs)].concat()
+        Signal::Offer(Offer { tag, held_from, dropped_from, bytes, ref runs }) => {
+            [vec![OFFER, word(tag), held_from, dropped_from, bytes], words_of(runs)].concat()
         }
         Signal::Answer(signal::Answer { tag, serial, intake, ref wanted, ref declined }) => {
             let head = vec![ANSWER, word(tag), serial, intake.rate, intake.is_backlogged.into()];
@@ -516,7 +516,13 @@ mod tests {
             Signal::Hello,
             Signal::Mark { serial: 1, served: 2 },
             Signal::Receipt(1, intake),
-            Signal::Offer(Offer { tag, floor: 3, dropped_from: 1, bytes: 9, runs: runs.clone() }),
+            Signal::Offer(Offer {
+                tag,
+                held_from: 3,
+                dropped_from: 1,
+                bytes: 9,
+                runs: runs.clone(),
+            }),
             Signal::Answer(signal::Answer { tag, serial: 1, intake, wanted: runs, declined }),
             Signal::Fetching(tag, 4),
         ];

@@ -258,8 +258,8 @@ pub(super) fn write(database: &Database, changes: &[&SeedWrite]) -> Result<(), r
                 SeedChange::ForgetClaim { name, floor } => {
                     claims.remove(&**name)?;
                     last_holders.remove(&**name)?;
-                    let floor = forgotten_claims(*floor);
-                    claims.insert(&*floor.name, json(&floor).as_slice())?;
+                    let row = forgotten_claims(*floor);
+                    claims.insert(&*row.name, json(&row).as_slice())?;
                 }
                 SeedChange::Record(peer, record) => merge(&mut table, peer, record)?,
                 SeedChange::Forget(peer, incarnation) => forget(&mut table, peer, *incarnation)?,

@@ -134,7 +134,7 @@ fn of_flow() -> Vec<Envelope> {
         Signal::Hello.into(),
         Signal::Mark { serial: 70_000, served: 2 }.into(),
         Signal::Receipt(70_000, intake).into(),
-        Signal::Offer(Offer { tag, floor: 3, dropped_from: 1, bytes: 9, runs: runs.clone() })
+        Signal::Offer(Offer { tag, held_from: 3, dropped_from: 1, bytes: 9, runs: runs.clone() })
             .into(),
         Signal::Answer(Answer { tag, serial: 1, intake, wanted: runs, declined }).into(),
         Signal::Fetching(tag, 4).into(),
@@ -300,7 +300,7 @@ pub fn examples() -> Vec<Envelope> {
         Signal::Evicted(Evicted {
             origin: addr(6001),
             life: 5,
-            floor: 9,
+            held_from: 9,
             groups: vec![(3, limit)],
         })
         .into(),

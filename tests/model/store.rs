@@ -18,7 +18,7 @@ use rumormill::proto::kv::value::Value;
 use rumormill::proto::kv::write::Write;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use self::Step::{Delete, Get, Join, OtherDelete, OtherPut, Put, Restart, Seal};
+use self::Step::{Barrier, Delete, Get, OtherDelete, OtherPut, Put, Restart, Seal};
 use crate::support::depth::quick_or_deep;
 
 const NOW: Time = Time::from_millis(1);
@@ -43,7 +43,7 @@ enum Step {
     Restart,
     /// Seals the runs that have ended.
     Seal,
-    Join,
+    Barrier,
 }
 
 const RECENT: &[Step] = &[OtherPut("a"), OtherPut("b"), Get("a"), Get("b"), Put("b"), Get("a")];
@@ -55,7 +55,7 @@ const SEALED: &[Step] = &[Put("a"), OtherPut("b"), Restart, Seal, Get("b"), Put(
 /// The scripts of `.ci/long`.
 const LONG: [&[Step]; 3] = [
     &[OtherPut("a"), OtherPut("a"), Get("a"), Restart, Delete("a"), Seal, Get("a"), Put("a")],
-    &[OtherPut("a"), Put("b"), OtherDelete("a"), Join, Get("a"), Restart, Seal, Get("a")],
+    &[OtherPut("a"), Put("b"), OtherDelete("a"), Barrier, Get("a"), Restart, Seal, Get("a")],
     &[Put("a"), OtherPut("a"), Put("b"), Restart, Seal, Get("a"), Delete("a"), Get("b")],
 ];
 
@@ -122,8 +122,8 @@ impl State {
             store.iter().flat_map(|(_, versions)| versions).all(|it| !self.gone.contains(&it.dot));
         self.check(NO_OLDER, has_known);
         self.check(STAYS_GONE, is_gone);
-        if let Some(join) = self.stores[at].join_for(NOW, &mut metadata) {
-            self.made(join, SortedSet::new());
+        if let Some(barrier) = self.stores[at].barrier_for(NOW, &mut metadata) {
+            self.made(barrier, SortedSet::new());
         }
         for dot in &used {
             let behind = self.writes[dot].1.clone();
@@ -200,9 +200,9 @@ impl State {
                 let seal = store.seal(NOW, &self.ended)?;
                 self.made(seal, SortedSet::new());
             }
-            Join => {
-                let join = store.join(NOW);
-                self.made(join, SortedSet::new());
+            Barrier => {
+                let barrier = store.barrier(NOW);
+                self.made(barrier, SortedSet::new());
             }
         }
         Some(())

@@ -53,7 +53,7 @@ impl Plumtree {
             Signal::Answer(answer) => return self.on_answer(turn, conn, &answer),
             Signal::Evicted(evicted) => {
                 let tag = tag(&evicted.origin, evicted.life);
-                self.remove_announcer(turn.now, conn, tag, evicted.floor);
+                self.remove_announcer(turn.now, conn, tag, evicted.held_from);
                 if let Some(at) = self.missed.note_evicted(turn.now, &self.list, tag, evicted)? {
                     self.timers.set_if_unset(PlumtreeTimer::Missed(tag), at);
                 }
@@ -104,7 +104,7 @@ impl Plumtree {
             return Err(Breach);
         }
         let (now, positions) = (turn.now, self.positions_of(tag, runs));
-        self.remove_announcer(now, conn, *tag, offer.floor);
+        self.remove_announcer(now, conn, *tag, offer.held_from);
         let Some(link) = self.links.get_mut(&conn) else { return Ok(()) };
         positions.into_iter().for_each(|position| link.known.set(position));
         if !link.is_fetching(now) {
@@ -115,7 +115,7 @@ impl Plumtree {
         let numbers = runs.iter().flat_map(|(first, many)| *first..first + many);
         let (mut wanted, declined): (Vec<u64>, Vec<u64>) =
             numbers.partition(|number| self.needs(now, conn, *tag, *number));
-        if let Some(at) = self.missed.note_floor(now, &self.list, offer, wanted.first().copied()) {
+        if let Some(at) = self.missed.note_offer(now, &self.list, offer, wanted.first().copied()) {
             self.timers.set_if_unset(PlumtreeTimer::Missed(*tag), at);
         }
         if let Some(first) = wanted.first() {

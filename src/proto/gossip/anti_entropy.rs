@@ -153,10 +153,10 @@ impl Plumtree {
             ranges.round = link.comparison.ask(turn.now, start);
             self.timers.set(PlumtreeTimer::Confirm(conn), turn.now + CONFIRM_AFTER);
         }
-        let age = |floor| u64::try_from(turn.now.since(floor).as_millis()).unwrap_or(u64::MAX);
+        let age = |at| u64::try_from(turn.now.since(at).as_millis()).unwrap_or(u64::MAX);
         // A guest makes no offers, so this peer could not decline the messages that it has dropped.
-        let floor = if link.guest { self.list.floor_with_quotas() } else { self.list.floor() };
-        ranges.floor = floor.map_or(0, |floor| age(floor).max(1));
+        let cutoff = if link.guest { self.list.cutoff_with_quotas() } else { self.list.floor() };
+        ranges.floor = cutoff.map_or(0, |at| age(at).max(1));
         let bytes = bytes(&ranges.parts);
         link.comparison.bytes += bytes;
         self.counters.sync.bytes += bytes;

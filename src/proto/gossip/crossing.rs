@@ -56,7 +56,7 @@ impl Plumtree {
         let Some(link) = self.links.get_mut(&conn) else { return false };
         // Only an offer reports a gap, and can be declined if a comparison has found a message that the receiver
         // has dropped. Many small messages could exceed the rate that the receiver allows.
-        if offer.dropped_from < offer.floor
+        if offer.dropped_from < offer.held_from
             || positions.iter().any(|position| link.sent.get(*position))
             || offer.bytes < (positions.len() * LARGE) as u64
         {

@@ -91,10 +91,10 @@ impl Plumtree {
         let lacking = messages.iter().map(|(tag, runs)| {
             let index = self.list.by_tag(tag);
             let origin = index.and_then(|index| self.list.origin(index));
-            let floor = index.map_or(0, |index| self.list.floor_of(index));
+            let held_from = index.map_or(0, |index| self.list.lowest_held(index));
             let numbers = runs.iter().flat_map(|(first, many)| *first..first + many);
             let is_new = |number: &u64| origin.is_none_or(|origin| !origin.seen.contains(*number));
-            (*tag, gather(numbers.filter(|number| *number >= floor).filter(is_new)))
+            (*tag, gather(numbers.filter(|number| *number >= held_from).filter(is_new)))
         });
         Ok(lacking.filter(|(_, runs)| !runs.is_empty()).collect())
     }

@@ -127,10 +127,10 @@ impl Plumtree {
         }
     }
 
-    /// Records that a neighbour has dropped the messages of an origin below `floor`. Those that were
+    /// Records that a neighbour has dropped the messages of an origin below `held_from`. Those that were
     /// requested from it are requested from their next announcers at once.
-    pub(super) fn remove_announcer(&mut self, now: Time, conn: Conn, tag: Tag, floor: u64) {
-        let dropped = self.missing.range((tag, 0)..(tag, floor)).map(|(name, _)| *name);
+    pub(super) fn remove_announcer(&mut self, now: Time, conn: Conn, tag: Tag, held_from: u64) {
+        let dropped = self.missing.range((tag, 0)..(tag, held_from)).map(|(name, _)| *name);
         for name in dropped.collect::<Vec<_>>() {
             let Some(missing) = self.missing.get_mut(&name) else { continue };
             let Some(at) = missing.announcers.iter().position(|announcer| *announcer == conn)
@@ -295,7 +295,7 @@ impl Plumtree {
             is_too_fast |= self.uplink.has(conn)
                 && link
                     .is_some_and(|link| link.is_too_fast(turn.now, self.list.origin(index), true));
-            if runs.first().is_some_and(|(first, _)| *first < self.list.floor_of(index))
+            if runs.first().is_some_and(|(first, _)| *first < self.list.lowest_held(index))
                 && self.uplink.has(conn)
                 && let Some(evicted) = self.list.evicted_of(turn.now, index)
             {

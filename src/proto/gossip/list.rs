@@ -198,9 +198,9 @@ pub struct MessageList {
     fresh: Vec<u64>,
     /// Latest time of publication among the messages dropped for lack of room, by this peer's
     /// clock.
-    floor: Option<Time>,
+    cutoff: Option<Time>,
     /// The same for the messages that were dropped for their publisher's quota.
-    quota_floor: Option<Time>,
+    quota_cutoff: Option<Time>,
     /// Messages dropped for lack of room since the last [`MessageList::take_dropped`].
     dropped: u64,
     origins: OriginTable,
@@ -357,7 +357,7 @@ impl MessageList {
             let Some(oldest) = self.origins.oldest_of_peer(index) else { break };
             let oldest = self.log.full_position(oldest);
             let published = self.entry(oldest).map(|entry| entry.published_here().min(now));
-            self.quota_floor = self.quota_floor.max(published);
+            self.quota_cutoff = self.quota_cutoff.max(published);
             self.evict_at(oldest);
         }
         let positions = |list: &Self| list.next_position() - list.first_position();
@@ -416,7 +416,7 @@ impl MessageList {
         let first = self.first_position();
         let Some(entry) = self.entry(first) else { return };
         let published = entry.published_here().min(now);
-        self.floor = self.floor.max(Some(published));
+        self.cutoff = self.cutoff.max(Some(published));
         self.evict_at(first);
     }
 
@@ -446,7 +446,7 @@ impl MessageList {
         Some(Evicted {
             origin: origin.addr,
             life: origin.life,
-            floor: self.floor_of(index),
+            held_from: self.lowest_held(index),
             groups,
         })
     }
@@ -526,14 +526,14 @@ impl MessageList {
     }
 
     /// The number below which no message of an origin is held any more.
-    pub(super) fn floor_of(&self, index: usize) -> u64 {
+    pub(super) fn lowest_held(&self, index: usize) -> u64 {
         let Some(origin) = self.origin(index) else { return 0 };
         let lowest =
             self.positions_in(index, 0, u64::MAX).next().and_then(|position| self.entry(position));
         let lowest = lowest.map(|entry| entry.number());
         match lowest.or(origin.seen.last().map(|last| last + 1)) {
             // Without a dropped message, lower numbers may still arrive.
-            Some(floor) if origin.seen.first() < Some(floor) => floor,
+            Some(first) if origin.seen.first() < Some(first) => first,
             _ => 0,
         }
     }
@@ -716,17 +716,17 @@ impl MessageList {
         &mut self.index
     }
 
-    /// Latest time of publication among the messages dropped for lack of room, by this peer's
+    /// The *cutoff*: the latest time of publication among the messages dropped for lack of room, by this peer's
     /// clock. Anti-entropy must not bring back messages of that time or earlier. None if none was
     /// dropped.
     pub fn floor(&self) -> Option<Time> {
-        self.floor
+        self.cutoff
     }
 
     /// Like [`MessageList::floor`], but also for the quotas of publishers. Other publishers' messages
     /// from before that time may still be missing.
-    pub(super) fn floor_with_quotas(&self) -> Option<Time> {
-        self.floor.max(self.quota_floor)
+    pub(super) fn cutoff_with_quotas(&self) -> Option<Time> {
+        self.cutoff.max(self.quota_cutoff)
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Each offer names the lowest number that its sender still holds. A gap below that number is reported
 //! once no other neighbour offers anything from it. The report does not keep a message out, so a
-//! neighbour that lies about its floor suppresses nothing.
+//! neighbour that lies about the messages that it holds suppresses nothing.
 //!
 //! A peer that was away gets no offers. So each link begins with the messages that either side had no
 //! room for, and their ages. A member has missed those that were published since it started, or since
@@ -112,20 +112,20 @@ impl MissedMessages {
             return Ok(None);
         }
         let first = origin.and_then(|origin| origin.seen.first()).unwrap_or(u64::MAX);
-        let new = Dropped::new(evicted.floor.min(first).max(1), evicted.floor);
+        let new = Dropped::new(evicted.held_from.min(first).max(1), evicted.held_from);
         let dropped = self.origins.entry(tag).or_insert(new);
-        dropped.below = dropped.below.max(evicted.floor);
+        dropped.below = dropped.below.max(evicted.held_from);
         dropped.notice = Some((evicted, now));
         Ok(Some(now + GRACE))
     }
 
     /// Notes what the sender of an offer has dropped. `needed` is the lowest offered number that this
-    /// peer lacks. Returns the time for `report` if messages are missing below the sender's floor.
-    pub fn note_floor(
+    /// peer lacks. Returns the time for `report` if messages are missing that the sender has dropped.
+    pub fn note_offer(
         &mut self,
         now: Time,
         list: &MessageList,
-        &Offer { tag, floor, dropped_from, .. }: &Offer,
+        &Offer { tag, held_from, dropped_from, .. }: &Offer,
         needed: Option<u64>,
     ) -> Option<Time> {
         let origin = list.by_tag(&tag).and_then(|index| list.origin(index));
@@ -133,20 +133,20 @@ impl MissedMessages {
         let from = self.origins.get(&tag).map_or(dropped_from.min(first).max(1), |gap| gap.from);
         // Earlier messages may have arrived since the first gap was noted. The gaps between them count too.
         let counted_from =
-            self.origins.get(&tag).and_then(|gap| gap.reported_from).unwrap_or(from).min(floor);
+            self.origins.get(&tag).and_then(|gap| gap.reported_from).unwrap_or(from).min(held_from);
         let has_earlier_gap = first < counted_from
             && origin.is_some_and(|origin| {
                 origin.seen.gaps(first, counted_from - first).next().is_some()
             });
         let has_gap = has_earlier_gap
-            || from < floor
+            || from < held_from
                 && match origin {
-                    Some(origin) => origin.seen.gaps(from, floor - from).next().is_some(),
+                    Some(origin) => origin.seen.gaps(from, held_from - from).next().is_some(),
                     None => self.origins.len() < MAX_UNKNOWN_ORIGINS,
                 };
         if has_gap {
-            let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, floor));
-            dropped.below = dropped.below.max(floor);
+            let dropped = self.origins.entry(tag).or_insert(Dropped::new(from, held_from));
+            dropped.below = dropped.below.max(held_from);
         }
         if let (Some(dropped), Some(needed)) = (self.origins.get_mut(&tag), needed) {
             dropped.offered = dropped.offered.min(needed);

@@ -127,15 +127,15 @@ impl Owed {
                 bytes += entry.cost();
                 numbers.push(entry.number());
             }
-            let floor = list.floor_of(index);
-            let dropped_from = if range.is_due { range.next.min(floor) } else { floor };
+            let held_from = list.lowest_held(index);
+            let dropped_from = if range.is_due { range.next.min(held_from) } else { held_from };
             match numbers.first() {
                 Some(next) => self.origins.insert(tag, OwedRange { next: *next, ..range }),
                 None => self.origins.remove(&tag),
             };
-            if bytes > 0 || dropped_from < floor {
+            if bytes > 0 || dropped_from < held_from {
                 let runs = gather(numbers);
-                return Some(Offer { tag, floor, dropped_from, bytes: bytes as u64, runs });
+                return Some(Offer { tag, held_from, dropped_from, bytes: bytes as u64, runs });
             }
         }
         self.put_off = None;

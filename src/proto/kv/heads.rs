@@ -2,8 +2,8 @@
 //!
 //! A replica applies a write only after the writes that it depends on. So to have a write is to have its whole
 //! past. The *heads* of a replica are its writes on which no other one depends, and they stand for its context.
-//! A *join* is a write without an effect that depends on all heads, and so takes their place. Anchors are joins
-//! too, and the oldest members make them now and then. Other replicas make a join only when a client needs one.
+//! A *barrier* is a write without an effect that depends on all heads, and so takes their place. Anchors are barriers
+//! too, and the oldest members make them now and then. Other replicas make a barrier only when a client needs one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,9 +79,9 @@ impl StoreState {
         }
     }
 
-    /// Makes a join.
+    /// Makes a barrier.
     #[doc(hidden)]
-    pub fn join(&mut self, now: Time) -> Arc<Write> {
+    pub fn barrier(&mut self, now: Time) -> Arc<Write> {
         self.write_keyless(now, self.me.clone(), self.heads.without(&self.me))
     }
 
@@ -107,16 +107,16 @@ impl StoreState {
         write
     }
 
-    /// Makes a join if a client's metadata needs one to fit a header, and puts it in place of the floor.
+    /// Makes a barrier if a client's metadata needs one to fit a header, and puts it in place of the floor.
     #[doc(hidden)]
-    pub fn join_for(&mut self, now: Time, seen: &mut Seen) -> Option<Arc<Write>> {
+    pub fn barrier_for(&mut self, now: Time, seen: &mut Seen) -> Option<Arc<Write>> {
         if self.bounds.fits(seen) {
             return None;
         }
-        let needs_join = !self.bounds.fits_floor(&self.heads) && self.has_room_to_write();
-        let join = needs_join.then(|| self.join(now));
+        let needs_barrier = !self.bounds.fits_floor(&self.heads) && self.has_room_to_write();
+        let barrier = needs_barrier.then(|| self.barrier(now));
         seen.floor = self.heads.clone();
-        join
+        barrier
     }
 }
 

@@ -446,7 +446,7 @@ impl Replication {
             && self.store.has_room_to_write()
     }
 
-    /// Persists a seal, a join or an anchor of this replica, and pushes it once it is durable.
+    /// Persists a seal, a barrier or an anchor of this replica, and pushes it once it is durable.
     pub(super) fn push_keyless(&mut self, turn: &mut PeerTurn<'_>, write: Arc<Write>) {
         self.persist_applied(turn, std::slice::from_ref(&write));
         self.durability.when_durable(turn, DeferredAction::PushWrites(vec![write]));

@@ -218,7 +218,7 @@ impl StoreState {
     }
 
     /// Brings metadata within its bounds. `used` are the writes that the request has shown or made. If the
-    /// floor is still too long then, the caller replaces it (`join_for`).
+    /// floor is still too long then, the caller replaces it (`barrier_for`).
     fn bounded(&self, seen: Seen, before: Option<&Seen>, used: &[Dot]) -> Seen {
         let mut seen = self.normal(seen);
         let is_crowded = seen.extra.len() > MAX_EXTRA.min(self.bounds.writes);

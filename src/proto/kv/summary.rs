@@ -28,7 +28,7 @@ impl StoreState {
             && (writers.count() > self.bounds.entries / 2 || self.heads.len() > self.bounds.entries)
     }
 
-    /// Makes an anchor. To a process before protocol version 13 it is a join. None if this replica cannot make one.
+    /// Makes an anchor. To a process before protocol version 13 it is a barrier. None if this replica cannot make one.
     #[doc(hidden)]
     pub fn anchor(&mut self, now: Time) -> Option<Arc<Write>> {
         let maker = anchor_name(&self.me).filter(|maker| self.context.has_room_for(maker))?;

@@ -150,7 +150,7 @@ impl Write {
         replica_name::is_seal_name(&self.dot.replica)
     }
 
-    /// Whether it may change a key, which neither a seal nor a join does (`heads`).
+    /// Whether it may change a key, which neither a seal nor a barrier does (`heads`).
     pub(super) fn has_key(&self) -> bool {
         let Self { past, own, replaces, value, .. } = self;
         let has_seen_any =

@@ -43,7 +43,7 @@ pub struct Evicted {
     pub origin: Addr,
     pub life: Incarnation,
     /// The lowest number that may still be held.
-    pub floor: u64,
+    pub held_from: u64,
     /// The dropped messages in groups, oldest first: the first number of each, and the age of its last
     /// message. A group ends where the next one begins.
     pub groups: Vec<(u64, Duration)>,
@@ -63,8 +63,8 @@ pub struct Intake {
 pub struct Offer {
     pub tag: Tag,
     /// The sender has dropped all messages of this origin with lower numbers.
-    pub floor: u64,
-    /// The first of those that it still owed to the receiver. Otherwise equal to `floor`.
+    pub held_from: u64,
+    /// The first of those that it still owed to the receiver. Otherwise equal to `held_from`.
     pub dropped_from: u64,
     /// Bytes of the offered messages.
     pub bytes: u64,

@@ -47,8 +47,8 @@ pub(super) enum PendingWrite {
     Claim { claim: StoredClaim, answers: Vec<(Conn, ToClaimant)> },
     /// The last holders of a name. Without a name, the pasts of the forgotten ones.
     LastHolders(Arc<str>, LastHolders),
-    /// Deletes an unheld claim. `floor` is the highest fencing token of all deleted claims.
-    ForgetClaim { name: Arc<str>, floor: u64 },
+    /// Deletes an unheld claim. `token_bound` is the highest fencing token of all deleted claims.
+    ForgetClaim { name: Arc<str>, token_bound: u64 },
     /// The removal of the record of a member that left or died long ago.
     Forget { peer: Addr, incarnation: Incarnation },
 }
@@ -81,8 +81,8 @@ impl PendingWrite {
                 Some(SeedChange::Forget(*peer, *incarnation))
             }
             PendingWrite::Claim { claim, .. } => Some(SeedChange::Claim(claim.clone())),
-            PendingWrite::ForgetClaim { name, floor } => {
-                Some(SeedChange::ForgetClaim { name: Arc::clone(name), floor: *floor })
+            PendingWrite::ForgetClaim { name, token_bound } => {
+                Some(SeedChange::ForgetClaim { name: Arc::clone(name), floor: *token_bound })
             }
             PendingWrite::Compared { .. } | PendingWrite::Expired { .. } => None,
         };

@@ -92,13 +92,13 @@ impl Replication {
         self.durability.when_durable(turn, DeferredAction::Answer(token, reply));
     }
 
-    /// Makes a client's new metadata fit a header. Returns false if that needs a join, and this peer stops.
+    /// Makes a client's new metadata fit a header. Returns false if that needs a barrier, and this peer stops.
     fn fit(&mut self, turn: &mut PeerTurn<'_>, seen: &mut Seen) -> bool {
         if self.is_stopping {
             return self.store.bounds.fits(seen);
         }
-        if let Some(join) = self.store.join_for(turn.wall(), seen) {
-            self.push_keyless(turn, join);
+        if let Some(barrier) = self.store.barrier_for(turn.wall(), seen) {
+            self.push_keyless(turn, barrier);
         }
         true
     }

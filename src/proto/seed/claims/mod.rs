@@ -41,7 +41,7 @@ use crate::proto::message::claims::{
 };
 
 /// Time for which a release is not written while peers wait. The vote for the next one then takes
-/// its place, so a handover costs one write.
+/// its place, so a change of holder costs one write.
 const WRITE_DELAY: Duration = Duration::from_millis(20);
 /// Duration of a write after which the disk counts as stalled. Waiters then rely on other seeds.
 const STALLED: Duration = Duration::from_millis(500);
@@ -65,7 +65,7 @@ pub(super) struct ClaimVotes {
     free: SortedSet<(u64, Arc<str>)>,
     /// The greatest token among the names that were forgotten, and among those that other seeds have
     /// reported. New claims have to be greater.
-    floor: u64,
+    token_bound: u64,
     /// The greatest token of all.
     greatest: u64,
     /// Number of the seed list under which this seed has adopted the votes of a quorum.
@@ -91,7 +91,7 @@ impl ClaimVotes {
         for claim in claims {
             self.greatest = self.greatest.max(claim.token);
             if claim.name.is_empty() {
-                (self.floor, self.adopted_under) = (claim.token, claim.lease);
+                (self.token_bound, self.adopted_under) = (claim.token, claim.lease);
             } else {
                 self.names.insert(Arc::clone(&claim.name), NameVotes::recover(claim));
             }
@@ -253,13 +253,14 @@ impl ClaimVotes {
             cx.turn.over_limit(Limit::Names, Some(from.addr));
             return Decision::Answer(ClaimVote::Unready);
         }
-        let (now, floor, flaws) = (cx.turn.now, self.floor, (cx.electorate.flaw(), self.flaw));
+        let (now, bound, flaws) =
+            (cx.turn.now, self.token_bound, (cx.electorate.flaw(), self.flaw));
         let vote =
-            |votes: &mut NameVotes| (votes.vote(now, from, request, floor, flaws), votes.last);
+            |votes: &mut NameVotes| (votes.vote(now, from, request, bound, flaws), votes.last);
         let (decision, last) = self.change(cx, &request.name, vote);
         if matches!(decision, Decision::Write) && request.token.0 < last {
             // On disk, the new vote replaces the one with the greater token.
-            self.raise_floor(cx, last);
+            self.raise_bound(cx, last);
         }
         decision
     }
@@ -334,8 +335,9 @@ impl ClaimVotes {
             None if votes.is_none() && self.is_full() => LineState::Full,
             None if now < self.opens => LineState::Opening,
             None => {
-                let least = votes.map_or(self.floor + 1, |votes| votes.least(self.floor));
-                // Making room for the name raises the floor.
+                let least =
+                    votes.map_or(self.token_bound + 1, |votes| votes.least(self.token_bound));
+                // Making room for the name raises the bound of tokens.
                 let is_replacing =
                     votes.is_none() && self.names.len() >= Bound::Names.of(MAX_NAMES);
                 let forgotten = if is_replacing { self.free.first() } else { None };
@@ -421,11 +423,11 @@ impl ClaimVotes {
             return true;
         }
         let Some((last, name)) = self.free.pop_first() else { return !self.is_full() };
-        self.floor = self.floor.max(last);
+        self.token_bound = self.token_bound.max(last);
         let holders = self.names.remove(&name).map(|votes| votes.last_holders).unwrap_or_default();
         let had_past = self.other_holders.forget(cx.turn.now, &name, last, &holders);
         let answers = self.delayed.remove(&name).map(|(_, answers)| answers).unwrap_or_default();
-        let mut before = vec![PendingWrite::ForgetClaim { name, floor: self.floor }];
+        let mut before = vec![PendingWrite::ForgetClaim { name, token_bound: self.token_bound }];
         if had_past {
             let forgotten = self.other_holders.forgotten(cx.turn.now);
             before.push(PendingWrite::LastHolders(
@@ -433,7 +435,7 @@ impl ClaimVotes {
                 LastHolders { forgotten, ..LastHolders::default() },
             ));
         }
-        self.persist(cx, before, self.stored_floor(), answers);
+        self.persist(cx, before, self.stored_bound(), answers);
         true
     }
 
@@ -466,15 +468,15 @@ impl ClaimVotes {
         cx.persist(before.into_iter().chain([PendingWrite::Claim { claim, answers }]).collect());
     }
 
-    fn stored_floor(&self) -> StoredClaim {
-        StoredClaim { token: self.floor, lease: self.adopted_under, ..StoredClaim::default() }
+    fn stored_bound(&self) -> StoredClaim {
+        StoredClaim { token: self.token_bound, lease: self.adopted_under, ..StoredClaim::default() }
     }
 
     /// Makes sure that new claims need a greater token than this one, also after a restart.
-    fn raise_floor(&mut self, cx: &mut SeedContext<'_>, token: u64) {
-        if token > self.floor {
-            (self.floor, self.greatest) = (token, self.greatest.max(token));
-            self.persist(cx, Vec::new(), self.stored_floor(), Vec::new());
+    fn raise_bound(&mut self, cx: &mut SeedContext<'_>, token: u64) {
+        if token > self.token_bound {
+            (self.token_bound, self.greatest) = (token, self.greatest.max(token));
+            self.persist(cx, Vec::new(), self.stored_bound(), Vec::new());
         }
     }
 
@@ -504,13 +506,15 @@ impl ClaimVotes {
         message: Claims,
     ) -> Result<(), Breach> {
         let now = cx.turn.now;
-        let Claims::Table { request: None, floor, rows } = message else { return Err(Breach) };
+        let Claims::Table { request: None, floor: reported, rows } = message else {
+            return Err(Breach);
+        };
         let is_sane = |row: &TableRow| {
             (1..=MAX_NAME).contains(&row.name.len())
                 && row.votes.iter().all(|(_, token, _)| *token <= row.last)
         };
         let count: usize = rows.iter().map(|row| row.votes.len().max(1)).sum();
-        let greatest = rows.iter().map(|row| row.last.max(row.ended)).fold(floor, u64::max);
+        let greatest = rows.iter().map(|row| row.last.max(row.ended)).fold(reported, u64::max);
         if count > MAX_NAMES * 4 || greatest >= u64::MAX - 1 || !rows.iter().all(is_sane) {
             return Err(Breach);
         }
@@ -542,7 +546,7 @@ impl ClaimVotes {
             self.foreign.insert(seed, foreign);
         }
         // The seeds that have voted for these tokens may lose their disks, one after another.
-        self.raise_floor(cx, greatest);
+        self.raise_bound(cx, greatest);
         Ok(())
     }
 
@@ -572,7 +576,7 @@ impl ClaimVotes {
             self.adopted_under = in_force;
             self.other_holders.note_gap(cx.turn.now, self.greatest);
             if self.greatest > 0 {
-                self.persist(cx, Vec::new(), self.stored_floor(), Vec::new());
+                self.persist(cx, Vec::new(), self.stored_bound(), Vec::new());
             }
         }
         self.adopted_under == in_force && cx.voting.stage == BootstrapStage::Voting

@@ -157,13 +157,13 @@ impl NameVotes {
         self.drop_votes(|vote| vote.token <= ended || vote.is_for(peer, token) && !vote.is_renewed);
     }
 
-    /// Votes on a request. `floor` bounds the tokens of names that this seed does not remember.
+    /// Votes on a request. `token_bound` bounds the tokens of names that this seed does not remember.
     pub fn vote(
         &mut self,
         now: Time,
         Remote { conn, addr: peer }: Remote,
         &VoteRequest { token: FencingToken(token), lease, holds, .. }: &VoteRequest,
-        floor: u64,
+        token_bound: u64,
         flaws: (Flaw, ClaimFlaw),
     ) -> Decision {
         // Only one process was ever granted a token. But two candidates at one address may choose
@@ -199,7 +199,7 @@ impl NameVotes {
         // This seed may have voted for a rival with a greater token, which then got no quorum. The
         // holder needs this vote all the same, in case another seed fails.
         let is_renewal = holds && self.own.is_none_or(|own| own.token <= token);
-        let least = self.least(floor);
+        let least = self.least(token_bound);
         if token <= self.ended || token < least && !is_renewal {
             return Decision::Answer(ClaimVote::Low(least));
         }
@@ -217,8 +217,8 @@ impl NameVotes {
     }
 
     /// The least token of a new claim.
-    pub fn least(&self, floor: u64) -> u64 {
-        self.last.max(self.ended).max(floor).saturating_add(1)
+    pub fn least(&self, token_bound: u64) -> u64 {
+        self.last.max(self.ended).max(token_bound).saturating_add(1)
     }
 
     /// Notes that this seed's vote is on disk.

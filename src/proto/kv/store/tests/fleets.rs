@@ -71,7 +71,7 @@ fn work(
             }
             (vec![write.dot.clone()], after)
         };
-        store.join_for(NOW, &mut after);
+        store.barrier_for(NOW, &mut after);
         metadata = after.to_metadata();
         known.extend(used.iter().cloned());
         lately.push_front(used);
@@ -120,10 +120,10 @@ fn a_restarted_replica_takes_the_heads_of_a_neighbour_once_it_has_them() {
     let (mut store, _) = work(700, 100, 300, 9_999);
     let mut new = replica(2);
     new.merge(store.snapshot(&VersionVector::new())).unwrap();
-    let join = store.join(NOW);
+    let barrier = store.barrier(NOW);
     new.learn_heads(store.context().clone(), store.heads.clone());
     assert!(new.heads.len() > 90 && new.deletes.len() > 90);
-    new.receive(join).unwrap();
+    new.receive(barrier).unwrap();
     assert_eq!((new.heads.len(), new.deletes.len()), (1, 1));
 }
 

@@ -100,7 +100,7 @@ async fn rival(server: SocketAddr, is_etcd: bool, start: Instant) -> u32 {
     grants
 }
 
-/// Returns the handovers a second, and the greatest difference between the grants of two rivals.
+/// Returns the changes of holder a second, and the greatest difference between the grants of two rivals.
 async fn contest(servers: impl Iterator<Item = SocketAddr>, is_etcd: bool) -> (f64, f64) {
     // The first second lets all rivals connect and enter the line.
     let start = Instant::now() + Duration::from_secs(1);
@@ -128,7 +128,7 @@ pub fn figures(runtime: &Runtime, rounds: usize) {
         }
     }
     show("4 rivals for 5 s: most grants less fewest", "grants", spreads);
-    show("handovers a second, 8 rivals, each at its own peer", "/s", rates);
+    show("changes of holder a second, 8 rivals, each at its own peer", "/s", rates);
     if ratios.is_empty() {
         return println!("{:<58}not installed", "etcd's lock, 3 members");
     }
