@@ -16,7 +16,7 @@ use crate::proto::machine::turn::SeedTurn;
 use crate::proto::machine::{Conn, OpenError};
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::registry::Record;
-use crate::proto::message::{Council, Envelope, Hello, Purpose, Refused};
+use crate::proto::message::{Council, Envelope, Hello, Purpose, Refused, Role};
 
 /// Maximum number of log lines in one minute about peers that are not members. It is enough for a
 /// thousand peers that register together.
@@ -135,6 +135,12 @@ impl SeedContext<'_> {
         let others = if reason == Refused::SeedList { self.electorate.seeds() } else { &[] };
         if !others.is_empty() {
             keys.push(("in-force", Addr::join(others)));
+        }
+        if reason == Refused::WrongRole
+            && (hello.role, hello.purpose) == (Role::Seed, Purpose::Council)
+        {
+            let advice = "the caller is in no seed list; if it is a new seed, add it to CONFIG here, and send SIGHUP";
+            keys.push(("advice", advice.to_owned()));
         }
         // Only a seed with a network names its seeds, which keeps the caller from founding another.
         let named = if self.electorate.network().is_assumed() { 0 } else { MAX_NAMED };
