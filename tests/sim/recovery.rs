@@ -546,6 +546,20 @@ fn a_rollout_of_the_seeds_that_waits_for_readiness_costs_no_lock() {
     });
 }
 
+/// Each seed with the new CONFIG proposes the next list, and an attempt takes longer than the shortest backoff.
+#[test]
+fn seeds_with_slow_disks_agree_on_a_new_list() {
+    for_all(numbers(6, 60), |number| {
+        let mut site = Site::new(number, false, &[0, 1, 2]);
+        site.use_default_timing();
+        let write = Duration::from_millis([150, 400, 900][number as usize % 3]);
+        site.world.conditions.disk = (write / 2, write);
+        site.request_seeds(&[0, 1, 2, 3, 4]);
+        site.pass(write * 40);
+        site.wait("an edit of CONFIG", |site| site.without_the_list());
+    });
+}
+
 #[test]
 fn a_peer_that_slept_while_all_seeds_were_replaced_learns_the_list_from_the_members() {
     both(|number| {

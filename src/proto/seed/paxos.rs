@@ -28,6 +28,11 @@ const REPEAT: Duration = Duration::from_millis(200);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Range of the random backoff between attempts, which keeps two proposers from livelocking.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
+/// Multiples of [`Paxos::pace`] that are added to [`ATTEMPT_TIMEOUT`], and at most to the backoff after a preemption. A
+/// whole attempt takes about two. Otherwise proposers with slow disks or links would interrupt each other for ever.
+const PACES: (u32, u32) = (4, 12);
+/// Greatest pace that counts. A promise that a partition has delayed says nothing about the next one.
+const MAX_PACE: Duration = Duration::from_secs(2);
 /// Age up to which an accepted list keeps its time when it is proposed again. It covers competing
 /// proposers and the restart of a seed.
 const RECENT: Duration = Duration::from_secs(60);
@@ -60,6 +65,8 @@ pub(super) struct Paxos {
     /// The latest round of any proposer.
     latest: u64,
     wake: Option<Time>,
+    /// Time from the beginning of the last attempt to its latest promise, this seed's own included.
+    pace: IgnoredInEq<Duration>,
     random: IgnoredInEq<SmallRng>,
 }
 
@@ -70,6 +77,7 @@ impl Paxos {
             attempt: None,
             latest: 0,
             wake: None,
+            pace: IgnoredInEq(Duration::ZERO),
             random: IgnoredInEq(SmallRng::seed_from_u64(rng_seed)),
         }
     }
@@ -116,8 +124,12 @@ impl Paxos {
     /// Schedules a retry late enough for another proposer to finish, unless the timer is already
     /// set.
     pub fn retry_late(&mut self, now: Time) {
-        let pause = ATTEMPT_TIMEOUT + self.random.random_range(PAUSE.0..PAUSE.1);
+        let pause = self.timeout() + self.random.random_range(PAUSE.0..PAUSE.1);
         self.wake.get_or_insert(now + pause);
+    }
+
+    fn timeout(&self) -> Duration {
+        ATTEMPT_TIMEOUT + *self.pace * PACES.0
     }
 
     // The acceptor's side.
@@ -176,14 +188,20 @@ impl Paxos {
 
     /// Notes that this seed's own promise is on disk. Returns true only the first time for the
     /// current round.
-    pub fn round_persisted(&mut self, round: Round) -> bool {
-        let attempt = self.attempt.as_mut().filter(|attempt| attempt.round == round);
-        attempt.is_some_and(|attempt| !std::mem::replace(&mut attempt.is_durable, true))
+    pub fn round_persisted(&mut self, now: Time, round: Round) -> bool {
+        let Some(attempt) = &mut self.attempt else { return false };
+        let is_first = attempt.round == round && !attempt.is_durable;
+        if is_first {
+            attempt.is_durable = true;
+            *self.pace = now.since(attempt.began).min(MAX_PACE);
+        }
+        is_first
     }
 
     /// Returns the request that still lacks answers. Ends the attempt if it has taken too long.
     pub fn repeat(&mut self, now: Time) -> Option<PaxosQuestion> {
-        self.attempt.take_if(|attempt| now.since(attempt.began) >= ATTEMPT_TIMEOUT);
+        let timeout = self.timeout();
+        self.attempt.take_if(|attempt| now.since(attempt.began) >= timeout);
         let attempt = self.attempt.as_ref()?;
         self.wake = Some(now + REPEAT);
         let (round, list) = (attempt.round, &attempt.list);
@@ -203,6 +221,7 @@ impl Paxos {
     /// a fresh list from the seeds of a previously accepted list.
     pub fn promised(
         &mut self,
+        now: Time,
         by: Addr,
         round: Round,
         accepted: Option<(Round, SeedList)>,
@@ -213,7 +232,9 @@ impl Paxos {
         if attempt.accepts.is_some() || !in_force.contains(&by) {
             return None;
         }
-        attempt.promises.insert(by, accepted);
+        if attempt.promises.insert(by, accepted).is_none() {
+            *self.pace = now.since(attempt.began).min(MAX_PACE);
+        }
         if attempt.promises.len() < in_force.quorum() {
             return None;
         }
@@ -268,8 +289,8 @@ impl Paxos {
     pub fn preempted(&mut self, now: Time, round: Round, promised: Round) {
         self.latest = self.latest.max(promised.number);
         if self.attempt.take_if(|attempt| attempt.round == round).is_some() {
-            self.wake = None;
-            self.retry_soon(now);
+            let longest = PAUSE.1 + *self.pace * PACES.1;
+            self.wake = Some(now + self.random.random_range(PAUSE.0..longest));
         }
     }
 
@@ -312,7 +333,8 @@ mod tests {
         let (old, new) = (list(1, &[1, 2, 3]), list(2, &[1, 2, 3, 4]));
         let mut proposer = Paxos::new(7);
         let round = propose(&mut proposer, NOW, new.clone());
-        let mut promised = |port| proposer.promised(seed(port), round, None, &old, renew);
+        let mut promised =
+            |port| proposer.promised(Time::default(), seed(port), round, None, &old, renew);
         assert_eq!(promised(4), None, "it is no seed yet");
         assert_eq!(promised(1), None);
         assert_eq!(promised(2), Some(Reconfiguration::Accept { round, list: new.clone() }));
@@ -329,8 +351,8 @@ mod tests {
         let round = propose(&mut proposer, NOW, list(2, &[1, 2]));
         assert!(!proposer.is_round_durable());
         let state = proposer.promise(2, round).unwrap();
-        assert!(proposer.round_persisted(round) && proposer.is_round_durable());
-        assert!(!proposer.round_persisted(round), "the question goes out once");
+        assert!(proposer.round_persisted(Time::default(), round) && proposer.is_round_durable());
+        assert!(!proposer.round_persisted(Time::default(), round), "the question goes out once");
         // The clock was set back while the seed was down.
         let mut next_incarnation = Paxos::new(7);
         next_incarnation.recover(state);
@@ -344,9 +366,15 @@ mod tests {
         let earlier = |number| Round { number, by: seed(3) };
         let mut proposer = Paxos::new(7);
         let round = propose(&mut proposer, NOW, ours.clone());
-        proposer.promised(seed(1), round, Some((earlier(1), ours)), &old, renew);
-        let accept =
-            proposer.promised(seed(2), round, Some((earlier(2), theirs.clone())), &old, renew);
+        proposer.promised(Time::default(), seed(1), round, Some((earlier(1), ours)), &old, renew);
+        let accept = proposer.promised(
+            Time::default(),
+            seed(2),
+            round,
+            Some((earlier(2), theirs.clone())),
+            &old,
+            renew,
+        );
         assert_eq!(accept, Some(Reconfiguration::Accept { round, list: theirs }));
     }
 
@@ -357,6 +385,7 @@ mod tests {
             let mut proposer = Paxos::new(7);
             let round = propose(&mut proposer, NOW, at(100_000));
             proposer.promised(
+                Time::default(),
                 seed(1),
                 round,
                 Some((Round { number: 1, by: seed(2) }, at(accepted))),

@@ -645,8 +645,10 @@ impl SeedListChanges {
             Reconfiguration::Promise { round, accepted, .. } => {
                 let (in_force, now) = (cx.electorate.list(), cx.turn.wall().millis());
                 let renew = |seeds| cx.electorate.next_list(now, seeds);
-                let question = self.paxos.promised(seed, round, accepted, in_force, renew);
-                let is_first = seed == cx.electorate.me() && self.paxos.round_persisted(round);
+                let question =
+                    self.paxos.promised(cx.turn.now, seed, round, accepted, in_force, renew);
+                let is_first =
+                    seed == cx.electorate.me() && self.paxos.round_persisted(cx.turn.now, round);
                 if let Some(question) = question {
                     self.ask(cx, (question, SortedSet::new()));
                 } else if is_first
