@@ -94,6 +94,11 @@ impl FileQueue {
         self.lock().dropped
     }
 
+    /// Whether the queue is at most half full. A busy node's queue may never be empty.
+    pub fn has_room(&self) -> bool {
+        self.lock().bytes <= MAX_QUEUED / 2
+    }
+
     /// Adds lines for one `write`.
     pub fn add(&self, lines: String) {
         let mut state = self.lock();

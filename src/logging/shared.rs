@@ -225,8 +225,8 @@ impl Sinks {
             Some((before, _)) => before,
             None => 0,
         };
-        // A queue that is behind would drop the warning too.
-        if dropped == before || !self.file.flush(Duration::ZERO) {
+        // A full queue would drop the warning too.
+        if dropped == before || !self.file.has_room() {
             return None;
         }
         waiting.warned = Some((dropped, Instant::now()));
