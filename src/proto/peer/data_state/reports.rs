@@ -116,8 +116,8 @@ impl Reports {
     /// Removes and returns the reports of runs that have ended.
     pub fn take_ended(&mut self, cx: &Context) -> Vec<(Addr, Report)> {
         // This runs in each turn of a starting peer, and a search in a long list of members is most of its cost.
-        let is_list_unchanged =
-            std::mem::replace(&mut self.revision, cx.members.revision()) == self.revision;
+        let is_list_unchanged = self.revision == cx.members.revision();
+        self.revision = cx.members.revision();
         let has_ended = |(peer, report): &(&Addr, &Report)| {
             let linked = cx.neighbours.get(*peer).map(|neighbour| neighbour.incarnation);
             let runs = is_list_unchanged && linked == Some(report.incarnation);
