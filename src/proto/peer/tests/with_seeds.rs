@@ -1,6 +1,6 @@
 //! Membership with three seeds. The tests act as the seeds.
 
-use crate::proto::base::protocol_version::VERSION_10;
+use crate::proto::base::protocol_version::{VERSION_10, VERSION_13};
 use crate::proto::machine::commands::ToHost;
 use crate::proto::message::{Detection, Envelope, Message, ToPeer, ToSeed};
 
@@ -13,6 +13,7 @@ use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::claims::{
     ClaimVote, LineState, Report, ToClaimant, ToVoter, VoteRequest,
 };
+use crate::proto::message::seed_lists::ListLookup;
 use crate::proto::message::tags::{TaggedMember, Tags};
 
 fn seed(number: u16) -> Addr {
@@ -570,6 +571,49 @@ fn a_reloaded_config_raises_a_warning_only_if_the_seeds_do_not_adopt_it() {
     assert_eq!(voted.stage.events(is_warning), 0);
     voted.stage.pass(Duration::from_secs(2));
     assert_eq!(voted.stage.events(is_warning), 1);
+}
+
+/// Lets all seeds fail until the peer requests the lists of a member, which speaks this version.
+fn next_list_request(stage: &mut Stage, version: ProtocolVersion) -> Conn {
+    for _ in 0..600 {
+        stage.pass(Duration::from_millis(100));
+        for (conn, dial) in stage.peer.cx.connections.dials() {
+            if let Dial::Lists(member) = dial {
+                let welcome =
+                    Welcome { role: Role::Peer, incarnation: 1, ..welcome_of_seed(member) };
+                stage.give(Input::Opened { conn, welcome, version });
+                return conn;
+            } else if matches!(dial, Dial::Seed(_)) {
+                stage.give(Input::OpenFailed { conn, error: OpenError::Unreachable.into() });
+            }
+        }
+    }
+    panic!("no member was dialled");
+}
+
+#[test]
+fn a_peer_without_its_seeds_takes_only_those_lists_of_a_member_that_continue_its_own() {
+    let Voted { mut stage, seed_conns } = Voted::new();
+    let first = SeedList::first((0..3).map(seed));
+    for conn in seed_conns.values() {
+        stage.hear(*conn, ToPeer::SeedLists(vec![first.clone()]));
+    }
+    for conn in seed_conns.into_values() {
+        stage.give(Input::Closed { conn });
+    }
+    let to_earlier_release = next_list_request(&mut stage, VERSION_10);
+    let next = SeedList { number: 2, ..SeedList::first((0..4).map(seed)) };
+    let foreign = SeedList::first((5..8).map(seed));
+    let too_many = [vec![first.clone(); 100], vec![next.clone()]].concat();
+    for (lists, number) in [(vec![foreign, next.clone()], 1), (too_many, 1), (vec![first, next], 2)]
+    {
+        let conn = next_list_request(&mut stage, VERSION_13);
+        stage.hear(conn, ListLookup::Lists(lists));
+        assert_eq!(stage.peer.network().told_number(), number);
+        assert_eq!(stage.peer.cx.connections.get(conn), None);
+    }
+    assert_eq!(stage.peer.cx.connections.get(to_earlier_release), None);
+    assert_eq!(stage.events(|event| event.words() == "seed list refused"), 1);
 }
 
 #[test]

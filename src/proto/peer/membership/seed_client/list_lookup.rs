@@ -6,21 +6,30 @@
 use rand::RngExt;
 
 use super::connections::{SeedConnections, WITHOUT_QUORUM};
+use crate::proto::base::protocol_version::VERSION_13;
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Purpose;
 use crate::proto::message::seed_lists::ListLookup;
 use crate::proto::peer::connections::{Dial, Session};
 use crate::proto::peer::context::Context;
 
-/// Maximum number of requests that wait for an answer. A member before protocol version 13 gives none.
+/// Maximum number of requests that wait for an answer.
 const MAX_OPEN: usize = 3;
 
 /// Dials a random member, after a poll of a seed has failed. So the requests are as rare as the polls.
 pub(super) fn dial_member(cx: &mut Context, connections: &SeedConnections) {
-    let open = cx.connections.matching(|session| matches!(session, Session::ListsRequested { .. }));
-    let is_due = connections.without_quorum_for(cx.now()) >= WITHOUT_QUORUM;
-    if !is_due || open.len() >= MAX_OPEN || cx.config.network.is_assumed() || cx.members.size() == 0
+    let mut open = 0;
+    for conn in cx.connections.matching(|session| matches!(session, Session::ListsRequested { .. }))
     {
+        if cx.connections.speaks(conn, VERSION_13) {
+            open += 1;
+        } else {
+            // That member will never answer.
+            end(cx, conn);
+        }
+    }
+    let is_due = connections.without_quorum_for(cx.now()) >= WITHOUT_QUORUM;
+    if !is_due || open >= MAX_OPEN || cx.config.network.is_assumed() || cx.members.size() == 0 {
         return;
     }
     let rank = cx.rng.random_range(0..cx.members.size());
@@ -47,6 +56,11 @@ pub fn answer(cx: &mut Context, connections: &SeedConnections, conn: Conn, known
     let is_useful = network.told_number() > known && connections.connected() >= cx.quorum();
     let lists = if is_useful { network.latest_lists() } else { Vec::new() };
     cx.turn().send(conn, ListLookup::Lists(lists));
+    end(cx, conn);
+}
+
+/// Closes the connection of a request.
+pub(super) fn end(cx: &mut Context, conn: Conn) {
     cx.connections.remove(conn);
     cx.turn().close(conn);
 }

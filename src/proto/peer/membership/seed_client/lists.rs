@@ -170,6 +170,18 @@ impl SeedLists {
         };
         let checked = network.check(lists, &backing);
         self.adopt(cx, checked);
+        if let Some(newest) = lists.last()
+            && newest.number > cx.config.network.told_number()
+        {
+            let advice = "a member has this later list, which this peer cannot verify; if its seeds are right, \
+                          write them into CONFIG, and send SIGHUP";
+            let keys = vec![
+                ("number", newest.number.to_string()),
+                ("seeds", Addr::join(&newest.seeds)),
+                ("advice", advice.to_owned()),
+            ];
+            cx.warn_once("seed list refused", keys);
+        }
     }
 
     /// Puts the last of these lists in force.

@@ -529,8 +529,7 @@ impl SeedClient {
         if lists.iter().map(|list| list.seeds.len().max(1)).sum::<usize>() > MAX_TAUGHT {
             return Err(Breach);
         }
-        cx.connections.remove(conn);
-        cx.turn().close(conn);
+        list_lookup::end(cx, conn);
         if self.connections().connected() < cx.quorum() {
             self.lists.follow_member(cx, lists);
         }
