@@ -85,7 +85,7 @@ pub struct Changes {
     pub members: Vec<MemberChange>,
     /// Whether a member's time of joining has changed, which may change the order of joining.
     pub reordered: bool,
-    /// Identities that were replaced, each with the last incarnation that used it.
+    /// Identities that were replaced, each with the last incarnation that may have used it.
     pub previous_identities: Vec<(Addr, Incarnation, Identity)>,
     pub(super) events: IgnoredInEq<OnceLock<Arc<[MemberEvent]>>>,
 }
@@ -461,9 +461,12 @@ impl SeedViews {
                 Verdict::Drop => (members.remove(&peer), None),
             };
             previous_identities.extend(before.as_ref().and_then(|before| {
-                let now = now.as_ref().and_then(|record| record.identity);
                 let identity = before.identity?;
-                (Some(identity) != now).then_some((peer, before.incarnation, identity))
+                // The member may have run with that identity until the next record, without reaching the seeds.
+                let next = now.as_ref().map_or(0, |record| record.incarnation);
+                let last = before.incarnation.max(next.saturating_sub(1));
+                let is_replaced = now.as_ref().and_then(|record| record.identity) != Some(identity);
+                is_replaced.then_some((peer, last, identity))
             }));
             changes.push((peer, before, now));
         }
@@ -495,6 +498,19 @@ mod tests {
 
     fn record(incarnation: u64, status: Status) -> Record {
         Record::plain(incarnation, status, 1, vec![0, 1])
+    }
+
+    #[test]
+    fn a_replaced_identity_counts_for_all_runs_before_the_next_record() {
+        let signed = |incarnation, byte| {
+            let identity = Some(Identity([byte; 32]));
+            record(incarnation, Status::Alive).with(|facts| facts.identity = identity)
+        };
+        let mut members = Registry::new();
+        members.merge(addr(1), signed(10, 1));
+        let verdicts = vec![(addr(1), Verdict::Accept(signed(30, 2)))];
+        let changes = SeedViews::new(3, 2).enact(&mut members, verdicts, false);
+        assert_eq!(changes.previous_identities, [(addr(1), 29, Identity([1; 32]))]);
     }
 
     #[test]
