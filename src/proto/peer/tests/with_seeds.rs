@@ -13,7 +13,7 @@ use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::claims::{
     ClaimVote, LineState, Report, ToClaimant, ToVoter, VoteRequest,
 };
-use crate::proto::message::seed_lists::ListLookup;
+use crate::proto::message::seed_lists::{ListLookup, ListNews};
 use crate::proto::message::tags::{TaggedMember, Tags};
 
 fn seed(number: u16) -> Addr {
@@ -571,6 +571,26 @@ fn a_reloaded_config_raises_a_warning_only_if_the_seeds_do_not_adopt_it() {
     assert_eq!(voted.stage.events(is_warning), 0);
     voted.stage.pass(Duration::from_secs(2));
     assert_eq!(voted.stage.events(is_warning), 1);
+}
+
+#[test]
+fn a_seed_that_reports_ever_new_addresses_of_another_does_not_prevent_the_connection() {
+    let named = Addr::named("seed.test", 5000).unwrap();
+    let network = Network::new("test", [seed(0), seed(1), named]);
+    let peer = PeerMachine::new(PeerConfig::new(addr(5), network).gossip_count(0), 1);
+    let mut stage = Stage { peer, now: NOW, effects: Vec::new(), incoming: 1 };
+    stage.give(Input::Start);
+    let reporter = stage.dialled(seed(0)).unwrap();
+    stage.welcome(reporter, seed(0), Role::Seed, 0);
+    let mut dials = vec![stage.dialled(named).unwrap()];
+    for host in 1..=3 {
+        stage.hear(reporter, ListNews::Addresses(vec![(named, ([10, 0, 0, host], 5000).into())]));
+        dials.push(stage.dialled(named).unwrap());
+    }
+    dials.dedup();
+    assert_eq!(dials.len(), 2, "only the first report replaces the dial");
+    stage.welcome(dials[1], named, Role::Seed, 0);
+    assert_eq!(stage.peer.cx.connections.get(dials[1]), Some(Session::Seed(named)));
 }
 
 /// Lets all seeds fail until the peer requests the lists of a member, which speaks this version.

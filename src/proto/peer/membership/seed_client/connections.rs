@@ -23,6 +23,8 @@ const NO_QUORUM_ADVICE: &str = "start those seeds; if they are lost, write the p
 #[derive(Clone, Debug, Default)]
 struct KnownSeed {
     dialling: Option<Conn>,
+    /// The last dial that has replaced another one.
+    replacement: Option<Conn>,
     conn: Option<Conn>,
     /// Messages that wait for the connection.
     queue: Vec<Envelope>,
@@ -140,14 +142,17 @@ impl SeedConnections {
     }
 
     /// Replaces a dial that is under way, because the seed has a new address. The old one may stay silent up to the
-    /// time limit.
+    /// time limit. The replacement runs to its end, or a seed could prevent each connection by reporting ever new addresses.
     pub(super) fn dial_anew(&mut self, cx: &mut Context, seed: Addr) {
         let Some(known) = self.seeds.get_mut(&seed) else { return };
         known.timeouts = 0;
-        if let Some(conn) = known.dialling {
+        if let Some(conn) = known.dialling
+            && known.replacement != Some(conn)
+        {
             cx.connections.end_dial(conn);
             cx.turn().close(conn);
             known.dial(cx, seed);
+            known.replacement = known.dialling;
         }
     }
 
