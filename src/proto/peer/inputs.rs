@@ -11,6 +11,7 @@ use super::{PeerMachine, inspect, sync_rounds};
 use crate::proto::base::address::{Addr, MemberId};
 use crate::proto::base::identity::Identity;
 use crate::proto::base::limits::Limit;
+use crate::proto::base::protocol_version::ProtocolVersion;
 use crate::proto::base::protocol_version::VERSION_12;
 use crate::proto::base::version_vector::VersionVector;
 use crate::proto::kv::message::ReplicaMessage;
@@ -41,10 +42,10 @@ impl PeerMachine {
             }
             Input::Opened { conn, welcome, version } => {
                 let handshake = Handshake { version, identity: welcome.identity };
-                self.dial_ended(conn, Ok(welcome));
+                self.dial_ended(conn, Ok(welcome), Some(version));
                 self.cx.connections.set_handshake(conn, handshake);
             }
-            Input::OpenFailed { conn, error } => self.dial_ended(conn, Err(error)),
+            Input::OpenFailed { conn, error } => self.dial_ended(conn, Err(error), None),
             Input::Received { conn, message } => self.received(conn, message),
             Input::Arriving { conn } => self.part_arrived(conn),
             Input::Closed { conn } => self.connection_lost(conn, true),
@@ -207,8 +208,13 @@ impl PeerMachine {
             && self.cx.members.alive(member).is_none_or(|record| record.can_be(identity))
     }
 
-    /// Handles the result of a dial.
-    fn dial_ended(&mut self, conn: Conn, result: Result<Welcome, OpenFailure>) {
+    /// Handles the result of a dial. `version` is that of the connection, if it has opened.
+    fn dial_ended(
+        &mut self,
+        conn: Conn,
+        result: Result<Welcome, OpenFailure>,
+        version: Option<ProtocolVersion>,
+    ) {
         let error = result.clone().err().map(OpenFailure::into_error);
         self.cx.limits.end_dial(self.cx.now(), conn, error.as_ref());
         let Some(dial) = self.cx.connections.end_dial(conn) else {
@@ -280,7 +286,7 @@ impl PeerMachine {
                 self.inspector.dial_ended(cx, conn, to, command, result);
             }
             Dial::Lists(to) if result.is_ok() => {
-                list_lookup::request(cx, Remote { conn, addr: to })
+                list_lookup::request(cx, Remote { conn, addr: to }, version)
             }
             Dial::Lists(_) => {}
             Dial::Calls(to) => self.calls.dial_ended(cx, Remote { conn, addr: to }, result),

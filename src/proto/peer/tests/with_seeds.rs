@@ -622,6 +622,7 @@ fn a_peer_without_its_seeds_takes_only_those_lists_of_a_member_that_continue_its
         stage.give(Input::Closed { conn });
     }
     let to_earlier_release = next_list_request(&mut stage, VERSION_10);
+    assert_eq!(stage.peer.cx.connections.get(to_earlier_release), None);
     let next = SeedList { number: 2, ..SeedList::first((0..4).map(seed)) };
     let foreign = SeedList::first((5..8).map(seed));
     let too_many = [vec![first.clone(); 100], vec![next.clone()]].concat();
@@ -632,7 +633,6 @@ fn a_peer_without_its_seeds_takes_only_those_lists_of_a_member_that_continue_its
         assert_eq!(stage.peer.network().told_number(), number);
         assert_eq!(stage.peer.cx.connections.get(conn), None);
     }
-    assert_eq!(stage.peer.cx.connections.get(to_earlier_release), None);
     assert_eq!(stage.events(|event| event.words() == "seed list refused"), 1);
 }
 

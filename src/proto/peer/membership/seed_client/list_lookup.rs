@@ -6,7 +6,7 @@
 use rand::RngExt;
 
 use super::connections::{SeedConnections, WITHOUT_QUORUM};
-use crate::proto::base::protocol_version::VERSION_13;
+use crate::proto::base::protocol_version::{ProtocolVersion, VERSION_13};
 use crate::proto::machine::{Conn, Remote};
 use crate::proto::message::Purpose;
 use crate::proto::message::seed_lists::ListLookup;
@@ -18,16 +18,8 @@ const MAX_OPEN: usize = 3;
 
 /// Dials a random member, after a poll of a seed has failed. So the requests are as rare as the polls.
 pub(super) fn dial_member(cx: &mut Context, connections: &SeedConnections) {
-    let mut open = 0;
-    for conn in cx.connections.matching(|session| matches!(session, Session::ListsRequested { .. }))
-    {
-        if cx.connections.speaks(conn, VERSION_13) {
-            open += 1;
-        } else {
-            // That member will never answer.
-            end(cx, conn);
-        }
-    }
+    let open =
+        cx.connections.matching(|session| matches!(session, Session::ListsRequested { .. })).len();
     let is_due = connections.without_quorum_for(cx.now()) >= WITHOUT_QUORUM;
     if !is_due || open >= MAX_OPEN || cx.config.network.is_assumed() || cx.members.size() == 0 {
         return;
@@ -42,8 +34,16 @@ pub(super) fn dial_member(cx: &mut Context, connections: &SeedConnections) {
     }
 }
 
-/// Sends the request over a connection that has just opened.
-pub fn request(cx: &mut Context, Remote { conn, addr: to }: Remote) {
+/// Sends the request over a connection that has just opened. A member of an earlier release would never answer.
+pub fn request(
+    cx: &mut Context,
+    Remote { conn, addr: to }: Remote,
+    version: Option<ProtocolVersion>,
+) {
+    if version < Some(VERSION_13) {
+        cx.turn().close(conn);
+        return;
+    }
     let (since, known) = (cx.now(), cx.config.network.told_number());
     cx.connections.insert_short(since, conn, Session::ListsRequested { to, since });
     cx.turn().send(conn, ListLookup::Request { known });
