@@ -65,11 +65,15 @@ impl fmt::Display for Time {
     }
 }
 
-/// Exponential backoff: `first * 2^failures`, with the exponent capped at 8 and the result at
-/// `last`.
+/// Exponential backoff: `first * 2^failures`, and at most `last`.
 pub(crate) fn backoff(range: (Duration, Duration), failures: u32) -> Duration {
     let (first, last) = range;
-    first.saturating_mul(1 << failures.min(8)).min(last)
+    first.saturating_mul(2u32.saturating_pow(failures)).min(last)
+}
+
+/// Keeps the time since which a condition holds without a break, and `None` while it does not hold.
+pub(crate) fn track_since(since: &mut Option<Time>, holds: bool, now: Time) {
+    *since = if holds { since.or(Some(now)) } else { None };
 }
 
 /// Formats a clock offset given in milliseconds, for example as "5 min behind".
@@ -87,6 +91,13 @@ pub fn offset_words(ahead: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backoff_doubles_until_it_reaches_its_maximum() {
+        let range = (Duration::from_secs(1), Duration::from_secs(3_600));
+        let pauses = [0, 1, 11, 12, u32::MAX].map(|failures| backoff(range, failures).as_secs());
+        assert_eq!(pauses, [1, 2, 2_048, 3_600, 3_600]);
+    }
 
     #[test]
     fn a_timestamp_is_unix_seconds_with_six_decimals() {
