@@ -16,7 +16,7 @@ use crate::proto::base::planted::Flaw;
 use crate::proto::base::time::Time;
 use crate::proto::machine::log_dedup::RateLimit;
 use crate::proto::machine::network::chain::{Backing, Checked};
-use crate::proto::machine::network::notes::MAX_TAUGHT;
+use crate::proto::machine::network::notes::can_be_taught;
 use crate::proto::membership::change::BootstrapStage;
 use crate::proto::membership::seed_list::SeedList;
 use crate::proto::message::seed_lists::ListNews;
@@ -54,8 +54,7 @@ impl Adoption {
         // The operator may have decided against these lists, and changed the seeds since.
         let is_newer = newest.number > waiting.map_or(network.told_number(), |list| list.number)
             && (newest.since >= network.seeds_since() || newest.seeds == ours.seeds);
-        let seeds: usize = lists.iter().map(|list| list.seeds.len()).sum();
-        if !is_newer || seeds > MAX_TAUGHT || !self.checks.allows(cx.turn.now, CHECKS_A_MINUTE) {
+        if !is_newer || !can_be_taught(lists) || !self.checks.allows(cx.turn.now, CHECKS_A_MINUTE) {
             return false;
         }
         // Over plain links nothing is signed, and any process may propose a list.

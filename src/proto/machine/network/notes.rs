@@ -9,7 +9,12 @@ use crate::proto::membership::seed_list::SeedList;
 
 /// Maximum number of seeds in all lists that a peer keeps or teaches. That is about 80 changes of three
 /// seeds. It bounds the signatures that one message makes a seed check.
-pub(crate) const MAX_TAUGHT: usize = 256;
+const MAX_TAUGHT: usize = 256;
+
+/// Whether these lists are within [`MAX_TAUGHT`]. An empty list counts as one seed.
+pub(crate) fn can_be_taught(lists: &[SeedList]) -> bool {
+    lists.iter().map(|list| list.seeds.len().max(1)).sum::<usize>() <= MAX_TAUGHT
+}
 
 /// What a host keeps on disk for [`Network::notes`].
 #[doc(hidden)]

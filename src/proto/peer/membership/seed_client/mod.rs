@@ -36,7 +36,7 @@ use crate::proto::base::time::Time;
 use crate::proto::base::timers::earliest;
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::Network;
-use crate::proto::machine::network::notes::{MAX_TAUGHT, SeedNotes};
+use crate::proto::machine::network::notes::{SeedNotes, can_be_taught};
 use crate::proto::machine::{Conn, OpenError, OpenResult, Remote};
 use crate::proto::membership::registry::Status;
 use crate::proto::membership::seed_list::SeedList;
@@ -526,7 +526,7 @@ impl SeedClient {
         conn: Conn,
         lists: &[SeedList],
     ) -> Result<(), Breach> {
-        if lists.iter().map(|list| list.seeds.len().max(1)).sum::<usize>() > MAX_TAUGHT {
+        if !can_be_taught(lists) {
             return Err(Breach);
         }
         list_lookup::end(cx, conn);
