@@ -28,9 +28,11 @@ const REPEAT: Duration = Duration::from_millis(200);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Range of the random backoff between attempts, which keeps two proposers from livelocking.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
-/// Multiples of [`Paxos::pace`] that are added to [`ATTEMPT_TIMEOUT`], and at most to the backoff after a preemption. A
-/// whole attempt takes about two. Otherwise proposers with slow disks or links would interrupt each other for ever.
-const PACES: (u32, u32) = (4, 12);
+/// Multiple of [`Paxos::pace`] that is added to [`ATTEMPT_TIMEOUT`]. A whole attempt takes about two.
+const TIMEOUT_PACES: u32 = 4;
+/// Greatest multiple of [`Paxos::pace`] that is added to the backoff after a preemption. Otherwise proposers with slow
+/// disks or links would interrupt each other for ever.
+const BACKOFF_PACES: u32 = 12;
 /// Greatest pace that counts. A promise that a partition has delayed says nothing about the next one.
 const MAX_PACE: Duration = Duration::from_secs(2);
 /// Age up to which an accepted list keeps its time when it is proposed again. It covers competing
@@ -55,6 +57,13 @@ struct Proposal {
     promises: SortedMap<Addr, Option<(Round, SeedList)>>,
     /// The seeds that have accepted the list, once a quorum has promised.
     accepts: Option<SortedMap<Addr, Option<Signature>>>,
+}
+
+impl Proposal {
+    /// The pace, according to a promise that arrives now.
+    fn pace(&self, now: Time) -> Duration {
+        now.since(self.began).min(MAX_PACE)
+    }
 }
 
 /// A proposer and an acceptor.
@@ -129,7 +138,7 @@ impl Paxos {
     }
 
     fn timeout(&self) -> Duration {
-        ATTEMPT_TIMEOUT + *self.pace * PACES.0
+        ATTEMPT_TIMEOUT + *self.pace * TIMEOUT_PACES
     }
 
     // The acceptor's side.
@@ -193,7 +202,7 @@ impl Paxos {
         let is_first = attempt.round == round && !attempt.is_durable;
         if is_first {
             attempt.is_durable = true;
-            *self.pace = now.since(attempt.began).min(MAX_PACE);
+            *self.pace = attempt.pace(now);
         }
         is_first
     }
@@ -233,7 +242,7 @@ impl Paxos {
             return None;
         }
         if attempt.promises.insert(by, accepted).is_none() {
-            *self.pace = now.since(attempt.began).min(MAX_PACE);
+            *self.pace = attempt.pace(now);
         }
         if attempt.promises.len() < in_force.quorum() {
             return None;
@@ -289,7 +298,7 @@ impl Paxos {
     pub fn preempted(&mut self, now: Time, round: Round, promised: Round) {
         self.latest = self.latest.max(promised.number);
         if self.attempt.take_if(|attempt| attempt.round == round).is_some() {
-            let longest = PAUSE.1 + *self.pace * PACES.1;
+            let longest = PAUSE.1 + *self.pace * BACKOFF_PACES;
             self.wake = Some(now + self.random.random_range(PAUSE.0..longest));
         }
     }
@@ -333,8 +342,7 @@ mod tests {
         let (old, new) = (list(1, &[1, 2, 3]), list(2, &[1, 2, 3, 4]));
         let mut proposer = Paxos::new(7);
         let round = propose(&mut proposer, NOW, new.clone());
-        let mut promised =
-            |port| proposer.promised(Time::default(), seed(port), round, None, &old, renew);
+        let mut promised = |port| proposer.promised(NOW, seed(port), round, None, &old, renew);
         assert_eq!(promised(4), None, "it is no seed yet");
         assert_eq!(promised(1), None);
         assert_eq!(promised(2), Some(Reconfiguration::Accept { round, list: new.clone() }));
@@ -351,12 +359,12 @@ mod tests {
         let round = propose(&mut proposer, NOW, list(2, &[1, 2]));
         assert!(!proposer.is_round_durable());
         let state = proposer.promise(2, round).unwrap();
-        assert!(proposer.round_persisted(Time::default(), round) && proposer.is_round_durable());
-        assert!(!proposer.round_persisted(Time::default(), round), "the question goes out once");
+        assert!(proposer.round_persisted(NOW, round) && proposer.is_round_durable());
+        assert!(!proposer.round_persisted(NOW, round), "the question goes out once");
         // The clock was set back while the seed was down.
         let mut next_incarnation = Paxos::new(7);
         next_incarnation.recover(state);
-        assert!(propose(&mut next_incarnation, Time::default(), list(2, &[1, 2])) > round);
+        assert!(propose(&mut next_incarnation, NOW, list(2, &[1, 2])) > round);
     }
 
     #[test]
@@ -366,15 +374,9 @@ mod tests {
         let earlier = |number| Round { number, by: seed(3) };
         let mut proposer = Paxos::new(7);
         let round = propose(&mut proposer, NOW, ours.clone());
-        proposer.promised(Time::default(), seed(1), round, Some((earlier(1), ours)), &old, renew);
-        let accept = proposer.promised(
-            Time::default(),
-            seed(2),
-            round,
-            Some((earlier(2), theirs.clone())),
-            &old,
-            renew,
-        );
+        proposer.promised(NOW, seed(1), round, Some((earlier(1), ours)), &old, renew);
+        let accept =
+            proposer.promised(NOW, seed(2), round, Some((earlier(2), theirs.clone())), &old, renew);
         assert_eq!(accept, Some(Reconfiguration::Accept { round, list: theirs }));
     }
 
@@ -385,7 +387,7 @@ mod tests {
             let mut proposer = Paxos::new(7);
             let round = propose(&mut proposer, NOW, at(100_000));
             proposer.promised(
-                Time::default(),
+                NOW,
                 seed(1),
                 round,
                 Some((Round { number: 1, by: seed(2) }, at(accepted))),
