@@ -27,6 +27,13 @@ pub(super) fn own_intent(cx: &SeedContext<'_>) -> Option<ListNews> {
     is_needed.then(|| ListNews::Intent(intent_of(cx)))
 }
 
+/// Sends this seed's intent to all other seeds, if they can need it.
+pub(super) fn broadcast_intent(cx: &mut SeedContext<'_>) {
+    if let Some(intent) = own_intent(cx) {
+        cx.broadcast(intent);
+    }
+}
+
 fn intent_of(cx: &SeedContext<'_>) -> Intent {
     let network = cx.electorate.network();
     Intent { config: network.configured().to_vec(), identities: network.pins_of(network.seeds()) }

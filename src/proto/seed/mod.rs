@@ -58,7 +58,7 @@ use self::context::{SeedContext, SeedLog, Voting};
 use self::death_detection::{DeathDetector, DeathReport};
 use self::electorate::Electorate;
 use self::event::SeedEvent;
-use self::goals::own_intent;
+use self::goals::{broadcast_intent, own_intent};
 use self::judge::Judge;
 use self::peer_requests::PeerRequests;
 use self::pending_writes::{PendingWrite, PendingWrites};
@@ -921,9 +921,7 @@ impl SeedParts {
         if !self.lists.awaits_list(cx.electorate) {
             let comparison = self.sync.first_comparison(cx, &self.bootstrap);
             cx.broadcast(comparison);
-            if let Some(intent) = own_intent(cx) {
-                cx.broadcast(intent);
-            }
+            broadcast_intent(cx);
         }
     }
 
@@ -934,9 +932,7 @@ impl SeedParts {
         if !self.lists.awaits_list(cx.electorate) {
             let comparison = self.sync.next_comparison(cx, &self.bootstrap);
             cx.broadcast(comparison);
-            if let Some(intent) = own_intent(cx) {
-                cx.broadcast(intent);
-            }
+            broadcast_intent(cx);
         }
         for frame in self.links.take_unsent() {
             cx.broadcast(Council::LinkReports(frame));

@@ -14,7 +14,7 @@ use super::bootstrap::Bootstrap;
 use super::context::SeedContext;
 use super::electorate::Electorate;
 use super::event::SeedEvent;
-use super::goals::{Goals, own_intent};
+use super::goals::{Goals, broadcast_intent};
 use super::paxos::{Paxos, PaxosQuestion};
 use super::pending_writes::PendingWrite;
 use crate::proto::base::address::Addr;
@@ -153,9 +153,7 @@ impl SeedListChanges {
         }
         self.persist_config(cx);
         self.connect(cx);
-        if let Some(intent) = own_intent(cx) {
-            cx.broadcast(intent);
-        }
+        broadcast_intent(cx);
         self.check_config(cx);
     }
 
