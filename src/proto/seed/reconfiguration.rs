@@ -23,7 +23,7 @@ use crate::proto::base::ignored_in_eq::IgnoredInEq;
 use crate::proto::base::planted::Flaw;
 use crate::proto::base::signature::Signature;
 use crate::proto::base::sorted::SortedSet;
-use crate::proto::base::time::Time;
+use crate::proto::base::time::{Time, track_since};
 use crate::proto::machine::Conn;
 use crate::proto::machine::commands::{ConfiguredSeeds, KeptLists};
 use crate::proto::machine::event::Severity;
@@ -196,7 +196,7 @@ impl SeedListChanges {
         let (now, course) = (cx.turn.now, course_of(cx));
         let is_unshared =
             course == Course::Far && !self.goals.is_config_shared(cx) && !is_alone(cx);
-        *self.unshared_since = if is_unshared { self.unshared_since.or(Some(now)) } else { None };
+        track_since(&mut self.unshared_since, is_unshared, now);
         let advice = if course.is_request() && self.was_left_alone(now) {
             "no quorum of the seeds in force answers: start the old seeds once with this CONFIG, or remove \
              the data directory to begin afresh; --force-new-network keeps the members"

@@ -10,7 +10,7 @@ use super::to_seeds::{answer_time, send};
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::Time;
+use crate::proto::base::time::{Time, track_since};
 use crate::proto::base::timers::Timers;
 use crate::proto::machine::RequestId;
 use crate::proto::machine::claims::{ClaimError, ClaimReply};
@@ -79,7 +79,7 @@ impl Lookup {
             return (self.deadline <= now).then_some(Err(ClaimError::NoQuorum));
         }
         let (claims, is_open) = self.claims(cx, flaw);
-        self.open_since = if is_open { self.open_since.or(Some(now)) } else { None };
+        track_since(&mut self.open_since, is_open, now);
         self.open_since.is_none_or(|since| since + DISAGREEMENT <= now).then_some(Ok(claims))
     }
 

@@ -10,7 +10,7 @@ use super::to_seeds::send;
 use crate::proto::base::address::Addr;
 use crate::proto::base::planted::ClaimFlaw;
 use crate::proto::base::sorted::{SortedMap, SortedSet};
-use crate::proto::base::time::Time;
+use crate::proto::base::time::{Time, track_since};
 use crate::proto::machine::claims::ClaimError;
 use crate::proto::message::claims::{LineState, REPEAT, Ticket, ToVoter};
 use crate::proto::peer::context::Context;
@@ -142,7 +142,7 @@ impl OwnTicket {
         let free: Vec<Addr> =
             self.states(cx).filter(|(_, state)| is_free(*state)).map(|(seed, _)| seed).collect();
         let is_stuck = (1..cx.quorum()).contains(&free.len());
-        self.stuck_since = if is_stuck { self.stuck_since.or(Some(now)) } else { None };
+        track_since(&mut self.stuck_since, is_stuck, now);
         let steps_aside = self.stuck_since.map(|since| since + STUCK + cx.quorum_allowance() / 2);
         let is_aside = steps_aside.is_some_and(|at| at <= now);
         let has_quorum = self.reached(cx).count() >= cx.quorum();

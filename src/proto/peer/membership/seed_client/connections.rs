@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::proto::base::address::Addr;
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::{Time, backoff};
+use crate::proto::base::time::{Time, backoff, track_since};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::{Conn, OpenError, Remote};
 use crate::proto::message::{Envelope, Message, Purpose, Refused};
@@ -246,8 +246,7 @@ impl SeedConnections {
     fn count(&mut self, cx: &mut Context) {
         let has_quorum = self.connected() >= cx.quorum();
         cx.own.update_seed_quorum(cx.now(), has_quorum);
-        self.without_quorum_since =
-            if has_quorum { None } else { self.without_quorum_since.or(Some(cx.now())) };
+        track_since(&mut self.without_quorum_since, !has_quorum, cx.now());
     }
 
     /// Logs a warning once a minute while this peer reaches no quorum of seeds.

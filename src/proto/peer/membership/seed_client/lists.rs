@@ -11,7 +11,7 @@ use crate::proto::base::address::Addr;
 use crate::proto::base::identity::Identity;
 use crate::proto::base::signature::{Signer, Signing};
 use crate::proto::base::sorted::SortedMap;
-use crate::proto::base::time::Time;
+use crate::proto::base::time::{Time, track_since};
 use crate::proto::base::timers::{Alarm, earliest};
 use crate::proto::machine::event::Severity;
 use crate::proto::machine::network::chain::{Backing, Checked};
@@ -306,8 +306,7 @@ impl SeedLists {
         };
         let is_contradicted =
             connections.all_connected().filter(contradicts).count() >= cx.quorum();
-        self.contradicted_since =
-            if is_contradicted { self.contradicted_since.or(Some(now)) } else { None };
+        track_since(&mut self.contradicted_since, is_contradicted, now);
         if self.contradicted_since.take_if(|since| now.since(*since) >= TEACHING_TIME).is_some() {
             let seeds = network.seeds().to_vec();
             let keys = vec![("number", network.told_number().to_string())];
