@@ -43,8 +43,6 @@ pub(super) struct Reports {
     present: SortedMap<Addr, Report>,
     /// The reports with missing writes whose members have a new incarnation. They count for nothing.
     ended: SortedMap<Addr, Report>,
-    /// The revision of the list of members when `take_ended` was last called.
-    revision: u64,
 }
 
 impl Reports {
@@ -115,14 +113,8 @@ impl Reports {
 
     /// Removes and returns the reports of runs that have ended.
     pub fn take_ended(&mut self, cx: &Context) -> Vec<(Addr, Report)> {
-        // This runs in each turn of a starting peer, and a search in a long list of members is most of its cost.
-        let is_list_unchanged = self.revision == cx.members.revision();
-        self.revision = cx.members.revision();
-        let has_ended = |(peer, report): &(&Addr, &Report)| {
-            let linked = cx.neighbours.get(*peer).map(|neighbour| neighbour.incarnation);
-            let runs = is_list_unchanged && linked == Some(report.incarnation);
-            !runs && cx.incarnation_of(peer) != Some(report.incarnation)
-        };
+        let has_ended =
+            |(peer, report): &(&Addr, &Report)| cx.incarnation_of(peer) != Some(report.incarnation);
         let ended: Vec<Addr> =
             self.present.iter().filter(has_ended).map(|(peer, _)| *peer).collect();
         let ended: Vec<(Addr, Report)> = ended
