@@ -234,13 +234,16 @@ impl StoreState {
         let mut unnamed: Vec<Dot> = unnamed.cloned().collect();
         unnamed.truncate(Bound::Replaced.applied_to(unnamed.len(), MAX_REPLACED));
         past.extra.extend(unnamed);
-        let seen = if self.heads.len() > self.bounds.entries { told.seen.as_ref() } else { None };
-        let needed = seen.map(|seen| {
-            let mut needed = seen.bound();
+        let mut needed = None;
+        if self.heads.len() > self.bounds.entries
+            && let Some(seen) = &told.seen
+        {
+            let needed = needed.insert(seen.bound());
             needed.merge(&self.deletes);
-            self.get(key).iter().for_each(|version| needed.add(&version.dot));
-            needed
-        });
+            for version in self.get(key) {
+                needed.add(&version.dot);
+            }
+        }
         past.floor = match needed.filter(|needed| needed.len() < self.heads.len()) {
             Some(needed) => needed,
             // The first write of the request has the heads.
